@@ -52,8 +52,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .filter(|file| file.package() == "rswarm.v1" || file.package() == "rswarm.v1.store")
     {
         let package = file.package();
-        file.message_type.iter().try_for_each(|message| list(&mut fields, package, message))?;
-        file.enum_type.iter().try_for_each(|choices| list_choices(&mut fields, package, choices))?;
+        file.message_type.iter().try_for_each(|message| list_fields(&mut fields, package, message))?;
+        file.enum_type
+            .iter()
+            .try_for_each(|descriptor| list_enum_values(&mut fields, package, descriptor))?;
     }
     let to = std::path::Path::new(&std::env::var("OUT_DIR")?).join("fields.txt");
     std::fs::write(to.with_file_name("names.rs"), names::generate(&descriptors)?)?;
@@ -85,10 +87,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 }
 
 type Message = prost_types::DescriptorProto;
-type Choices = prost_types::EnumDescriptorProto;
+type EnumDescriptor = prost_types::EnumDescriptorProto;
 
 /// Writes a line for each field: its name, its number, and everything that its encoding depends on.
-fn list(to: &mut String, parent: &str, message: &Message) -> std::fmt::Result {
+fn list_fields(to: &mut String, parent: &str, message: &Message) -> std::fmt::Result {
     let name = format!("{parent}.{}", message.name());
     for field in &message.field {
         let alternative = field.oneof_index.filter(|_| !field.proto3_optional());
@@ -104,11 +106,11 @@ fn list(to: &mut String, parent: &str, message: &Message) -> std::fmt::Result {
             field.type_name(),
         )?;
     }
-    message.nested_type.iter().try_for_each(|nested| list(to, &name, nested))?;
-    message.enum_type.iter().try_for_each(|choices| list_choices(to, &name, choices))
+    message.nested_type.iter().try_for_each(|nested| list_fields(to, &name, nested))?;
+    message.enum_type.iter().try_for_each(|descriptor| list_enum_values(to, &name, descriptor))
 }
 
-fn list_choices(to: &mut String, parent: &str, choices: &Choices) -> std::fmt::Result {
-    let name = format!("{parent}.{}", choices.name());
-    choices.value.iter().try_for_each(|value| writeln!(to, "{name}.{} = {}", value.name(), value.number()))
+fn list_enum_values(to: &mut String, parent: &str, descriptor: &EnumDescriptor) -> std::fmt::Result {
+    let name = format!("{parent}.{}", descriptor.name());
+    descriptor.value.iter().try_for_each(|value| writeln!(to, "{name}.{} = {}", value.name(), value.number()))
 }

@@ -35,7 +35,7 @@ impl Chunker {
         for part in bytes.chunks(CHUNK_BYTES_MAX) {
             self.buffer.extend_from_slice(part);
             if self.buffer.len() >= BUFFER_BYTES {
-                self.cut(uploader, CHUNK_BYTES_MAX)?;
+                self.store_chunks(uploader, CHUNK_BYTES_MAX)?;
             }
         }
         Ok(())
@@ -43,7 +43,7 @@ impl Chunker {
 
     pub fn write_hole(&mut self, uploader: &mut Uploader, length: u64) -> Result<()> {
         if let Some(remaining_bytes) = length.checked_sub(SHORT_HOLE_BYTES) {
-            self.cut(uploader, 0)?;
+            self.store_chunks(uploader, 0)?;
             let mut add_zeros = |length| uploader.add(BlobKind::Data, &vec![0; length as usize]);
             let (short, long) = match self.holes {
                 Some(holes) => holes,
@@ -60,12 +60,12 @@ impl Chunker {
 
     /// Completes the current file, and returns its blobs.
     pub fn finish(&mut self, uploader: &mut Uploader) -> Result<Vec<Id>> {
-        self.cut(uploader, 0)?;
+        self.store_chunks(uploader, 0)?;
         Ok(mem::take(&mut self.content))
     }
 
     /// Stores chunks until at most `remaining` bytes are buffered.
-    fn cut(&mut self, uploader: &mut Uploader, remaining: usize) -> Result<()> {
+    fn store_chunks(&mut self, uploader: &mut Uploader, remaining: usize) -> Result<()> {
         let chunks = FastCDC::with_level_and_seed(
             &self.buffer,
             CHUNK_BYTES_MIN,

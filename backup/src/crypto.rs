@@ -106,9 +106,9 @@ struct KeyFile {
 impl KeyFile {
     fn user_key(&self, password: &str) -> Result<Key> {
         let unsupported = || Error::damaged("a key file has unsupported key derivation parameters");
-        let is_affordable = u64::from(self.n) * u64::from(self.r) <= SCRYPT_BLOCKS_MAX
+        let is_within_limits = u64::from(self.n) * u64::from(self.r) <= SCRYPT_BLOCKS_MAX
             && self.r.max(self.p) <= SCRYPT_FACTOR_MAX;
-        if self.kdf != "scrypt" || !self.n.is_power_of_two() || !is_affordable {
+        if self.kdf != "scrypt" || !self.n.is_power_of_two() || !is_within_limits {
             return Err(unsupported());
         }
         let parameters =

@@ -3,7 +3,7 @@
 use crate::crypto::random;
 use crate::encoding::Id;
 use crate::error::printable;
-use crate::storage::{CONFIG, FILE_BYTES_MAX, FileKind, Storage, StoredFile, if_found};
+use crate::storage::{CONFIG, FILE_BYTES_MAX, FileKind, Storage, StoredFile, ignore_not_found};
 use bytes::Bytes;
 use std::fs::{self, DirBuilder, File, Metadata};
 use std::io::{self, ErrorKind, Write as _};
@@ -29,11 +29,11 @@ impl DirectoryStorage {
 
     /// The sorted names of the directories in the root.
     pub fn repositories(&self) -> io::Result<Vec<String>> {
-        let children = children(&self.root).map_err(|error| describe("list", &self.root, &error))?;
+        let children = children(&self.root).map_err(|error| with_path_context("list", &self.root, &error))?;
         Ok(children.into_iter().filter(|(_, metadata)| metadata.is_dir()).map(|(name, _)| name).collect())
     }
 
-    fn access<T>(
+    fn with_checked_path<T>(
         &self,
         verb: &str,
         path: &str,
@@ -43,12 +43,14 @@ impl DirectoryStorage {
             return Err(invalid_path(path));
         }
         let path = self.root.join(path);
-        action(&path).map_err(|error| describe(verb, &path, &error))
+        action(&path).map_err(|error| with_path_context(verb, &path, &error))
     }
 
     fn collect_files(&self, directory: &str, files: &mut Vec<StoredFile>) -> io::Result<()> {
         let location = self.root.join(directory);
-        for (name, metadata) in children(&location).map_err(|error| describe("list", &location, &error))? {
+        for (name, metadata) in
+            children(&location).map_err(|error| with_path_context("list", &location, &error))?
+        {
             let path = format!("{directory}/{name}");
             if metadata.is_file() {
                 files.push(StoredFile { path, size: metadata.len() });
@@ -65,7 +67,7 @@ impl DirectoryStorage {
         for (name, metadata) in children(&directory)? {
             let is_old = metadata.modified()?.elapsed().is_ok_and(|age| age > TEMPORARY_AGE_MAX);
             if is_old && Id::parse(&name).is_some() {
-                if_found(fs::remove_file(directory.join(name)))?;
+                ignore_not_found(fs::remove_file(directory.join(name)))?;
             }
         }
         Ok(directory.join(Id(random()?).to_string()))
@@ -83,15 +85,15 @@ impl Storage for DirectoryStorage {
     }
 
     fn read(&self, path: &str) -> io::Result<Bytes> {
-        self.access("read", path, |path| read_range(path, 0, fs::metadata(path)?.len()))
+        self.with_checked_path("read", path, |path| read_range(path, 0, fs::metadata(path)?.len()))
     }
 
     fn read_range(&self, path: &str, offset: u64, length: u64) -> io::Result<Bytes> {
-        self.access("read", path, |path| read_range(path, offset, length))
+        self.with_checked_path("read", path, |path| read_range(path, offset, length))
     }
 
     fn write(&self, path: &str, bytes: Bytes) -> io::Result<()> {
-        self.access("write", path, |path| {
+        self.with_checked_path("write", path, |path| {
             create_directory(parent(path))?;
             let temporary = self.temporary_path()?;
             let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
@@ -105,8 +107,8 @@ impl Storage for DirectoryStorage {
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
-        self.access("remove", path, |path| {
-            if_found(fs::remove_file(path))?.map_or(Ok(()), |()| sync_parent(path))
+        self.with_checked_path("remove", path, |path| {
+            ignore_not_found(fs::remove_file(path))?.map_or(Ok(()), |()| sync_parent(path))
         })
     }
 }
@@ -122,9 +124,9 @@ fn read_range(path: &Path, offset: u64, length: u64) -> io::Result<Bytes> {
 
 fn children(directory: &Path) -> io::Result<Vec<(String, Metadata)>> {
     let mut children = Vec::new();
-    for entry in if_found(fs::read_dir(directory))?.into_iter().flatten() {
+    for entry in ignore_not_found(fs::read_dir(directory))?.into_iter().flatten() {
         let entry = entry?;
-        children.extend(entry.file_name().into_string().ok().zip(if_found(entry.metadata())?));
+        children.extend(entry.file_name().into_string().ok().zip(ignore_not_found(entry.metadata())?));
     }
     children.sort_by(|a, b| a.0.cmp(&b.0));
     Ok(children)
@@ -151,7 +153,7 @@ fn invalid_path(path: &str) -> io::Error {
     io::Error::new(ErrorKind::InvalidInput, format!("{} is not a path in a repository", printable(path)))
 }
 
-fn describe(verb: &str, path: &Path, error: &io::Error) -> io::Error {
+fn with_path_context(verb: &str, path: &Path, error: &io::Error) -> io::Error {
     if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
         let message = format!("the destination is full: {error}; free some space, or keep fewer backups");
         return io::Error::new(ErrorKind::StorageFull, message);

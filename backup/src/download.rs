@@ -20,12 +20,12 @@ const WINDOW_BYTES: u64 = 512 << 10;
 const WINDOWS_MAX: usize = 64;
 
 /// A blob that has been read but not yet verified.
-pub struct Fetched {
+pub struct FetchedBlob {
     pub location: Location,
     pub ciphertext: Vec<u8>,
 }
 
-impl Fetched {
+impl FetchedBlob {
     pub fn decode(&self, store: &Store) -> Result<Vec<u8>> {
         let corrupt =
             || Error::damaged(format!("the file {} is corrupt", FileKind::Pack.path(self.location.pack)));
@@ -40,7 +40,7 @@ impl Fetched {
 }
 
 /// Reads blobs in parallel, and adjacent ones with a single request.
-pub fn fetch(store: &Store, mut locations: Vec<Location>) -> Result<Vec<Fetched>> {
+pub fn fetch(store: &Store, mut locations: Vec<Location>) -> Result<Vec<FetchedBlob>> {
     locations.sort_unstable_by_key(|location| (location.pack, location.blob.offset));
     let is_adjacent = |a: &Location, b: &Location| {
         (a.pack, a.blob.offset / SECTION_BYTES) == (b.pack, b.blob.offset / SECTION_BYTES)
@@ -49,7 +49,7 @@ pub fn fetch(store: &Store, mut locations: Vec<Location>) -> Result<Vec<Fetched>
     let groups = parallel::map(&locations.chunk_by(is_adjacent).collect::<Vec<_>>(), |group| {
         let (start, end) = (u64::from(group[0].blob.offset), group[group.len() - 1].blob.end());
         let range = store.storage.read_range(&FileKind::Pack.path(group[0].pack), start, end - start)?;
-        Ok(group.iter().map(|location| Fetched::extract(*location, start, &range)).collect::<Vec<_>>())
+        Ok(group.iter().map(|location| FetchedBlob::extract(*location, start, &range)).collect::<Vec<_>>())
     })?;
     Ok(groups.into_iter().flatten().collect())
 }
@@ -69,14 +69,14 @@ impl TreeCache {
         let end = index.pack_sizes.get(&pack).map_or(0, |size| (start + WINDOW_BYTES).min(*size));
         if blob.end() > end {
             let ciphertext = store.storage.read_range(&path, offset, blob.length.into())?.into();
-            return Fetched { location, ciphertext }.decode(store);
+            return FetchedBlob { location, ciphertext }.decode(store);
         }
         let position = self.windows.iter().position(|(key, _)| *key == (pack, start));
         let window = match position.and_then(|position| self.windows.remove(position)) {
             Some((_, window)) => window,
             None => store.storage.read_range(&path, start, end - start)?,
         };
-        let plaintext = Fetched::extract(location, start, &window).decode(store)?;
+        let plaintext = FetchedBlob::extract(location, start, &window).decode(store)?;
         self.windows.push_front(((pack, start), window));
         self.windows.truncate(WINDOWS_MAX);
         Ok(plaintext)

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 
 /// The number of blobs at which an index file is complete.
-const FILE_BLOBS: usize = if cfg!(test) { 8 } else { 30_000 };
+const BLOBS_PER_INDEX_FILE: usize = if cfg!(test) { 8 } else { 30_000 };
 const BLOBS_MAX: usize = 64 << 20;
 
 #[derive(Default, Serialize, Deserialize)]
@@ -21,7 +21,7 @@ pub struct IndexFile {
 
 impl IndexFile {
     pub fn is_full(&self) -> bool {
-        self.packs.iter().map(|pack| pack.blobs.len()).sum::<usize>() >= FILE_BLOBS
+        self.packs.iter().map(|pack| pack.blobs.len()).sum::<usize>() >= BLOBS_PER_INDEX_FILE
     }
 }
 

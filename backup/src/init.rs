@@ -6,7 +6,7 @@
 use crate::crypto::{Key, random};
 use crate::encoding::{Id, from_json, to_json};
 use crate::error::{Error, Result};
-use crate::storage::{CONFIG, FileKind, Storage, if_found};
+use crate::storage::{CONFIG, FileKind, Storage, ignore_not_found};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -89,7 +89,7 @@ fn try_init(storage: &dyn Storage, password: &str) -> Result<Option<Key>> {
 }
 
 fn read_config(storage: &dyn Storage) -> Result<Option<bytes::Bytes>> {
-    Ok(if_found(storage.read(CONFIG))?.filter(|config| !config.is_empty()))
+    Ok(ignore_not_found(storage.read(CONFIG))?.filter(|config| !config.is_empty()))
 }
 
 fn other_keys(storage: &dyn Storage, own_id: Option<Id>, password: &str) -> Result<Vec<Key>> {
@@ -99,7 +99,7 @@ fn other_keys(storage: &dyn Storage, own_id: Option<Id>, password: &str) -> Resu
 }
 
 fn read_key(storage: &dyn Storage, id: Id, password: &str) -> Result<Option<Key>> {
-    let file = if_found(storage.read(&FileKind::Key.path(id)))?.filter(|file| Id::of(file) == id);
+    let file = ignore_not_found(storage.read(&FileKind::Key.path(id)))?.filter(|file| Id::of(file) == id);
     file.map(|file| Key::from_key_file(&file, password)).transpose()
 }
 

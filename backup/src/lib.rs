@@ -37,7 +37,7 @@ mod writer;
 
 pub use directory::DirectoryStorage;
 pub use error::{Error, Result};
-pub use prune::Pruned;
+pub use prune::PruneOutcome;
 pub use reader::Item;
 pub use repository::Repository;
 pub use s3::{S3Config, S3Storage};

@@ -5,7 +5,7 @@
 
 use crate::encoding::{Id, Time};
 use crate::error::{Error, Result, printable};
-use crate::storage::{FileKind, if_found};
+use crate::storage::{FileKind, ignore_not_found};
 use crate::store::Store;
 use serde::{Deserialize, Serialize};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
@@ -14,7 +14,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 /// Marks our locks. It is not a valid hostname, because restic sends SIGHUP to holders on its own host.
-pub const HOLDER: &str = "an rswarm node";
+pub const LOCK_HOSTNAME: &str = "an rswarm node";
 const REFRESH_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 500 } else { 20_000 });
 const RETRY_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 10 } else { 2000 });
 /// Long enough for the lock of a crashed holder to become stale.
@@ -32,13 +32,17 @@ pub struct LockFile {
 
 impl LockFile {
     pub fn new(exclusive: bool) -> Self {
-        Self { time: Time::now(), exclusive, hostname: HOLDER.to_owned(), pid: std::process::id() }
+        Self { time: Time::now(), exclusive, hostname: LOCK_HOSTNAME.to_owned(), pid: std::process::id() }
     }
 
     /// Our own locks are also stale if they are dated in the future, so that a wrong clock cannot block for long.
     fn is_stale(&self) -> bool {
         let age_seconds = Time::now().0.as_second() - self.time.0.as_second();
-        if self.hostname == HOLDER { !(-50..100).contains(&age_seconds) } else { age_seconds > 30 * 60 }
+        if self.hostname == LOCK_HOSTNAME {
+            !(-50..100).contains(&age_seconds)
+        } else {
+            age_seconds > 30 * 60
+        }
     }
 }
 
@@ -67,7 +71,7 @@ impl Lock {
     }
 
     /// Fails if the last refresh found the lock removed. This makes no request.
-    pub fn check(&self) -> Result<()> {
+    pub fn ensure_not_lost(&self) -> Result<()> {
         let is_lost = self.refresher.as_ref().is_some_and(|(_, thread)| thread.is_finished());
         if is_lost { Err(Error::LockLost) } else { Ok(()) }
     }
@@ -110,7 +114,7 @@ impl Drop for Lock {
 }
 
 fn confirm(store: &Store, id: Id) -> Result<()> {
-    if_found(store.storage.read(&FileKind::Lock.path(id)))?.map(drop).ok_or(Error::LockLost)
+    ignore_not_found(store.storage.read(&FileKind::Lock.path(id)))?.map(drop).ok_or(Error::LockLost)
 }
 
 fn refresh(store: &Store, current: &mut Id, exclusive: bool) -> Result<()> {

@@ -3,7 +3,7 @@
 //! Nothing is removed until the indexes and all remaining snapshots and trees have been read, and all their blobs
 //! located. Unused packs go first, so that a nearly full destination has space for repacking.
 
-use crate::download::{self, BATCH_BYTES, Fetched, TreeCache};
+use crate::download::{self, BATCH_BYTES, FetchedBlob, TreeCache};
 use crate::encoding::Id;
 use crate::error::{Error, Result};
 use crate::index::{Index, IndexFile, Location};
@@ -25,7 +25,7 @@ const REMOVALS_PER_LOCK_CHECK: usize = 60;
 
 /// The outcome of a prune.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Pruned {
+pub enum PruneOutcome {
     /// The snapshots are removed.
     Done {
         /// By how much the packs have shrunk.
@@ -35,10 +35,10 @@ pub enum Pruned {
     Skipped,
 }
 
-pub fn prune(store: &Store, forget: &[String]) -> Result<Pruned> {
+pub fn prune(store: &Store, forget: &[String]) -> Result<PruneOutcome> {
     match Lock::exclusive(store) {
-        Ok(lock) => Ok(Pruned::Done { freed_bytes: Pruner { store, lock }.run(forget)? }),
-        Err(Error::Locked(_)) => Ok(Pruned::Skipped),
+        Ok(lock) => Ok(PruneOutcome::Done { freed_bytes: Pruner { store, lock }.run(forget)? }),
+        Err(Error::Locked(_)) => Ok(PruneOutcome::Skipped),
         Err(error) => Err(error),
     }
 }
@@ -89,7 +89,7 @@ impl Pruner<'_> {
             parallel::map(snapshots, |id| Ok(self.store.load::<Snapshot>(FileKind::Snapshot, *id)?.tree))?;
         let (mut used, mut cache) = (HashSet::new(), TreeCache::default());
         while let Some(id) = trees.pop() {
-            self.lock.check()?;
+            self.lock.ensure_not_lost()?;
             if used.insert((BlobKind::Tree, id)) {
                 for child in tree::parse(id, &cache.read(self.store, index, id)?)? {
                     trees.extend(child.node.subtree);
@@ -102,7 +102,7 @@ impl Pruner<'_> {
 
     fn repack(&self, locations: Vec<Location>) -> Result<u64> {
         let mut uploader = Uploader::new(self.store, HashSet::new())?;
-        self.read_verified(locations, |Fetched { location, ciphertext }| {
+        self.read_verified(locations, |FetchedBlob { location, ciphertext }| {
             uploader.add_encrypted(location.blob.key(), &ciphertext, location.blob.uncompressed_length)
         })?;
         uploader.finish()
@@ -111,7 +111,7 @@ impl Pruner<'_> {
     fn read_verified(
         &self,
         mut locations: Vec<Location>,
-        mut sink: impl FnMut(Fetched) -> Result<()>,
+        mut sink: impl FnMut(FetchedBlob) -> Result<()>,
     ) -> Result<()> {
         locations.sort_unstable_by_key(|location| (location.pack, location.blob.offset));
         let mut bytes = 0;
@@ -120,7 +120,7 @@ impl Pruner<'_> {
             bytes >= BATCH_BYTES
         });
         for batch in batches {
-            self.lock.check()?;
+            self.lock.ensure_not_lost()?;
             for blob in download::fetch(self.store, batch.to_vec())? {
                 blob.decode(self.store)?;
                 sink(blob)?;

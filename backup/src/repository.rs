@@ -2,7 +2,7 @@
 
 use crate::error::{Error, Result, printable};
 use crate::lock::LockFile;
-use crate::prune::{self, Pruned};
+use crate::prune::{self, PruneOutcome};
 use crate::reader::{self, Item};
 use crate::snapshot::{NewSnapshot, Snapshot};
 use crate::storage::{FileKind, Storage};
@@ -78,13 +78,13 @@ impl Repository {
         };
         let is_forgotten = || self.store.list(FileKind::Snapshot).is_ok_and(|ids| !ids.contains(&found));
         match reader::restore(&self.store, &self.store.load(FileKind::Snapshot, found)?, sink) {
-            Err(Error::Damaged(_)) if is_forgotten() => Err(Error::SnapshotNotFound(printable(id))),
+            Err(Error::Damaged(_)) if is_orphaned_copy() => Err(Error::SnapshotNotFound(printable(id))),
             result => result,
         }
     }
 
     /// Removes the snapshots with these full IDs, and the data that no other snapshot needs.
-    pub fn prune(&self, forget: &[String]) -> Result<Pruned> {
+    pub fn prune(&self, forget: &[String]) -> Result<PruneOutcome> {
         prune::prune(&self.store, forget)
     }
 }

@@ -80,7 +80,7 @@ impl FileKind {
 }
 
 /// Turns `NotFound` into `None`.
-pub fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+pub fn ignore_not_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         result => result.map(Some),

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 pub const COMPRESSION_LEVEL: i32 = 3;
 /// The first byte of a compressed document.
-const COMPRESSED: u8 = 2;
+const COMPRESSED_MARKER: u8 = 2;
 
 #[derive(Clone)]
 pub struct Store {
@@ -34,7 +34,7 @@ impl Store {
 
     /// Returns the ID and the size of the new file.
     pub fn save(&self, kind: FileKind, document: &impl Serialize) -> Result<(Id, u64)> {
-        let mut plaintext = vec![COMPRESSED];
+        let mut plaintext = vec![COMPRESSED_MARKER];
         plaintext.extend(zstd::bulk::compress(&to_json(document)?, COMPRESSION_LEVEL)?);
         let bytes = self.key.encrypt(&plaintext)?;
         let (id, size) = (Id::of(&bytes), bytes.len() as u64);
@@ -53,7 +53,7 @@ impl Store {
 }
 
 fn decompress(plaintext: Vec<u8>) -> Option<Vec<u8>> {
-    let Some(compressed) = plaintext.strip_prefix(&[COMPRESSED]) else { return Some(plaintext) };
+    let Some(compressed) = plaintext.strip_prefix(&[COMPRESSED_MARKER]) else { return Some(plaintext) };
     let mut json = Vec::new();
     zstd::Decoder::with_buffer(compressed).ok()?.take(FILE_BYTES_MAX).read_to_end(&mut json).ok()?;
     Some(json)

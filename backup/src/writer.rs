@@ -73,12 +73,12 @@ impl SnapshotWriter {
 
     /// Adds an entry. The root comes first, and the others follow depth-first, sorted by the bytes of their names.
     pub fn add(&mut self, entry: Entry) -> Result<()> {
-        self.step(|writer| writer.add_entry(entry))
+        self.run_unless_failed(|writer| writer.add_entry(entry))
     }
 
     /// Adds contents to the last entry, at increasing offsets. Whatever is not written is a hole.
     pub fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<()> {
-        self.step(|writer| {
+        self.run_unless_failed(|writer| {
             let file =
                 writer.file.as_mut().ok_or_else(|| io::Error::other("the contents belong to no file"))?;
             let end = offset.saturating_add(bytes.len() as u64);
@@ -92,7 +92,7 @@ impl SnapshotWriter {
 
     /// Stores the snapshot, after everything that it refers to.
     pub fn finish(mut self) -> Result<SnapshotInfo> {
-        self.step(|writer| writer.close_until(b""))?;
+        self.run_unless_failed(|writer| writer.close_until(b""))?;
         let root = self.root.take().ok_or_else(|| Error::invalid_entry(b"", "the root is missing"))?;
         let tree = self.root_tree.save(&mut self.uploader)?;
         self.lock.confirm()?;
@@ -109,11 +109,11 @@ impl SnapshotWriter {
         Ok(snapshot.info(id))
     }
 
-    fn step(&mut self, action: impl FnOnce(&mut Self) -> Result<()>) -> Result<()> {
+    fn run_unless_failed(&mut self, action: impl FnOnce(&mut Self) -> Result<()>) -> Result<()> {
         if self.has_failed {
             return Err(io::Error::other("the backup has already failed").into());
         }
-        self.lock.check().and_then(|()| action(self)).inspect_err(|_| self.has_failed = true)
+        self.lock.ensure_not_lost().and_then(|()| action(self)).inspect_err(|_| self.has_failed = true)
     }
 
     fn add_entry(&mut self, entry: Entry) -> Result<()> {

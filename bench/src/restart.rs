@@ -105,7 +105,7 @@ fn raft_member_of(state: &State, base: &Path) -> Result<(LogLocation, Member)> {
 fn dialer(node: &str) -> Result<Arc<Dialer>> {
     let now = SystemTime::now();
     let root = RootCa::generate("bench", now)?;
-    let (key, request) = ca::request()?;
+    let (key, request) = ca::generate_key_and_csr()?;
     let cert = root.sign(&request, node, "bench", now, Duration::from_secs(3600))?;
     let credentials = Credentials::new(&cert, &root.cert_pem, &key)?;
     Ok(Arc::new(Dialer::new(credentials, "bench".into())?))

@@ -6,7 +6,7 @@ use std::sync::{Mutex, OnceLock};
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use rswarm_containers::image::Platform;
-use rswarm_dockerfile::{CopySource, ImageName, Mount, Operation, Plan, Planned, Source, Stage};
+use rswarm_dockerfile::{CopySource, ImageName, Mount, Operation, Plan, PlanOutcome, Source, Stage};
 use rswarm_proto::v1 as pb;
 
 use crate::cache::Cache;
@@ -33,7 +33,7 @@ pub struct Build<'a> {
 }
 
 pub fn serve(builder: &Builder, node: &dyn Node, session: &Session, request: &pb::BuildStart) {
-    let result = without_panic(|| {
+    let result = catch_panic(|| {
         let _active = builder.cache.begin_build()?;
         let build = Build::prepare(builder, node, session, request)?;
         build.run_stages();
@@ -70,8 +70,8 @@ impl<'a> Build<'a> {
         let (options, mut images, mut configs) = (settings.plan_options(), BTreeMap::new(), BTreeMap::new());
         let plan = loop {
             match rswarm_dockerfile::plan(&request.dockerfile, &options, &configs) {
-                Ok(Planned::Complete(plan)) => break plan,
-                Ok(Planned::NeedsImages(names)) => {
+                Ok(PlanOutcome::Complete(plan)) => break plan,
+                Ok(PlanOutcome::NeedsImages(names)) => {
                     for (name, lines) in names {
                         let image = BaseImage::load(&builder.images, node, session, &settings, &name, lines)?;
                         configs.insert(name.clone(), image.config());
@@ -126,7 +126,7 @@ impl<'a> Build<'a> {
                 };
                 let run = move || {
                     let _runtime = self.session.runtime.enter();
-                    finish(without_panic(|| stage::run(self, stage)));
+                    finish(catch_panic(|| stage::run(self, stage)));
                 };
                 if let Err(error) =
                     std::thread::Builder::new().name("build-stage".into()).spawn_scoped(scope, run)
@@ -146,7 +146,7 @@ impl Drop for Build<'_> {
 }
 
 /// Turns a panic into an error, since the client and other stages wait for the result.
-fn without_panic<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
+fn catch_panic<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
     catch_unwind(AssertUnwindSafe(work))
         .unwrap_or_else(|_| Err(anyhow!("internal error: see the daemon's log")))
 }

@@ -178,7 +178,7 @@ impl Uploader<'_> {
             self.cache.check_space(total)?;
             let mut report = |bytes| {
                 done_bytes += bytes;
-                progress.transferred(done_bytes, total);
+                progress.report_transfer(done_bytes, total);
             };
             files.chunks_mut(FILES_PER_REQUEST).try_for_each(|files| self.upload_batch(files, &mut report))
         })

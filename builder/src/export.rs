@@ -38,7 +38,7 @@ pub fn export(build: &Build, rootfs: &Rootfs) -> Result<pb::BuildResult> {
         };
         let (session, done_bytes) = (build.session, AtomicU64::new(0));
         let report = |bytes| {
-            progress.transferred(done_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes, 0);
+            progress.report_transfer(done_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes, 0);
             session.check_canceled().map_err(io::Error::other)
         };
 

@@ -113,7 +113,7 @@ fn pull(
             let mut layers = lock(&layers);
             layers.insert(layer, (done, total));
             let sum = |part: fn(&(u64, u64)) -> u64| layers.values().map(part).fold(0, u64::saturating_add);
-            progress.transferred(sum(|layer| layer.0), sum(|layer| layer.1));
+            progress.report_transfer(sum(|layer| layer.0), sum(|layer| layer.1));
         }
     };
     session.wait(node.fetch_image(reference, platform, credentials.as_deref(), &report))?

@@ -65,7 +65,7 @@ pub struct Builder {
 }
 
 /// Whether a container or an image lease belongs to the builder.
-pub fn is_step(container_id: &str) -> bool {
+pub fn is_builder_owned(container_id: &str) -> bool {
     container_id.starts_with(ID_PREFIX)
 }
 
@@ -73,7 +73,7 @@ impl Builder {
     /// Opens the cache, and removes what the builds of an earlier daemon left behind.
     pub fn open(config: Config, executor: Executor, images: Store) -> BoxFuture<'static, Result<Self>> {
         Box::pin(async move {
-            for container in executor.list().iter().filter(|container| is_step(&container.id)) {
+            for container in executor.list().iter().filter(|container| is_builder_owned(&container.id)) {
                 if let Err(error) = executor.remove(&container.id).await {
                     tracing::warn!("cannot remove a step of an interrupted build: {error}");
                 }
@@ -82,7 +82,7 @@ impl Builder {
                 images
                     .leases()?
                     .keys()
-                    .filter(|holder| is_step(holder))
+                    .filter(|holder| is_builder_owned(holder))
                     .try_for_each(|holder| images.release(holder))?;
                 let caches =
                     Partitions::open(&config.directory, config.cache_bytes_max).with_context(|| {

@@ -747,7 +747,8 @@ fn check_failures_stop_updates(step: &Step<'_>) -> CheckResult {
     for change in &step.proposal.changes {
         let Change::CreateTask(new) = change else { continue };
         let Some(service) = before.service(new.service) else { continue };
-        let Some(status) = service.update_status.as_ref().filter(|status| status.state.is_moving()) else {
+        let Some(status) = service.update_status.as_ref().filter(|status| status.state.is_in_progress())
+        else {
             continue;
         };
         let config = if status.state.is_rollback() { &service.spec.rollback } else { &service.spec.update };

@@ -71,8 +71,9 @@ impl Args {
                 format_utc(WallTime(response.incomplete_until_ms))
             )])?;
         }
-        let rows =
-            records.iter().map(|it| rswarm_formats::docker::audit::record(it).with("Caller", caller(it)));
+        let rows = records
+            .iter()
+            .map(|it| rswarm_formats::docker::audit::record(it).with("Caller", format_caller(it)));
         cx.print(&LISTING.print(&Vec::from_iter(rows), "ID", &self.options)?)
     }
 
@@ -87,7 +88,7 @@ impl Args {
     }
 }
 
-fn caller(record: &AuditRecord) -> String {
+fn format_caller(record: &AuditRecord) -> String {
     let verified = match record.kind {
         IdentityKind::User => record.name.clone(),
         kind if record.name.is_empty() => kind.to_string(),

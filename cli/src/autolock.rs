@@ -53,7 +53,7 @@ impl Unlock {
 impl UnlockKey {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         if self.rotate {
-            return change(cx, Action::Rotate, self.quiet).await;
+            return change_autolock(cx, Action::Rotate, self.quiet).await;
         }
         let mut client = cx.client().await?;
         let response = client.autolock.get_unlock_key(pb::GetUnlockKeyRequest {}).await;
@@ -75,11 +75,11 @@ impl AutolockOptions {
 
     pub async fn apply(self, cx: &mut Context) -> Result<()> {
         let Some(is_on) = self.autolock else { return Ok(()) };
-        change(cx, if is_on { Action::Enable } else { Action::Disable }, false).await
+        change_autolock(cx, if is_on { Action::Enable } else { Action::Disable }, false).await
     }
 }
 
-async fn change(cx: &mut Context, action: Action, quiet: bool) -> Result<()> {
+async fn change_autolock(cx: &mut Context, action: Action, quiet: bool) -> Result<()> {
     let mut client = cx.client().await?;
     let response = client.autolock.change_autolock(pb::ChangeAutolockRequest { action: action.into() }).await;
     // The key is in effect already, so the user needs it whatever happens next.

@@ -89,7 +89,7 @@ impl Compose {
         let mut client = cx.client().await?;
         match command {
             TasksCommand::Ps { services, all, names, options } => {
-                options.check()?;
+                options.validate_filters()?;
                 let set = short_names::select(&mut client, &project, &services).await?;
                 let mut listed = cron_jobs::tasks(&mut client, &set).await?;
                 listed

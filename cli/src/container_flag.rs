@@ -9,7 +9,7 @@ pub(crate) struct ContainerFlag {
 
 impl ContainerFlag {
     /// Adds the container to the name of a task or service. Unlike a new field, an older manager rejects this form.
-    pub(crate) fn select_in(&self, object: &str) -> String {
+    pub(crate) fn qualify_name(&self, object: &str) -> String {
         self.container.as_ref().map_or_else(|| object.to_owned(), |name| format!("{object}:{name}"))
     }
 }

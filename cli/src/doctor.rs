@@ -52,7 +52,7 @@ impl Doctor {
             }
             None => None,
         };
-        let report = self.check(cx).await.context("cannot check the machine")?;
+        let report = self.run_checks(cx).await.context("cannot check the machine")?;
         let text = render(&report.checks);
         match &self.format {
             Some(format) => cx.print(&inspect::print(
@@ -80,7 +80,7 @@ impl Doctor {
     }
 
     /// Runs the checks, preferably through a running daemon, which has the necessary configuration and privileges.
-    async fn check(&self, cx: &mut Context) -> Result<pb::MachineChecks> {
+    async fn run_checks(&self, cx: &mut Context) -> Result<pb::MachineChecks> {
         let mut client = match cx.connect(None).await {
             Ok(client) => client,
             Err(error) if error.code == tonic::Code::Unavailable && !cx.is_remote() => {

@@ -5,7 +5,7 @@ use crate::output::terminal::Output;
 use crate::remote::Target;
 use crate::service::apply_plan::wait_for_plan;
 use crate::service::wait::{self, WaitOptions, WaitTarget};
-use crate::waiting::{EMBEDDED, Retries};
+use crate::waiting::{EMBEDDED, RetryTimer};
 use crate::{Client, Command, Context, Failure, pb};
 use anyhow::Result;
 use clap::{FromArgMatches as _, Subcommand as _};
@@ -71,7 +71,7 @@ async fn wait_for_drain(
     node: &str,
     places: &[pb::rehearsal::Place],
 ) -> Result<()> {
-    let (started_at, mut progress, mut retries) = (Instant::now(), cx.new_progress(), Retries::default());
+    let (started_at, mut progress, mut retries) = (Instant::now(), cx.new_progress(), RetryTimer::default());
     // The name of a canary task has a suffix.
     let changed = places.iter().filter(|it| it.fate() != Fate::Stays);
     let changed = BTreeSet::from_iter(changed.filter_map(|it| it.name.split(' ').next()));
@@ -85,7 +85,7 @@ async fn wait_for_drain(
                 continue;
             }
         };
-        retries = Retries::default();
+        retries = RetryTimer::default();
         tasks.retain(|task| task.node_id == node);
         let lines = Vec::from_iter(tasks.iter().map(|task| format!("{}: {}", task.name, task.why)));
         if !tasks.iter().any(leaves) || started_at.elapsed() > DRAIN_TIMEOUT {

@@ -67,7 +67,7 @@ const EVENT_TYPES: [&str; 16] = [
 ];
 
 /// Rejects filters that can never match. The mistake would go unnoticed in a command that waits for events.
-fn check(filters: &[Filter]) -> Result<()> {
+fn validate_filters(filters: &[Filter]) -> Result<()> {
     filter::validate_keys(filters, &FILTER_KEYS)?;
     filter::validate_values(filters, "type", &EVENT_TYPES)?;
     filter::validate_values(filters, "scope", &["swarm", "local"])
@@ -76,7 +76,7 @@ fn check(filters: &[Filter]) -> Result<()> {
 impl Events {
     pub async fn run(mut self, cx: &mut Context) -> Result<()> {
         self.filters.append(&mut self.more);
-        check(&self.filters)?;
+        validate_filters(&self.filters)?;
         let now = now_ms();
         let moment = |text: &Option<String>| {
             let moment = text.as_deref().map(|text| parse_time_ms(text, now)).transpose();
@@ -138,7 +138,7 @@ fn service_name(event: &pb::Event) -> &str {
 
 /// Whether an event has the wanted action. As in Docker, `health_status` also matches
 /// `health_status: healthy`.
-fn is_action(action: &str, expected: &str) -> bool {
+fn action_matches(action: &str, expected: &str) -> bool {
     action == expected || action.split_once(':').is_some_and(|(kind, _)| kind == expected)
 }
 
@@ -149,7 +149,7 @@ fn matches(event: &pb::Event, filters: &[Filter]) -> bool {
     let tasks = ["container", "task"];
     let (id, name) = (event.id.as_str(), event.name.as_str());
     filter::matches_any(filters, "type", |kind| event.r#type == kind)
-        && filter::matches_any(filters, "event", |action| is_action(&event.action, action))
+        && filter::matches_any(filters, "event", |action| action_matches(&event.action, action))
         && filter::matches_any(filters, "scope", |scope| scope == "swarm")
         && filter::matches_any(filters, "network", |value| matches_object(&["network"], id, name, value))
         && filter::matches_any(filters, "secret", |value| matches_object(&["secret"], id, name, value))
@@ -228,12 +228,12 @@ mod tests {
 
     #[test]
     fn filters_that_cannot_match_are_rejected() {
-        let check = |text: &str| check(&[text.parse().expect(text)]);
+        let validate_filters = |text: &str| validate_filters(&[text.parse().expect(text)]);
         for possible in ["type=service", "type=swarm", "type=image", "scope=swarm", "service=web"] {
-            check(possible).expect(possible);
+            validate_filters(possible).expect(possible);
         }
         for impossible in ["type=servcie", "scope=world", "kind=service"] {
-            check(impossible).expect_err(impossible);
+            validate_filters(impossible).expect_err(impossible);
         }
     }
 

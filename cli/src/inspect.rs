@@ -100,9 +100,9 @@ impl ObjectKind {
 
     async fn find_object(self, client: &mut Client, name: &str) -> Result<Option<FoundObject>> {
         let names = vec![name.to_owned()];
-        let make_object = |view: Value, id: String, its_name: &str| FoundObject {
+        let make_object = |view: Value, id: String, object_name: &str| FoundObject {
             view,
-            is_exact: id == name || its_name == name,
+            is_exact: id == name || object_name == name,
         };
         Ok(match self {
             Self::Task => {

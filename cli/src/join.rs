@@ -37,7 +37,7 @@ impl Join {
         let started = ensure_daemon(cx, &self.daemon)?;
         let request = pb::JoinRequest {
             token: self.token,
-            addrs: self.addrs.iter().map(|addr| with_port(addr)).collect(),
+            addrs: self.addrs.iter().map(|addr| with_default_port(addr)).collect(),
             advertise_addr: self.advertise_addr.unwrap_or_default(),
             listen_addr: self.listen_addr,
             availability: pb::Availability::from(self.availability).into(),
@@ -71,7 +71,7 @@ fn check_token(token: &str) -> Result<(), Failure> {
 }
 
 /// The address with the default port, if it has none.
-fn with_port(addr: &str) -> String {
+fn with_default_port(addr: &str) -> String {
     let has_port = match addr.rsplit_once(':') {
         Some((host, port)) => port.parse::<u16>().is_ok() && (!host.contains(':') || host.ends_with(']')),
         None => false,
@@ -106,7 +106,7 @@ mod tests {
             ("fd00::1", "[fd00::1]:2377"),
             ("[fd00::1]:99", "[fd00::1]:99"),
         ] {
-            assert_eq!(with_port(addr), with);
+            assert_eq!(with_default_port(addr), with);
         }
     }
 }

@@ -74,8 +74,8 @@ pub mod for_ui {
     pub use crate::service::dry_run::{
         diff as plan_diff, file as plan_file, format_task_changes, volume_move_lines,
     };
-    pub use crate::service::inspect::mount as format_mount;
-    pub use crate::service::results::line as result_line;
+    pub use crate::service::inspect::describe_mount as format_mount;
+    pub use crate::service::results::format_result as result_line;
     pub use crate::service::update::build_request as update_request;
     pub use crate::stack::project::validate_name as checked_project_name;
     pub use crate::stack::request::{DeployMode, ResolveImage, request};

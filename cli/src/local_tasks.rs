@@ -11,7 +11,7 @@ use rswarm_proto::errors::Reason;
 use tonic::{Code, Status};
 
 /// Whether the error only means that no leader is reachable.
-pub(crate) fn is_without_leader(status: &Status) -> bool {
+pub(crate) fn is_leader_unreachable(status: &Status) -> bool {
     status.code() == Code::Unavailable || Reason::from_status(status) == Some(Reason::NotManager)
 }
 
@@ -40,9 +40,9 @@ pub(crate) async fn logs(
     let pb::ListContainersResponse { mut containers, hostname, .. } = response.into_inner();
     let (target, name) = split_container_name(&request.of);
     containers.retain(|candidate| is_selected(candidate, name));
-    let is_of_service =
+    let belongs_to_service =
         |candidate: &&pb::Container| candidate.name.rsplit_once('.').is_some_and(|(name, _)| name == target);
-    let mut chosen: Vec<_> = containers.iter().filter(is_of_service).collect();
+    let mut chosen: Vec<_> = containers.iter().filter(belongs_to_service).collect();
     let mut note = None;
     if chosen.is_empty() {
         chosen.extend(
@@ -61,7 +61,7 @@ pub(crate) async fn logs(
     let mut streams = Vec::new();
     for container in chosen {
         let &pb::LogsRequest { follow, tail, since_ms, until_ms, .. } = request;
-        let of_task = pb::TaskLogsRequest {
+        let task_request = pb::TaskLogsRequest {
             task_id: container.task.clone(),
             follow,
             tail,
@@ -69,7 +69,7 @@ pub(crate) async fn logs(
             until_ms,
             filter: None,
         };
-        let lines = client.containers.task_logs(of_task).await.into_message()?;
+        let lines = client.containers.task_logs(task_request).await.into_message()?;
         let (task_id, task_name) = (container.task.clone(), container.name.clone());
         let origin = pb::LogLine { task_id, task_name, node_name: hostname.clone(), ..Default::default() };
         streams.push(lines.map(move |line| {

@@ -62,7 +62,7 @@ impl Logs {
 
     fn search_request(&self, target: Option<&str>) -> Result<pb::SearchLogsRequest> {
         let pb::LogsRequest { follow, tail, since_ms, until_ms, .. } = self.options.request()?;
-        let selected = self.options.container.select_in(target.unwrap_or_default());
+        let selected = self.options.container.qualify_name(target.unwrap_or_default());
         let (name, container) = split_container_name(&selected);
         Ok(pb::SearchLogsRequest {
             of: Vec::from_iter(target.map(|_| name.to_owned())),

@@ -1,7 +1,7 @@
 //! `rswarm restart web`, as `docker compose restart`
 
 use crate::Context;
-use crate::service::update::{find, send};
+use crate::service::update::{find, send_update};
 use crate::service::wait::{self, WaitTarget};
 use crate::stack::project_options::ProjectOptions;
 use crate::stack::short_names;
@@ -52,7 +52,7 @@ impl Restart {
         for (name, service) in &services {
             let mut spec = service.spec.clone();
             Arc::make_mut(&mut spec.task).force += 1;
-            let updated = send(&mut client, service, &spec)
+            let updated = send_update(&mut client, service, &spec)
                 .await
                 .with_context(|| format!("cannot restart `{name}`"))?;
             cx.print_warnings(&updated.warnings)?;

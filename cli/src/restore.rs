@@ -84,7 +84,7 @@ impl Restore {
         };
         let error_context = || format!("cannot restore from {name}");
         let head = Preamble::read(&mut input).with_context(error_context)?;
-        let key = self.key(cx, &head.header)?;
+        let key = self.read_backup_key(cx, &head.header)?;
         let started = ensure_daemon(cx, &self.daemon)?;
         let settings = pb::RestoreHead { key: key.as_bytes().to_vec().into(), ..self.settings() };
         let mut client = cx.client().await?;
@@ -152,7 +152,7 @@ impl Restore {
         }
     }
 
-    fn key(&self, cx: &mut Context, header: &BackupHeader) -> Result<BackupKey> {
+    fn read_backup_key(&self, cx: &mut Context, header: &BackupHeader) -> Result<BackupKey> {
         match &header.passphrase {
             Some(kdf) => {
                 if self.recovery_key_file.is_some() {

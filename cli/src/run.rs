@@ -138,8 +138,8 @@ fn into_standalone_job(mut spec: ServiceSpec, is_attached: bool) -> ServiceSpec 
     spec.mode = Mode::ReplicatedJob { completions: 1, max_concurrent: 0, deadline: Duration::ZERO };
     let task = Arc::make_mut(&mut spec.task);
     task.restart.condition = RestartCondition::None;
-    let profile = &mut main_container(task).options;
-    (profile.standalone, profile.awaits_listener) = (true, is_attached);
+    let runtime_options = &mut main_container(task).options;
+    (runtime_options.standalone, runtime_options.awaits_listener) = (true, is_attached);
     spec
 }
 
@@ -209,8 +209,13 @@ mod tests {
         assert_eq!(spec.task.restart.condition, RestartCondition::None);
         let container = &spec.task.containers[0];
         assert_eq!(container.args, ["sh", "-c", "exit 3"]);
-        let profile = &container.options;
-        assert!(container.tty && profile.stdin && profile.standalone && profile.awaits_listener);
+        let runtime_options = &container.options;
+        assert!(
+            container.tty
+                && runtime_options.stdin
+                && runtime_options.standalone
+                && runtime_options.awaits_listener
+        );
     }
 
     #[test]

@@ -76,7 +76,7 @@ pub fn ensure_daemon(cx: &mut crate::Context, options: &DaemonOptions) -> Result
 }
 
 /// The error for a command that would use a machine without Linux as a node.
-pub fn needs_linux() -> anyhow::Error {
+pub fn linux_required_error() -> anyhow::Error {
     Failure::usage_error("this machine cannot be a node, because it does not run Linux")
         .with_help("select a node with `rswarm -H ssh://USER@HOST`")
         .into()
@@ -89,12 +89,12 @@ fn ensure_local_daemon(socket: &Path, options: &DaemonOptions, err: &mut dyn Wri
     let uses_systemd = !options.no_systemd && has_default_paths && unit::is_systemd_usable();
     if UnixStream::connect(socket).is_ok() {
         if uses_systemd {
-            unit::enable_running(err)?;
+            unit::enable_for_running_daemon(err)?;
         }
         return Ok(StartMethod::AlreadyRunning);
     }
     if !cfg!(target_os = "linux") {
-        return Err(needs_linux());
+        return Err(linux_required_error());
     }
     if uses_systemd && let Some(setup) = unit::UnitSetup::run(err)? {
         let help = "check its log with `journalctl -u rswarm`";

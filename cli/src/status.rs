@@ -45,11 +45,11 @@ fn is_healthy(status: &pb::StatusResponse, min_severity: SeverityArg) -> bool {
         SeverityArg::Degraded => Severity::Degraded,
         SeverityArg::Outage => Severity::Outage,
     };
-    let counts = |problem: &pb::Problem| {
+    let is_severe_enough = |problem: &pb::Problem| {
         Severity::of(&problem.severity).is_none_or(|severity| severity <= min_severity)
     };
     // Daemons of the first release send only unstructured messages.
-    let has_problem = status.problem_details.iter().any(counts)
+    let has_problem = status.problem_details.iter().any(is_severe_enough)
         || (status.problem_details.is_empty() && !status.problems.is_empty());
     status.state() == pb::status_response::State::Active && status.quorum && !has_problem
 }
@@ -105,13 +105,13 @@ fn render(status: &pb::StatusResponse, backups: Option<&BackupPolicies>, now_ms:
             .into()),
         State::Pending => {
             let mut text = "This node belongs to a cluster but has not reached it yet.\n".to_owned();
-            list(&mut text, "What is wrong", &status.problems);
+            append_list(&mut text, "What is wrong", &status.problems);
             Ok(text)
         }
         State::Error if !status.remedies.is_empty() => {
             let mut text = "This node is not participating in its cluster.\n".to_owned();
-            list(&mut text, "What is wrong", &status.problems);
-            list(&mut text, "What to do", &status.remedies);
+            append_list(&mut text, "What is wrong", &status.problems);
+            append_list(&mut text, "What to do", &status.remedies);
             Ok(text)
         }
         State::Error | State::Unspecified => Ok(format!(
@@ -187,10 +187,10 @@ fn format_active_status(
     }
     match status.problem_details.as_slice() {
         // Daemons of the first release send only unstructured messages.
-        [] => list(&mut text, "What is wrong", &status.problems),
-        _ => problems::list(&mut text, status, now_ms),
+        [] => append_list(&mut text, "What is wrong", &status.problems),
+        _ => problems::append_list(&mut text, status, now_ms),
     }
-    list(&mut text, "What to do", &status.remedies);
+    append_list(&mut text, "What to do", &status.remedies);
     if let Some(capacity) = spare_capacity {
         headroom::write_details(&mut text, capacity);
     }
@@ -250,7 +250,7 @@ fn node_table(status: &pb::StatusResponse, nodes: &[Node], now_ms: u64) -> Resul
 }
 
 /// Appends a list under a heading, unless the list is empty.
-fn list(text: &mut String, heading: &str, lines: &[String]) {
+fn append_list(text: &mut String, heading: &str, lines: &[String]) {
     if !lines.is_empty() {
         text.push_str(&format!("\n{heading}:\n"));
     }

@@ -36,12 +36,12 @@ pub struct Waiting {
 
 impl Waiting {
     /// Waits for `work`. Fails with `help` at the timeout or on Ctrl-C.
-    pub async fn limit<T>(&self, work: impl Future<Output = Result<T>>, help: &str) -> Result<T> {
-        self.limit_since(Instant::now(), work, help).await
+    pub async fn run_with_timeout<T>(&self, work: impl Future<Output = Result<T>>, help: &str) -> Result<T> {
+        self.run_with_timeout_since(Instant::now(), work, help).await
     }
 
-    /// Like [`limit`](Self::limit), for a command that has been waiting since `started_at`.
-    pub async fn limit_since<T>(
+    /// Like [`run_with_timeout`](Self::run_with_timeout), for a command that has been waiting since `started_at`.
+    pub async fn run_with_timeout_since<T>(
         &self,
         started_at: Instant,
         work: impl Future<Output = Result<T>>,
@@ -65,11 +65,11 @@ impl Waiting {
 
 /// Consecutive failures of a call.
 #[derive(Debug, Default)]
-pub struct Retries {
+pub struct RetryTimer {
     since: Option<Instant>,
 }
 
-impl Retries {
+impl RetryTimer {
     /// Waits until the next attempt, if a leader change or a restart can explain the error.
     pub async fn wait(&mut self, error: rswarm_client::Error) -> Result<(), Failure> {
         use Code::{Aborted, Cancelled, DeadlineExceeded, Internal, Unavailable, Unknown};

@@ -28,7 +28,7 @@ pub async fn fetch_task_services(
 }
 
 /// Removes the runs of cron jobs from a list of services.
-pub fn remove_runs(list: &mut pb::ListServicesResponse) {
+pub fn remove_cron_runs(list: &mut pb::ListServicesResponse) {
     let mut services = list.services.iter();
     list.statuses.retain(|_| services.next().is_some_and(|service| service.run_of.is_none()));
     list.services.retain(|service| service.run_of.is_none());

@@ -14,7 +14,7 @@ const DEFAULT_FEATURE_LEVEL: u32 = 5;
 ///
 /// # Errors
 /// If the daemon is too old.
-pub async fn check(channel: Connection, path: &str, body: &[u8]) -> Result<(), Status> {
+pub async fn check_daemon_support(channel: Connection, path: &str, body: &[u8]) -> Result<(), Status> {
     let needed = request_level::required_level(path, body);
     if needed <= DEFAULT_FEATURE_LEVEL {
         return Ok(());

@@ -132,7 +132,7 @@ async fn send_once(mut channel: Connection, request: http::Request<Body>) -> Res
 async fn send_checked(channel: Connection, request: http::Request<Body>) -> Result<HttpResponse, Status> {
     let (head, body) = request.into_parts();
     let body = body.collect().await?.to_bytes();
-    newer_options::check(channel.clone(), head.uri.path(), &body).await?;
+    newer_options::check_daemon_support(channel.clone(), head.uri.path(), &body).await?;
     send_once(channel, http::Request::from_parts(head, Body::new(Full::new(body)))).await
 }
 
@@ -143,17 +143,19 @@ async fn send_with_retries(
 ) -> Result<HttpResponse, Status> {
     let (head, body) = request.into_parts();
     let body = body.collect().await?.to_bytes();
-    newer_options::check(channel.clone(), head.uri.path(), &body).await?;
+    newer_options::check_daemon_support(channel.clone(), head.uri.path(), &body).await?;
     let build_request = || http::Request::from_parts(head.clone(), Body::new(Full::new(body.clone())));
-    let mut lost: Option<Instant> = None;
+    let mut disconnected_at: Option<Instant> = None;
     loop {
         match send_buffered(channel.clone(), build_request()).await {
             Some(response) => return Ok(response),
-            None if lost.is_some_and(|lost| lost.elapsed() > RECONNECT_TIMEOUT) => {
+            None if disconnected_at
+                .is_some_and(|disconnected_at| disconnected_at.elapsed() > RECONNECT_TIMEOUT) =>
+            {
                 return Err(disconnected_error(head.uri.path()));
             }
             None => {
-                lost.get_or_insert_with(Instant::now);
+                disconnected_at.get_or_insert_with(Instant::now);
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
         }

@@ -54,14 +54,14 @@ impl FromStr for SshAddress {
             None => (host, None),
         };
         let ipv6 = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-        if !ipv6.map_or(is_plain(host, ""), |address| is_plain(address, ":%")) {
+        if !ipv6.map_or(is_shell_safe(host, ""), |address| is_shell_safe(address, ":%")) {
             return Err(invalid("invalid host"));
         }
-        if user.is_some_and(|user| !is_plain(user, "@")) {
+        if user.is_some_and(|user| !is_shell_safe(user, "@")) {
             return Err(invalid("invalid user (passwords are not supported)"));
         }
         let socket = Some(socket).filter(|path| path.len() > 1);
-        if socket.is_some_and(|path| !is_plain(path, "/")) {
+        if socket.is_some_and(|path| !is_shell_safe(path, "/")) {
             return Err(invalid("the socket path may contain only letters, digits and `/._-+`"));
         }
         if socket.is_some_and(|path| path.ends_with("/docker.sock")) {
@@ -112,7 +112,7 @@ async fn dial(address: &SshAddress) -> Result<BufReader<UnixStream>> {
     let failed =
         |reason: &str| Error::new(Code::Unavailable, format!("cannot connect to {address}: {reason}"));
     let (mut ssh, stream) = spawn(address).map_err(|error| failed(&error.to_string()))?;
-    let stderr = tokio::spawn(read_errors(ssh.stderr.take().expect("it is piped")));
+    let stderr = tokio::spawn(read_stderr(ssh.stderr.take().expect("it is piped")));
     let (mut stream, mut line) = (BufReader::new(stream).take(OUTPUT_BYTES_MAX), Vec::new());
     while stream.read_until(b'\n', &mut line).await.is_ok_and(|count| count > 0) {
         if line.ends_with(GREETING) {
@@ -164,7 +164,7 @@ fn ssh_arguments(address: &SshAddress) -> Vec<String> {
 }
 
 /// Reads the pipe to its end, so that `ssh` never blocks on it, and returns the first part.
-async fn read_errors(mut pipe: ChildStderr) -> String {
+async fn read_stderr(mut pipe: ChildStderr) -> String {
     let mut output = Vec::new();
     // After a read error, the output so far is still the best explanation.
     let _ = (&mut pipe).take(OUTPUT_BYTES_MAX).read_to_end(&mut output).await;
@@ -173,7 +173,7 @@ async fn read_errors(mut pipe: ChildStderr) -> String {
 }
 
 /// Whether neither `ssh` nor a shell gives `text` a special meaning.
-fn is_plain(text: &str, also_allowed: &str) -> bool {
+fn is_shell_safe(text: &str, also_allowed: &str) -> bool {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-+".contains(c) || also_allowed.contains(c);
     !text.is_empty() && !text.starts_with('-') && text.chars().all(is_allowed)
 }

@@ -111,10 +111,10 @@ impl ApiAddress {
             tls.connect(ServerName::try_from(API_SERVER_NAME).map_err(io::Error::other)?, stream).await
         };
         let connected = tokio::time::timeout(CONNECT_TIMEOUT, handshake).await;
-        connected.unwrap_or_else(|elapsed| Err(elapsed.into())).map_err(|error| self.explain(&error))
+        connected.unwrap_or_else(|elapsed| Err(elapsed.into())).map_err(|error| self.connect_error(&error))
     }
 
-    fn explain(&self, error: &io::Error) -> Error {
+    fn connect_error(&self, error: &io::Error) -> Error {
         match error.get_ref().and_then(|cause| cause.downcast_ref()) {
             Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => Error::new(
                 Code::Unauthenticated,

@@ -38,7 +38,7 @@ pub async fn probe(path: &Path) -> io::Result<()> {
     // Resolve the path one file system at a time, so that a symlink to a hung mount does not use up a thread of the
     // healthy file system that contains the symlink.
     loop {
-        let (mount, mounts) = (mounts.mount_point_of(&walk.next()).to_owned(), mounts.clone());
+        let (mount, mounts) = (mounts.mount_point_of(&walk.next_path()).to_owned(), mounts.clone());
         let pool = mount.to_string_lossy().into_owned();
         match crate::host_path::run(&pool, move || walk.resolve_within(&mount, &mounts)).await?? {
             Some(rest) => walk = rest,
@@ -136,7 +136,7 @@ impl PathResolver {
     }
 
     /// The path that the next step touches.
-    fn next(&self) -> PathBuf {
+    fn next_path(&self) -> PathBuf {
         match self.remaining.last() {
             Some(name) if name == ".." => self.resolved.parent().unwrap_or(&self.resolved).to_owned(),
             Some(name) => self.resolved.join(name),
@@ -147,7 +147,7 @@ impl PathResolver {
     /// Resolves components until the path leaves `mount`, and returns the remainder; `None` if it is fully resolved.
     fn resolve_within(mut self, mount: &Path, mounts: &MountTable) -> io::Result<Option<Self>> {
         loop {
-            let next = self.next();
+            let next = self.next_path();
             if mounts.mount_point_of(&next) != mount {
                 return Ok(Some(self));
             }

@@ -20,14 +20,14 @@ use crate::files;
 pub fn open(layers: &[PathBuf], tmp: &Path) -> io::Result<OwnedFd> {
     const MOUNT_METHODS: [MountMethod; 2] = [mount_per_layer, mount_legacy];
     let first = usize::from(!overlay_supports_lowerdir_append());
-    open_in(layers, tmp, &MOUNT_METHODS[first..])
+    open_with_methods(layers, tmp, &MOUNT_METHODS[first..])
 }
 
 /// A method of mounting layers. The second argument is a directory that it can use as a mount point.
 type MountMethod = fn(&[&Path], &Path) -> io::Result<OwnedFd>;
 
 /// Opens the tree with the first method that works.
-fn open_in(layers: &[PathBuf], tmp: &Path, methods: &[MountMethod]) -> io::Result<OwnedFd> {
+fn open_with_methods(layers: &[PathBuf], tmp: &Path, methods: &[MountMethod]) -> io::Result<OwnedFd> {
     // Add an empty bottom layer: overlayfs needs at least two layers, and does not honor whiteouts in the lowest.
     let lowest = tmp.join("nothing");
     fs::create_dir_all(&lowest)?;
@@ -116,7 +116,7 @@ mod tests {
             .unwrap();
         let tmp = directory.path().join("tmp");
         for method in [mount_per_layer as MountMethod, mount_legacy] {
-            let tree = open_in(&layers, &tmp, &[method]).unwrap();
+            let tree = open_with_methods(&layers, &tmp, &[method]).unwrap();
             assert_eq!(read(&tree, "srv/all").as_deref(), Some("0"), "the topmost layer wins");
             assert_eq!(read(&tree, "srv/126").as_deref(), Some(""));
             assert_eq!(read(&tree, "srv/5"), None, "a layer above has removed it");
@@ -137,7 +137,7 @@ mod tests {
         fs::write(layer.join("file"), "text").unwrap();
         let rejects: MountMethod = |_, _| Err(io::Error::from_raw_os_error(nix::libc::EINVAL));
         let tmp = directory.path().join("tmp");
-        let tree = open_in(&[layer], &tmp, &[rejects, mount_legacy]).unwrap();
+        let tree = open_with_methods(&[layer], &tmp, &[rejects, mount_legacy]).unwrap();
         assert_eq!(read(&tree, "file").as_deref(), Some("text"));
     }
 }

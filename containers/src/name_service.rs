@@ -6,7 +6,7 @@
 
 /// Keeps this process from loading modules when it looks up a host, whatever `/etc/nsswitch.conf` says. Call it
 /// before the process starts threads.
-pub fn use_built_in() {
+pub fn disable_nss_modules() {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
     {
         use std::ffi::{c_char, c_int};

@@ -60,14 +60,14 @@ impl OccupiedRanges {
     }
 
     /// The subnet for the default network of a namespace: up to a /20, if the pools hold 64 of that size.
-    pub(crate) fn for_namespace(&self, settings: &Settings) -> Option<Subnet> {
+    pub(crate) fn subnet_for_namespace(&self, settings: &Settings) -> Option<Subnet> {
         let smallest = settings.address_pool_prefix;
         let widest = settings.address_pools.iter().map(|pool| pool.prefix_len()).min()?;
         self.find_free_subnet(&settings.address_pools, (widest + 6).max(20).min(smallest)..=smallest)
     }
 
     /// The subnet for a default network: the largest possible block.
-    pub(crate) fn for_default_network(&self, settings: &Settings) -> Option<Subnet> {
+    pub(crate) fn subnet_for_default_network(&self, settings: &Settings) -> Option<Subnet> {
         let smallest = settings.address_pool_prefix;
         // Leave at least half of the pools' space to other networks, unless the pools hold only one subnet.
         let widest = settings.address_pools.iter().map(|pool| pool.prefix_len()).min()?;

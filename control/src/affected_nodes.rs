@@ -98,17 +98,19 @@ pub fn affected_between(before: &State, after: &State) -> AffectedNodes {
         nodes.extend(moves.flatten());
     }
     // Registry credentials and gateway certificates can affect any node.
-    let of_nodes = |state: &State| {
+    let shared_content_versions = |state: &State| {
         let certificates =
             state.contents_by_kind(ContentKind::Secret).filter(|content| content.is_certificate());
         let shared_contents = state.contents_by_kind(ContentKind::Credential).chain(certificates);
         shared_contents.map(|content| (content.id, content.meta.version)).collect::<Vec<_>>()
     };
-    if !before.shares_contents_with(after) && of_nodes(before) != of_nodes(after) {
+    if !before.shares_contents_with(after)
+        && shared_content_versions(before) != shared_content_versions(after)
+    {
         return AffectedNodes::All;
     }
     if gateway_settings(before) != gateway_settings(after)
-        || webhooks::differ(before, after)
+        || webhooks::have_changed(before, after)
         || ui::host(before) != ui::host(after)
         || has_strict_env(before) != has_strict_env(after)
         || (!before.shares_contents_with(after) || !before.http_references().eq(after.http_references()))
@@ -151,12 +153,12 @@ pub fn fully_scheduled_nodes(before: &State, after: &State) -> BTreeSet<NodeId> 
             new_tasks.entry(new.service).or_default().push(node);
         }
     }
-    new_tasks.retain(|service, nodes| nodes.len() <= URGENT_TASKS_MAX && is_complete(after, *service));
+    new_tasks.retain(|service, nodes| nodes.len() <= URGENT_TASKS_MAX && is_fully_scheduled(after, *service));
     new_tasks.into_values().flatten().collect()
 }
 
 /// Whether every task that the service should have has a node.
-fn is_complete(state: &State, service: ServiceId) -> bool {
+fn is_fully_scheduled(state: &State, service: ServiceId) -> bool {
     let Some(existing) = state.service(service) else { return false };
     let mut slots = BTreeSet::new();
     for task in state.tasks_of(service).filter(|task| task.is_live() && task.is_wanted()) {

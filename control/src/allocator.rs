@@ -35,8 +35,8 @@ pub(crate) fn allocate(builder: &mut PlanBuilder) {
         .cloned()
         .collect();
     new.sort_by_key(|task| task.meta.number);
-    crate::quota::hold_back(builder, &mut new);
-    let mut used_up = BTreeSet::new();
+    crate::quota::defer_tasks_over_quota(builder, &mut new);
+    let mut exhausted_networks = BTreeSet::new();
     if new.is_empty() {
         return;
     }
@@ -47,7 +47,7 @@ pub(crate) fn allocate(builder: &mut PlanBuilder) {
         fixed.retain(|_, address| !requested.contains(address));
         fixed.extend(&task.spec.addresses);
         reclaim_static_addresses(builder, &task, &fixed);
-        match allocate_addresses(builder.state(), &task, &fixed, &reserved, &mut used_up) {
+        match allocate_addresses(builder.state(), &task, &fixed, &reserved, &mut exhausted_networks) {
             Ok(addresses) => builder.propose(Change::Allocate { task: task.id, addresses }),
             Err(note) => builder.record_pending_reason(&task, &note, Some(PendingReason::Other)),
         }
@@ -87,14 +87,14 @@ fn reclaim_static_addresses(builder: &mut PlanBuilder, task: &Task, fixed: &BTre
     }
 }
 
-/// Allocates a task's addresses. Networks in `used_up` are skipped: no address is released during a reconcile pass, so
+/// Allocates a task's addresses. Networks in `exhausted_networks` are skipped: no address is released during a reconcile pass, so
 /// another search would only scan every address again.
 fn allocate_addresses(
     state: &State,
     task: &Task,
     fixed: &BTreeMap<NetworkId, Ipv4Addr>,
     reserved: &BTreeSet<Ipv4Addr>,
-    used_up: &mut BTreeSet<NetworkId>,
+    exhausted_networks: &mut BTreeSet<NetworkId>,
 ) -> Result<Vec<(NetworkId, Ipv4Addr)>, String> {
     let mut addresses: Vec<(NetworkId, Ipv4Addr)> = Vec::new();
     for id in &task.spec.networks {
@@ -103,11 +103,11 @@ fn allocate_addresses(
             Some(address) => Some(
                 address_in_use_error(state, &task.service_name, *id, *address).map_or(Ok(*address), Err)?,
             ),
-            None if used_up.contains(id) => None,
+            None if exhausted_networks.contains(id) => None,
             None => free_address(state, network, task.meta.number, reserved),
         };
         let Some(address) = allocated else {
-            used_up.insert(*id);
+            exhausted_networks.insert(*id);
             return Err(network_exhausted_error(network));
         };
         addresses.push((*id, address));

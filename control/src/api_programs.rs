@@ -18,11 +18,11 @@ const WRITE_ACCESS_IMAGES: [&str; 6] = [
 /// A warning that a service runs one of [`WRITE_ACCESS_IMAGES`] without the API role that it needs.
 pub(crate) fn missing_role_warning(state: &State, service: ServiceId) -> Option<String> {
     let spec = &state.service(service)?.spec;
-    let is_stuck = |container: &&ContainerSpec| {
+    let lacks_write_access = |container: &&ContainerSpec| {
         container.options.api == ApiSocket::Viewer
             && WRITE_ACCESS_IMAGES.iter().any(|part| container.image.contains(part))
     };
-    let container = spec.task.containers.iter().find(is_stuck)?;
+    let container = spec.task.containers.iter().find(lacks_write_access)?;
     let label = format!(
         "add `--label {API_LABEL}=admin` (in a Compose file: `deploy: {{labels: {{{API_LABEL}: admin}}}}`)"
     );

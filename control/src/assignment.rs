@@ -177,7 +177,7 @@ impl AssignedTask {
     }
 
     /// Whether this still describes `task`, that is, whether [`Self::from_state`] would return the same.
-    fn is_up_to_date(&self, state: &State, task: &Task, its_credential: Option<PayloadId>) -> bool {
+    fn is_up_to_date(&self, state: &State, task: &Task, current_credential: Option<PayloadId>) -> bool {
         let Self {
             id,
             service,
@@ -203,7 +203,7 @@ impl AssignedTask {
             && *unhealthy == (is_live && task.status.health == Health::Unhealthy)
             && (spec, service_name) == (&task.spec, &task.service_name)
             && (addresses, claims) == (&task.addresses, &task.claims)
-            && *credential == its_credential
+            && *credential == current_credential
             && self.other_credentials == other_credentials(state, task)
             && self.depends_on.iter().eq(dependency_names(state, task))
             && self.storage == TaskStorage::from_task(state, task)
@@ -289,12 +289,12 @@ impl Assignment {
             credentials.get(sibling(volume, images::registry_host(image)).as_str()).copied()
         });
         let moves = volumes.values().filter_map(|volume| volume.active_move.as_ref());
-        let of_moves =
+        let move_credentials =
             moves.flat_map(|transfer| &transfer.images).filter_map(|image| image.registry_credential);
         let payloads: BTreeSet<PayloadId> = of_tasks
             .chain(certificates.iter().copied())
             .chain(route_files.payload_ids())
-            .chain(of_moves)
+            .chain(move_credentials)
             .collect();
         let services = tasks.iter().filter(|task| task.is_live()).map(|task| task.service);
         let autoscaled: BTreeSet<ServiceId> =
@@ -307,7 +307,8 @@ impl Assignment {
         };
         let is_gone = |id: &&TaskId| tasks.binary_search_by_key(*id, |task| task.id).is_err();
         let is_new = |network: &&&Arc<Network>| self.networks.get(&network.id) != Some(**network);
-        let is_left = |id: &&NetworkId| networks.binary_search_by_key(*id, |network| network.id).is_err();
+        let is_network_removed =
+            |id: &&NetworkId| networks.binary_search_by_key(*id, |network| network.id).is_err();
         let difference = AssignmentDelta {
             tasks: tasks
                 .iter()
@@ -316,7 +317,7 @@ impl Assignment {
                 .collect(),
             removed_tasks: self.tasks.keys().filter(is_gone).copied().collect(),
             networks: networks.iter().filter(is_new).map(|network| Arc::clone(network)).collect(),
-            removed_networks: self.networks.keys().filter(is_left).copied().collect(),
+            removed_networks: self.networks.keys().filter(is_network_removed).copied().collect(),
             payloads: payloads.difference(&self.payload_ids).copied().collect(),
             removed_payloads: self.payload_ids.difference(&payloads).copied().collect(),
             certificates: certificates.difference(&self.certificate_ids).copied().collect(),

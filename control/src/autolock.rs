@@ -5,7 +5,7 @@ use crate::ids::NodeId;
 use crate::model::{Node, NodeStatus, Role, SecretString};
 use crate::rejection::{Rejection, no_cluster_error};
 use crate::state::{Change, State};
-use crate::support::has_level;
+use crate::support::require_feature_level;
 use std::sync::Arc;
 
 /// The feature level from which managers can be locked.
@@ -38,7 +38,7 @@ pub(crate) fn admit(state: &State, action: &AutolockAction) -> Result<Vec<Change
         }
         (AutolockAction::Disable, true) => (None, String::new()),
     };
-    has_level(state, LEVEL)?;
+    require_feature_level(state, LEVEL)?;
     Ok(vec![Change::SetUnlockKey { version: cluster.meta.version, key, key_id }])
 }
 

@@ -62,8 +62,8 @@ pub fn record_report(
     now: Timestamp,
 ) -> Option<Change> {
     let recorded = state.node(node).filter(|_| state.feature_level() >= level::NODE_CONDITIONS)?;
-    let is_settled = |peer| is_settled(state, peer, now);
-    let relevant = reported.iter().filter(|condition| condition.peer.is_none_or(is_settled));
+    let is_peer_reportable = |peer| is_peer_reportable(state, peer, now);
+    let relevant = reported.iter().filter(|condition| condition.peer.is_none_or(is_peer_reportable));
     let mut conditions: Vec<NodeCondition> = relevant.map(|condition| sanitize(condition, now)).collect();
     // Disk pressure comes first, because scheduling depends on it.
     conditions.sort_by(|a, b| (a.kind() != Kind::Disk, a).cmp(&(b.kind() != Kind::Disk, b)));
@@ -80,7 +80,7 @@ pub fn record_report(
 
 /// Whether failures to reach `peer` should be reported. A lost node is already reported as a separate problem, which
 /// every other node would only repeat.
-pub fn is_settled(state: &State, peer: NodeId, now: Timestamp) -> bool {
+pub fn is_peer_reportable(state: &State, peer: NodeId, now: Timestamp) -> bool {
     let peer = state.node(peer).filter(|peer| peer.status == NodeStatus::Ready);
     peer.is_some_and(|peer| peer.status_since.after(PEER_GRACE) <= now)
 }

@@ -90,7 +90,7 @@ impl ControlLoop {
             return;
         }
         correct_clock(builder);
-        raise_level(builder);
+        raise_feature_level(builder);
         liveness::update_node_statuses(builder, heartbeats);
         builder.reachable_nodes = heartbeats.reachable_nodes(builder.state(), builder.now);
         root_ca::advance_rotation(builder);
@@ -168,7 +168,7 @@ fn correct_clock(builder: &mut PlanBuilder) {
 }
 
 /// Raises the cluster's feature level to the highest that all managers support.
-fn raise_level(builder: &mut PlanBuilder) {
+fn raise_feature_level(builder: &mut PlanBuilder) {
     let state = builder.state();
     let Some(cluster) = state.cluster() else { return };
     let managers = state.nodes().filter(|node| node.role == Role::Manager);

@@ -3,7 +3,7 @@
 use crate::ids::{NodeId, ServiceId, TaskId};
 use crate::model::{Desired, Node, NodeStatus, Observed, Service, Slot, Task};
 use crate::orchestrator::{
-    self, format_seconds, is_done, is_settled_on, open_slots, runs_spec_of, will_not_restart,
+    self, format_seconds, is_current_or_unreplaceable, is_done, open_slots, runs_spec_of, will_not_restart,
 };
 
 use crate::state::State;
@@ -173,7 +173,7 @@ pub fn service_progress(state: &State, service: ServiceId) -> Option<ServiceProg
         let is_node_ready = state.node_of_task(task).is_some_and(|node| node.status == NodeStatus::Ready);
         if task.is_wanted() && is_node_ready && task.is_serving() {
             running.insert(task.slot);
-            if is_settled_on(state, service, task) {
+            if is_current_or_unreplaceable(state, service, task) {
                 current.insert(task.slot);
             }
             progress.last_started_at =
@@ -194,11 +194,12 @@ pub fn service_progress(state: &State, service: ServiceId) -> Option<ServiceProg
     let (succeeded, failed): (Vec<_>, Vec<_>) = finished_tasks.partition(|task| {
         task.observed == Observed::Completed && !orchestrator::has_exited_early(state, service, task)
     });
-    let succeeded = succeeded.iter().filter(|task| orchestrator::is_open(state, service, task.slot)).count();
+    let succeeded =
+        succeeded.iter().filter(|task| orchestrator::can_slot_get_task(state, service, task.slot)).count();
     progress.completed += u32::try_from(succeeded).unwrap_or(0);
     let given_up = failed.first().copied();
     let paused = service.update_status.as_ref().filter(|status| status.state.is_paused());
-    let updating = service.update_status.as_ref().is_some_and(|status| status.state.is_moving());
+    let updating = service.update_status.as_ref().is_some_and(|status| status.state.is_in_progress());
     let reached = match progress.is_job {
         true => progress.completed >= progress.replicas,
         false => {
@@ -249,7 +250,7 @@ pub fn service_progress(state: &State, service: ServiceId) -> Option<ServiceProg
 
 /// Why a new service has no tasks yet, or its pending spec has not taken effect: `waits for db to be healthy`.
 pub fn blocked_reason(state: &State, service: &Service) -> Option<String> {
-    let awaited = orchestrator::describe_unmet(state, service);
+    let awaited = orchestrator::describe_unmet_dependencies(state, service);
     (!awaited.is_empty()).then(|| format!("waits for {}", awaited.join(", and for ")))
 }
 
@@ -286,7 +287,7 @@ fn last_failure<'a>(state: &'a State, service: &Service) -> Option<&'a Arc<Task>
     let is_done = |task: &Task| {
         task.observed == Observed::Completed && (service.spec.mode.is_job() || service.may_complete())
     };
-    let runs_in = |failed: &Task| {
+    let has_recovered = |failed: &Task| {
         state.tasks_of(service.id).any(|task| {
             task.slot == failed.slot
                 && task.meta.number > failed.meta.number
@@ -303,7 +304,7 @@ fn last_failure<'a>(state: &'a State, service: &Service) -> Option<&'a Arc<Task>
         .tasks_of(service.id)
         .filter(|task| task.desired != Desired::Remove)
         .filter(|task| has_failed(task))
-        .filter(|task| !runs_in(task))
+        .filter(|task| !has_recovered(task))
         .max_by_key(|task| task.meta.number)
 }
 

@@ -72,8 +72,8 @@ impl Thresholds {
             ),
             false => (threshold, SUFFICIENT_FREE_BYTES),
         };
-        let has_plenty = self.pressure.is_none() && usage.available_bytes >= sufficient_bytes;
-        if usage.space_percent() >= threshold && !has_plenty {
+        let has_enough_space = self.pressure.is_none() && usage.available_bytes >= sufficient_bytes;
+        if usage.space_percent() >= threshold && !has_enough_space {
             return Some(DiskPressure::Space);
         }
         (usage.inode_percent() >= threshold).then_some(DiskPressure::Inodes)

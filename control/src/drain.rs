@@ -34,13 +34,13 @@ fn blocking_reason(state: &State, task: &Task) -> String {
         return "it is being stopped".into();
     }
     let Some(service) = state.service(task.service) else { return "its service was removed".into() };
-    let after = |other: &&Arc<Task>| {
+    let is_replacement = |other: &&Arc<Task>| {
         other.slot == task.slot && other.id != task.id && other.is_live() && other.is_wanted()
     };
-    if let Some(next) = state.tasks_of(service.id).find(after) {
+    if let Some(next) = state.tasks_of(service.id).find(is_replacement) {
         return format!("its replacement is {}", describe_state(next));
     }
-    if crate::orchestrator::is_held_by_budget(state, task) {
+    if crate::orchestrator::is_blocked_by_disruption_budget(state, task) {
         return "its service already has as many unavailable tasks as --max-disrupted allows".into();
     }
     match blocking_task(state, service, task) {

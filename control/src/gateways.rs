@@ -75,11 +75,11 @@ fn plan_changes(state: &State) -> (Vec<Change>, bool) {
         allocated.difference(&routed).filter(|network| has_routed_tasks(state, **network)).copied().collect();
     let mut is_complete = draining_networks.is_empty();
 
-    let is_over = |node: NodeId, network: NetworkId| {
+    let is_unneeded = |node: NodeId, network: NetworkId| {
         !state.node(node).is_some_and(|node| has_gateway(node))
             || !routed.contains(&network) && !draining_networks.contains(&network)
     };
-    let stale_addresses = state.gateway_addresses().filter(|(node, network, _)| is_over(*node, *network));
+    let stale_addresses = state.gateway_addresses().filter(|(node, network, _)| is_unneeded(*node, *network));
     let mut changes: Vec<Change> = stale_addresses
         .map(|(node, network, _)| Change::SetGateway { node, network, address: None })
         .collect();

@@ -80,7 +80,9 @@ impl Masking {
 
 /// Whether a variable looks like a secret, by its name or by its value.
 pub fn is_secret(name: &str, value: &str) -> bool {
-    is_secret_name(name) || contains_secret(value) || has_part(name, &["WEBHOOK"]) && value.contains("://")
+    is_secret_name(name)
+        || contains_secret(value)
+        || contains_any(name, &["WEBHOOK"]) && value.contains("://")
 }
 
 /// Whether a volume option is hidden. Mount options can carry credentials under any name.
@@ -95,7 +97,7 @@ pub fn contains_secret(text: &str) -> bool {
 
 fn is_secret_name(name: &str) -> bool {
     let is_secret = |word: &str| SECRET_WORDS.iter().any(|secret| word.eq_ignore_ascii_case(secret));
-    has_part(name, &SECRET_SUBSTRINGS) || name.split(|c: char| !c.is_ascii_alphabetic()).any(is_secret)
+    contains_any(name, &SECRET_SUBSTRINGS) || name.split(|c: char| !c.is_ascii_alphabetic()).any(is_secret)
 }
 
 /// Looks for `password=x`, `"password": "x"` and `--password x`.
@@ -138,7 +140,7 @@ fn has_userinfo(text: &str) -> bool {
     })
 }
 
-fn has_part(name: &str, parts: &[&str]) -> bool {
+fn contains_any(name: &str, parts: &[&str]) -> bool {
     let name = name.to_ascii_uppercase();
     parts.iter().any(|part| name.contains(part))
 }
@@ -151,8 +153,8 @@ pub(crate) fn restore_redacted(
     spec: &mut ServiceSpec,
     before: Option<&ServiceSpec>,
 ) -> Result<(), Rejection> {
-    reveal_volume_options(spec, before)?;
-    reveal_headers(spec, before)?;
+    restore_redacted_volume_options(spec, before)?;
+    restore_redacted_headers(spec, before)?;
     let variables = || spec.task.containers.iter().flat_map(|it| it.env.iter().chain(it.options.hook_env()));
     if !variables().any(|variable| variable.value == REDACTED) {
         return Ok(());
@@ -194,7 +196,7 @@ fn redact_header(header: &str) -> String {
     format!("{}: {REDACTED}", header.split(':').next().unwrap_or_default())
 }
 
-fn reveal_headers(spec: &mut ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), Rejection> {
+fn restore_redacted_headers(spec: &mut ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), Rejection> {
     for (at, container) in Arc::make_mut(&mut spec.task).containers.iter_mut().enumerate() {
         let previous = before.and_then(|it| it.task.matching_container(at, &container.name));
         for (position, header) in probe_headers(container).filter(|(_, it)| **it == redact_header(it)) {
@@ -214,7 +216,10 @@ fn reveal_headers(spec: &mut ServiceSpec, before: Option<&ServiceSpec>) -> Resul
     Ok(())
 }
 
-fn reveal_volume_options(spec: &mut ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), Rejection> {
+fn restore_redacted_volume_options(
+    spec: &mut ServiceSpec,
+    before: Option<&ServiceSpec>,
+) -> Result<(), Rejection> {
     let is_hidden = |mount: &Mount| matches!(mount, Mount::Volume { spec, .. } if spec.options.values().any(|it| it == REDACTED));
     if !spec.task.containers.iter().flat_map(|container| &container.mounts).any(is_hidden) {
         return Ok(());
@@ -242,7 +247,7 @@ fn resolve_placeholder(name: &str, existing: &[EnvVar]) -> Result<String, Reject
     let now = existing.iter().rev().find(|variable| variable.name == name).map(|variable| &variable.value);
     match now {
         Some(value) => Ok(value.clone()),
-        _ if is_secret_name(name) || has_part(name, &URL_SUBSTRINGS) => Err(Rejection::Invalid(format!(
+        _ if is_secret_name(name) || contains_any(name, &URL_SUBSTRINGS) => Err(Rejection::Invalid(format!(
             "env {name}: `{REDACTED}` is a placeholder for a hidden value, but the service has no such value to keep; \
              specify the actual value"
         ))),

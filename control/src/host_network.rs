@@ -9,7 +9,7 @@ use crate::state::State;
 /// Checks that a service on the host network uses no features of overlay networks.
 pub(crate) fn check(spec: &ServiceSpec) -> Result<(), Rejection> {
     let (task, endpoint) = (&spec.task, &spec.endpoint);
-    if !task.is_on_host() {
+    if !task.uses_host_network() {
         return Ok(());
     }
     let mut settings = task.containers.iter().flat_map(|container| container.options.sysctls.keys());
@@ -40,7 +40,7 @@ pub(crate) fn check(spec: &ServiceSpec) -> Result<(), Rejection> {
 /// their mode is `host`.
 pub fn unserved_ports_warning(state: &State, service: ServiceId) -> Option<String> {
     let spec = &state.service(service)?.spec;
-    if !spec.task.is_on_host() || spec.endpoint.ports.is_empty() {
+    if !spec.task.uses_host_network() || spec.endpoint.ports.is_empty() {
         return None;
     }
     Some(format!(
@@ -84,7 +84,7 @@ mod tests {
         agent.endpoint.ports.push(port(Some(9100), 9100, PortMode::Host));
         assert_eq!(testbed.message(&create(agent, &["host"])), "done");
         let agent = named(&testbed, "agent");
-        assert!(agent.spec.task.is_on_host() && agent.spec.task.networks.is_empty());
+        assert!(agent.spec.task.uses_host_network() && agent.spec.task.networks.is_empty());
         assert!(agent.endpoint.vips.is_empty());
         assert!(
             unserved_ports_warning(&testbed.state, agent.id).expect("a port").contains("from sharing a node")
@@ -133,7 +133,7 @@ mod tests {
         testbed.submit(&Request::CreateNetwork(NetworkSpec::new("host"))).expect("a free name");
         assert_eq!(testbed.message(&create(spec("web", 1), &["host"])), "done");
         let web = named(&testbed, "web");
-        assert!(!web.spec.task.is_on_host());
+        assert!(!web.spec.task.uses_host_network());
         assert_eq!(web.spec.task.networks.len(), 1);
     }
 
@@ -145,7 +145,7 @@ mod tests {
             let before = named(&testbed, "web");
             let spec = with_task(before.spec.clone(), |task| {
                 task.networks.clear();
-                task.set_on_host(is_on_host);
+                task.set_host_network(is_on_host);
             });
             let (service, networks) = ("web".to_owned(), Vec::new());
             let request = Request::UpdateService { service, version: None, spec, networks };
@@ -180,7 +180,7 @@ mod tests {
             };
             assert_eq!(testbed.message(&Request::ApplySet(set)), "done");
             let task = &named(&testbed, "agent").spec.task;
-            (task.is_on_host(), task.networks.len())
+            (task.uses_host_network(), task.networks.len())
         };
         assert_eq!(apply(Some("host"), &["networks"]), (true, 0));
         assert_eq!(apply(Some("host"), &["networks", "profile"]), (true, 0));

@@ -71,21 +71,26 @@ pub fn allows_private_images(state: &State, caller: &Caller, spec: &ServiceSpec)
     // Admission has not assigned the sockets yet, so assume the most powerful kind.
     let mut spec = spec.clone();
     Arc::make_mut(&mut spec.task).containers.iter_mut().for_each(|it| it.options.api = ApiSocket::Node);
-    is_open_to_editors(state, &spec)
+    is_allowed_for_editors(state, &spec)
 }
 
 fn is_at_most_editor(caller: &Caller, namespace: &str) -> bool {
     caller.grants().iter().all(|grant| grant.namespace == namespace && grant.role <= AccessRole::Editor)
 }
 
-fn is_open_to_editors(state: &State, spec: &ServiceSpec) -> bool {
+fn is_allowed_for_editors(state: &State, spec: &ServiceSpec) -> bool {
     host_access::check_spec(state, &Caller::user("", AccessRole::Editor, namespace_of(&spec.name)), spec)
         .is_ok()
 }
 
 /// The services of a request that use private images, but can do more than editors once admission has resolved their
 /// networks, volumes and secrets.
-pub fn find_privileged(state: &State, caller: &Caller, request: &mut Request, now: Timestamp) -> Vec<String> {
+pub fn find_privileged_private_image_users(
+    state: &State,
+    caller: &Caller,
+    request: &mut Request,
+    now: Timestamp,
+) -> Vec<String> {
     let specs = submitted_specs(state, request).into_iter().map(|(spec, _)| spec);
     let marked = specs.filter(|spec| spec.task.containers.iter().any(|it| it.uses_private_images));
     let mut names: Vec<String> = marked.map(|spec| spec.name.clone()).collect();
@@ -104,7 +109,7 @@ pub fn find_privileged(state: &State, caller: &Caller, request: &mut Request, no
     if after.apply(state.applied_index() + 1, &Proposal { changes, proposed_at: now }).is_ok() {
         names.retain(|name| {
             OwnedObjects::declared_spec(&after, name).is_some_and(|spec| {
-                !is_open_to_editors(&after, spec) && host_access::check_spec(&after, caller, spec).is_ok()
+                !is_allowed_for_editors(&after, spec) && host_access::check_spec(&after, caller, spec).is_ok()
             })
         });
     }
@@ -184,7 +189,7 @@ pub fn submitted_specs<'r, 's>(
 }
 
 /// Checks that a namespace may use any image of a registry.
-pub fn check_login(state: &State, namespace: &str, registry: &str) -> Result<(), Rejection> {
+pub fn check_registry_login_allowed(state: &State, namespace: &str, registry: &str) -> Result<(), Rejection> {
     let policies =
         [state.cluster().map(|it| &it.settings.policy), state.namespace(namespace).map(|it| &it.policy)];
     let prefixes = policies.into_iter().flatten().flat_map(|policy| &policy.allowed_registries);
@@ -243,7 +248,7 @@ mod tests {
         ] {
             let container = ContainerSpec { uses_private_images: !expected, ..ContainerSpec::new("app") };
             let mut spec = ServiceSpec::new(name, 1, container);
-            Arc::make_mut(&mut spec.task).set_on_host(is_on_host);
+            Arc::make_mut(&mut spec.task).set_host_network(is_on_host);
             mark_private_images(&State::default(), &caller, &mut spec, None);
             assert_eq!(spec.task.containers[0].uses_private_images, expected, "{name} {caller:?}");
         }

@@ -52,7 +52,7 @@ pub enum RegistryResponse {
         host: String,
     },
     /// The registry has no such image. Contains the registry's error message.
-    Lacks(String),
+    NotFound(String),
     /// The registry did not respond, or denied access. Contains the reason.
     None(String),
 }
@@ -67,7 +67,7 @@ pub struct LocalImage {
     /// Whether the command was run on this manager.
     pub is_request_origin: bool,
     /// Whether a user pulled, built or tagged the image on this manager, rather than it being pulled for a service.
-    pub by_hand: bool,
+    pub is_user_supplied: bool,
 }
 
 /// The image that a service will use for a name.
@@ -103,21 +103,26 @@ pub fn resolve_image(
         RegistryResponse::Has { image, host } => {
             return Ok(ImageChoice { image, source: format!("from {host}"), warning: None });
         }
-        RegistryResponse::Lacks(ref message) | RegistryResponse::None(ref message) => message.clone(),
+        RegistryResponse::NotFound(ref message) | RegistryResponse::None(ref message) => message.clone(),
     };
     local_images.sort_by(|a, b| {
-        (!a.is_request_origin, !a.by_hand, &a.manager).cmp(&(!b.is_request_origin, !b.by_hand, &b.manager))
+        (!a.is_request_origin, !a.is_user_supplied, &a.manager).cmp(&(
+            !b.is_request_origin,
+            !b.is_user_supplied,
+            &b.manager,
+        ))
     });
     let Some(first) = local_images.first().cloned() else {
         return Err(match response {
-            RegistryResponse::Lacks(_) => UnresolvedImage::NotFound(message),
+            RegistryResponse::NotFound(_) => UnresolvedImage::NotFound(message),
             _ => UnresolvedImage::RegistryUnavailable(message),
         });
     };
     let reason = if first.is_request_origin { " because the command was run there" } else { "" };
     let from = format!("from node {}", first.manager);
-    let conflicting =
-        local_images.iter().filter(|other| other.by_hand && other.image.digest != first.image.digest);
+    let conflicting = local_images
+        .iter()
+        .filter(|other| other.is_user_supplied && other.image.digest != first.image.digest);
     let conflicting: Vec<String> = conflicting
         .map(|other| format!("{} has {}", other.manager, short_digest(&other.image.digest)))
         .collect();
@@ -159,7 +164,7 @@ pub struct RetainedImage {
 /// The images that services and cron jobs use or could roll back to, most recently requested first.
 pub fn retained_images(state: &State) -> Vec<RetainedImage> {
     let mut images: BTreeMap<_, RetainedImage> = BTreeMap::new();
-    let of_services = state.services().filter(|service| !service.is_finished_run()).flat_map(|service| {
+    let service_specs = state.services().filter(|service| !service.is_finished_run()).flat_map(|service| {
         let previous_specs = service.previous.iter().map(|revision| (&revision.spec, None));
         let pending = service.pending.iter().map(|pending| (&pending.spec, Some(service.rollout.at)));
         // A run does not request its image again.
@@ -169,8 +174,8 @@ pub fn retained_images(state: &State) -> Vec<RetainedImage> {
             .chain(pending)
             .map(|(spec, since)| (service.workload_name(), spec, since))
     });
-    let of_cron_jobs = state.cron_jobs().map(|job| (&job.name, &job.job, Some(job.updated_at)));
-    for (user, spec, since) in of_services.chain(of_cron_jobs) {
+    let cron_job_specs = state.cron_jobs().map(|job| (&job.name, &job.job, Some(job.updated_at)));
+    for (user, spec, since) in service_specs.chain(cron_job_specs) {
         for container in &spec.task.containers {
             let namespace = image_namespace(user, container.uses_private_images);
             let key = (container.image.as_str(), container.image_digest.as_deref(), namespace);
@@ -240,7 +245,7 @@ mod tests {
             manager: manager.into(),
             image: image(what.chars().next().expect("an image")),
             is_request_origin: what.contains('!'),
-            by_hand: !what.contains('~'),
+            is_user_supplied: !what.contains('~'),
         }
     }
 
@@ -262,7 +267,7 @@ mod tests {
     #[test]
     fn the_registry_takes_precedence_and_then_the_originating_manager() {
         let has = || RegistryResponse::Has { image: image('f'), host: "lan:5000".into() };
-        let not_found = || RegistryResponse::Lacks("it has no such image".into());
+        let not_found = || RegistryResponse::NotFound("it has no such image".into());
         let silent = || RegistryResponse::None("it does not answer".into());
         case(has(), &["n1=a", "n2=b!"], &expect!["sha256:ffffffffffff, from lan:5000"]);
         case(

@@ -3,7 +3,7 @@
 
 use crate::backups::{Credentials, Destination};
 use crate::certificates::INTERNAL_CA_SECRET;
-use crate::certificates::dns::WRITER_LABEL;
+use crate::certificates::dns::SOLVER_LABEL;
 use crate::model::{Content, ContentKind};
 use crate::problems::{Kind, ObjectType, Problem, Severity, Subject};
 use crate::rejection::Rejection;
@@ -31,7 +31,7 @@ pub type Validator<'a> = &'a dyn Fn(Format, &[u8]) -> Result<(), String>;
 
 /// Why a secret cannot serve one of its purposes.
 #[derive(PartialEq)]
-struct Defect {
+struct SecretDefect {
     kind: Kind,
     message: String,
     fix: String,
@@ -73,20 +73,20 @@ pub fn check_changes(
 /// Reports the unusable secrets and registry logins.
 pub fn problems(state: &State, validate: Validator<'_>) -> Vec<Problem> {
     let problem = |content: &Content| {
-        let Defect { kind, message, fix } = find_defect(state, content, validate)?;
+        let SecretDefect { kind, message, fix } = find_defect(state, content, validate)?;
         let subject = Subject::Other(ObjectType::Secret, content.name.clone());
         Some(Problem { severity: Severity::Degraded, kind, subject, since: None, message, command: fix })
     };
     state.contents().filter_map(|content| problem(content)).collect()
 }
 
-fn find_defect(state: &State, content: &Content, validate: Validator<'_>) -> Option<Defect> {
+fn find_defect(state: &State, content: &Content, validate: Validator<'_>) -> Option<SecretDefect> {
     let Content { kind, name, labels, .. } = content;
     let bytes: &[u8] = &state.payload(content.current_version().1.payload)?.bytes.0;
     let defect = |problem, purpose: &str, verb: &str, result: Result<(), String>| {
         let reason = result.err()?;
         let message = format!("{kind} {name} is not usable as {purpose}: {reason}");
-        Some(Defect { kind: problem, message, fix: format!("rswarm {verb} {name}") })
+        Some(SecretDefect { kind: problem, message, fix: format!("rswarm {verb} {name}") })
     };
     match kind {
         ContentKind::Config => return None,
@@ -119,7 +119,7 @@ fn find_defect(state: &State, content: &Content, validate: Validator<'_>) -> Opt
     let acme = state.cluster().and_then(|cluster| cluster.settings.acme.as_ref());
     let binding =
         acme.filter(|it| it.eab_secret == *name).map(|_| validate(Format::ExternalAccountKey, bytes));
-    let token = labels.contains_key(WRITER_LABEL).then(|| check_api_token(bytes));
+    let token = labels.contains_key(SOLVER_LABEL).then(|| check_api_token(bytes));
     let policies = state.backup_policies().filter(|policy| policy.spec.credentials == *name);
     let backups = policies.map(|it| check_backup_credentials(bytes, &it.spec.destinations, &it.volume));
     let binding = binding.map(|it| (Kind::Certificate, "the key for external account binding", it));
@@ -183,7 +183,7 @@ mod tests {
         for (name, label, good, bad, reason) in [
             (INTERNAL_CA_SECRET, INTERNAL_CA_SECRET, "valid", "x", "the internal CA: it is garbage"),
             ("account", ACME_ACCOUNT_LABEL, "valid", "x", "an ACME account: it is garbage"),
-            ("dns", WRITER_LABEL, "token\n", "a\nb", "one line"),
+            ("dns", SOLVER_LABEL, "token\n", "a\nb", "one line"),
             ("backup", "any", "RESTIC_PASSWORD=a", "garbage", "line 1 of the credentials"),
             ("backup", "any", "RESTIC_PASSWORD=a", "OTHER=a", "set RESTIC_PASSWORD"),
         ] {

@@ -124,5 +124,5 @@ pub use state::{
     ApplyResult, Change, NewTask, Proposal, Report, RequestCache, RequestId, Rollback, Snapshot,
     StaleProposal, State,
 };
-pub use support::http_options as supports_http_options;
+pub use support::check_http_options as supports_http_options;
 pub use time::{Timestamp, WallTime};

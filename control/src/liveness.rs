@@ -105,7 +105,7 @@ impl Heartbeats {
         if unconfirmed.len() > 1 && now < due {
             return ReachableNodes::Wait(due);
         }
-        ReachableNodes::Without(unconfirmed.into_iter().map(|node| node.id).collect())
+        ReachableNodes::AllExcept(unconfirmed.into_iter().map(|node| node.id).collect())
     }
 
     /// The interval at which nodes should send heartbeats.
@@ -270,15 +270,15 @@ fn rescheduling_pause_if(
             recovery_deadlines.push(until);
         }
     }
-    let are_many = |missing: usize| missing * 100 > nodes * RESCHEDULING_PAUSE_PERCENT;
+    let exceeds_threshold = |missing: usize| missing * 100 > nodes * RESCHEDULING_PAUSE_PERCENT;
     if nodes < RESCHEDULING_PAUSE_NODES_MIN
         || unresponsive == 0
-        || !are_many(unresponsive + recovery_deadlines.len())
+        || !exceeds_threshold(unresponsive + recovery_deadlines.len())
     {
         return None;
     }
     // Find how many reconnected nodes must still count as missing for the pause to continue.
-    let needed = (0..=recovery_deadlines.len()).find(|count| are_many(unresponsive + count))?;
+    let needed = (0..=recovery_deadlines.len()).find(|count| exceeds_threshold(unresponsive + count))?;
     recovery_deadlines.sort_unstable_by(|one, other| other.cmp(one));
     let until = needed.checked_sub(1).map(|last| recovery_deadlines[last]);
     Some(ReschedulingPause { unresponsive_nodes: unresponsive, nodes, until })

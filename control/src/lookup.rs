@@ -58,7 +58,7 @@ fn find_network_among<'a, N: Clone + Deref<Target = Network> + 'a>(
     text: &str,
 ) -> Result<N, Rejection> {
     let candidates = networks.map(|n| (n.id.to_string(), n.name.clone(), n)).collect();
-    find_described(
+    find_with_descriptions(
         "network",
         text,
         candidates,
@@ -84,7 +84,7 @@ pub fn find_node(state: &State, text: &str) -> Result<Arc<Node>, Rejection> {
         format!("{} is {status} at {}", node.id, node.addr)
     };
     let candidates = state.nodes().map(|n| (n.id.to_string(), n.hostname.clone(), n));
-    find_described("node", text, candidates.collect(), |_, node| describe(node), |_, _| false)
+    find_with_descriptions("node", text, candidates.collect(), |_, node| describe(node), |_, _| false)
 }
 
 /// The task that `text` names. `web.1` is the newest live task of that slot, or else the newest task.
@@ -219,11 +219,11 @@ pub(crate) fn name_hint<'a>(name: &str, known: impl IntoIterator<Item = &'a str>
 
 /// A full id takes precedence over a name, and a name over an id prefix.
 fn find<T: Clone>(kind: &str, text: &str, candidates: Vec<(String, String, &T)>) -> Result<T, Rejection> {
-    find_described(kind, text, candidates, |id, _| id.to_owned(), |_, _| false)
+    find_with_descriptions(kind, text, candidates, |id, _| id.to_owned(), |_, _| false)
 }
 
 /// Like [`find`]; `describe` helps the user to choose among several matches.
-fn find_described<T: Clone>(
+fn find_with_descriptions<T: Clone>(
     kind: &str,
     text: &str,
     candidates: Vec<(String, String, &T)>,

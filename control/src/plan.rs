@@ -26,7 +26,7 @@ impl Plan {
     /// entry would exceed the log's limit in every pass. Only changes to tasks are separated, since the next pass
     /// completes whatever a prefix of them has begun.
     pub fn into_entries(self) -> Vec<Vec<Change>> {
-        let is_of_task = |change: &Change| {
+        let is_task_change = |change: &Change| {
             use Change::{Allocate, Assign, CreateTask, EndTask, Note, RemoveTask, SetDesired};
             matches!(
                 change,
@@ -42,10 +42,10 @@ impl Plan {
         let mut entries: Vec<Vec<Change>> = Vec::new();
         for change in self.changes {
             let is_full = |entry: &[Change]| {
-                entry.len() >= Self::ENTRY_CHANGES_MAX && entry.last().is_some_and(is_of_task)
+                entry.len() >= Self::ENTRY_CHANGES_MAX && entry.last().is_some_and(is_task_change)
             };
             match entries.last_mut() {
-                Some(entry) if !(is_full(entry) && is_of_task(&change)) => entry.push(change),
+                Some(entry) if !(is_full(entry) && is_task_change(&change)) => entry.push(change),
                 _ => entries.push(vec![change]),
             }
         }
@@ -205,7 +205,7 @@ pub(crate) enum ReachableNodes {
     All,
     /// Use these nodes only as a last resort. Their status is ready, but this leader has no heartbeat from them yet,
     /// and they could include the failed former leader.
-    Without(BTreeSet<NodeId>),
+    AllExcept(BTreeSet<NodeId>),
     /// Schedule nothing until this time, or until more nodes have sent heartbeats; otherwise the first nodes to
     /// reconnect would get all tasks.
     Wait(Timestamp),
@@ -263,7 +263,7 @@ pub(crate) enum WaitReason {
     /// An ordered service continues once its slots are healthy.
     SlotOrder,
     /// Other slots must be replaced first.
-    Turn,
+    ParallelismLimit,
     /// Too many tasks of the service are unavailable.
     DisruptionBudget,
     /// The deadline at which an update fails if no task has started.

@@ -9,7 +9,7 @@ use crate::ids::NetworkId;
 use crate::model::{Allow, Network, PortMode, Protocol, Service};
 
 /// Whether tasks accept only connections that their service's allow list permits.
-pub fn is_closed(is_isolated: bool, allow: &[Allow]) -> bool {
+pub fn denies_by_default(is_isolated: bool, allow: &[Allow]) -> bool {
     is_isolated || !allow.is_empty()
 }
 
@@ -21,7 +21,7 @@ pub enum PolicyDecision {
     /// This allow list entry permits the connection.
     Allowed(Allow),
     /// The network is isolated or the service has an allow list, and no entry permits the connection.
-    Missing {
+    Denied {
         /// Whether the network is isolated.
         isolated: bool,
     },
@@ -30,7 +30,7 @@ pub enum PolicyDecision {
 impl PolicyDecision {
     /// Whether the connection is permitted.
     pub fn is_allowed(&self) -> bool {
-        !matches!(self, Self::Missing { .. })
+        !matches!(self, Self::Denied { .. })
     }
 }
 
@@ -43,11 +43,11 @@ pub fn evaluate_policy(
     protocol: Protocol,
 ) -> PolicyDecision {
     let allow = &to.spec.endpoint.allow;
-    if !is_closed(network.isolated, allow) {
+    if !denies_by_default(network.isolated, allow) {
         return PolicyDecision::Open;
     }
     let entry = allow.iter().find(|entry| entry.allows_client(from) && entry.allows_port(port, protocol));
-    entry.map_or(PolicyDecision::Missing { isolated: network.isolated }, |entry| {
+    entry.map_or(PolicyDecision::Denied { isolated: network.isolated }, |entry| {
         PolicyDecision::Allowed(entry.clone())
     })
 }
@@ -131,8 +131,8 @@ mod tests {
                     let verdict = match verdict {
                         PolicyDecision::Open => "open".to_owned(),
                         PolicyDecision::Allowed(entry) => format!("allows {entry}"),
-                        PolicyDecision::Missing { isolated: true } => "isolated".to_owned(),
-                        PolicyDecision::Missing { isolated: false } => "not listed".to_owned(),
+                        PolicyDecision::Denied { isolated: true } => "isolated".to_owned(),
+                        PolicyDecision::Denied { isolated: false } => "not listed".to_owned(),
                     };
                     format!("{}: {verdict}", networks[id])
                 })

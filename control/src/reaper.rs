@@ -10,7 +10,7 @@ use std::time::Duration;
 /// Time after which the tasks of a down node are marked orphaned, and their addresses are released.
 pub const ORPHAN_AFTER: Duration = Duration::from_secs(24 * 3600);
 /// Maximum number of terminated tasks that are retained so that a restart policy can count attempts.
-const WINDOW_HISTORY_MAX: u32 = 100;
+const RESTART_HISTORY_MAX: u32 = 100;
 
 /// Moves tasks to a terminal state if no node will ever report on them.
 pub(crate) fn finalize_abandoned_tasks(builder: &mut PlanBuilder) {
@@ -64,7 +64,7 @@ pub(crate) fn prune_task_history(builder: &mut PlanBuilder, id: ServiceId) {
     let limit = state.cluster().map_or(0, |cluster| cluster.settings.task_history_limit);
     // During an update, replaced and failed tasks are kept, because the update counts them.
     let moves = |service: &Arc<Service>| {
-        service.update_status.as_ref().is_some_and(|status| status.state.is_moving())
+        service.update_status.as_ref().is_some_and(|status| status.state.is_in_progress())
     };
     let counted = if service.as_ref().is_some_and(moves) { 2 } else { 0 };
     for tasks in slots.values().filter(|tasks| tasks.iter().any(|task| !task.is_live())) {
@@ -96,7 +96,7 @@ pub(crate) fn prune_task_history(builder: &mut PlanBuilder, id: ServiceId) {
 /// them to count attempts.
 fn history_limit(policy: &RestartPolicy, limit: u32) -> usize {
     let attempts_retained = match policy.max_attempts {
-        Some(max) if !policy.window.is_zero() => max.saturating_add(1).min(WINDOW_HISTORY_MAX),
+        Some(max) if !policy.window.is_zero() => max.saturating_add(1).min(RESTART_HISTORY_MAX),
         Some(_) | None => 0,
     };
     limit.max(attempts_retained) as usize

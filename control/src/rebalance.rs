@@ -90,21 +90,21 @@ fn max_moves(state: &State, service: &Service) -> u32 {
     u32::try_from(movable_tasks(state, service).len()).unwrap_or(u32::MAX).saturating_mul(MOVES_PER_TASK_MAX)
 }
 
-/// Selects up to `width` tasks that would be better placed on another node, each with the reason. Tasks are examined in
-/// the order in which they will be scheduled. If `width` is above one, each selected move is applied to `node_set`,
+/// Selects up to `batch_size` tasks that would be better placed on another node, each with the reason. Tasks are examined in
+/// the order in which they will be scheduled. If `batch_size` is above one, each selected move is applied to `node_set`,
 /// with the task's old resources still reserved until it stops. Each task therefore lands on the node chosen for it.
 fn select_moves(
     node_set: &mut NodeSet,
     state: &State,
     service: &Service,
-    width: usize,
+    batch_size: usize,
 ) -> BTreeMap<TaskId, String> {
     let mut moves = BTreeMap::new();
     let mut filled = BTreeSet::new();
     // Tasks with the same spec on the same node have the same result.
     let mut settled = BTreeSet::new();
     for task in movable_tasks(state, service) {
-        if moves.len() == width {
+        if moves.len() == batch_size {
             break;
         }
         // Do not move a task off a node that has just received another task, as that would invalidate the reason for
@@ -119,7 +119,7 @@ fn select_moves(
             continue;
         };
         moves.insert(task.id, better_node.reason);
-        if moves.len() < width {
+        if moves.len() < batch_size {
             node_set.move_task(state, &task, better_node.node);
         }
         filled.insert(better_node.node);
@@ -163,15 +163,15 @@ pub(crate) fn advance_rebalance(builder: &mut PlanBuilder) -> Vec<ServiceId> {
             is_waiting |= !rebalance.gentle;
             continue;
         }
-        let width = match service.active_update_config().parallelism {
+        let batch_size = match service.active_update_config().parallelism {
             _ if rebalance.gentle => 1,
             0 => u32::MAX,
-            width => width,
+            batch_size => batch_size,
         };
-        let width = width.min(rebalance.left);
+        let batch_size = batch_size.min(rebalance.left);
         // Reuse the node set for all services, because only the last service evaluated modifies it.
         let node_set = node_set.get_or_insert_with(|| NodeSet::new(builder.state(), builder.now, None));
-        let moving = select_moves(node_set, builder.state(), &service, width as usize);
+        let moving = select_moves(node_set, builder.state(), &service, batch_size as usize);
         if moving.is_empty() {
             match rebalance.gentle {
                 true => changes.push((service.id, rebalance.since, None)),

@@ -239,7 +239,11 @@ pub(crate) fn force_complete_rotation(state: &State) -> Result<(Vec<Change>, Req
 }
 
 /// Checks that a joining machine understands root rotations, if one is in progress.
-pub(crate) fn check(state: &State, hostname: &str, description: &Description) -> Result<(), Rejection> {
+pub(crate) fn check_joining_node(
+    state: &State,
+    hostname: &str,
+    description: &Description,
+) -> Result<(), Rejection> {
     let rotates = state.cluster().is_some_and(|cluster| cluster.rotation.is_some());
     if !rotates || level::reported_by_node(description) >= level::CA_ROTATION {
         return Ok(());

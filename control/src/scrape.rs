@@ -54,16 +54,16 @@ pub fn scrape_target(
     let network_label = service.spec.labels.get(NETWORK_LABEL);
     on(&|network| network_label == Some(&network.name))
         .or_else(|| on(&|network| matches!(client, Some(IpAddr::V4(at)) if network.subnet.contains(at))))
-        .or_else(|| on_node(service, task, node?, port))
+        .or_else(|| target_on_node(service, task, node?, port))
         .or_else(|| on(&|_| true))
 }
 
 /// The target on the task's node, if the port there leads to this specific task.
-fn on_node(service: &Service, task: &Task, node: &Node, port: u16) -> Option<ScrapeTarget> {
+fn target_on_node(service: &Service, task: &Task, node: &Node, port: u16) -> Option<ScrapeTarget> {
     let is_own = |published: &&PublishedPort| {
         (published.target, published.protocol, published.mode) == (port, Protocol::Tcp, PortMode::Host)
     };
-    let port = match task.spec.is_on_host() {
+    let port = match task.spec.uses_host_network() {
         true => port,
         false => service.endpoint.ports.iter().find(is_own)?.published,
     };

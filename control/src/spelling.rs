@@ -1,7 +1,7 @@
 //! User input in error messages: escaping, truncation and "did you mean" suggestions.
 
 /// The longest word that is compared, in bytes.
-const WORD_MAX: usize = 64;
+const WORD_BYTES_MAX: usize = 64;
 
 /// Escapes control characters and truncates the text, so that it is safe to print in a terminal.
 pub fn sanitize_for_display(text: &str) -> String {
@@ -15,10 +15,10 @@ pub fn typo_hint<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> St
 
 /// The known word that `word` looks like a typo of.
 pub(crate) fn closest_word<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    if word.len() > WORD_MAX {
+    if word.len() > WORD_BYTES_MAX {
         return None;
     }
-    let known = known.into_iter().filter(|known| known.len() <= WORD_MAX);
+    let known = known.into_iter().filter(|known| known.len() <= WORD_BYTES_MAX);
     let closest = known.map(|known| (edit_distance(word, known), known)).min();
     let closest = closest.filter(|(edits, _)| *edits <= 1 + word.chars().count() / 3);
     closest.map(|(_, known)| known)

@@ -15,36 +15,36 @@ pub(crate) fn check_spec_supported(
     if !allow.is_empty() && before.is_none_or(|before| before.endpoint.allow != *allow) {
         check_network_policies(state)?;
         if allow.iter().any(|entry| entry.is_pattern()) {
-            has_level(state, level::QUALIFIED_NAMES)?;
+            require_feature_level(state, level::QUALIFIED_NAMES)?;
             require_on_all_nodes(state, level::QUALIFIED_NAMES, "support patterns in allow lists")?;
         }
     }
     let selects_tasks = !spec.endpoint.subsets.is_empty() || allow.iter().any(|entry| entry.tasks.is_some());
     if selects_tasks && before.is_none_or(|before| before.endpoint != spec.endpoint) {
-        has_level(state, level::NAMED_ENDPOINTS)?;
+        require_feature_level(state, level::NAMED_ENDPOINTS)?;
         require_on_all_nodes(state, level::NAMED_ENDPOINTS, "support rules for single tasks")?;
     }
     let aliases = &spec.endpoint.aliases;
     if !aliases.is_empty() && before.is_none_or(|before| before.endpoint.aliases != *aliases) {
-        has_level(state, level::SERVICE_ALIASES)?;
+        require_feature_level(state, level::SERVICE_ALIASES)?;
         require_on_all_nodes(state, level::SERVICE_ALIASES, "support network aliases")?;
     }
     let named_endpoints = &spec.endpoint.named;
     if !named_endpoints.is_empty() && before.is_none_or(|before| before.endpoint.named != *named_endpoints) {
-        has_level(state, level::NAMED_ENDPOINTS)?;
+        require_feature_level(state, level::NAMED_ENDPOINTS)?;
         require_on_all_nodes(state, level::NAMED_ENDPOINTS, "support named endpoints")?;
     }
     let http = &spec.endpoint.http;
     if !http.is_empty() && before.is_none_or(|before| before.endpoint.http != *http) {
-        has_level(state, level::HTTP_ROUTES)?;
+        require_feature_level(state, level::HTTP_ROUTES)?;
         require_on_all_nodes(state, level::HTTP_ROUTES, "support HTTP routes")?;
         if http.iter().any(|route| !route.options.is_empty()) {
-            http_options(state)?;
+            check_http_options(state)?;
         }
     }
     let is_new = |port: &PortSpec| before.is_none_or(|before| !before.endpoint.ports.contains(port));
     if spec.endpoint.ports.iter().any(|port| port.host_ip.is_some() && is_new(port)) {
-        has_level(state, level::COMPOSE)?;
+        require_feature_level(state, level::COMPOSE)?;
         require_on_all_nodes(state, level::COMPOSE, "support publishing a port on a specific address")?;
     }
     let mut containers = spec.task.containers.iter();
@@ -55,8 +55,8 @@ pub(crate) fn check_spec_supported(
 }
 
 /// Checks that managers can store the options and settings of routes, and that all nodes apply them.
-pub fn http_options(state: &State) -> Result<(), Rejection> {
-    has_level(state, level::HTTP_OPTIONS)?;
+pub fn check_http_options(state: &State) -> Result<(), Rejection> {
+    require_feature_level(state, level::HTTP_OPTIONS)?;
     require_on_all_nodes(state, level::HTTP_OPTIONS, "support HTTP route options")
 }
 
@@ -67,14 +67,14 @@ pub(crate) fn supports_compose(state: &State) -> bool {
 
 /// Checks that the managers can store the whole spec. An older manager would drop the fields that it does not know.
 fn check_spec_storable(state: &State, spec: &ServiceSpec) -> Result<(), Rejection> {
-    has_level(state, level::required_by_service(spec))
+    require_feature_level(state, level::required_by_service(spec))
 }
 
 /// Checks that all managers support this feature level.
 ///
 /// # Errors
 /// If some of them do not.
-pub fn has_level(state: &State, needed: u32) -> Result<(), Rejection> {
+pub fn require_feature_level(state: &State, needed: u32) -> Result<(), Rejection> {
     if needed <= state.feature_level() {
         return Ok(());
     }
@@ -87,7 +87,7 @@ pub fn has_level(state: &State, needed: u32) -> Result<(), Rejection> {
 
 /// Checks that managers can store network policies, and that all nodes enforce them.
 pub(crate) fn check_network_policies(state: &State) -> Result<(), Rejection> {
-    has_level(state, level::NETWORK_POLICY)?;
+    require_feature_level(state, level::NETWORK_POLICY)?;
     require_on_all_nodes(state, level::NETWORK_POLICY, "enforce network policies")
 }
 
@@ -98,24 +98,24 @@ pub(crate) fn check_shared_networks(state: &State) -> Result<(), Rejection> {
 
 /// Checks that managers can store a rotation of the root certificate, and that all nodes follow it.
 pub(crate) fn check_ca_rotation(state: &State) -> Result<(), Rejection> {
-    has_level(state, level::CA_ROTATION)?;
+    require_feature_level(state, level::CA_ROTATION)?;
     require_on_all_nodes(state, level::CA_ROTATION, "support CA rotation")
 }
 
 /// Checks that managers can store autoscaling policies, and that all nodes report load.
 pub(crate) fn check_autoscaling(state: &State) -> Result<(), Rejection> {
-    has_level(state, level::AUTOSCALING)?;
+    require_feature_level(state, level::AUTOSCALING)?;
     require_on_all_nodes(state, level::AUTOSCALING, "support autoscaling")
 }
 
 /// Checks that managers can store secrets, configs and credentials.
 pub(crate) fn check_secrets_and_configs(state: &State) -> Result<(), Rejection> {
-    has_level(state, level::SECRETS_AND_CONFIGS)
+    require_feature_level(state, level::SECRETS_AND_CONFIGS)
 }
 
 /// Checks that managers can store which stack an object belongs to.
 pub(crate) fn check_stacks(state: &State) -> Result<(), Rejection> {
-    has_level(state, level::STACK_RELEASES)
+    require_feature_level(state, level::STACK_RELEASES)
 }
 
 pub(crate) fn require_on_all_nodes(state: &State, needed: u32, what: &str) -> Result<(), Rejection> {
@@ -133,9 +133,13 @@ pub(crate) fn require_on_all_nodes(state: &State, needed: u32, what: &str) -> Re
 ///
 /// # Errors
 /// If the daemon would not understand the log.
-pub fn check(state: &State, hostname: &str, description: &Description) -> Result<(), Rejection> {
-    let (its, cluster_level) = (level::reported_by_node(description), state.feature_level());
-    if its >= cluster_level {
+pub fn check_manager_version(
+    state: &State,
+    hostname: &str,
+    description: &Description,
+) -> Result<(), Rejection> {
+    let (node_level, cluster_level) = (level::reported_by_node(description), state.feature_level());
+    if node_level >= cluster_level {
         return Ok(());
     }
     let version = match description.engine_version.as_str() {
@@ -143,7 +147,7 @@ pub fn check(state: &State, hostname: &str, description: &Description) -> Result
         version => format!("rswarm {version}"),
     };
     Err(Rejection::FailedPrecondition(format!(
-        "{hostname} runs {version}, which supports feature level {its}, but this cluster is at feature \
+        "{hostname} runs {version}, which supports feature level {node_level}, but this cluster is at feature \
          level {cluster_level}: install the managers' version on it"
     )))
 }
@@ -253,17 +257,18 @@ mod tests {
     fn the_rejection_of_an_old_manager_names_both_levels() {
         let mut testbed = Testbed::new();
         let old = Description { engine_version: "0.0.9".into(), ..Description::default() };
-        check(&testbed.state, "n9", &old).expect("the cluster is of the oldest level");
+        check_manager_version(&testbed.state, "n9", &old).expect("the cluster is of the oldest level");
         let bootstrap_node = crate::admission::bootstrap_ids(init().id_seed).1;
         speaks(&mut testbed, bootstrap_node, 2);
         testbed.tick();
-        let report = check(&testbed.state, "n9", &old).expect_err("it is too old").to_string();
+        let report =
+            check_manager_version(&testbed.state, "n9", &old).expect_err("it is too old").to_string();
         assert!(
             report.contains("n9 runs rswarm 0.0.9")
                 && report.contains("level 1")
                 && report.contains("level 2"),
             "{report}"
         );
-        check(&testbed.state, "n9", &Description { level: 3, ..old }).expect("newer is fine");
+        check_manager_version(&testbed.state, "n9", &Description { level: 3, ..old }).expect("newer is fine");
     }
 }

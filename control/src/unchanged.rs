@@ -105,9 +105,9 @@ impl UnchangedServices {
 /// Whether reconciling a service depends only on its own tasks and their nodes. This is not so for an updating service,
 /// which may be waiting for resources from other services' tasks, or for a service waiting for its dependencies.
 fn is_self_contained(service: &Service) -> bool {
-    let is_updated = service.update_status.as_ref().is_some_and(|status| status.state.is_moving());
+    let is_updating = service.update_status.as_ref().is_some_and(|status| status.state.is_in_progress());
     match service.spec.mode {
-        Mode::Replicated { .. } | Mode::ReplicatedJob { .. } => !is_updated && !service.held,
+        Mode::Replicated { .. } | Mode::ReplicatedJob { .. } => !is_updating && !service.held,
         Mode::Global | Mode::GlobalJob { .. } => false,
     }
 }

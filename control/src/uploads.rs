@@ -50,7 +50,7 @@ pub(crate) fn superseded_volumes(state: &State, task: &Task) -> BTreeSet<String>
 
 /// The nodes with a copy of the volume that tasks can mount.
 pub fn nodes_with_copy<'a>(state: &'a State, volume: &str) -> Vec<&'a Arc<Node>> {
-    let home = state.volume(volume).and_then(|volume| volume.single_home());
+    let home = state.volume(volume).and_then(|volume| volume.single_scope_home_node());
     let has_copy = |node: &Node| {
         state
             .reported_copies(node.id)

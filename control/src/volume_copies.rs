@@ -90,7 +90,7 @@ pub enum CopyStep {
 
 impl CopyStep {
     /// Whether the step must wait until no container has the active copy mounted.
-    pub fn needs_idle(self) -> bool {
+    pub fn requires_unmounted(self) -> bool {
         matches!(self, Self::Seal(_) | Self::Displace | Self::Delete(CopyLocation::Active, _))
     }
 }

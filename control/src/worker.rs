@@ -44,7 +44,7 @@ enum Lease {
     /// Fenced tasks may run until this time.
     Until(Timestamp),
     /// Fenced tasks have been stopped.
-    Lapsed,
+    Expired,
 }
 
 /// An action with its sequence number.
@@ -211,7 +211,7 @@ enum PendingRequest {
     Prepare,
     Start,
     /// Stop the task once it has been removed from load balancing.
-    StopSoon,
+    StopAfterDrain,
     Stop,
     Remove,
 }
@@ -330,7 +330,7 @@ impl Worker {
         if !matches!(self.lease, Lease::Until(until) if until <= now) {
             return Vec::new();
         }
-        self.lease = Lease::Lapsed;
+        self.lease = Lease::Expired;
         let mut effects = ActionQueue { generation: &mut self.generation, list: Vec::new() };
         for (task, local_task) in
             self.local_tasks.iter_mut().filter(|(_, local_task)| !local_task.observed_state.is_terminal())
@@ -350,7 +350,7 @@ impl Worker {
     pub fn lease_expiry(&self) -> Option<Timestamp> {
         match self.lease {
             Lease::Until(until) => Some(until),
-            Lease::Unknown | Lease::Lapsed => None,
+            Lease::Unknown | Lease::Expired => None,
         }
     }
 
@@ -456,7 +456,7 @@ fn advance_task(
             // Wait, up to a timeout, for the managers to take the task out of load balancing.
             let (pending, delay) = match task.is_unhealthy {
                 true => (PendingRequest::Stop, Duration::ZERO),
-                false => (PendingRequest::StopSoon, UNROUTE_TIMEOUT),
+                false => (PendingRequest::StopAfterDrain, UNROUTE_TIMEOUT),
             };
             if this.pending_request != pending && this.pending_request != PendingRequest::Stop {
                 (this.pending_request, this.grace_period) = (pending, grace_period(Some(task)));

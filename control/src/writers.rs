@@ -97,15 +97,16 @@ pub fn shared_write_warnings(state: &State, service: ServiceId) -> Vec<String> {
         // Services in one stack that use the same volume name share the volume on purpose.
         let owner =
             |service: &Service| service.declaration.as_ref().map(|declaration| declaration.owner.clone());
-        let is_stranger = |other: &Service| owner(service).is_none() || owner(other) != owner(service);
-        let other_services = state
-            .services()
-            .filter(|other| other.id != service.id && is_stranger(other) && has_active_tasks(state, other));
+        let is_outside_stack = |other: &Service| owner(service).is_none() || owner(other) != owner(service);
+        let other_services = state.services().filter(|other| {
+            other.id != service.id && is_outside_stack(other) && has_active_tasks(state, other)
+        });
         for other in other_services.filter(|other| {
             volumes(&other.spec.task).any(|other_volume| volume.is_same_volume(&other_volume))
         }) {
-            let by_hand = other.spec.task.containers.iter().any(|container| container.options.standalone);
-            let kind = if by_hand { "container" } else { "service" };
+            let is_standalone =
+                other.spec.task.containers.iter().any(|container| container.options.standalone);
+            let kind = if is_standalone { "container" } else { "service" };
             warnings.push(format!("{kind} {} also writes to volume {name}", other.spec.name));
         }
     }

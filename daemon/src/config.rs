@@ -76,7 +76,7 @@ pub struct Config {
     /// The parent cgroup for containers.
     pub cgroup_parent: String,
     /// Whether a flag or the file sets `cgroup_parent`. If not, a cgroup delegated by systemd is used.
-    pub has_own_cgroup_parent: bool,
+    pub is_cgroup_parent_explicit: bool,
     /// The listen address for `init` and `join` if they are given none.
     pub listen_addr: SocketAddr,
     /// The unauthenticated metrics listener. If `None`, metrics are only served on the Docker socket.
@@ -149,7 +149,7 @@ impl Config {
             state_dir: flags.state_dir.or(file.state_dir).unwrap_or_else(|| "/var/lib/rswarm".into()),
             socket,
             run_dir,
-            has_own_cgroup_parent: flags.cgroup_parent.is_some() || file.cgroup_parent.is_some(),
+            is_cgroup_parent_explicit: flags.cgroup_parent.is_some() || file.cgroup_parent.is_some(),
             cgroup_parent: cgroup_parent(flags.cgroup_parent.or(file.cgroup_parent))?,
             listen_addr: flags
                 .listen_addr

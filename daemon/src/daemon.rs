@@ -47,16 +47,16 @@ pub fn run(
 ) -> LocalBoxFuture<'static, Result<()>> {
     // Box the future: otherwise the calling crate would recompile this `async fn` and everything it calls, which is
     // most of the daemon.
-    Box::pin(run_parts(config, sockets, docker, export_problems))
+    Box::pin(run_components(config, sockets, docker, export_problems))
 }
 
-async fn run_parts(
+async fn run_components(
     mut config: Config,
     sockets: mpsc::Sender<TaskSocket>,
     docker: mpsc::Sender<DockerConnection>,
     export_problems: watch::Receiver<BTreeSet<String>>,
 ) -> Result<()> {
-    let _locks = lock(&config)?;
+    let _locks = lock_directories(&config)?;
     if let Err(error) = crate::machine::raise_file_limit() {
         tracing::warn!(%error, "cannot raise the open file limit");
     }
@@ -173,7 +173,7 @@ async fn run_parts(
             && let Some(holder) = handover::hand_over(&config.run_dir, sockets)?
             && let Some(service) = &service
         {
-            service.release(holder);
+            service.move_to_companion_unit(holder);
         }
         anyhow::Ok(())
     };
@@ -211,7 +211,7 @@ pub async fn shut_down_offline(mut config: Config) -> Result<usize> {
         config.state_dir.display(),
         config.run_dir.display()
     );
-    let _locks = lock(&config)?;
+    let _locks = lock_directories(&config)?;
     // No container is started, so skip the runtime check and cgroup creation. Containers record their own settings.
     config.runtime = None;
     let executor = open_executor(&config, "/dev/null").await?;
@@ -260,14 +260,14 @@ const RUN_LOCK: &str = "run.lock";
 
 /// Locks the state directory and the run directory, so that only one daemon uses each. The run directory needs a lock
 /// because it holds the state of containers and networks.
-fn lock(config: &Config) -> Result<[File; 2]> {
+fn lock_directories(config: &Config) -> Result<[File; 2]> {
     Ok([
         lock_directory(&config.state_dir, "lock", "state directory", "--state-dir")?,
         lock_directory(&config.run_dir, RUN_LOCK, "run directory", "--run-dir")?,
     ])
 }
 
-fn is_same(metadata: &std::fs::Metadata, file: &File) -> bool {
+fn is_same_file(metadata: &std::fs::Metadata, file: &File) -> bool {
     file.metadata().is_ok_and(|opened| (opened.dev(), opened.ino()) == (metadata.dev(), metadata.ino()))
 }
 
@@ -281,7 +281,7 @@ fn lock_directory(dir: &Path, name: &str, description: &str, flag: &str) -> Resu
         let file = file.with_context(|| format!("cannot write to the {description} {}", dir.display()))?;
         match file.try_lock() {
             // A daemon that was stopping may have deleted the file after it was opened here.
-            Ok(()) if std::fs::metadata(&path).is_ok_and(|now| is_same(&now, &file)) => return Ok(file),
+            Ok(()) if std::fs::metadata(&path).is_ok_and(|now| is_same_file(&now, &file)) => return Ok(file),
             Ok(()) => {}
             Err(std::fs::TryLockError::WouldBlock) => {
                 anyhow::bail!(

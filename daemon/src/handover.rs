@@ -30,13 +30,13 @@ const HANDOVER_SOCKET: &str = "next.sock";
 /// The number of file descriptors per message; the kernel allows 253.
 const FDS_PER_MESSAGE: usize = 250;
 /// The maximum size of the list of socket names, in bytes.
-const NAMES_MAX: usize = 64 << 10;
+const SOCKET_NAMES_BYTES_MAX: usize = 64 << 10;
 
 /// The name of the pipe that holds the unlock key.
 const UNLOCK_KEY: &str = "unlock-key";
 
 /// The sockets that arrived with the unlock key, until the agent starts.
-static RECEIVED_EARLY: Mutex<Option<Sockets>> = Mutex::new(None);
+static EARLY_SOCKETS: Mutex<Option<Sockets>> = Mutex::new(None);
 
 /// Adds the unlock key in a pipe, so that it stays in kernel memory.
 pub fn add_unlock_key(sockets: &mut Sockets, key: &SecretString) -> io::Result<()> {
@@ -50,13 +50,13 @@ pub fn add_unlock_key(sockets: &mut Sockets, key: &SecretString) -> io::Result<(
 pub fn receive_unlock_key(run_dir: &Path) -> Option<SecretString> {
     let (mut sockets, mut bytes) = (receive(run_dir), [0; 256]);
     let length = rustix::io::read(sockets.remove(UNLOCK_KEY)?, &mut bytes).ok()?;
-    *RECEIVED_EARLY.lock().unwrap_or_else(PoisonError::into_inner) = Some(sockets);
+    *EARLY_SOCKETS.lock().unwrap_or_else(PoisonError::into_inner) = Some(sockets);
     String::from_utf8(bytes[..length].to_vec()).ok().map(SecretString)
 }
 
 /// Takes the sockets that [`receive_unlock_key`] has kept.
 pub fn take_early_sockets() -> Option<Sockets> {
-    RECEIVED_EARLY.lock().unwrap_or_else(PoisonError::into_inner).take()
+    EARLY_SOCKETS.lock().unwrap_or_else(PoisonError::into_inner).take()
 }
 
 /// Hands the sockets over to the next daemon with the same run directory. Returns the PID of the holder process.
@@ -98,11 +98,11 @@ pub fn receive(run_dir: &Path) -> Sockets {
 
 fn receive_sockets(stream: UnixStream) -> io::Result<Sockets> {
     stream.set_read_timeout(Some(Duration::from_secs(1)))?;
-    let (_, receiver) = take(stream.as_fd())?;
+    let (_, receiver) = receive_with_fds(stream.as_fd())?;
     let receiver = receiver.into_iter().next().ok_or(io::ErrorKind::UnexpectedEof)?;
     let mut sockets = Sockets::new();
     loop {
-        let (names, descriptors) = take(receiver.as_fd())?;
+        let (names, descriptors) = receive_with_fds(receiver.as_fd())?;
         if descriptors.is_empty() {
             return Ok(sockets);
         }
@@ -145,8 +145,8 @@ pub(crate) fn send(to: BorrowedFd<'_>, bytes: &[u8], descriptors: &[BorrowedFd<'
 }
 
 /// Receives a message with its file descriptors. Returns no descriptors at the end of the stream.
-pub(crate) fn take(from: BorrowedFd<'_>) -> io::Result<(String, Vec<OwnedFd>)> {
-    let mut bytes = vec![0; NAMES_MAX];
+pub(crate) fn receive_with_fds(from: BorrowedFd<'_>) -> io::Result<(String, Vec<OwnedFd>)> {
+    let mut bytes = vec![0; SOCKET_NAMES_BYTES_MAX];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FDS_PER_MESSAGE))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     let flags = RecvFlags::CMSG_CLOEXEC;

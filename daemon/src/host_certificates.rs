@@ -6,14 +6,14 @@ use anyhow::{Context as _, Result, ensure};
 use rswarm_control::admission::Rejection;
 use rswarm_control::certificates;
 use rswarm_control::model::ACME_LABEL;
-use rswarm_control::route_status::HostsCertificate;
+use rswarm_control::route_status::ParsedCertificate;
 use rswarm_control::state::{Change, State};
 
 /// How far a CA's clock may be ahead.
 const CLOCK_SKEW_SECONDS: u64 = 60;
 
 /// Returns the certificates that gateways can use, and the secret name and error of each unusable one.
-pub fn load_all(state: &State) -> (Vec<HostsCertificate>, Vec<(String, String)>) {
+pub fn load_all(state: &State) -> (Vec<ParsedCertificate>, Vec<(String, String)>) {
     let (mut usable, mut unusable) = (Vec::new(), Vec::new());
     for content in state.contents().filter(|content| content.is_certificate()) {
         let Some(payload) = state.payload(content.current_version().1.payload) else { continue };
@@ -50,11 +50,11 @@ pub fn check(state: &State, changes: &[Change]) -> Result<(), Rejection> {
     rswarm_control::namespaces::check_certificates(state, changes, &names)
 }
 
-fn parse(secret: &str, bytes: &[u8], is_renewed: bool, checks_key: bool) -> Result<HostsCertificate> {
+fn parse(secret: &str, bytes: &[u8], is_renewed: bool, checks_key: bool) -> Result<ParsedCertificate> {
     let pem = str::from_utf8(bytes).ok().context("it is not in PEM format")?;
     let hosts = rswarm_gateway::certificate_names(pem)?;
     if checks_key {
         rswarm_gateway::check_key_pair(pem)?;
     }
-    Ok(HostsCertificate { secret: secret.to_owned(), hosts, validity: ca::validity(pem)?, is_renewed })
+    Ok(ParsedCertificate { secret: secret.to_owned(), hosts, validity: ca::validity(pem)?, is_renewed })
 }

@@ -20,7 +20,7 @@ thread_local! {
 }
 
 /// Sets the function that releases the calling thread's free memory. Only the binary knows its allocator.
-pub fn release_with(release: fn()) {
+pub fn set_release_hook(release: fn()) {
     // Only one program runs in a process, so a second call sets the same function.
     let _ = RELEASE_HOOK.set(release);
 }

@@ -16,7 +16,7 @@ pub fn request<T>(message: T, namespace: Option<&str>) -> Request<T> {
 }
 
 /// The namespace that a request names. Trust it only from managers and cluster admins.
-pub fn of<T>(request: &Request<T>) -> Option<String> {
+pub fn from_request<T>(request: &Request<T>) -> Option<String> {
     let bytes = request.metadata().get_bin(HEADER)?.to_bytes().unwrap_or_default();
     Some(String::from_utf8_lossy(&bytes).into_owned())
 }

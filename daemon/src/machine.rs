@@ -68,21 +68,21 @@ fn huge_pages(sizes: Vec<u64>, count: impl Fn(u64) -> u64) -> GenericResources {
 }
 
 /// For mixed-version tests: caps the feature level that this daemon reports.
-const LEVEL_MAX: &str = "RSWARM_LEVEL_MAX";
+const LEVEL_MAX_ENV_VAR: &str = "RSWARM_LEVEL_MAX";
 
 /// The highest feature level of the Raft log that this daemon supports.
 pub fn max_feature_level() -> u32 {
-    let max = std::env::var(LEVEL_MAX).ok().and_then(|text| text.parse().ok());
+    let max = std::env::var(LEVEL_MAX_ENV_VAR).ok().and_then(|text| text.parse().ok());
     max.map_or(level::LATEST, |max: u32| max.clamp(level::OLDEST, level::LATEST))
 }
 
 /// The capacity of a lab node, which shares its machine with others: `RSWARM_LAB_CAPACITY` holds nano-CPUs and bytes
 /// of memory. Only labs set it.
 fn lab_capacity() -> Option<Resources> {
-    read(&std::env::var("RSWARM_LAB_CAPACITY").ok()?)
+    parse_lab_capacity(&std::env::var("RSWARM_LAB_CAPACITY").ok()?)
 }
 
-fn read(text: &str) -> Option<Resources> {
+fn parse_lab_capacity(text: &str) -> Option<Resources> {
     let (cpus, memory) = text.split_once(' ')?;
     Some(Resources { nano_cpus: cpus.parse().ok()?, memory_bytes: memory.parse().ok()? })
 }
@@ -134,9 +134,9 @@ mod tests {
     #[test]
     fn a_capacity_that_cannot_be_read_is_that_of_the_machine() {
         let two = Resources { nano_cpus: 2_000_000_000, memory_bytes: 1 << 30 };
-        assert_eq!(read("2000000000 1073741824"), Some(two));
+        assert_eq!(parse_lab_capacity("2000000000 1073741824"), Some(two));
         for nonsense in ["", "2", "2 ", "two one", "-1 5"] {
-            assert_eq!(read(nonsense), None, "{nonsense}");
+            assert_eq!(parse_lab_capacity(nonsense), None, "{nonsense}");
         }
     }
 }

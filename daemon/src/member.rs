@@ -41,7 +41,7 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 /// How many heartbeats a call waits for an election to finish.
-const ELECTION_HEARTBEATS: u32 = 30;
+const ELECTION_WAIT_HEARTBEATS: u32 = 30;
 
 /// Serves other nodes' calls on a member's control port.
 pub type ServeFn = fn(&Arc<Member>, TcpListener) -> Result<()>;
@@ -114,7 +114,7 @@ impl Member {
         let state_dir = host_services.config.state_dir.clone();
 
         if identity.lock.is_some() {
-            autolock::protect_logins(&host_services, identity.lock.clone()).await?;
+            autolock::set_login_encryption(&host_services, identity.lock.clone()).await?;
         }
         let mut lost = None;
         let member_id = identity.raft_id.filter(|_| identity.superseded.is_none());
@@ -407,12 +407,12 @@ impl FindLeader for Member {
     fn check_feature_level(&self, level: u32) -> BoxFuture<'_, Result<(), Status>> {
         Box::pin(async move {
             let Some(manager) = self.manager() else { return Ok(()) };
-            if admission::has_level(&manager.cluster().state(), level).is_ok() {
+            if admission::require_feature_level(&manager.cluster().state(), level).is_ok() {
                 return Ok(());
             }
             // Read linearizably: the local state might not show yet that all managers have been upgraded.
             let state = manager.cluster().read_linearizable().await?;
-            admission::has_level(&state, level).map_err(|rejected| rejection_status(&rejected))
+            admission::require_feature_level(&state, level).map_err(|rejected| rejection_status(&rejected))
         })
     }
 
@@ -449,7 +449,7 @@ impl FindLeader for Member {
             };
             let log = manager.cluster().log().clone();
             let (mut status, mut leadership) = (log.watch(), manager.watch_leadership());
-            let election_timeout = log.status().heartbeat_interval * ELECTION_HEARTBEATS;
+            let election_timeout = log.status().heartbeat_interval * ELECTION_WAIT_HEARTBEATS;
             let leader_wait = async {
                 loop {
                     status.mark_unchanged();

@@ -112,7 +112,7 @@ impl Daemon {
         if last_error.is_some() && !matches!(self.membership(), Membership::Failed(_)) {
             return true;
         }
-        self.resume_exclusively(last_error).await
+        self.resume_with_lock_held(last_error).await
     }
 
     /// Starts a locked manager.
@@ -124,7 +124,7 @@ impl Daemon {
         }
         self.unlock_key.store(Some(Arc::new(key)));
         let mut error = None;
-        if !self.resume_exclusively(&mut error).await {
+        if !self.resume_with_lock_held(&mut error).await {
             crate::background::spawn(self.clone().resume(CancellationToken::new(), error));
         }
         match self.membership() {
@@ -136,7 +136,7 @@ impl Daemon {
     }
 
     /// The caller holds [`Daemon::membership_lock`].
-    async fn resume_exclusively(&self, last_error: &mut Option<String>) -> bool {
+    async fn resume_with_lock_held(&self, last_error: &mut Option<String>) -> bool {
         let membership = match self.try_resume().await {
             Ok(Some(member)) => Membership::Active(member),
             Ok(None) => Membership::Inactive,

@@ -60,7 +60,7 @@ pub fn start(
     let (overlay, mut events) = Overlay::start(overlay).with_context(|| {
         format!("cannot start the overlay on UDP {listen}: is another process using the port?")
     })?;
-    crate::background::spawn(follow_host_servers(host_servers));
+    crate::background::spawn(watch_host_dns_servers(host_servers));
     crate::background::spawn(async move {
         while let Some(event) = events.recv().await {
             match event {
@@ -89,7 +89,7 @@ fn host_dns_servers() -> Vec<SocketAddr> {
 }
 
 /// Keeps the list of the host's DNS servers up to date, since it changes with the host's networks and VPNs.
-async fn follow_host_servers(servers: watch::Sender<Vec<SocketAddr>>) {
+async fn watch_host_dns_servers(servers: watch::Sender<Vec<SocketAddr>>) {
     loop {
         tokio::select! {
             () = servers.closed() => return,

@@ -7,7 +7,11 @@ use rswarm_control::state::State;
 use std::sync::Arc;
 
 /// The registry settings, plus the credentials for `registry` that are encoded in `bytes`.
-pub fn with_bytes(registries: &Arc<RegistrySettings>, registry: &str, bytes: &[u8]) -> Arc<RegistrySettings> {
+pub fn with_encoded_credentials(
+    registries: &Arc<RegistrySettings>,
+    registry: &str,
+    bytes: &[u8],
+) -> Arc<RegistrySettings> {
     match Credentials::from_json(bytes) {
         Ok(credentials) => Arc::new(registries.with_cluster_credentials(registry, credentials)),
         Err(error) => {
@@ -31,7 +35,7 @@ pub fn for_namespace(registries: &Arc<RegistrySettings>, namespace: Option<&str>
 }
 
 /// The [settings for a namespace](for_namespace), plus its stored credentials for `registry`, if any.
-pub fn with_state(
+pub fn with_stored_credentials(
     registries: &Arc<RegistrySettings>,
     registry: &str,
     state: &State,
@@ -41,7 +45,7 @@ pub fn with_state(
     let name = qualify(namespace.unwrap_or(DEFAULT_NAMESPACE), registry);
     let stored = state.content_by_name(ContentKind::Credential, &name);
     match stored.and_then(|content| state.payload(content.current_version().1.payload)) {
-        Some(payload) => with_bytes(registries, registry, &payload.bytes.0),
+        Some(payload) => with_encoded_credentials(registries, registry, &payload.bytes.0),
         None => registries.clone(),
     }
 }

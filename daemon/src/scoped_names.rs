@@ -48,7 +48,7 @@ where
         });
         if let Some((scope, method)) = &translation {
             request.headers_mut().remove(http::header::CONTENT_LENGTH);
-            request = request.map(|body| translated(body, method.request, scope, Direction::Request));
+            request = request.map(|body| translate_body(body, method.request, scope, Direction::Request));
         }
         let response = self.0.call(request);
         Box::pin(async move {
@@ -58,12 +58,12 @@ where
                 response.headers_mut().insert(NAMESPACE, selected);
             }
             let Some((scope, method)) = translation else { return Ok(response) };
-            Ok(response.map(|body| translated(body, method.response, &scope, Direction::Response)))
+            Ok(response.map(|body| translate_body(body, method.response, &scope, Direction::Response)))
         })
     }
 }
 
-fn translated(body: Body, layout: Layout, namespace: &str, direction: Direction) -> Body {
+fn translate_body(body: Body, layout: Layout, namespace: &str, direction: Direction) -> Body {
     if layout.is_empty() || hyper::body::Body::is_end_stream(&body) {
         return body;
     }

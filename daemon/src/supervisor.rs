@@ -69,7 +69,7 @@ pub fn panic_warning() -> Option<String> {
 }
 
 /// Records all panics from now on, including those that only fail a single call.
-pub fn watch() {
+pub fn install_panic_hook() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         let before = std::panic::take_hook();
@@ -199,7 +199,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_panicking_component_restarts_alone_and_the_panic_is_recorded() {
-        watch();
+        install_panic_hook();
         let (stop, begun) = (CancellationToken::new(), AtomicU32::new(0));
         let other = tokio::spawn(supervise("other part", stop.clone(), {
             let stop = stop.clone();

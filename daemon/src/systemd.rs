@@ -59,7 +59,7 @@ impl SystemdService {
         }
         let cgroup = cgroup.trim_matches('/');
         ensure!(!cgroup.is_empty(), "{} has no cgroup", self.companion_unit);
-        if !config.has_own_cgroup_parent {
+        if !config.is_cgroup_parent_explicit {
             config.cgroup_parent = format!("{cgroup}/tasks");
         }
         self.cgroup = Some(cgroup.to_owned());
@@ -99,7 +99,7 @@ impl SystemdService {
     }
 
     /// Moves a process that must outlive the daemon out of the daemon's unit, so that systemd does not warn about it.
-    pub fn release(&self, pid: u32) {
+    pub fn move_to_companion_unit(&self, pid: u32) {
         let Some(cgroup) = self.cgroup.as_deref().and_then(holder_cgroup) else { return };
         if let Err(error) = cgroup.add(pid.cast_signed()) {
             tracing::debug!(%error, pid, "cannot move a process out of the daemon's cgroup");

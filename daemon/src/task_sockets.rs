@@ -119,13 +119,13 @@ fn socket_identity(container: &Container) -> Option<Identity> {
 }
 
 /// Whether a container gets a socket of its own in place of this mount.
-pub fn is_replaced(spec: &ContainerSpec, mount: &Mount) -> bool {
+pub fn is_replaced_by_socket(spec: &ContainerSpec, mount: &Mount) -> bool {
     spec.replaces_socket_mount(mount)
 }
 
 /// The paths at which a container finds its own socket.
 pub fn socket_paths(spec: &ContainerSpec) -> Vec<String> {
-    let replaced = spec.mounts.iter().filter(|mount| is_replaced(spec, mount));
+    let replaced = spec.mounts.iter().filter(|mount| is_replaced_by_socket(spec, mount));
     replaced.map(|mount| mount.target().to_owned()).collect()
 }
 

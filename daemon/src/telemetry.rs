@@ -12,7 +12,7 @@ const DEFAULT_FILTER: &str = "info,openraft=warn";
 
 /// Starts logging and recording panics. `RUST_LOG` takes directives such as `debug` or `info,rswarm::agent=trace`.
 pub fn init() {
-    crate::supervisor::watch();
+    crate::supervisor::install_panic_hook();
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(DEFAULT_FILTER));
     let color =
         std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|it| it.is_empty());

@@ -34,7 +34,7 @@ pub(crate) struct Call {
 
 impl Call {
     /// Parses a request from a socket with the given concurrency limits.
-    pub(crate) fn new(mut request: http::Request<Incoming>, share: &SocketLimits) -> Result<Self, Failure> {
+    pub(crate) fn new(mut request: http::Request<Incoming>, limits: &SocketLimits) -> Result<Self, Failure> {
         let upgrade = hyper::upgrade::on(&mut request);
         let (Parts { method, uri, headers, .. }, body) = request.into_parts();
         let RequestUri { version, mut path, query } = RequestUri::read(&uri)?;
@@ -48,7 +48,7 @@ impl Call {
             query,
             headers,
             body: Some(body),
-            large_bodies: share.large_bodies.clone(),
+            large_bodies: limits.large_bodies.clone(),
             _permit: None,
             upgrade: Some(upgrade),
         })

@@ -89,7 +89,7 @@ impl HttpClient {
         };
         match &self.origin {
             Origin::Listener(api) if namespace.is_none() => Ok(api.clone()),
-            Origin::Listener(api) => self.reuse_or((None, namespace.clone()), || {
+            Origin::Listener(api) => self.reuse_or_create_api((None, namespace.clone()), || {
                 Ok(api.with_connection(scoped(api.connection.clone())?))
             }),
             Origin::Remote(clients, daemon) => {
@@ -99,7 +99,7 @@ impl HttpClient {
                     }
                     _ => status.into(),
                 })?;
-                self.reuse_or((Some(identity.clone()), namespace.clone()), || {
+                self.reuse_or_create_api((Some(identity.clone()), namespace.clone()), || {
                     let (shared, daemon) = (clients.state_of(&identity)?, daemon.clone());
                     let connect = Box::new(move || daemon.connect(identity.clone()));
                     Ok(Api::new(scoped(Connection::with_connector(connect))?, None, shared))
@@ -108,7 +108,7 @@ impl HttpClient {
         }
     }
 
-    fn reuse_or(
+    fn reuse_or_create_api(
         &self,
         selection: Selection,
         create: impl FnOnce() -> Result<Api, Failure>,

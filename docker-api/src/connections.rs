@@ -40,7 +40,7 @@ impl Connections {
         Self { api: Arc::new(api), permits, open: JoinSet::new() }
     }
 
-    pub(crate) async fn permit(&mut self) -> Result<OwnedSemaphorePermit> {
+    pub(crate) async fn acquire_permit(&mut self) -> Result<OwnedSemaphorePermit> {
         while self.open.try_join_next().is_some() {}
         self.permits.clone().acquire_owned().await.context("the semaphore is never closed")
     }
@@ -96,7 +96,7 @@ async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, ori
 }
 
 /// Backs off after `accept` fails.
-pub(crate) async fn pause(error: &io::Error) {
+pub(crate) async fn back_off_after_accept_error(error: &io::Error) {
     tracing::warn!(%error, "cannot accept a Docker API connection");
     tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
 }

@@ -98,5 +98,5 @@ fn passes_filters(filters: &Filters, content: &Content) -> bool {
     filters.passes("id", |id| content.id.to_string().starts_with(id))
         && filters.passes("name", |name| content.name.starts_with(name))
         && filters.passes("names", |name| content.name == name)
-        && filters.object_labels(&content.name, &content.labels)
+        && filters.matches_object_labels(&content.name, &content.labels)
 }

@@ -46,7 +46,7 @@ pub(crate) async fn df(api: &Api, call: &Call) -> Result<Reply, Failure> {
     let volumes = volume_usage(&volumes);
     let cache = cache_usage(&build::cache::list(&client).await?);
     if call.version < SUMMARY_API_VERSION {
-        let rendered = |image| images::for_version(image, call.version);
+        let rendered = |image| images::adapt_to_api_version(image, call.version);
         return Ok(Reply::json(&json!({
             "LayersSize": images.total_bytes,
             "Images": images.items.into_iter().map(rendered).collect::<Vec<_>>(),

@@ -12,7 +12,7 @@ use tonic::Streaming;
 pub(crate) type EventLine = (u64, io::Result<Bytes>);
 
 /// Time and count limits for collecting past events before they are sorted and sent.
-const REPLAY_TIME: Duration = Duration::from_millis(300);
+const REPLAY_SORT_WINDOW: Duration = Duration::from_millis(300);
 const REPLAY_LINES_MAX: usize = 10_000;
 
 /// Merges both event sources until `cluster` ends. With `is_replay`, past events are sorted by time.
@@ -31,7 +31,7 @@ pub(crate) fn merge(
     tokio::spawn(async move {
         let recent = local.message().await;
         let mut lines = to_lines(recent);
-        let deadline = Instant::now() + REPLAY_TIME;
+        let deadline = Instant::now() + REPLAY_SORT_WINDOW;
         while is_replay && lines.len() < REPLAY_LINES_MAX {
             let Ok(Some(line)) = timeout_at(deadline, cluster.recv()).await else { break };
             lines.push(line);

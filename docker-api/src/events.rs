@@ -234,7 +234,7 @@ impl Subscription {
         let name = attributes.get("name").map_or("", String::as_str);
         let is = |filter: &str| event.id.starts_with(filter) || name.starts_with(filter);
         filters.passes("type", |filter| filter == event.kind)
-            && filters.passes("event", |filter| is_action(&event.action, filter))
+            && filters.passes("event", |filter| action_matches_filter(&event.action, filter))
             && filters.passes("scope", |filter| filter == event.scope())
             && filters.passes("image", |image| {
                 attributes.get("image").map_or(event.kind == "image" && is(image), |is| is.starts_with(image))
@@ -247,7 +247,7 @@ impl Subscription {
 }
 
 /// Whether an event has the wanted action. `health_status` also matches `health_status: healthy`.
-fn is_action(action: &str, filter: &str) -> bool {
+fn action_matches_filter(action: &str, filter: &str) -> bool {
     action == filter || action.split_once(':').is_some_and(|(kind, _)| kind == filter)
 }
 

@@ -60,7 +60,7 @@ impl Filters {
 
     /// Whether the object with this name has all labels of the `label` filter. The stack `app` of the namespace `shop`
     /// matches only as `shop/app`: otherwise `docker stack rm app` would remove that stack in every namespace.
-    pub(crate) fn object_labels(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {
+    pub(crate) fn matches_object_labels(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {
         self.values("label").iter().all(|filter| match (filter.split_once('='), name.split_once('/')) {
             (Some((STACK_LABEL, stack)), Some((namespace, _))) => {
                 labels.get(STACK_LABEL).is_some_and(|stack_label| {
@@ -102,12 +102,12 @@ impl Filters {
     }
 
     /// Checks that a filter has only these values.
-    pub(crate) fn check(&self, name: &str, valid: &[&str]) -> Result<(), Failure> {
-        self.check_with(name, |value| valid.contains(&value))
+    pub(crate) fn validate_one_of(&self, name: &str, valid: &[&str]) -> Result<(), Failure> {
+        self.validate_with(name, |value| valid.contains(&value))
     }
 
     /// Checks that all values of a filter are valid.
-    pub(crate) fn check_with(&self, name: &str, is_valid: impl Fn(&str) -> bool) -> Result<(), Failure> {
+    pub(crate) fn validate_with(&self, name: &str, is_valid: impl Fn(&str) -> bool) -> Result<(), Failure> {
         match self.values(name).iter().find(|value| !is_valid(value)) {
             Some(value) => Err(Failure::invalid(format!("invalid filter '{name}={value}'"))),
             None => Ok(()),

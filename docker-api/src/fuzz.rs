@@ -39,7 +39,7 @@ pub fn body(bytes: &[u8]) {
     for kind in [ContentKind::Secret, ContentKind::Config] {
         let _ = read::parse_content(&json, kind);
     }
-    let _ = volumes::request(&json);
+    let _ = volumes::parse_create_request(&json);
     let _ = exec::parse_exec_config(&json);
 }
 

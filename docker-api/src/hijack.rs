@@ -28,7 +28,7 @@ pub(crate) fn is_docker_cli(headers: &HeaderMap) -> bool {
 }
 
 /// Returns the connection once the client has read the response headers.
-pub(crate) async fn after_headers(upgraded: Upgraded) -> Box<dyn Connection> {
+pub(crate) async fn wait_until_headers_read(upgraded: Upgraded) -> Box<dyn Connection> {
     let connection: Box<dyn Connection> = match upgraded.downcast::<TokioIo<UnixStream>>() {
         Ok(parts) => {
             let socket = parts.io.into_inner();
@@ -68,7 +68,8 @@ mod tests {
         let (mut client, server) = UnixStream::pair().unwrap();
         let echo = service_fn(|request: Request<Incoming>| async move {
             tokio::spawn(async move {
-                let mut connection = after_headers(hyper::upgrade::on(request).await.unwrap()).await;
+                let mut connection =
+                    wait_until_headers_read(hyper::upgrade::on(request).await.unwrap()).await;
                 let byte = connection.read_u8().await.unwrap();
                 connection.write_u8(byte).await.unwrap();
             });

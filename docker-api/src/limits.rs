@@ -52,8 +52,8 @@ pub(crate) struct Limiter {
 
 /// An acquired permit, which is released on drop.
 pub(crate) struct Permit {
-    _own: OwnedSemaphorePermit,
-    _common: Option<SemaphorePermit<'static>>,
+    _socket_permit: OwnedSemaphorePermit,
+    _shared_permit: Option<SemaphorePermit<'static>>,
 }
 
 impl Limiter {
@@ -62,14 +62,14 @@ impl Limiter {
     }
 
     /// Waits for a permit. This always succeeds eventually, because the semaphores are never closed.
-    pub(crate) async fn take(&self) -> Option<Permit> {
+    pub(crate) async fn acquire(&self) -> Option<Permit> {
         // Take the per-socket permit first, so that a container never queues for more shared permits than its limit.
         let socket_permit = self.socket_permits.clone().acquire_owned().await.ok()?;
         let common = match self.shared_permits {
             Some(common) => Some(common.acquire().await.ok()?),
             None => None,
         };
-        Some(Permit { _own: socket_permit, _common: common })
+        Some(Permit { _socket_permit: socket_permit, _shared_permit: common })
     }
 
     /// Acquires a permit if one is available.
@@ -79,7 +79,7 @@ impl Limiter {
             Some(common) => Some(common.try_acquire().ok()?),
             None => None,
         };
-        Some(Permit { _own: socket_permit, _common: common })
+        Some(Permit { _socket_permit: socket_permit, _shared_permit: common })
     }
 }
 

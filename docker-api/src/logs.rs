@@ -19,7 +19,7 @@ const CACHED_TASKS_MAX: usize = 4_096;
 
 /// `/services/{id}/logs` and `/tasks/{id}/logs`.
 pub(crate) async fn read(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
-    let (of_service, name) = (call.path[0] == "services", call.path[1].clone());
+    let (is_service, name) = (call.path[0] == "services", call.path[1].clone());
     let (stdout, stderr) = (call.query_flag("stdout"), call.query_flag("stderr"));
     if !stdout && !stderr {
         return Err(Failure::invalid("Bad parameters: you must choose at least one stream"));
@@ -36,7 +36,7 @@ pub(crate) async fn read(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     };
     let (with_times, with_details) = (call.query_flag("timestamps"), call.query_flag("details"));
     let mut client = api.client();
-    let task = if of_service {
+    let task = if is_service {
         let service = services::find(&mut client, &name).await?;
         request.of = service.id.to_string();
         service.spec.task
@@ -56,7 +56,7 @@ pub(crate) async fn read(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let output =
         LogStream { stdout, stderr, with_times, is_terminal, log_details, partial_lines: BTreeMap::new() };
     tokio::spawn(output.copy(lines, sink));
-    Ok(Reply::stream(streams::kind(is_terminal, call.version), chunks))
+    Ok(Reply::stream(streams::content_type(is_terminal, call.version), chunks))
 }
 
 /// The state of a log stream to a client.
@@ -85,7 +85,7 @@ impl LogStream {
                 Ok(None) => break,
                 Err(status) => {
                     let message = format!("the log stream was interrupted: {}\n", status.message());
-                    let chunk = streams::frame(self.is_terminal, streams::SYSTEM, message.as_bytes());
+                    let chunk = streams::frame(self.is_terminal, streams::SYSTEM_ERROR, message.as_bytes());
                     let _ = sink.send(Ok(chunk)).await;
                     return;
                 }

@@ -6,18 +6,19 @@ use bytes::Bytes;
 use rswarm_formats::docker::value::Value;
 
 /// A list that is being written.
-struct LongList<I> {
+struct ChunkedJsonArray<I> {
     values: I,
     /// The most recently serialized chunk.
     chunk: String,
-    is_begun: bool,
+    has_items: bool,
     is_complete: bool,
 }
 
 impl Reply {
     /// A list of objects in Docker's JSON.
     pub(crate) fn list(values: impl Iterator<Item = Value> + Send + 'static) -> Self {
-        let mut list = LongList { values, chunk: "[".to_owned(), is_begun: false, is_complete: false };
+        let mut list =
+            ChunkedJsonArray { values, chunk: "[".to_owned(), has_items: false, is_complete: false };
         list.write();
         if list.is_complete {
             return Self::with_content_type("application/json", list.chunk);
@@ -26,7 +27,7 @@ impl Reply {
     }
 }
 
-impl<I: Iterator<Item = Value>> LongList<I> {
+impl<I: Iterator<Item = Value>> ChunkedJsonArray<I> {
     /// Writes until the chunk is full or the list is complete.
     fn write(&mut self) {
         while self.chunk.len() < CHUNK_BYTES {
@@ -35,16 +36,16 @@ impl<I: Iterator<Item = Value>> LongList<I> {
                 self.is_complete = true;
                 return;
             };
-            if self.is_begun {
+            if self.has_items {
                 self.chunk.push(',');
             }
-            self.is_begun = true;
+            self.has_items = true;
             value.write_json(&mut self.chunk);
         }
     }
 }
 
-impl<I: Iterator<Item = Value>> Iterator for LongList<I> {
+impl<I: Iterator<Item = Value>> Iterator for ChunkedJsonArray<I> {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
@@ -82,7 +83,7 @@ mod tests {
         let text: Arc<str> = "an object".into();
         let held = text.clone();
         let values = std::iter::repeat_with(move || Value::from(&*held));
-        let list = LongList { values, chunk: String::new(), is_begun: false, is_complete: false };
+        let list = ChunkedJsonArray { values, chunk: String::new(), has_items: false, is_complete: false };
         let (sender, mut receiver) = mpsc::channel(1);
         tokio::spawn(send_chunks(list, Duration::from_millis(20), sender));
         while Arc::strong_count(&text) > 1 {

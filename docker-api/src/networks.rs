@@ -36,7 +36,7 @@ pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let mut client = api.client();
     let networks = lists::networks(&mut client).await?;
     let (names, dangling) = (filters.names()?, filters.parse_bool("dangling")?);
-    filters.check("type", &["builtin", "custom"])?;
+    filters.validate_one_of("type", &["builtin", "custom"])?;
     let used = if dangling.is_some() { networks_in_use(&mut client).await? } else { BTreeSet::new() };
     let matching = networks.values().filter(|network| {
         passes_filters(&filters, network)
@@ -56,7 +56,7 @@ pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure
         found => found?,
     };
     let mut view = render(&network);
-    view.set("Containers", Containers::fetch(&mut client).await?.on_network(&network));
+    view.set("Containers", Containers::fetch(&mut client).await?.endpoints_on_network(&network));
     if !is_verbose {
         return Ok(Reply::value(&view.into()));
     }
@@ -143,9 +143,9 @@ pub(crate) async fn reject_connect(_: &Api, _: &mut Call) -> Result<Reply, Failu
 async fn networks_in_use(client: &mut Client) -> Result<BTreeSet<NetworkId>, Failure> {
     let services = lists::services(client).await?;
     let tasks = lists::tasks(client.clone(), &[], &[]).await?;
-    let of_services = services.iter().flat_map(|service| service.spec.task.networks.iter().copied());
-    let of_tasks = tasks.iter().filter(|task| task.is_live()).flat_map(|task| &task.addresses);
-    Ok(of_services.chain(of_tasks.map(|(network, _)| *network)).collect())
+    let service_networks = services.iter().flat_map(|service| service.spec.task.networks.iter().copied());
+    let task_addresses = tasks.iter().filter(|task| task.is_live()).flat_map(|task| &task.addresses);
+    Ok(service_networks.chain(task_addresses.map(|(network, _)| *network)).collect())
 }
 
 fn passes_filters(filters: &Filters, network: &Network) -> bool {
@@ -154,7 +154,7 @@ fn passes_filters(filters: &Filters, network: &Network) -> bool {
         && filters.passes("driver", |driver| driver == "overlay")
         && filters.passes("scope", |scope| scope == "swarm")
         && filters.passes("type", |filter| filter == kind)
-        && filters.object_labels(&network.name, &network.labels)
+        && filters.matches_object_labels(&network.name, &network.labels)
 }
 
 /// Renders a network with the extra keys that only API clients expect.
@@ -193,7 +193,8 @@ fn services_json(network: &Network, services: &[Service], tasks: &[Task]) -> Val
         let task = Struct::new("Task").with("Name", task.name()).with("EndpointID", task.id.to_string());
         Some(task.with("EndpointIP", at.to_string()).with("Info", Struct::new("Info")))
     };
-    let on_it = services.iter().filter(|service| service.spec.task.networks.contains(&network.id));
+    let attached_services =
+        services.iter().filter(|service| service.spec.task.networks.contains(&network.id));
     let view = |service: &Service| {
         let tasks = tasks.iter().filter(|task| task.service == service.id);
         let vip = service.endpoint.vips.get(&network.id).map(ToString::to_string);
@@ -204,7 +205,7 @@ fn services_json(network: &Network, services: &[Service], tasks: &[Task]) -> Val
             .with("Tasks", tasks.filter_map(member).collect::<Vec<_>>());
         (service.spec.name.clone(), Value::from(view))
     };
-    Value::Map(on_it.map(view).collect())
+    Value::Map(attached_services.map(view).collect())
 }
 
 #[cfg(test)]

@@ -52,8 +52,8 @@ fn passes_filters(node: &Node, filters: &Filters) -> bool {
 
 pub(crate) async fn list(api: &Api, call: &Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &FILTERS)?;
-    filters.check("role", &["manager", "worker"])?;
-    filters.check("membership", &["accepted", "pending"])?;
+    filters.validate_one_of("role", &["manager", "worker"])?;
+    filters.validate_one_of("membership", &["accepted", "pending"])?;
     let nodes = Nodes::fetch(api).await?;
     let matching = nodes.all.iter().filter(|node| passes_filters(node, &filters));
     Ok(Reply::value(&Value::List(matching.map(|node| nodes.render(node)).collect())))

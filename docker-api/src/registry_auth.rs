@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Parses the header into the cluster's credential format. Returns `None` for an empty object, which many clients send.
 pub(crate) fn read(headers: &HeaderMap) -> Result<Option<Json>, Failure> {
-    Ok(convert(&decode(headers, "X-Registry-Auth")?))
+    Ok(to_cluster_credentials(&decode(headers, "X-Registry-Auth")?))
 }
 
 /// The credentials for a build in the cluster's format, by registry host.
@@ -23,7 +23,7 @@ pub(crate) fn read_all(headers: &HeaderMap) -> Result<BTreeMap<String, Bytes>, F
             "index.docker.io" | "registry-1.docker.io" => "docker.io",
             host => host,
         };
-        Some((host.to_owned(), convert(json)?.to_string().into()))
+        Some((host.to_owned(), to_cluster_credentials(json)?.to_string().into()))
     };
     Ok(decode(headers, "X-Registry-Config")?.as_object().into_iter().flatten().filter_map(entry).collect())
 }
@@ -39,7 +39,7 @@ fn decode(headers: &HeaderMap, name: &str) -> Result<Json, Failure> {
     serde_json::from_slice(&bytes).map_err(|_| invalid())
 }
 
-fn convert(json: &Json) -> Option<Json> {
+fn to_cluster_credentials(json: &Json) -> Option<Json> {
     // The Python SDK capitalizes the keys of credentials that come from a credential store.
     let text = |key: &str| get_ignoring_case(json, key).as_str().filter(|text| !text.is_empty());
     match (text("identitytoken"), text("username")) {

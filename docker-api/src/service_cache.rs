@@ -68,7 +68,7 @@ impl ServiceCache {
     }
 
     /// The cache key of a service in a view. A changed or masked service is another allocation.
-    pub(crate) fn key_in_view(&self, service: &Arc<Service>, status: Option<&pb::ServiceStatus>) -> Key {
+    pub(crate) fn key_by_pointer(&self, service: &Arc<Service>, status: Option<&pb::ServiceStatus>) -> Key {
         let hash = self.cache.hasher.hash_one((self.networks, status, Arc::as_ptr(service)));
         Key { hash, _service: Arc::downgrade(service) }
     }

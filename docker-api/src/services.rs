@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &["id", "label", "mode", "name", "runtime"])?;
-    filters.check("mode", &["replicated", "global", "replicated-job", "global-job"])?;
+    filters.validate_one_of("mode", &["replicated", "global", "replicated-job", "global-job"])?;
     let with_status = call.query_flag("status");
     let mut client = api.client();
     let request = pb::ListServicesRequest { previous_max: Some(1), ..Default::default() };
@@ -43,7 +43,7 @@ fn render_from_view(view: &State, filters: &Filters, with_status: bool) -> Vec<V
     let cache = ServiceCache::for_networks(&networks);
     let rendered = view.services().filter(|service| passes_filters(filters, service)).map(|service| {
         let status = with_status.then(|| pb::ServiceStatus::from(convergence::task_counts(view, service)));
-        let key = cache.key_in_view(service, status.as_ref());
+        let key = cache.key_by_pointer(service, status.as_ref());
         cache
             .get(&key)
             .unwrap_or_else(|| cache.add(key, serialize_service(service, status.as_ref(), &networks)))
@@ -149,7 +149,7 @@ pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure>
             };
             let updated = client.control.update_service(request).await?.into_inner();
             api.shared.no_op_updates.record_update(&before);
-            [warnings, updated.warnings, Vec::from_iter(ignored_count_warning(&before, &spec))].concat()
+            [warnings, updated.warnings, Vec::from_iter(ignored_replicas_warning(&before, &spec))].concat()
         }
         "previous" => roll_back(&mut client, &before, version).await?,
         other => return Err(Failure::invalid(format!("invalid value of rollback: '{other}'"))),
@@ -159,7 +159,7 @@ pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure>
 
 /// A redeployment cannot be told apart from scaling to the count in the spec, nor scaling an idle service to zero from
 /// any other update.
-fn ignored_count_warning(before: &Service, spec: &ServiceSpec) -> Option<String> {
+fn ignored_replicas_warning(before: &Service, spec: &ServiceSpec) -> Option<String> {
     let (name, current, requested) = (&spec.name, before.autoscale.as_ref()?.replicas, spec.mode.replicas()?);
     (before.ignores_replicas(requested) && (requested != current || before.is_idle())).then(|| {
         format!("{name} is autoscaled and keeps its count of {current}; to override that, run `rswarm service scale {name}={requested}`")
@@ -249,7 +249,7 @@ fn passes_filters(filters: &Filters, service: &Service) -> bool {
         && filters.passes("name", |name| spec.name.starts_with(name))
         && filters.passes("mode", |mode| spec.mode.name() == mode)
         && filters.passes("runtime", |runtime| runtime == "container")
-        && filters.object_labels(&spec.name, &spec.labels)
+        && filters.matches_object_labels(&spec.name, &spec.labels)
 }
 
 fn render_service(service: &Service, networks: &BTreeMap<NetworkId, Network>, view: ClientView) -> Struct {

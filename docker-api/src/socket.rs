@@ -1,7 +1,7 @@
 //! The Unix sockets for clients on the host and in its containers.
 
 use crate::Api;
-use crate::connections::{Connections, pause};
+use crate::connections::{Connections, back_off_after_accept_error};
 use anyhow::{Context, Result, bail};
 use futures_util::future::BoxFuture;
 use std::io;
@@ -65,10 +65,10 @@ fn accept(listener: UnixListener, api: Api) -> BoxFuture<'static, Result<()>> {
 async fn accept_all(listener: UnixListener, api: Api) -> Result<()> {
     let mut connections = Connections::new(api);
     loop {
-        let permit = connections.permit().await?;
+        let permit = connections.acquire_permit().await?;
         match listener.accept().await {
             Ok((stream, _)) => connections.serve_connection(permit, None, std::future::ready(Some(stream))),
-            Err(error) => pause(&error).await,
+            Err(error) => back_off_after_accept_error(&error).await,
         }
     }
 }

@@ -6,10 +6,10 @@ use bytes::{BufMut, Bytes, BytesMut};
 /// Stream IDs in a frame header. Clients treat text on the system error stream as the error that ended the output.
 const STDOUT: u8 = 1;
 const STDERR: u8 = 2;
-pub(crate) const SYSTEM: u8 = 3;
+pub(crate) const SYSTEM_ERROR: u8 = 3;
 
 /// The content type of an output stream.
-pub(crate) fn kind(tty: bool, version: (u32, u32)) -> &'static str {
+pub(crate) fn content_type(tty: bool, version: (u32, u32)) -> &'static str {
     if tty || version < (1, 42) {
         "application/vnd.docker.raw-stream"
     } else {
@@ -42,6 +42,6 @@ mod tests {
     fn a_frame_names_its_stream_and_its_length() {
         assert_eq!(frame_output(false, true, b"ab").as_ref(), b"\x02\0\0\0\0\0\0\x02ab");
         assert_eq!(frame_output(true, true, b"ab").as_ref(), b"ab");
-        assert_eq!(kind(false, (1, 41)), kind(true, (1, 52)));
+        assert_eq!(content_type(false, (1, 41)), content_type(true, (1, 52)));
     }
 }

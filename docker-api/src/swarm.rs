@@ -59,7 +59,8 @@ pub(crate) async fn init(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let body = call.read_json().await?;
     reject_unsupported(&body)?;
     let name = string_field(get_ignoring_case(&body, "Spec"), "Name");
-    let mut changes = Changes::between(&json!({ "Name": name }), get_ignoring_case(&body, "Spec"))?;
+    let mut changes =
+        ClusterSpecChanges::between(&json!({ "Name": name }), get_ignoring_case(&body, "Spec"))?;
     if get_ignoring_case(&body, "AutoLockManagers") == true {
         changes.autolock = Some(AutolockAction::Enable);
     }
@@ -138,7 +139,7 @@ pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure>
     if let Some(spec) = desired.as_object_mut() {
         spec.retain(|key, _| !["defaultaddrpool", "subnetsize"].contains(&key.to_lowercase().as_str()));
     }
-    let mut changes = Changes::between(&spec(&cluster), &desired)?;
+    let mut changes = ClusterSpecChanges::between(&spec(&cluster), &desired)?;
     if call.query_flag("rotateManagerUnlockKey") {
         changes.autolock.get_or_insert(AutolockAction::Rotate);
     }
@@ -179,13 +180,13 @@ pub(crate) async fn unlock(api: &Api, call: &mut Call) -> Result<Reply, Failure>
 
 /// The settings of a cluster that Docker's clients may change.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Changes {
+struct ClusterSpecChanges {
     task_history_limit: Option<u32>,
     rotate_root: bool,
     autolock: Option<AutolockAction>,
 }
 
-impl Changes {
+impl ClusterSpecChanges {
     /// The changes from one spec to another. Clients send the whole spec back, so only values that differ are changes.
     fn between(now: &Json, desired: &Json) -> Result<Self, Failure> {
         const LIMIT: &str = "Orchestration.TaskHistoryRetentionLimit";
@@ -328,11 +329,13 @@ mod tests {
             let mut wanted = now.clone();
             wanted["Raft"] = json!({ "ElectionTick": 0, "HeartbeatTick": 0 });
             wanted[path[0]][path[1]] = value;
-            Changes::between(&now, &wanted).map_err(|failure| failure.message)
+            ClusterSpecChanges::between(&now, &wanted).map_err(|failure| failure.message)
         };
         let limit = ["Orchestration", "TaskHistoryRetentionLimit"];
-        let limited = |limit| Ok(Changes { task_history_limit: Some(limit), ..Changes::default() });
-        assert_eq!(with(limit, json!(5)), Ok(Changes::default()));
+        let limited = |limit| {
+            Ok(ClusterSpecChanges { task_history_limit: Some(limit), ..ClusterSpecChanges::default() })
+        };
+        assert_eq!(with(limit, json!(5)), Ok(ClusterSpecChanges::default()));
         assert_eq!((with(limit, json!(3)), with(limit, json!(0))), (limited(3), limited(0)));
         assert!(with(limit, json!(-1)).is_err());
         assert!(with(["CAConfig", "ForceRotate"], json!(1)).is_ok_and(|changes| changes.rotate_root));

@@ -103,7 +103,7 @@ impl TaskStream {
         call: &mut Call,
         on_exit: impl FnOnce(Option<i32>) + Send + 'static,
     ) -> Result<Reply, Failure> {
-        let kind = streams::kind(self.tty, call.version);
+        let kind = streams::content_type(self.tty, call.version);
         if !call.headers.contains_key(UPGRADE) {
             return Ok(self.stream_output(kind, on_exit));
         }
@@ -112,7 +112,7 @@ impl TaskStream {
         tokio::spawn(async move {
             match upgrade.await {
                 Ok(connection) if !is_docker_cli => {
-                    self.relay(hijack::after_headers(connection).await, false, on_exit).await
+                    self.relay(hijack::wait_until_headers_read(connection).await, false, on_exit).await
                 }
                 Ok(connection) => self.relay(TokioIo::new(connection), true, on_exit).await,
                 Err(error) => {
@@ -166,8 +166,8 @@ impl TaskStream {
             None => self.copy_both_ways(&mut reader, &mut writer).await,
         };
         // A cut connection ends the input, after which the process may succeed with only part of it.
-        let is_cut = reads_to_end && is_disconnected(&mut writer).await;
-        on_exit(code.filter(|_| !is_cut));
+        let disconnected_early = reads_to_end && is_disconnected(&mut writer).await;
+        on_exit(code.filter(|_| !disconnected_early));
         let _ = writer.shutdown().await;
     }
 

@@ -42,7 +42,7 @@ const STATES: [&str; 15] = [
 
 pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &FILTERS)?;
-    filters.check("desired-state", &STATES)?;
+    filters.validate_one_of("desired-state", &STATES)?;
     let listing = TaskListing::fetch(api, &filters).await?;
     Ok(Reply::list(listing.render(filters)))
 }
@@ -104,7 +104,7 @@ impl TaskListing {
         tasks.into_iter().filter_map(move |task| {
             let owner = owners.get(&task.service).map(|owner| &**owner);
             let task_node = task.node.and_then(|node| task_nodes.get(&node)).map(|task_node| &**task_node);
-            let mut task = shut_down_if_lost(task, task_node);
+            let mut task = mark_shutdown_if_node_lost(task, task_node);
             if !passes_filters(&filters, &task, owner, task_node) {
                 return None;
             }
@@ -132,7 +132,7 @@ pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure
         Some(node) => lists::nodes(&mut client).await?.remove(&node),
         None => None,
     };
-    let task = shut_down_if_lost(Arc::new(task), task_node.as_ref());
+    let task = mark_shutdown_if_node_lost(Arc::new(task), task_node.as_ref());
     Ok(Reply::value(&adapt_job_task(render_task(&task, owner.as_ref(), &networks), &task, owner.as_ref())))
 }
 
@@ -146,7 +146,7 @@ pub(crate) async fn find(client: &mut Client, name: &str) -> Result<Task, Failur
 
 /// Reports a global task on a lost node as shut down, as Swarm does. rswarm keeps the task for the node's return, but
 /// clients such as Traefik send requests to every task whose desired state is `running`.
-fn shut_down_if_lost(mut task: Arc<Task>, task_node: Option<&Node>) -> Arc<Task> {
+fn mark_shutdown_if_node_lost(mut task: Arc<Task>, task_node: Option<&Node>) -> Arc<Task> {
     let is_lost = task.slot.node().is_some() && task_node.is_some_and(|node| node.status.is_lost());
     if is_lost && task.is_wanted() && task.observed != Observed::Completed {
         Arc::make_mut(&mut task).desired = Desired::Shutdown;
@@ -172,8 +172,8 @@ fn adapt_job_task(mut json: Value, task: &Task, owner: Option<&Service>) -> Valu
 fn passes_filters(filters: &Filters, task: &Task, owner: Option<&Service>, task_node: Option<&Node>) -> bool {
     // Stacks label both services and containers, and clients list a stack's tasks after its services are removed.
     let labels = match (owner, task.spec.containers.first()) {
-        (Some(service), _) => filters.object_labels(&task.service_name, &service.spec.labels),
-        (None, Some(container)) => filters.object_labels(&task.service_name, &container.labels),
+        (Some(service), _) => filters.matches_object_labels(&task.service_name, &service.spec.labels),
+        (None, Some(container)) => filters.matches_object_labels(&task.service_name, &container.labels),
         (None, None) => filters.values("label").is_empty(),
     };
     labels
@@ -201,7 +201,7 @@ fn is_up_to_date(service: &Service, task: &Task, task_node: Option<&Node>) -> bo
 /// Whether a global service's update has yet to replace this task. Clients count only the nodes that have a listed
 /// task, so they would report success between two batches. Listed as shut down, the task keeps them waiting.
 fn awaits_update(service: &Service, task: &Task, task_node: Option<&Node>) -> bool {
-    let is_updating = service.update_status.as_ref().is_some_and(|status| status.state.is_moving());
+    let is_updating = service.update_status.as_ref().is_some_and(|status| status.state.is_in_progress());
     is_updating && task.slot.node().is_some() && task.is_wanted() && !is_up_to_date(service, task, task_node)
 }
 

@@ -2,7 +2,7 @@
 //! certificate has full access.
 
 use crate::Api;
-use crate::connections::{Connections, pause};
+use crate::connections::{Connections, back_off_after_accept_error};
 use anyhow::{Context, Result};
 use futures_util::future::LocalBoxFuture;
 use rustls::crypto::ring;
@@ -41,10 +41,10 @@ pub struct TlsFiles {
 type FileVersions = [Option<(u64, u64, i64, i64)>; 3];
 
 /// The versions of the changed TLS files, and the result of reloading them.
-type Reloaded = (FileVersions, Result<Arc<ServerConfig>>);
+type ReloadResult = (FileVersions, Result<Arc<ServerConfig>>);
 
 /// How long a connection waits for the check for changed files.
-const CHECK_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
+const RELOAD_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
 
 impl TlsFiles {
     fn versions(&self) -> FileVersions {
@@ -99,7 +99,7 @@ pub struct TlsPort {
     versions: FileVersions,
     config: Arc<ServerConfig>,
     /// The check for changed files that is in progress.
-    check: Option<tokio::task::JoinHandle<Option<Reloaded>>>,
+    reload_task: Option<tokio::task::JoinHandle<Option<ReloadResult>>>,
 }
 
 impl TlsPort {
@@ -109,7 +109,7 @@ impl TlsPort {
     /// If one of the files cannot be used.
     pub fn new(addr: SocketAddr, files: TlsFiles) -> Result<Self> {
         let (versions, config) = (files.versions(), files.load()?);
-        Ok(Self { addr, files, versions, config, check: None })
+        Ok(Self { addr, files, versions, config, reload_task: None })
     }
 
     /// Serves the API, backed by the daemon at `daemon`, until the future is dropped.
@@ -125,13 +125,13 @@ impl TlsPort {
         let listener = self.listen().await;
         let mut connections = Connections::new(api);
         loop {
-            let permit = connections.permit().await?;
+            let permit = connections.acquire_permit().await?;
             match listener.accept().await {
                 Ok((stream, addr)) => {
                     let acceptor = TlsAcceptor::from(self.current_config().await);
                     connections.serve_connection(permit, Some(addr.ip()), handshake(acceptor, stream, addr));
                 }
-                Err(error) => pause(&error).await,
+                Err(error) => back_off_after_accept_error(&error).await,
             }
         }
     }
@@ -155,14 +155,14 @@ impl TlsPort {
     async fn current_config(&mut self) -> Arc<ServerConfig> {
         let (files, known_versions) = (self.files.clone(), self.versions);
         // One check at a time, so that a hung file system blocks only one thread.
-        let check = self.check.get_or_insert_with(|| {
+        let reload_task = self.reload_task.get_or_insert_with(|| {
             tokio::task::spawn_blocking(move || {
                 let versions = files.versions();
                 (versions != known_versions).then(|| (versions, files.load()))
             })
         });
-        let Ok(checked) = timeout(CHECK_TIMEOUT, check).await else { return self.config.clone() };
-        self.check = None;
+        let Ok(checked) = timeout(RELOAD_TIMEOUT, reload_task).await else { return self.config.clone() };
+        self.reload_task = None;
         if let Ok(Some((versions, loaded))) = checked {
             self.versions = versions;
             match loaded {

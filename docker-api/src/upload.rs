@@ -16,7 +16,7 @@ pub(crate) const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Bodies up to this size, in bytes, need no permit. Service specs are smaller.
-const SMALL_BYTES: usize = 64 << 10;
+const SMALL_BODY_BYTES_MAX: usize = 64 << 10;
 
 /// A body that was read as a whole.
 pub(crate) struct BufferedBody {
@@ -44,8 +44,8 @@ pub(crate) async fn read_body(
                 let message = format!("the request body exceeds {max_bytes} bytes");
                 return Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, message));
             }
-            if size > SMALL_BYTES && permit.is_none() {
-                permit = large.take().await;
+            if size > SMALL_BODY_BYTES_MAX && permit.is_none() {
+                permit = large.acquire().await;
             }
             buffer.extend_from_slice(&bytes);
         }

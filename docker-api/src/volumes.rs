@@ -17,7 +17,7 @@ pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
         dangling.is_none_or(|dangling| dangling == volume.users.is_empty())
             && filters.passes("driver", |driver| driver == "local")
             && names.matches(&volume.name)
-            && filters.object_labels(&volume.name, &volume.labels)
+            && filters.matches_object_labels(&volume.name, &volume.labels)
     });
     let list = Struct::new("VolumeList")
         .with("Volumes", matching.map(render).collect::<Vec<_>>())
@@ -33,7 +33,7 @@ pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure
 }
 
 pub(crate) async fn create(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
-    let request = request(&call.read_json().await?)?;
+    let request = parse_create_request(&call.read_json().await?)?;
     let created = api.client().local.create_volume(request).await?.into_inner();
     Ok(Reply::value(&render(&created).into()).status(StatusCode::CREATED))
 }
@@ -109,7 +109,7 @@ fn not_found_error(name: &str) -> Failure {
 }
 
 /// The body of `volumes/create`.
-pub(crate) fn request(json: &Json) -> Result<pb::CreateVolumeRequest, Failure> {
+pub(crate) fn parse_create_request(json: &Json) -> Result<pb::CreateVolumeRequest, Failure> {
     let text = |key: &str| get_ignoring_case(json, key).as_str().unwrap_or_default();
     let pairs = |key: &str| {
         let pairs =
@@ -152,14 +152,15 @@ mod tests {
     fn requests_of_dockers_command_line_are_read() {
         let json =
             json!({ "Driver": "local", "DriverOpts": { "type": "tmpfs" }, "Labels": null, "Name": "data" });
-        let request = request(&json).expect("it is a volume");
+        let request = parse_create_request(&json).expect("it is a volume");
         assert_eq!((request.name.as_str(), request.options["type"].as_str()), ("data", "tmpfs"));
         assert!(request.labels.is_empty());
     }
 
     #[test]
     fn other_drivers_are_rejected() {
-        let rejected = |json: Json| request(&json).expect_err("it is not possible").status.as_u16();
+        let rejected =
+            |json: Json| parse_create_request(&json).expect_err("it is not possible").status.as_u16();
         assert_eq!(rejected(json!({ "Driver": "nfs" })), 404);
         assert_eq!(rejected(json!({ "ClusterVolumeSpec": { "Group": "g" } })), 501);
         assert_eq!(rejected(json!({ "Labels": { "a": 1 } })), 400);

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 /// How long a new task may refuse connections. Without a health check, it gets requests before it listens.
 const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// Open attempts below this age cannot be slow, and are not reported.
-const WAITING_MIN: Duration = Duration::from_millis(100);
+const REPORTED_WAIT_MIN: Duration = Duration::from_millis(100);
 
 type Histogram = [u64; LATENCIES_MS.len() + 1];
 
@@ -103,7 +103,7 @@ impl CanaryMeter {
     pub(crate) fn counts(&self) -> CanaryCounts {
         let (state, now, mut waiting) = (lock(&self.state), Instant::now(), <[Histogram; 2]>::default());
         for attempt in state.open.values() {
-            if let Some(waited) = attempt.waited(now).filter(|waited| *waited > WAITING_MIN) {
+            if let Some(waited) = attempt.wait_time(now).filter(|waited| *waited > REPORTED_WAIT_MIN) {
                 waiting[attempt.revision][bucket(waited)] += 1;
             }
         }
@@ -114,7 +114,7 @@ impl CanaryMeter {
 
 impl OpenAttempt {
     /// How long the task has had the whole request; `None` while the client is still sending it.
-    fn waited(&self, now: Instant) -> Option<Duration> {
+    fn wait_time(&self, now: Instant) -> Option<Duration> {
         match &self.upload {
             Some(upload) => Some(now - *upload.completed_at.get()?),
             None => Some(now - self.started_at),
@@ -123,7 +123,7 @@ impl OpenAttempt {
 }
 
 impl Outcome {
-    pub(crate) fn of_connect_error(task: &Task, error: &io::Error) -> Self {
+    pub(crate) fn from_connect_error(task: &Task, error: &io::Error) -> Self {
         match error.kind() {
             // The task's accept queue may be full, which makes it slow.
             io::ErrorKind::TimedOut => Self::Aborted,
@@ -150,7 +150,7 @@ impl Drop for Attempt {
             return;
         }
         let outcomes = &mut state.outcomes[attempt.revision];
-        match (self.outcome, attempt.waited(now)) {
+        match (self.outcome, attempt.wait_time(now)) {
             (Outcome::Response(status), waited) => {
                 outcomes.responses[bucket(waited.unwrap_or_default())] += 1;
                 outcomes.server_errors += u64::from(status.is_server_error());

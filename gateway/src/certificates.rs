@@ -29,7 +29,7 @@ pub(crate) struct Certificates {
     host_sources: Mutex<Vec<Certificate>>,
     hosts: ArcSwap<CertificateIndex>,
     /// The sources from which the index of user-supplied certificates was built.
-    own_sources: Mutex<Vec<Certificate>>,
+    user_supplied_sources: Mutex<Vec<Certificate>>,
     user_supplied: ArcSwap<CertificateIndex>,
     challenges: ArcSwap<CertificateIndex>,
     default: ArcSwapOption<CertifiedKey>,
@@ -45,8 +45,8 @@ impl Certificates {
     }
 
     /// Replaces the certificates that users have added.
-    pub(crate) fn replace_own(&self, certificates: &[Certificate]) {
-        CertificateIndex::update(&self.user_supplied, &self.own_sources, certificates);
+    pub(crate) fn replace_user_supplied(&self, certificates: &[Certificate]) {
+        CertificateIndex::update(&self.user_supplied, &self.user_supplied_sources, certificates);
     }
 
     /// Replaces the TLS-ALPN-01 challenge certificates.
@@ -57,7 +57,8 @@ impl Certificates {
     /// Sets the certificate for clients without SNI, unless there is one already.
     pub(crate) fn set_default(&self, certificate: Option<&Certificate>) {
         if self.default.load().is_none() {
-            self.default.store(certificate.and_then(|it| read(&it.pem, load_key).ok()).map(|(_, key)| key));
+            self.default
+                .store(certificate.and_then(|it| parse_pem(&it.pem, load_key).ok()).map(|(_, key)| key));
         }
     }
 
@@ -90,7 +91,7 @@ impl CertificateIndex {
     /// Indexes certificates by hostname. If a host has several, the certificate that expires last is used.
     fn new(certificates: &[Certificate], load_key: KeyLoader) -> Self {
         let usable = certificates.iter().filter_map(|certificate| {
-            let read = read(&certificate.pem, load_key);
+            let read = parse_pem(&certificate.pem, load_key);
             read.inspect_err(|error| {
                 tracing::warn!(secret = certificate.name, "skipping unusable certificate: {error:#}");
             })
@@ -140,7 +141,7 @@ struct Subject {
 }
 
 /// Parses the certificate and the key in a PEM file.
-fn read(pem: &str, load_key: KeyLoader) -> Result<(Subject, Arc<CertifiedKey>)> {
+fn parse_pem(pem: &str, load_key: KeyLoader) -> Result<(Subject, Arc<CertifiedKey>)> {
     let chain: Result<Vec<CertificateDer<'static>>, _> =
         CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     let chain = chain.map_err(|error| anyhow::anyhow!("invalid PEM: {error}"))?;
@@ -175,7 +176,7 @@ fn load_challenge_key(
 /// # Errors
 /// If a gateway could not use the certificate or its key.
 pub fn check_key_pair(pem: &str) -> Result<()> {
-    read(pem, load_key).map(drop)
+    parse_pem(pem, load_key).map(drop)
 }
 
 /// The DNS names of a PEM certificate, including wildcards.
@@ -251,7 +252,7 @@ mod tests {
         let (_, key) = other.pem.split_once(begin).expect("a key");
         let mixed = Certificate { name: "mixed".into(), pem: format!("{chain}{begin}{key}") };
         for pem in ["", "noise", chain, &mixed.pem] {
-            assert!(read(pem, load_key).is_err(), "{pem}");
+            assert!(parse_pem(pem, load_key).is_err(), "{pem}");
         }
         let certificates = Certificates::default();
         certificates.replace(&[mixed, good]);
@@ -307,7 +308,7 @@ mod tests {
         for (own, is_served) in [(valid_until(2100, "*.test"), true), (valid_until(2020, "a.test"), false)] {
             let certificates = Certificates::default();
             certificates.replace(std::slice::from_ref(&managed.1));
-            certificates.replace_own(&[own.1]);
+            certificates.replace_user_supplied(&[own.1]);
             assert_eq!(
                 certificates.find("a.test").expect("a certificate").cert[0].to_vec() == own.0,
                 is_served

@@ -27,9 +27,9 @@ const COMPRESSIBLE_TYPES: [&str; 7] = ["text/", "json", "javascript", "xml", "wa
 const ENCODERS_MAX: usize = 1_024;
 
 /// The permits for compression. A response that gets no permit is sent uncompressed.
-pub(crate) struct Encoders(Arc<Semaphore>);
+pub(crate) struct CompressionPermits(Arc<Semaphore>);
 
-impl Default for Encoders {
+impl Default for CompressionPermits {
     fn default() -> Self {
         Self(Arc::new(Semaphore::new(ENCODERS_MAX)))
     }
@@ -46,7 +46,10 @@ pub(crate) fn accepts_gzip(headers: &HeaderMap) -> bool {
 }
 
 /// Compresses a response if that is worthwhile and allowed.
-pub(crate) fn compress(mut response: Response<Body>, Encoders(permits): &Encoders) -> Response<Body> {
+pub(crate) fn compress(
+    mut response: Response<Body>,
+    CompressionPermits(permits): &CompressionPermits,
+) -> Response<Body> {
     let is_long = response.body().size_hint().upper().is_none_or(|bytes| bytes >= BYTES_MIN);
     let headers = response.headers_mut();
     let header_contains = |headers: &HeaderMap, name: HeaderName, part: &str| {
@@ -54,10 +57,10 @@ pub(crate) fn compress(mut response: Response<Body>, Encoders(permits): &Encoder
         value.is_some_and(|value| value.contains(part))
     };
     let is_text = COMPRESSIBLE_TYPES.iter().any(|part| header_contains(headers, CONTENT_TYPE, part));
-    let is_fixed = headers.contains_key(CONTENT_ENCODING)
+    let must_not_transform = headers.contains_key(CONTENT_ENCODING)
         || headers.contains_key(CONTENT_RANGE)
         || header_contains(headers, CACHE_CONTROL, "no-transform");
-    if !is_text || is_fixed || !is_long {
+    if !is_text || must_not_transform || !is_long {
         return response;
     }
     let Ok(permit) = permits.clone().try_acquire_owned() else { return response };
@@ -141,7 +144,7 @@ mod tests {
 
     #[test]
     fn unread_responses_use_bounded_memory() {
-        let encoders = Encoders(Arc::new(Semaphore::new(1)));
+        let encoders = CompressionPermits(Arc::new(Semaphore::new(1)));
         let is_compressed = |response: &Response<Body>| response.headers().contains_key(CONTENT_ENCODING);
         let first = compress(response_of("text/html", 9_000), &encoders);
         assert!(
@@ -156,7 +159,7 @@ mod tests {
         for (kind, bytes, is_compressed) in
             [("text/html", 9_000, true), ("text/html", 10, false), ("image/png", 9_000, false)]
         {
-            let response = compress(response_of(kind, bytes), &Encoders::default());
+            let response = compress(response_of(kind, bytes), &CompressionPermits::default());
             assert_eq!(response.headers().contains_key(CONTENT_ENCODING), is_compressed, "{kind} {bytes}");
             let sent = response.into_body().collect().await.expect("a body").to_bytes();
             if is_compressed {

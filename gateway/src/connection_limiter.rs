@@ -1,6 +1,6 @@
 //! Limits client connections, both in total and per client.
 
-use crate::workers::Assignment;
+use crate::workers::WorkerLoadGuard;
 use rustix::net::sockopt;
 use std::collections::BTreeMap;
 use std::io;
@@ -20,7 +20,7 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 const KEEPALIVE_PROBES: u32 = 4;
 /// The limit for unsent bytes in a socket (`TCP_NOTSENT_LOWAT`). By default, a socket becomes writable only when a
 /// third of its buffer has drained, so a slow client would appear stalled for minutes.
-const UNSENT_MAX: u32 = 128 << 10;
+const UNSENT_BYTES_MAX: u32 = 128 << 10;
 
 /// The number of connections per client address.
 #[derive(Clone, Default)]
@@ -31,7 +31,7 @@ pub(crate) struct ConnectionPermit {
     limiter: ConnectionLimiter,
     address: IpAddr,
     _permit: OwnedSemaphorePermit,
-    _assignment: Option<Assignment>,
+    _assignment: Option<WorkerLoadGuard>,
 }
 
 impl ConnectionLimiter {
@@ -59,7 +59,7 @@ impl ConnectionLimiter {
 
 impl ConnectionPermit {
     /// Counts the connection toward its worker's load for as long as the permit is held.
-    pub(crate) fn with_assignment(mut self, assignment: Option<Assignment>) -> Self {
+    pub(crate) fn with_assignment(mut self, assignment: Option<WorkerLoadGuard>) -> Self {
         self._assignment = assignment;
         self
     }
@@ -95,7 +95,7 @@ pub(crate) fn ensure_socket_options(socket: &impl AsFd) -> io::Result<()> {
 /// WebSocket may be idle for days, and would otherwise hold its permit forever.
 pub(crate) fn set_socket_options(socket: &impl AsFd) -> io::Result<()> {
     sockopt::set_tcp_nodelay(socket, true)?;
-    socket2::SockRef::from(socket).set_tcp_notsent_lowat(UNSENT_MAX)?;
+    socket2::SockRef::from(socket).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
     sockopt::set_tcp_keepidle(socket, KEEPALIVE_IDLE)?;
     sockopt::set_tcp_keepintvl(socket, KEEPALIVE_INTERVAL)?;
     sockopt::set_tcp_keepcnt(socket, KEEPALIVE_PROBES)?;
@@ -120,7 +120,7 @@ mod tests {
             assert_eq!(sockopt::tcp_keepidle(&stream), Ok(KEEPALIVE_IDLE));
             assert_eq!(sockopt::tcp_keepintvl(&stream), Ok(KEEPALIVE_INTERVAL));
             assert_eq!(sockopt::tcp_keepcnt(&stream), Ok(KEEPALIVE_PROBES));
-            assert_eq!(socket2::SockRef::from(&stream).tcp_notsent_lowat().ok(), Some(UNSENT_MAX));
+            assert_eq!(socket2::SockRef::from(&stream).tcp_notsent_lowat().ok(), Some(UNSENT_BYTES_MAX));
         }
     }
     use tokio::sync::Semaphore;

@@ -3,7 +3,7 @@
 //! another node, the daemon relays the traffic over the Unix stream instead. While the daemon is down, the gateway
 //! connects directly, with sockets from its [`SocketPool`].
 
-use crate::daemon_protocol::{ConnectRequest, REACHED, UNREACHABLE, receive_response, send_request};
+use crate::daemon_protocol::{ConnectRequest, RESPONSE_OK, UNREACHABLE, receive_response, send_request};
 use crate::departure::{ActiveTasks, TaskStream};
 use crate::socket_pool::SocketPool;
 use crate::stream::Stream;
@@ -143,7 +143,7 @@ impl Connector {
 
 impl DaemonClient {
     /// Creates a client for the daemon that listens on `socket`.
-    pub fn at(socket: impl Into<PathBuf>) -> Self {
+    pub fn new(socket: impl Into<PathBuf>) -> Self {
         Self {
             socket: socket.into(),
             socket_pool: Arc::default(),
@@ -198,7 +198,7 @@ async fn connect_via_daemon(
     send_request(&mut stream, &call).await?;
     let (byte, mut sockets) = receive_response(&stream).await?;
     match byte {
-        REACHED => {}
+        RESPONSE_OK => {}
         UNREACHABLE => return Ok(Err(io::ErrorKind::HostUnreachable)),
         _ => return Ok(Err(io::ErrorKind::ConnectionRefused)),
     }
@@ -229,7 +229,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let daemon = DaemonClient {
             restart_timeout: Duration::ZERO,
-            ..DaemonClient::at(directory.path().join("tasks.sock"))
+            ..DaemonClient::new(directory.path().join("tasks.sock"))
         };
         daemon.socket_pool.update_networks(&Table { services: vec![service], ..Table::default() });
         let call = ConnectRequest { task, port };
@@ -247,20 +247,20 @@ mod tests {
         let path = directory.path().join("tasks.sock");
         let task = Task { network: 7, address: Ipv4Addr::LOCALHOST };
         let waiting = tokio::spawn({
-            let daemon = DaemonClient::at(&path);
+            let daemon = DaemonClient::new(&path);
             async move { daemon.connect(ConnectRequest { task, port: 80 }, DAEMON_RESTART_TIMEOUT).await.is_ok() }
         });
         tokio::task::yield_now().await;
         let next = tokio::net::UnixListener::bind(&path).expect("a socket");
         let (mut stream, _) = next.accept().await.expect("it is asked");
-        tokio::io::AsyncWriteExt::write_u8(&mut stream, REACHED).await.expect("it listens");
+        tokio::io::AsyncWriteExt::write_u8(&mut stream, RESPONSE_OK).await.expect("it listens");
         assert!(waiting.await.expect("it ends"));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_request_waits_for_the_daemon_once_however_often_it_is_tried() {
         let directory = tempfile::tempdir().expect("a directory");
-        let daemon = DaemonClient::at(directory.path().join("tasks.sock"));
+        let daemon = DaemonClient::new(directory.path().join("tasks.sock"));
         let task = Task { network: 7, address: Ipv4Addr::LOCALHOST };
         let waited = async || {
             let started = Instant::now();

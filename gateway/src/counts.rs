@@ -95,8 +95,8 @@ impl CounterRegistry {
         let mut by_version = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         by_version.retain(|(service, _), _| services.contains(service.as_str()));
         for service in services {
-            let of_service = ((*service).to_owned(), 1)..=((*service).to_owned(), u64::MAX);
-            let versions: Vec<u64> = by_version.range(of_service).map(|((_, version), _)| *version).collect();
+            let key_range = ((*service).to_owned(), 1)..=((*service).to_owned(), u64::MAX);
+            let versions: Vec<u64> = by_version.range(key_range).map(|((_, version), _)| *version).collect();
             for old in &versions[..versions.len().saturating_sub(VERSIONS_MAX)] {
                 by_version.remove(&((*service).to_owned(), *old));
             }

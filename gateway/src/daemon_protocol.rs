@@ -14,7 +14,7 @@ use tokio::net::UnixStream;
 /// The maximum number of sockets in one response.
 pub const SOCKETS_MAX: usize = 32;
 /// Response: the daemon connected to the task, or created the sockets.
-pub const REACHED: u8 = 1;
+pub const RESPONSE_OK: u8 = 1;
 /// Response: the connection was refused, or the request failed.
 pub const REFUSED: u8 = 0;
 /// Response: the daemon currently has no route to the task.
@@ -49,7 +49,7 @@ pub struct WakeRequest {
     pub client: IpAddr,
 }
 
-/// The request to deliver a webhook call. The daemon responds with [`REACHED`], reads the body, and sends an HTTP
+/// The request to deliver a webhook call. The daemon responds with [`RESPONSE_OK`], reads the body, and sends an HTTP
 /// status in two bytes. There is no `Debug`, because the token is a secret.
 #[derive(Serialize, Deserialize)]
 pub struct WebhookRequest {
@@ -63,7 +63,7 @@ pub struct WebhookRequest {
     pub body_bytes: usize,
 }
 
-/// The request for a connection to the web UI. After [`REACHED`], the stream carries HTTP/1.1.
+/// The request for a connection to the web UI. After [`RESPONSE_OK`], the stream carries HTTP/1.1.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct UiRequest {
     /// The client's address.
@@ -125,15 +125,15 @@ mod tests {
     async fn the_daemon_responds_with_or_without_a_socket() {
         let (daemon, gateway) = UnixStream::pair().expect("a pair");
         daemon.writable().await.expect("it is open");
-        daemon.try_write(&[REACHED]).expect("there is room");
-        assert!(matches!(receive_response(&gateway).await, Ok((REACHED, sockets)) if sockets.is_empty()));
+        daemon.try_write(&[RESPONSE_OK]).expect("there is room");
+        assert!(matches!(receive_response(&gateway).await, Ok((RESPONSE_OK, sockets)) if sockets.is_empty()));
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut control = SendAncillaryBuffer::new(&mut space);
         let sockets = [daemon.as_fd()];
         control.push(SendAncillaryMessage::ScmRights(&sockets));
-        sendmsg(&daemon, &[IoSlice::new(&[REACHED])], &mut control, SendFlags::empty())
+        sendmsg(&daemon, &[IoSlice::new(&[RESPONSE_OK])], &mut control, SendFlags::empty())
             .expect("there is room");
-        assert!(matches!(receive_response(&gateway).await, Ok((REACHED, sockets)) if sockets.len() == 1));
+        assert!(matches!(receive_response(&gateway).await, Ok((RESPONSE_OK, sockets)) if sockets.len() == 1));
         drop(daemon);
         assert!(receive_response(&gateway).await.is_err());
     }

@@ -54,7 +54,11 @@ impl TaskStream {
     }
 
     /// Checks the table whenever the socket would block.
-    fn watch<T>(&mut self, cx: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+    fn shorten_timeout_if_removed<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        polled: Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
         if polled.is_pending() && self.task_removed.as_mut().is_some_and(|it| it.as_mut().poll(cx).is_ready())
         {
             self.task_removed = None;
@@ -80,14 +84,14 @@ impl AsyncRead for TaskStream {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let polled = Pin::new(&mut self.socket).poll_read(cx, buffer);
-        self.watch(cx, polled)
+        self.shorten_timeout_if_removed(cx, polled)
     }
 }
 
 impl AsyncWrite for TaskStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.socket).poll_write(cx, bytes);
-        self.watch(cx, polled)
+        self.shorten_timeout_if_removed(cx, polled)
     }
 
     fn poll_write_vectored(
@@ -96,7 +100,7 @@ impl AsyncWrite for TaskStream {
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let polled = coalesce::poll_send(&mut self.socket, cx, parts);
-        self.watch(cx, polled)
+        self.shorten_timeout_if_removed(cx, polled)
     }
 
     fn is_write_vectored(&self) -> bool {

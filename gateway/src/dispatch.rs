@@ -25,7 +25,7 @@ use std::time::Instant;
 /// The client's side of a connection.
 pub(crate) struct Client {
     pub(crate) gateway: Arc<Gateway>,
-    pub(crate) arrival: ConnectionInfo,
+    pub(crate) connection_info: ConnectionInfo,
     /// The server name (SNI) for which the client received a certificate.
     pub(crate) server_name: Option<String>,
     pub(crate) activity: Arc<ConnectionActivity>,
@@ -46,7 +46,7 @@ impl Gateway {
         let started = Instant::now();
         let view = self.view();
         let line = view.settings.log.then(|| {
-            let address = origin::client(client.arrival.peer, request.headers(), &view.settings);
+            let address = origin::client(client.connection_info.peer, request.headers(), &view.settings);
             Line::new(address, &authority(&request).unwrap_or_default(), &request)
         });
         let mut counters = None;
@@ -81,8 +81,8 @@ impl Gateway {
         }
         let target =
             request.uri().path_and_query().cloned().unwrap_or_else(|| PathAndQuery::from_static("/"));
-        let arrival = &client.arrival;
-        let origin = Origin::new(arrival, &authority, request.headers(), &view.settings);
+        let connection_info = &client.connection_info;
+        let origin = Origin::new(connection_info, &authority, request.headers(), &view.settings);
         let head = request.headers_mut();
         let hop_by_hop =
             [CONNECTION, UPGRADE].map(|name| head.get(&name).cloned().map(|value| (name, value)));
@@ -101,9 +101,14 @@ impl Gateway {
                 values.map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned()).collect()
             };
             let (method, query) = (request.method().as_str(), target.query().unwrap_or_default());
-            let routed = rswarm_routes::Request::get(arrival.is_tls, &host, &path);
-            let routed =
-                rswarm_routes::Request { query, method, peer: arrival.peer, headers: &headers, ..routed };
+            let routed = rswarm_routes::Request::get(connection_info.is_tls, &host, &path);
+            let routed = rswarm_routes::Request {
+                query,
+                method,
+                peer: connection_info.peer,
+                headers: &headers,
+                ..routed
+            };
             find_route(view, &routed, &origin, &request)?
         };
         client.activity.set_send_timeout(route.timeouts.idle);
@@ -157,7 +162,7 @@ impl Gateway {
         let is_misdirected = match &client.server_name {
             Some(name) => *name != host && !self.certificates.have_same_certificate(name, &host),
             None => {
-                client.arrival.is_tls
+                client.connection_info.is_tls
                     && host.parse::<IpAddr>().is_err()
                     && !self.certificates.have_same_certificate(&host, &host)
             }

@@ -4,7 +4,7 @@
 use crate::body::{Body, BodyError, GuardedBody, empty, error};
 use crate::counts::Counters;
 use crate::dispatch::Client;
-use crate::forward::{self, Delivery, Failure, TaskResponse};
+use crate::forward::{self, Failure, ForwardRequest, TaskResponse};
 use crate::gateway::Gateway;
 use crate::limits::InFlight;
 use crate::middleware::ResponseStep;
@@ -76,8 +76,8 @@ impl<'a> Exchange<'a> {
             );
         }
         let token = route.cookie.as_ref().and_then(|name| headers::cookie(request.headers(), name));
-        let preferred = token.as_ref().and_then(|token| self.service.with_token(token));
-        let mut delivery = Delivery {
+        let preferred = token.as_ref().and_then(|token| self.service.find_by_sticky_token(token));
+        let mut delivery = ForwardRequest {
             request: Some(request),
             upload: self.upload.clone(),
             client: self.origin.client,
@@ -98,8 +98,8 @@ impl<'a> Exchange<'a> {
             headers::strip_hop_by_hop(response.headers_mut());
             upgrade.accept(&mut response, protocol);
             // An HTTP/2 connection is not idle while one of its streams is a tunnel.
-            let busy = upgrade.is_stream.then(|| self.client.activity.begin());
-            let connection = (!upgrade.is_stream).then(|| self.client.activity.clone());
+            let busy = upgrade.is_http2_stream.then(|| self.client.activity.begin());
+            let connection = (!upgrade.is_http2_stream).then(|| self.client.activity.clone());
             tunnel::open(
                 upgrade.client_side,
                 task_side,
@@ -164,7 +164,7 @@ impl<'a> Exchange<'a> {
                 response
             }
             (None, Failure::NoTask) => error(StatusCode::SERVICE_UNAVAILABLE, "no server is available"),
-            (None, Failure::NotAwake) => {
+            (None, Failure::WakeFailed) => {
                 let mut response = error(StatusCode::SERVICE_UNAVAILABLE, "the server is starting");
                 response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("5"));
                 response

@@ -31,7 +31,7 @@ const CONNECT_TIMEOUT: [Duration; 2] = [Duration::from_secs(1), Duration::from_s
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A request on its way to a service.
-pub(crate) struct Delivery<'a> {
+pub(crate) struct ForwardRequest<'a> {
     /// The request, for as long as it can be sent.
     pub(crate) request: Option<Box<Request<Body>>>,
     pub(crate) upload: Option<Arc<Upload>>,
@@ -62,7 +62,7 @@ pub(crate) enum Failure {
     /// A task took too long.
     Timeout,
     /// An idle service did not start in time, or too many requests are waiting.
-    NotAwake,
+    WakeFailed,
 }
 
 impl Gateway {
@@ -71,11 +71,11 @@ impl Gateway {
     pub(crate) async fn forward(
         &self,
         service: &Service,
-        delivery: &mut Delivery<'_>,
+        delivery: &mut ForwardRequest<'_>,
     ) -> Result<TaskResponse, Failure> {
         let open = service.demand.as_ref().map(|meter| meter.begin(delivery.client));
         // The leader must not stop the service because of a report that this request has made obsolete.
-        if service.wake_timeout.is_some() && open.as_ref().is_some_and(|open| open.ends_idleness) {
+        if service.wake_timeout.is_some() && open.as_ref().is_some_and(|open| open.is_first_after_idle) {
             self.queues.request_wake(service.id, delivery.client);
         }
         let mut result = self.forward_with_timeout(service, delivery).await;
@@ -99,7 +99,7 @@ impl Gateway {
     pub(crate) async fn forward_with_timeout(
         &self,
         service: &Service,
-        delivery: &mut Delivery<'_>,
+        delivery: &mut ForwardRequest<'_>,
     ) -> Result<TaskResponse, Failure> {
         let mut attempt = None;
         let Some(timeout) = delivery.route.and_then(|route| route.timeouts.response) else {
@@ -124,7 +124,7 @@ impl Gateway {
     async fn try_tasks(
         &self,
         service: &Service,
-        delivery: &mut Delivery<'_>,
+        delivery: &mut ForwardRequest<'_>,
         attempt: &mut Option<Attempt>,
     ) -> Result<TaskResponse, Failure> {
         let (target, mut preferred) = (delivery.target, delivery.preferred.take());
@@ -145,18 +145,22 @@ impl Gateway {
             let number = self.random_number();
             let untried = preferred
                 .take()
-                .filter(|task| service.target_at(task, target).port != 0)
-                .or_else(|| service.choose_for(target, number, &tried));
+                .filter(|task| service.target_for_task(task, target).port != 0)
+                .or_else(|| service.choose_task_for_target(target, number, &tried));
             // If every task has been tried, retry one of them on another connection.
-            let task = untried.or_else(|| service.choose_for(target, number, &[])).ok_or(Failure::NoTask)?;
+            let task = untried
+                .or_else(|| service.choose_task_for_target(target, number, &[]))
+                .ok_or(Failure::NoTask)?;
             if untried.is_some() {
                 tried.push(task.endpoint);
-                if task.is_avoided() && service.choose_for(target, number, &tried).is_some() {
+                if task.was_recently_unreachable()
+                    && service.choose_task_for_target(target, number, &tried).is_some()
+                {
                     continue;
                 }
             }
             *attempt = service.canary.as_ref().map(|meter| meter.begin(task, delivery.upload.clone()));
-            let upstream = UpstreamTarget::new(task.endpoint, service.target_at(task, target));
+            let upstream = UpstreamTarget::new(task.endpoint, service.target_for_task(task, target));
             let time_limit = if untried.is_some() { CONNECT_TIMEOUT[0] } else { connect_timeout };
             let connection = match self
                 .idle_connections
@@ -166,7 +170,7 @@ impl Gateway {
                 Ok(connection) => connection,
                 Err(error) => {
                     tracing::debug!(service = service.name, address = %task.endpoint.address, %error, "cannot connect to task");
-                    finish_attempt(attempt, Outcome::of_connect_error(task, &error));
+                    finish_attempt(attempt, Outcome::from_connect_error(task, &error));
                     let limit;
                     (last, limit) = match error.kind() {
                         io::ErrorKind::TimedOut => (Failure::Timeout, TIMEOUT_RETRY_PERIOD),

@@ -2,7 +2,7 @@
 
 use crate::body::{empty, error};
 use crate::exchange::{EarlyResponse, Exchange, forward_response};
-use crate::forward::{self, Delivery, TaskResponse};
+use crate::forward::{self, ForwardRequest, TaskResponse};
 use crate::headers;
 use http::header::{CONTENT_LENGTH, EXPECT, HeaderMap, SET_COOKIE};
 use http::{Request, StatusCode};
@@ -38,7 +38,7 @@ impl Exchange<'_> {
         let query = self.target.find('?').map_or("", |at| &self.target[at..]);
         headers::set(header_map, "x-forwarded-uri", &format!("{}{query}", self.path));
         forward::set_upstream_target(&mut check, *target, authority, path.parse().map_err(|_| failed())?);
-        let mut delivery = Delivery {
+        let mut delivery = ForwardRequest {
             request: Some(Box::new(check)),
             upload: None,
             client: self.origin.client,

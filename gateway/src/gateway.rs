@@ -1,13 +1,13 @@
 //! A gateway's shared state: the routing table, and everything else that requests share.
 
 use crate::certificates::Certificates;
-use crate::compress::Encoders;
+use crate::compress::CompressionPermits;
 use crate::connection_limiter::{CONNECTIONS_MAX, ConnectionLimiter};
 use crate::connector::Connector;
 use crate::counts::RequestCounts;
 use crate::limits::Limiters;
 use crate::log::Log;
-use crate::passwords::Passwords;
+use crate::passwords::PasswordVerifier;
 use crate::table::Table;
 use crate::tasks::ConnectionPool;
 use crate::timeouts::ClientTimeouts;
@@ -27,13 +27,13 @@ pub struct Gateway {
     pub(crate) idle_connections: ConnectionPool,
     pub(crate) limiters: Limiters,
     pub(crate) log: Log,
-    pub(crate) passwords: Passwords,
+    pub(crate) passwords: PasswordVerifier,
     pub(crate) timeouts: ClientTimeouts,
     pub(crate) connector: Connector,
     /// The permits for client connections.
     pub(crate) permits: Arc<Semaphore>,
     pub(crate) limiter: ConnectionLimiter,
-    pub(crate) encoders: Encoders,
+    pub(crate) encoders: CompressionPermits,
     pub(crate) queues: WakeQueues,
     /// One permit for each byte of the webhook bodies in memory.
     pub(crate) webhook_bytes: Semaphore,
@@ -62,12 +62,12 @@ impl Gateway {
             idle_connections: ConnectionPool::default(),
             limiters: Limiters::default(),
             log: Log::new(log),
-            passwords: Passwords::default(),
+            passwords: PasswordVerifier::default(),
             timeouts,
             connector,
             permits: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
             limiter: ConnectionLimiter::default(),
-            encoders: Encoders::default(),
+            encoders: CompressionPermits::default(),
             queues: WakeQueues::default(),
             webhook_bytes: Semaphore::new(webhook::BUFFERED_BYTES_MAX),
             table_changed: Notify::new(),
@@ -81,7 +81,7 @@ impl Gateway {
     /// Replaces the table. In-flight requests and tunnels stay with their tasks.
     pub fn apply(&self, table: &Table) {
         self.certificates.replace(&table.certificates);
-        self.certificates.replace_own(&table.own_certificates);
+        self.certificates.replace_user_supplied(&table.own_certificates);
         self.certificates.replace_challenges(&table.checks);
         self.certificates.set_default(table.default_certificate.as_ref());
         self.view.store(Arc::new(RoutingView::new(table, &self.view())));

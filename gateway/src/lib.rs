@@ -55,7 +55,7 @@ pub use certificates::{certificate_names, check_key_pair};
 pub use connector::{Connector, DaemonClient};
 pub use counts::{LATENCIES_MS, RequestCounts};
 pub use daemon_protocol::{
-    ConnectRequest, REACHED, REFUSED, Request, SOCKETS_MAX, SocketsRequest, UNREACHABLE, UiRequest,
+    ConnectRequest, REFUSED, RESPONSE_OK, Request, SOCKETS_MAX, SocketsRequest, UNREACHABLE, UiRequest,
     WEBHOOK_BYTES_MAX, WakeRequest, WebhookRequest,
 };
 pub use gateway::Gateway;

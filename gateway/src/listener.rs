@@ -204,9 +204,14 @@ impl Gateway {
         let AcceptedConnection { address, port, is_tls, server_name, permit, closing } = accepted;
         let activity = ConnectionActivity::new(self.timeouts, is_http2);
         let stream = MonitoredStream::new(stream, activity.clone());
-        let arrival = ConnectionInfo::new(address.ip(), port, is_tls);
-        let client =
-            Arc::new(Client { gateway: self, arrival, server_name, activity: activity.clone(), permit });
+        let connection_info = ConnectionInfo::new(address.ip(), port, is_tls);
+        let client = Arc::new(Client {
+            gateway: self,
+            connection_info,
+            server_name,
+            activity: activity.clone(),
+            permit,
+        });
         let service = service_fn(move |request: Request<Incoming>| {
             let client = client.clone();
             // This must happen before hyper reads more data.
@@ -273,7 +278,7 @@ async fn drive_connection<C: Future<Output = hyper::Result<()>>>(
     let mut idle_timeout = pin!(activity.wait_for_timeout());
     let mut last = pin!(async {
         poll_when_woken(closing.cancelled()).await;
-        let _ = timeout(FIRST_REQUEST_TIMEOUT, activity.has_served()).await;
+        let _ = timeout(FIRST_REQUEST_TIMEOUT, activity.wait_for_first_request()).await;
     });
     let mut is_closing = false;
     loop {

@@ -21,7 +21,7 @@ const LINES_PER_SECOND_MAX: u32 = 1_000;
 /// The maximum number of lines that are queued for a slow reader.
 const QUEUE_MAX: usize = 1_000;
 /// The maximum length of a client-supplied value, in characters.
-const TEXT_MAX: usize = 1_000;
+const VALUE_CHARS_MAX: usize = 1_000;
 
 /// The access log.
 #[derive(Clone)]
@@ -108,7 +108,7 @@ pub(crate) struct Line {
 impl Line {
     /// Creates the entry for a request that has just arrived.
     pub(crate) fn new(client: IpAddr, host: &str, request: &Request<Incoming>) -> Self {
-        let short = |text: &str| text.chars().take(TEXT_MAX).collect::<String>();
+        let short = |text: &str| text.chars().take(VALUE_CHARS_MAX).collect::<String>();
         let agent = request.headers().get(USER_AGENT).and_then(|agent| agent.to_str().ok());
         Self {
             time_ms: SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis(),

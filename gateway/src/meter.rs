@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The shortest reported idle time on which the leader might act.
-const IDLE_MIN: Duration = Duration::from_secs(1);
+const REPORTED_IDLE_TIME_MIN: Duration = Duration::from_secs(1);
 
 /// The counts for autoscaling and canaries, by service ID.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,7 +56,7 @@ struct State {
 pub(crate) struct OpenRequest {
     meter: Arc<DemandMeter>,
     /// Whether this is the first request since the service was reported as idle.
-    pub(crate) ends_idleness: bool,
+    pub(crate) is_first_after_idle: bool,
 }
 
 impl Gateway {
@@ -85,19 +85,19 @@ impl DemandMeter {
         state.counts.started += 1;
         state.counts.open += 1;
         state.counts.last_client = Some(client);
-        OpenRequest { meter: self.clone(), ends_idleness: std::mem::take(&mut state.is_reported_idle) }
+        OpenRequest { meter: self.clone(), is_first_after_idle: std::mem::take(&mut state.is_reported_idle) }
     }
 
     fn counts(&self, tasks: &[Task]) -> DemandCounts {
         // The tasks' load includes tunnels that are older than this meter.
-        let at_tasks: usize = tasks.iter().map(Task::in_flight_requests).sum();
+        let in_flight_at_tasks: usize = tasks.iter().map(Task::in_flight_requests).sum();
         let (mut state, now) = (lock(&self.0), Instant::now());
-        let open = state.counts.open.max(at_tasks as u64);
+        let open = state.counts.open.max(in_flight_at_tasks as u64);
         if open > 0 {
             state.active_at = now;
         }
         let idle_for = now - state.active_at;
-        state.is_reported_idle = idle_for >= IDLE_MIN;
+        state.is_reported_idle = idle_for >= REPORTED_IDLE_TIME_MIN;
         DemandCounts { age: now - state.created_at, open, idle_for, ..state.counts }
     }
 }

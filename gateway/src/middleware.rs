@@ -45,7 +45,7 @@ impl<'a> Exchange<'a> {
             }
             Middleware::RateLimit { limit, interval } => Box::pin(self.limit_rate(limit, *interval)).await?,
             Middleware::InFlightLimit(limit) => {
-                match self.gateway.limiters.try_acquire(self.key(limit), limit.amount) {
+                match self.gateway.limiters.try_acquire(self.limiter_key(limit), limit.amount) {
                     Some(in_flight) => self.in_flight.push(in_flight),
                     None => return reject(StatusCode::TOO_MANY_REQUESTS, ""),
                 }
@@ -130,7 +130,7 @@ impl<'a> Exchange<'a> {
     }
 
     async fn limit_rate(&mut self, limit: &Limit, interval: Duration) -> Result<(), EarlyResponse> {
-        let admitted = self.gateway.limiters.admit(self.key(limit), interval, limit.amount);
+        let admitted = self.gateway.limiters.admit(self.limiter_key(limit), interval, limit.amount);
         match admitted {
             Ok(Duration::ZERO) => {}
             Ok(delay) => tokio::time::sleep(delay).await,
@@ -144,7 +144,7 @@ impl<'a> Exchange<'a> {
     }
 
     /// The key of this client's counter for a limit.
-    fn key<'k>(&'k self, limit: &'k Limit) -> (&'k str, &'k str, Option<IpAddr>, Vec<u8>) {
+    fn limiter_key<'k>(&'k self, limit: &'k Limit) -> (&'k str, &'k str, Option<IpAddr>, Vec<u8>) {
         let (address, text) = match &limit.key {
             ClientKey::Ip(strategy) => {
                 (self.origin.select(strategy).map(crate::connection_limiter::client_key), Vec::new())

@@ -37,7 +37,7 @@ impl ConnectionInfo {
 /// The client, scheme and host of a request.
 #[derive(Clone, Debug)]
 pub(crate) struct Origin<'a> {
-    arrival: &'a ConnectionInfo,
+    connection_info: &'a ConnectionInfo,
     /// Whether a trusted proxy forwarded the request.
     is_from_trusted_proxy: bool,
     /// The original client's address.
@@ -52,28 +52,35 @@ pub(crate) struct Origin<'a> {
 impl<'a> Origin<'a> {
     /// The origin of a request for `host` with these headers.
     pub(crate) fn new(
-        arrival: &'a ConnectionInfo,
+        connection_info: &'a ConnectionInfo,
         host: &'a str,
         header_map: &HeaderMap,
         settings: &GatewaySettings,
     ) -> Self {
-        let is_from_trusted_proxy = settings.trusts(arrival.peer);
+        let is_from_trusted_proxy = settings.trusts(connection_info.peer);
         if !is_from_trusted_proxy {
-            let (client, is_tls) = (arrival.peer.to_canonical(), arrival.is_tls);
-            return Self { arrival, is_from_trusted_proxy, client, forwarded: Vec::new(), is_tls, host };
+            let (client, is_tls) = (connection_info.peer.to_canonical(), connection_info.is_tls);
+            return Self {
+                connection_info,
+                is_from_trusted_proxy,
+                client,
+                forwarded: Vec::new(),
+                is_tls,
+                host,
+            };
         }
         let scheme = header_map.get(X_FORWARDED_PROTO).and_then(|scheme| scheme.to_str().ok());
         // Each proxy may have appended a scheme; the first one is the client's.
         let scheme = scheme.map(|schemes| schemes.split(',').next().unwrap_or_default().trim());
-        let is_tls = scheme.map_or(arrival.is_tls, |scheme| ["https", "wss"].contains(&scheme));
+        let is_tls = scheme.map_or(connection_info.is_tls, |scheme| ["https", "wss"].contains(&scheme));
         let mut forwarded = Vec::new();
         for list in header_map.get_all(X_FORWARDED_FOR) {
             forwarded.extend(list.to_str().unwrap_or_default().split(',').map(|entry| address(entry.trim())));
         }
         Self {
-            arrival,
+            connection_info,
             is_from_trusted_proxy,
-            client: client(arrival.peer, header_map, settings),
+            client: client(connection_info.peer, header_map, settings),
             forwarded,
             is_tls,
             host,
@@ -82,7 +89,7 @@ impl<'a> Origin<'a> {
 
     /// The client address according to a strategy.
     pub(crate) fn select(&self, strategy: &IpStrategy) -> Option<IpAddr> {
-        strategy.select(self.client, self.arrival.peer, &self.forwarded)
+        strategy.select(self.client, self.connection_info.peer, &self.forwarded)
     }
 
     /// `http` or `https`.
@@ -92,7 +99,7 @@ impl<'a> Origin<'a> {
 
     /// Sets the forwarding headers of a request.
     pub(crate) fn set_forwarding_headers(&self, header_map: &mut HeaderMap) {
-        let peer = self.arrival.peer.to_canonical();
+        let peer = self.connection_info.peer.to_canonical();
         let mut forwarded_for = String::new();
         if self.is_from_trusted_proxy {
             for previous in
@@ -121,14 +128,17 @@ impl<'a> Origin<'a> {
             });
         }
         let forwarded_for = if forwarded_for.is_empty() {
-            self.arrival.peer_value.clone()
+            self.connection_info.peer_value.clone()
         } else {
             HeaderValue::try_from(format!("{forwarded_for}{peer}")).ok()
         };
-        let client =
-            if self.client == peer { self.arrival.peer_value.clone() } else { address_value(self.client) };
+        let client = if self.client == peer {
+            self.connection_info.peer_value.clone()
+        } else {
+            address_value(self.client)
+        };
         let port = match self.is_tls {
-            is_tls if is_tls == self.arrival.is_tls => self.arrival.port_value.clone(),
+            is_tls if is_tls == self.connection_info.is_tls => self.connection_info.port_value.clone(),
             true => HeaderValue::from_static("443"),
             false => HeaderValue::from_static("80"),
         };
@@ -190,8 +200,9 @@ mod tests {
         }
         let settings = GatewaySettings { trusted: vec!["10.0.0.0/8".parse().expect("a block")], log: false };
         let port = if is_tls { 443 } else { 80 };
-        let arrival = ConnectionInfo::new(peer.parse().expect("an address"), port, is_tls);
-        Origin::new(&arrival, "a.test", &header_map, &settings).set_forwarding_headers(&mut header_map);
+        let connection_info = ConnectionInfo::new(peer.parse().expect("an address"), port, is_tls);
+        Origin::new(&connection_info, "a.test", &header_map, &settings)
+            .set_forwarding_headers(&mut header_map);
         header_map
     }
 

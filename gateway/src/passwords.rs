@@ -21,7 +21,7 @@ const CACHE_ENTRIES_MAX: usize = 4_096;
 const CONCURRENT_CHECKS_MAX: usize = 2;
 
 /// Verifies passwords, and caches the successful checks.
-pub(crate) struct Passwords {
+pub(crate) struct PasswordVerifier {
     /// Successful checks, keyed by the digest of the password and the hash.
     cache: Mutex<BTreeMap<[u8; 32], Instant>>,
     /// A queue for each hash, so that an attack on one password does not delay the others.
@@ -29,7 +29,7 @@ pub(crate) struct Passwords {
     permits: Semaphore,
 }
 
-impl Default for Passwords {
+impl Default for PasswordVerifier {
     fn default() -> Self {
         Self {
             cache: Mutex::default(),
@@ -39,7 +39,7 @@ impl Default for Passwords {
     }
 }
 
-impl Passwords {
+impl PasswordVerifier {
     fn cache(&self) -> MutexGuard<'_, BTreeMap<[u8; 32], Instant>> {
         self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -121,7 +121,7 @@ mod tests {
     async fn only_the_correct_password_is_accepted() {
         // The hash of `secret`.
         let users = [("ann".to_owned(), "{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=".to_owned())].into();
-        let (passwords, auth) = (Passwords::default(), BasicAuth { users, ..BasicAuth::default() });
+        let (passwords, auth) = (PasswordVerifier::default(), BasicAuth { users, ..BasicAuth::default() });
         for _ in 0..2 {
             assert_eq!(passwords.authenticate(&head("ann", "secret"), &auth).await.as_deref(), Some("ann"));
             for (user, password) in [("ann", "Secret"), ("ann", ""), ("bob", "secret")] {
@@ -135,7 +135,7 @@ mod tests {
     async fn a_verified_password_is_cached() {
         let hash = "$2y$04$CCCCCCCCCCCCCCCCCCCCC.4K7lyz.nKATbsiu/RcZjqWyDNnj87qG";
         let users = [("ann".to_owned(), hash.to_owned())].into();
-        let (passwords, auth) = (Passwords::default(), BasicAuth { users, ..BasicAuth::default() });
+        let (passwords, auth) = (PasswordVerifier::default(), BasicAuth { users, ..BasicAuth::default() });
         let began = Instant::now();
         for _ in 0..1_000 {
             assert_eq!(passwords.authenticate(&head("ann", "secret"), &auth).await.as_deref(), Some("ann"));
@@ -150,7 +150,7 @@ mod tests {
         let users = [("ann", hash("08")), ("bob", hash("04"))];
         let users = users.map(|(user, hash)| (user.to_owned(), hash)).into();
         let auth = Arc::new(BasicAuth { users, ..BasicAuth::default() });
-        let (passwords, mut guesses) = (Arc::new(Passwords::default()), JoinSet::new());
+        let (passwords, mut guesses) = (Arc::new(PasswordVerifier::default()), JoinSet::new());
         for number in 0..20 {
             let (passwords, auth) = (passwords.clone(), auth.clone());
             guesses

@@ -1,7 +1,7 @@
 //! A pool of unconnected sockets that the daemon has created in the tasks' networks. The gateway uses them to reach
 //! tasks while the daemon is down.
 
-use crate::daemon_protocol::{REACHED, SOCKETS_MAX, SocketsRequest, receive_response, send_request};
+use crate::daemon_protocol::{RESPONSE_OK, SOCKETS_MAX, SocketsRequest, receive_response, send_request};
 use crate::table::Table;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -45,11 +45,11 @@ impl SocketPool {
     /// Updates the networks from a new table. Returns the networks on which the gateway's address changed or was
     /// removed, because connections from the old address are dead.
     pub(crate) fn update_networks(&self, table: &Table) -> BTreeSet<u32> {
-        let of_services = table.services.iter().filter_map(|service| {
+        let service_networks = table.services.iter().filter_map(|service| {
             let network = service.tasks.first()?.network;
             Some((network, service.own_address?))
         });
-        let desired: BTreeMap<u32, Ipv4Addr> = of_services.collect();
+        let desired: BTreeMap<u32, Ipv4Addr> = service_networks.collect();
         let mut networks = self.networks();
         let is_lost = |(network, pool): &(&u32, &NetworkSockets)| desired.get(network) != Some(&pool.address);
         let lost: BTreeSet<u32> = networks.iter().filter(is_lost).map(|(network, _)| *network).collect();
@@ -118,7 +118,7 @@ async fn request_sockets(path: &Path, request: SocketsRequest) -> io::Result<Vec
     let mut stream = UnixStream::connect(path).await?;
     send_request(&mut stream, &request).await?;
     match receive_response(&stream).await? {
-        (REACHED, sockets) if !sockets.is_empty() => Ok(sockets),
+        (RESPONSE_OK, sockets) if !sockets.is_empty() => Ok(sockets),
         _ => Err(io::ErrorKind::NetworkUnreachable.into()),
     }
 }

@@ -25,7 +25,7 @@ const NON_RETRYABLE_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// daemon exits, and a new connection might be direct.
 const RELAYED_LIFETIME: Duration = Duration::from_secs(10);
 /// The maximum number of idle connections per target and worker. One HTTP/2 client may need 128 at once, repeatedly.
-const IDLE_MAX: usize = 256;
+const IDLE_CONNECTIONS_MAX: usize = 256;
 /// The interval between keepalive pings to HTTP/2 tasks.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -140,7 +140,7 @@ impl Shard {
         let mut connections = lock(&self.0);
         let idle = connections.entry(upstream).or_default();
         idle.push((Instant::now(), open));
-        if idle.len() > IDLE_MAX {
+        if idle.len() > IDLE_CONNECTIONS_MAX {
             idle.remove(0);
         }
     }

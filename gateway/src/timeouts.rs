@@ -172,7 +172,7 @@ impl ConnectionActivity {
     }
 
     /// Waits until the connection has received a request. Must be polled in the same way as [`Self::wait_for_timeout`].
-    pub(crate) async fn has_served(&self) {
+    pub(crate) async fn wait_for_first_request(&self) {
         poll_fn(|_| if self.state().has_served { Poll::Ready(()) } else { Poll::Pending }).await;
     }
 

@@ -1,7 +1,7 @@
 //! Passes the requests for the web UI's hostname to the daemon, which relays them to a manager.
 
 use crate::body::{Body, BodyError, GuardedBody, error};
-use crate::daemon_protocol::{REACHED, UiRequest};
+use crate::daemon_protocol::{RESPONSE_OK, UiRequest};
 use crate::gateway::Gateway;
 use crate::origin::Origin;
 use crate::{headers, middleware};
@@ -50,7 +50,7 @@ impl Gateway {
         request.headers_mut().insert(HOST, origin.host.parse()?);
         request.headers_mut().remove(EXPECT);
         let mut daemon = self.connector.call_daemon(&UiRequest { browser: origin.client }).await?;
-        if daemon.read_u8().await? != REACHED {
+        if daemon.read_u8().await? != RESPONSE_OK {
             return Ok(error(StatusCode::TOO_MANY_REQUESTS, ""));
         }
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(daemon)).await?;

@@ -15,7 +15,7 @@ pub(crate) struct Upgrade {
     /// The client's side of the upgraded connection.
     pub(crate) client_side: OnUpgrade,
     /// Whether the client side is a stream of an HTTP/2 connection.
-    pub(crate) is_stream: bool,
+    pub(crate) is_http2_stream: bool,
 }
 
 /// Whether this is a forward-proxy CONNECT request, which the gateway never serves.
@@ -39,14 +39,14 @@ impl Upgrade {
             *request.method_mut() = Method::GET;
             let protocol = HeaderValue::from_str(protocol.as_str()).ok().filter(|name| !offers_h2c(name))?;
             let client_side = hyper::upgrade::on(&mut *request);
-            return Some(Self { protocol, client_side, is_stream: true });
+            return Some(Self { protocol, client_side, is_http2_stream: true });
         }
         let protocol =
             request.headers().get(UPGRADE).filter(|_| request.version() == Version::HTTP_11)?.clone();
         (!offers_h2c(&protocol)).then(|| Self {
             protocol,
             client_side: hyper::upgrade::on(request),
-            is_stream: false,
+            is_http2_stream: false,
         })
     }
 
@@ -54,7 +54,7 @@ impl Upgrade {
     pub(crate) fn add_request_headers(&self, header_map: &mut HeaderMap, nonce: [u64; 2]) {
         header_map.insert(CONNECTION, HeaderValue::from_static("upgrade"));
         header_map.insert(UPGRADE, self.protocol.clone());
-        if self.is_stream {
+        if self.is_http2_stream {
             // HTTP/2 clients send no key, but HTTP/1.1 servers require one.
             let key = BASE64_STANDARD.encode(nonce.map(u64::to_be_bytes).concat());
             if let Ok(key) = HeaderValue::from_str(&key) {
@@ -65,7 +65,7 @@ impl Upgrade {
 
     /// Tells the client that a task has accepted `protocol`. Hop-by-hop headers must already be stripped.
     pub(crate) fn accept<B>(&self, response: &mut Response<B>, protocol: HeaderValue) {
-        if self.is_stream {
+        if self.is_http2_stream {
             *response.status_mut() = StatusCode::OK;
             response.headers_mut().remove(SEC_WEBSOCKET_ACCEPT);
         } else {

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the rest of a rejected body is read. Stopping at once would reset the connection or the stream before the
 /// client has read the response.
-const LINGER: Duration = Duration::from_secs(10);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why a request body is incomplete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +51,7 @@ pub(crate) struct ClientBody {
     /// The HTTP/1 connection, until the body has ended.
     connection: Option<Arc<ConnectionActivity>>,
     /// Completes when the body may be requested from the client.
-    gate: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    continue_gate: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     received: u64,
     idle_timeout: Duration,
     is_waiting: bool,
@@ -85,7 +85,7 @@ impl ClientBody {
             completed_at: OnceLock::new(),
             is_http2: connection.is_none(),
         });
-        let gate = expects_continue.then(|| {
+        let continue_gate = expects_continue.then(|| {
             let body_requested = upload.body_requested.clone();
             Box::pin(async move { drop(timeout(CONTINUE_TIMEOUT, body_requested.cancelled()).await) }) as _
         });
@@ -95,7 +95,7 @@ impl ClientBody {
                 body,
                 upload,
                 connection,
-                gate,
+                continue_gate,
                 received: 0,
                 idle_timeout,
                 is_waiting: false,
@@ -129,9 +129,9 @@ impl HttpBody for ClientBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        if let Some(gate) = &mut self.gate {
-            ready!(gate.as_mut().poll(cx));
-            self.gate = None;
+        if let Some(continue_gate) = &mut self.continue_gate {
+            ready!(continue_gate.as_mut().poll(cx));
+            self.continue_gate = None;
         }
         let Some(body) = &mut self.body else { return Poll::Ready(None) };
         let frame = match Pin::new(&mut *body).poll_frame(cx) {
@@ -171,10 +171,10 @@ impl Drop for ClientBody {
         let (Some(mut body), connection) = (self.body.take(), self.connection.take()) else { return };
         // An HTTP/1 client that has stalled, or waits for 100 Continue, sends nothing that could cause a reset.
         let is_sending =
-            self.gate.is_none() && self.upload.error().is_none_or(|it| it == UploadError::TooLarge);
+            self.continue_gate.is_none() && self.upload.error().is_none_or(|it| it == UploadError::TooLarge);
         let runtime = tokio::runtime::Handle::try_current().ok();
         let Some(runtime) = runtime.filter(|_| is_sending || connection.is_none()) else { return };
-        runtime.spawn(timeout(LINGER, async move {
+        runtime.spawn(timeout(DRAIN_TIMEOUT, async move {
             while let Some(frame) = body.frame().await {
                 if frame.is_err() {
                     return;

@@ -182,7 +182,7 @@ impl RoutingView {
 
 impl Service {
     /// A route's target at one task. Its port is 0 if the task does not serve the route.
-    pub(crate) fn target_at(&self, task: &Task, target: Target) -> Target {
+    pub(crate) fn target_for_task(&self, task: &Task, target: Target) -> Target {
         Target {
             port: self.port_overrides.get(&(task.endpoint, target.port)).copied().unwrap_or(target.port),
             ..target
@@ -190,11 +190,16 @@ impl Service {
     }
 
     /// As [`Self::choose_task`], among the tasks that serve the routes with this target.
-    pub(crate) fn choose_for(&self, target: Target, number: u64, tried: &[table::Task]) -> Option<&Task> {
+    pub(crate) fn choose_task_for_target(
+        &self,
+        target: Target,
+        number: u64,
+        tried: &[table::Task],
+    ) -> Option<&Task> {
         if self.port_overrides.is_empty() {
             return self.choose_task(number, tried);
         }
-        let without_port = self.tasks.iter().filter(|task| self.target_at(task, target).port == 0);
+        let without_port = self.tasks.iter().filter(|task| self.target_for_task(task, target).port == 0);
         self.choose_task(
             number,
             &Vec::from_iter(without_port.map(|task| task.endpoint).chain(tried.iter().copied())),
@@ -202,7 +207,7 @@ impl Service {
     }
 
     /// The task with this sticky session token.
-    pub(crate) fn with_token(&self, token: &str) -> Option<&Task> {
+    pub(crate) fn find_by_sticky_token(&self, token: &str) -> Option<&Task> {
         self.tasks.iter().find(|task| task.sticky_token() == token)
     }
 
@@ -257,7 +262,7 @@ impl Task {
         *self.unreachable_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
     }
 
-    pub(crate) fn is_avoided(&self) -> bool {
+    pub(crate) fn was_recently_unreachable(&self) -> bool {
         self.unreachable_at
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -344,11 +349,14 @@ mod tests {
         let view = RoutingView::new(&table(&[1, 2]), &RoutingView::default());
         let token = web(&view).tasks[1].sticky_token();
         assert_eq!(
-            web(&view).with_token(&token).map(|task| task.endpoint),
+            web(&view).find_by_sticky_token(&token).map(|task| task.endpoint),
             Some(web(&view).tasks[1].endpoint)
         );
         let next = RoutingView::new(&table(&[1]), &view);
-        assert!(web(&next).with_token(&token).is_none() && web(&next).with_token("").is_none());
+        assert!(
+            web(&next).find_by_sticky_token(&token).is_none()
+                && web(&next).find_by_sticky_token("").is_none()
+        );
     }
 
     #[test]
@@ -375,8 +383,9 @@ mod tests {
             RoutingView::new(&Table { services: vec![service], ..Table::default() }, &RoutingView::default());
         let (web, target) =
             (&view.services[0], Target { port: 80, protocol: Default::default(), keeps_host: true });
-        let chosen = (0..10).filter_map(|number| web.choose_for(target, number, &[]));
-        let found = BTreeMap::from_iter(chosen.map(|task| (task.endpoint, web.target_at(task, target).port)));
+        let chosen = (0..10).filter_map(|number| web.choose_task_for_target(target, number, &[]));
+        let found =
+            BTreeMap::from_iter(chosen.map(|task| (task.endpoint, web.target_for_task(task, target).port)));
         assert_eq!(found, [(tasks[0], 8080), (tasks[2], 80)].into());
     }
 }

@@ -3,7 +3,7 @@
 
 use crate::connector::UpstreamTarget;
 use crate::daemon_protocol::WakeRequest;
-use crate::forward::{Delivery, Failure, TaskResponse};
+use crate::forward::{Failure, ForwardRequest, TaskResponse};
 use crate::gateway::Gateway;
 use crate::listener::RECEIVE_WINDOW_BYTES;
 use crate::meter::lock;
@@ -22,9 +22,9 @@ use tokio::time::{Instant, sleep, timeout};
 const REQUESTS_MAX: usize = 1_000;
 const BYTES_MAX: usize = 64 << 20;
 /// How many requests from one queue are forwarded at a time.
-const RELEASED_MAX: usize = 100;
+const CONCURRENT_FORWARDS_MAX: usize = 100;
 /// How long a request counts toward that limit, so that long polls do not block the queue.
-const RELEASE_PERIOD: Duration = Duration::from_secs(1);
+const FORWARD_PERMIT_HOLD_MAX: Duration = Duration::from_secs(1);
 /// How often a wake call is repeated. It is lost if the daemon restarts or the leader changes.
 const WAKE_INTERVAL: Duration = Duration::from_millis(250);
 /// The minimum and maximum delay between probes. It grows with the waiting time.
@@ -47,7 +47,7 @@ pub(crate) struct WakeQueues {
 struct Queue {
     /// When a probe last succeeded. The mutex is fair, so its waiters are the queue.
     listening_at: tokio::sync::Mutex<Option<Instant>>,
-    released: Semaphore,
+    forward_permits: Semaphore,
 }
 
 impl Default for WakeQueues {
@@ -71,7 +71,10 @@ impl WakeQueues {
     fn queue(&self, key: (u64, u16)) -> Arc<Queue> {
         let mut queues = lock(&self.queues);
         queues.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let queue = Arc::new(Queue { listening_at: None.into(), released: Semaphore::new(RELEASED_MAX) });
+            let queue = Arc::new(Queue {
+                listening_at: None.into(),
+                forward_permits: Semaphore::new(CONCURRENT_FORWARDS_MAX),
+            });
             queues.retain(|_, queue| queue.strong_count() > 0);
             queues.insert(key, Arc::downgrade(&queue));
             queue
@@ -117,7 +120,7 @@ impl Gateway {
         &self,
         service: &Service,
         limit: Duration,
-        delivery: &mut Delivery<'_>,
+        delivery: &mut ForwardRequest<'_>,
     ) -> Result<TaskResponse, Failure> {
         let (queue, queued_at) = (self.queues.queue((service.id, delivery.target.port)), Instant::now());
         let bytes = buffered_bytes(delivery);
@@ -136,14 +139,14 @@ impl Gateway {
                     self.wait_until_listening(service.id, delivery).await?;
                     *listening_at = Some(Instant::now());
                 }
-                queue.released.acquire().await.map_err(|_| Failure::NoTask)
+                queue.forward_permits.acquire().await.map_err(|_| Failure::NoTask)
             };
-            let permit = timeout(remaining, reached_front).await.map_err(|_| Failure::NotAwake)??;
+            let permit = timeout(remaining, reached_front).await.map_err(|_| Failure::WakeFailed)??;
             drop((slot, memory));
             let view = self.view();
             let current = resolve(&view, service.id, delivery)?;
             let mut forwarded = pin!(self.forward_with_timeout(current, delivery));
-            let early = timeout(RELEASE_PERIOD, &mut forwarded).await.ok();
+            let early = timeout(FORWARD_PERMIT_HOLD_MAX, &mut forwarded).await.ok();
             drop(permit);
             let result = match early {
                 Some(result) => result,
@@ -154,16 +157,17 @@ impl Gateway {
             }
             sleep(probe_delay(queued_at)).await;
         }
-        Err(Failure::NotAwake)
+        Err(Failure::WakeFailed)
     }
 
-    async fn wait_until_listening(&self, id: u64, delivery: &mut Delivery<'_>) -> Result<(), Failure> {
+    async fn wait_until_listening(&self, id: u64, delivery: &mut ForwardRequest<'_>) -> Result<(), Failure> {
         let (started_at, mut time_limit) = (Instant::now(), PROBE_TIMEOUT[0]);
         loop {
             let changed = self.table_changed.notified();
             let view = self.view();
             let service = resolve(&view, id, delivery)?;
-            let Some(task) = service.choose_for(delivery.target, self.random_number(), &[]) else {
+            let Some(task) = service.choose_task_for_target(delivery.target, self.random_number(), &[])
+            else {
                 service.wake_timeout.ok_or(Failure::NoTask)?;
                 self.queues.request_wake(id, delivery.client);
                 let _ = timeout(WAKE_INTERVAL, changed).await;
@@ -172,7 +176,7 @@ impl Gateway {
             if delivery.target.port == 0 {
                 return Err(Failure::NoTask);
             }
-            let upstream = UpstreamTarget::new(task.endpoint, service.target_at(task, delivery.target));
+            let upstream = UpstreamTarget::new(task.endpoint, service.target_for_task(task, delivery.target));
             match self.connector.connect(upstream, time_limit).await.err().map(|error| error.kind()) {
                 None => return Ok(()),
                 Some(std::io::ErrorKind::TimedOut) => time_limit = (time_limit * 2).min(PROBE_TIMEOUT[1]),
@@ -183,7 +187,11 @@ impl Gateway {
 }
 
 /// Finds a service in a newer view. A route that uses the image's exposed port learns it only from a running task.
-fn resolve<'v>(view: &'v RoutingView, id: u64, delivery: &mut Delivery<'_>) -> Result<&'v Service, Failure> {
+fn resolve<'v>(
+    view: &'v RoutingView,
+    id: u64,
+    delivery: &mut ForwardRequest<'_>,
+) -> Result<&'v Service, Failure> {
     let service = view.services.iter().find(|service| service.id == id).ok_or(Failure::NoTask)?;
     if let Some(old) = delivery.route
         && let Some(new) = service.routes.iter().find(|it| it.rule == old.rule && it.router == old.router)
@@ -198,7 +206,7 @@ fn probe_delay(since: Instant) -> Duration {
 }
 
 /// The memory that a waiting request can occupy: its headers, and as much of its body as flow control admits.
-fn buffered_bytes(delivery: &Delivery<'_>) -> u32 {
+fn buffered_bytes(delivery: &ForwardRequest<'_>) -> u32 {
     let Some(request) = &delivery.request else { return 0 };
     let headers: usize =
         request.headers().iter().map(|(name, value)| name.as_str().len() + value.len()).sum();

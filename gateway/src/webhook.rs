@@ -2,7 +2,7 @@
 //! anonymous and strictly limited.
 
 use crate::body::{Body, error};
-use crate::daemon_protocol::{REACHED, WEBHOOK_BYTES_MAX, WebhookRequest};
+use crate::daemon_protocol::{RESPONSE_OK, WEBHOOK_BYTES_MAX, WebhookRequest};
 use crate::exchange::EarlyResponse;
 use crate::gateway::Gateway;
 use crate::table::Webhook;
@@ -45,7 +45,7 @@ impl Gateway {
         let call = WebhookRequest { sync: webhook.sync.clone(), signature, token, body_bytes: body.len() };
         let delivered = async {
             let mut daemon = self.connector.call_daemon(&call).await.ok()?;
-            daemon.read_u8().await.ok().filter(|byte| *byte == REACHED)?;
+            daemon.read_u8().await.ok().filter(|byte| *byte == RESPONSE_OK)?;
             daemon.write_all(&body).await.ok()?;
             StatusCode::from_u16(daemon.read_u16().await.ok()?).ok()
         };

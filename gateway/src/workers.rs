@@ -21,7 +21,7 @@ struct Worker {
 }
 
 /// Counts a connection toward its worker's load until it is dropped.
-pub(crate) struct Assignment(Arc<AtomicUsize>);
+pub(crate) struct WorkerLoadGuard(Arc<AtomicUsize>);
 
 thread_local! {
     static INDEX: Cell<usize> = const { Cell::new(0) };
@@ -42,12 +42,12 @@ impl Workers {
     }
 
     /// Assigns a connection to the worker that has the fewest. Returns its runtime, unless that is the current one.
-    pub(crate) fn assign(&self) -> (Assignment, Option<&Handle>) {
+    pub(crate) fn assign(&self) -> (WorkerLoadGuard, Option<&Handle>) {
         let load = |index: &usize| self.0[*index].connections.load(Ordering::Relaxed);
         let index = (0..self.0.len()).min_by_key(load).unwrap_or_default();
         let Worker { runtime, connections, .. } = &self.0[index];
         connections.fetch_add(1, Ordering::Relaxed);
-        (Assignment(connections.clone()), (index != current_index()).then_some(runtime))
+        (WorkerLoadGuard(connections.clone()), (index != current_index()).then_some(runtime))
     }
 }
 
@@ -68,7 +68,7 @@ impl Worker {
     }
 }
 
-impl Drop for Assignment {
+impl Drop for WorkerLoadGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }

@@ -89,7 +89,7 @@ impl Client {
             let length = length.context(MALFORMED)?;
             let data = rest.get(4..length.max(4)).context(MALFORMED)?;
             if let Some(message) = data.strip_prefix(b"ERR ").or(data.strip_prefix(b"\x03")) {
-                bail!("the server reported an error: {}", self.0.quote(message));
+                bail!("the server reported an error: {}", self.0.sanitize_message(message));
             }
             rest = &rest[length.max(4)..];
             if length == 0 && rest.is_empty() {

@@ -56,12 +56,12 @@ impl Remote {
 
     /// Parses the repository's URL or a redirect's. Errors do not quote it, because it may contain a token.
     pub(crate) fn parse_url(&self, text: &str) -> Result<Url> {
-        const FORM: &str = "the URL must have the form https://HOST/PATH; SSH is not supported";
-        let url = Url::parse(text).ok().context(FORM)?;
+        const URL_FORMAT_ERROR: &str = "the URL must have the form https://HOST/PATH; SSH is not supported";
+        let url = Url::parse(text).ok().context(URL_FORMAT_ERROR)?;
         match url.scheme() {
             "https" => {}
             "http" => ensure!(self.insecure, "http:// is not encrypted; use https://, or add --insecure"),
-            _ => bail!(FORM),
+            _ => bail!(URL_FORMAT_ERROR),
         }
         let has_login = !url.username().is_empty() || url.password().is_some();
         ensure!(!has_login, "the URL contains credentials; use --username and --token-file");

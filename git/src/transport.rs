@@ -65,7 +65,7 @@ impl Transport {
     }
 
     /// Shortens a message from the server, and removes the token from it.
-    pub fn quote(&self, message: &[u8]) -> String {
+    pub fn sanitize_message(&self, message: &[u8]) -> String {
         let mut text = String::from_utf8_lossy(message).into_owned();
         if !self.remote.token.is_empty() {
             text = text.replace(&self.credentials(), "***").replace(&self.remote.token, "***");
@@ -109,12 +109,14 @@ impl Transport {
             return read_body(response.into_body(), bytes_max).await;
         }
         let message = match content_type.starts_with("text/plain") {
-            true => self.quote(&read_body(response.into_body(), ERROR_BYTES_MAX).await.unwrap_or_default()),
+            true => self.sanitize_message(
+                &read_body(response.into_body(), ERROR_BYTES_MAX).await.unwrap_or_default(),
+            ),
             false => String::new(),
         };
         let fix = match status.as_u16() {
             401 | 403 | 404 if self.base.origin() != self.origin => {
-                let base = self.quote(self.base.as_str().as_bytes());
+                let base = self.sanitize_message(self.base.as_str().as_bytes());
                 &format!("; a token is not sent to another host after a redirect, so use the URL {base}")
             }
             401 | 403 if self.remote.token.is_empty() => "; a private repository needs --token-file",

@@ -5,7 +5,7 @@ use crate::error::{ApiError, Result};
 use crate::response::{self, Response};
 use crate::{scale, versions};
 use http::StatusCode;
-use rswarm_kubernetes::resource::{ALL, Handling, Resource, group_of};
+use rswarm_kubernetes::resource::{ALL, KindSupport, Resource, group_of};
 use rswarm_kubernetes::schema;
 use serde_json::{Map, Value, json};
 
@@ -15,7 +15,7 @@ const OPENAPI_V2_TYPE: &str = "application/com.github.proto-openapi.spec.v2.v1.0
 
 /// The resources and subresources without stored objects: API version, name, kind, whether it has a namespace, verbs.
 #[rustfmt::skip]
-const VIRTUAL: &[(&str, &str, &str, bool, &str)] = &[
+const VIRTUAL_RESOURCES: &[(&str, &str, &str, bool, &str)] = &[
     ("v1", "pods/attach", "PodAttachOptions", true, "create get"),
     ("v1", "pods/exec", "PodExecOptions", true, "create get"),
     ("v1", "pods/log", "Pod", true, "get"),
@@ -71,11 +71,11 @@ pub(crate) fn serve(call: &Call) -> Result<Response> {
 /// The verbs that a resource supports.
 pub(crate) fn verbs(resource: &Resource) -> &'static str {
     match resource.handling {
-        Handling::Applied | Handling::Ignored(_) => {
+        KindSupport::Applied | KindSupport::Ignored(_) => {
             "create delete deletecollection get list patch update watch"
         }
         _ if resource.kind == "Node" => "get list patch update watch",
-        Handling::Derived | Handling::Rejected(_) => "get list watch",
+        KindSupport::Derived | KindSupport::Rejected(_) => "get list watch",
     }
 }
 
@@ -86,7 +86,7 @@ fn api_versions() -> Vec<&'static str> {
         .iter()
         .map(|it| it.api_version)
         .chain([versions::AUTOSCALING_V1])
-        .chain(VIRTUAL.iter().map(|it| it.0))
+        .chain(VIRTUAL_RESOURCES.iter().map(|it| it.0))
     {
         if !versions.contains(&version) {
             versions.push(version);
@@ -128,6 +128,8 @@ fn resource_list(api_version: &str) -> Value {
         (subresource["group"], subresource["version"]) = (group.into(), "v1".into());
         entries.push(subresource);
     }
-    entries.extend(VIRTUAL.iter().filter(|it| it.0 == api_version).map(|it| entry(it.1, it.2, it.3, it.4)));
+    entries.extend(
+        VIRTUAL_RESOURCES.iter().filter(|it| it.0 == api_version).map(|it| entry(it.1, it.2, it.3, it.4)),
+    );
     json!({"apiVersion": "v1", "kind": "APIResourceList", "groupVersion": api_version, "resources": entries})
 }

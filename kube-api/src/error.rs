@@ -66,14 +66,14 @@ impl ApiError {
 
     /// Has the wording of Kubernetes, which scripts and guides rely on.
     pub fn apply_conflict(conflicts: &[Conflict]) -> Self {
-        let of_manager = |group: &[Conflict]| {
+        let describe_group = |group: &[Conflict]| {
             let paths = Vec::from_iter(group.iter().map(|it| it.path.as_str()));
             format!("conflicts with {}:\n- {}", group[0].manager, paths.join("\n- "))
         };
         let message = match conflicts {
             [only] => format!("Apply failed with 1 conflict: conflict with {}: {}", only.manager, only.path),
             group => {
-                let lists = Vec::from_iter(group.chunk_by(|a, b| a.manager == b.manager).map(of_manager));
+                let lists = Vec::from_iter(group.chunk_by(|a, b| a.manager == b.manager).map(describe_group));
                 format!("Apply failed with {} conflicts: {}", group.len(), lists.join("\n"))
             }
         };

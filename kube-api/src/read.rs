@@ -19,7 +19,7 @@ use std::time::UNIX_EPOCH;
 use tokio::sync::Semaphore;
 
 /// Limits the CPU and memory that lists take from the manager.
-static DERIVATIONS: Semaphore = Semaphore::const_new(4);
+static LIST_PERMITS: Semaphore = Semaphore::const_new(4);
 
 /// Which objects a client wants, and in which form.
 #[derive(Clone)]
@@ -27,11 +27,11 @@ pub(crate) struct Query {
     pub resource: &'static Resource,
     pub target: Target,
     filter: Filter,
-    form: Form,
+    form: ResponseFormat,
 }
 
 #[derive(Clone, Copy)]
-enum Form {
+enum ResponseFormat {
     Objects,
     Metadata,
     Table { has_objects: bool },
@@ -58,7 +58,8 @@ pub(crate) async fn list(call: &mut Call, resource: &'static Resource) -> Result
     let objects = query.select(&view).await?;
     query.warn_about_placeholders(call, &view, &objects);
     recent_views::remember(&call.caller, &view);
-    derive(move || response::json(StatusCode::OK, &query.render_list(objects, view.applied_index()))).await
+    run_blocking(move || response::json(StatusCode::OK, &query.render_list(objects, view.applied_index())))
+        .await
 }
 
 pub(crate) fn not_found(resource: &Resource, name: &str) -> ApiError {
@@ -75,19 +76,19 @@ pub(crate) fn group_resource(resource: &Resource) -> String {
 }
 
 /// Runs work that grows with the size of the cluster.
-async fn derive<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
-    let permit = DERIVATIONS.acquire().await;
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
+    let permit = LIST_PERMITS.acquire().await;
     Ok(tokio::task::spawn_blocking(move || (work(), permit)).await.map_err(ApiError::internal)?.0)
 }
 
 impl Query {
     pub fn new(call: &Call, resource: &'static Resource) -> Result<Self> {
         let form = if call.accepts("as=Table") {
-            Form::Table { has_objects: call.param("includeObject") == Some("Object") }
+            ResponseFormat::Table { has_objects: call.param("includeObject") == Some("Object") }
         } else if call.accepts("as=PartialObjectMetadata") {
-            Form::Metadata
+            ResponseFormat::Metadata
         } else {
-            Form::Objects
+            ResponseFormat::Objects
         };
         Ok(Self { resource, target: call.target.clone(), filter: Filter::new(call)?, form })
     }
@@ -100,7 +101,7 @@ impl Query {
             !(is_readable && call.caller.can(Action::WriteContent, it.namespace()))
         };
         if self.resource.kind == "Secret"
-            && matches!(self.form, Form::Objects)
+            && matches!(self.form, ResponseFormat::Objects)
             && objects.iter().any(is_hidden)
         {
             call.warnings.push(
@@ -113,7 +114,7 @@ impl Query {
     /// The matching objects of a view.
     pub async fn select(&self, view: &Arc<State>) -> Result<Vec<Object>> {
         let (Self { resource, target, filter, .. }, view) = (self.clone(), view.clone());
-        derive(move || {
+        run_blocking(move || {
             let mut objects = match target.name.as_str() {
                 "" => status::list(&view, resource, target.namespace.as_deref()),
                 name => Vec::from_iter(status::get(&view, resource, target.namespace_or_empty(), name)),
@@ -126,9 +127,9 @@ impl Query {
 
     pub fn render(&self, object: Object) -> Value {
         match self.form {
-            Form::Objects => versions::convert(object, &self.target.api_version).0,
-            Form::Metadata => only_metadata(&object.0),
-            Form::Table { .. } => {
+            ResponseFormat::Objects => versions::convert(object, &self.target.api_version).0,
+            ResponseFormat::Metadata => only_metadata(&object.0),
+            ResponseFormat::Table { .. } => {
                 let version = object.at("metadata.resourceVersion").text().parse().unwrap_or_default();
                 self.render_list(vec![object], version)
             }
@@ -143,15 +144,15 @@ impl Query {
 
     fn item_type(&self) -> (&str, &str) {
         match self.form {
-            Form::Objects => (&self.target.api_version, self.resource.kind),
-            Form::Metadata => ("meta.k8s.io/v1", "PartialObjectMetadata"),
-            Form::Table { .. } => ("meta.k8s.io/v1", "Table"),
+            ResponseFormat::Objects => (&self.target.api_version, self.resource.kind),
+            ResponseFormat::Metadata => ("meta.k8s.io/v1", "PartialObjectMetadata"),
+            ResponseFormat::Table { .. } => ("meta.k8s.io/v1", "Table"),
         }
     }
 
     fn render_list(&self, objects: Vec<Object>, version: u64) -> Value {
         let mut list;
-        if let Form::Table { has_objects } = self.form {
+        if let ResponseFormat::Table { has_objects } = self.form {
             let now = Timestamp(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64);
             list = status::table(self.resource, &objects, now);
             for row in items_mut(&mut list, "rows").iter_mut().filter(|_| !has_objects) {

@@ -39,7 +39,7 @@ fn review_access(caller: &Caller, spec: &Value) -> Value {
     };
     let [namespace, verb, plural, subresource] =
         ["namespace", "verb", "resource", "subresource"].map(|key| attributes[key].text());
-    match check(caller, required_action(verb, plural, subresource), namespace) {
+    match check_permission(caller, required_action(verb, plural, subresource), namespace) {
         Ok(()) => json!({"allowed": true}),
         Err(why) => json!({"allowed": false, "reason": why.to_string()}),
     }
@@ -47,8 +47,9 @@ fn review_access(caller: &Caller, spec: &Value) -> Value {
 
 fn review_rules(caller: &Caller, namespace: &str) -> Value {
     let rule = |resource: &Resource| {
-        let is_allowed =
-            |verb: &&str| check(caller, required_action(verb, resource.plural, ""), namespace).is_ok();
+        let is_allowed = |verb: &&str| {
+            check_permission(caller, required_action(verb, resource.plural, ""), namespace).is_ok()
+        };
         let verbs: Vec<&str> = discovery::verbs(resource).split(' ').filter(is_allowed).collect();
         (!verbs.is_empty())
             .then(|| json!({"apiGroups": [resource.group()], "resources": [resource.plural], "verbs": verbs}))
@@ -56,7 +57,7 @@ fn review_rules(caller: &Caller, namespace: &str) -> Value {
     json!({"resourceRules": Vec::from_iter(ALL.iter().filter_map(rule)), "nonResourceRules": [], "incomplete": false})
 }
 
-fn check(caller: &Caller, action: Action, namespace: &str) -> Result<(), Rejection> {
+fn check_permission(caller: &Caller, action: Action, namespace: &str) -> Result<(), Rejection> {
     match namespace {
         // A list across namespaces covers those that the caller sees.
         "" if action == Action::ReadObjects => caller.require_in_scope(action),

@@ -27,7 +27,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// The objects that the client has, by key and UID. JSON text takes a fraction of the memory of a tree.
-type Sent = BTreeMap<(ObjectKey, String), String>;
+type SentObjects = BTreeMap<(ObjectKey, String), String>;
 
 struct Watch {
     query: Query,
@@ -74,7 +74,7 @@ impl Watch {
         if let Some(start) = self.start.filter(|start| *start != view.applied_index()) {
             view = recent_views::find(&self.caller, start).ok_or_else(read::expired)?;
         }
-        let mut sent = Sent::new();
+        let mut sent = SentObjects::new();
         let initial = diff(&mut sent, self.query.select(&view).await?)?;
         self.send_changes(initial.into_iter().filter(|_| self.start.is_none()).collect()).await;
         if self.marks_initial_events {
@@ -121,7 +121,7 @@ impl Watch {
 }
 
 /// Replaces the sent objects, and returns the events. Deletions come first, since a new object can have an old name.
-fn diff(sent: &mut Sent, objects: Vec<Object>) -> Result<Vec<(&'static str, Object)>> {
+fn diff(sent: &mut SentObjects, objects: Vec<Object>) -> Result<Vec<(&'static str, Object)>> {
     let (mut previous, mut changes) = (std::mem::take(sent), Vec::new());
     for object in objects {
         let (key, text) = ((object.key(), object.at("metadata.uid").text().to_owned()), object.0.to_string());
@@ -142,7 +142,7 @@ mod tests {
 
     #[test]
     fn only_changes_are_sent_and_a_replaced_object_is_deleted_first() {
-        let mut sent = Sent::new();
+        let mut sent = SentObjects::new();
         for (uid, status, expected) in
             [("1", 1, "ADDED"), ("1", 1, ""), ("1", 2, "MODIFIED"), ("2", 2, "DELETED ADDED")]
         {

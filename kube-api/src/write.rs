@@ -43,7 +43,7 @@ pub(crate) async fn create(call: &mut Call, resource: &'static Resource) -> Resu
 
 pub(crate) async fn update(call: &mut Call, resource: &'static Resource) -> Result<Response> {
     let change = |call: &mut Call, current: Option<&Object>| match current {
-        _ if call.is_apply() => configuration(call),
+        _ if call.is_apply() => parse_apply_body(call),
         None => Err(read::not_found(resource, &call.target.name)),
         Some(_) if call.method == Method::PUT => Ok(Object(call.json()?)),
         Some(current) => {
@@ -104,7 +104,7 @@ pub(crate) async fn modify(
         }
         let version = current.as_ref().map_or(Ok(None), |it| stored_version(&view, it))?;
         let mut object = change(call, current.as_ref())?;
-        match_target(call, resource, &mut object)?;
+        fill_identity_from_url(call, resource, &mut object)?;
         if let Some(current) = &current {
             check_preconditions(resource, current, version, &object.0["metadata"])?;
         }
@@ -137,7 +137,7 @@ pub(crate) async fn modify(
 }
 
 /// The body of a server-side apply. The leader merges it, because only the leader can compare the values of Secrets.
-fn configuration(call: &Call) -> Result<Object> {
+fn parse_apply_body(call: &Call) -> Result<Object> {
     let object = Object(call.json()?);
     if !object.at("metadata.managedFields").items().is_empty() {
         return Err(ApiError::bad_request("metadata.managedFields must be nil"));
@@ -146,7 +146,7 @@ fn configuration(call: &Call) -> Result<Object> {
 }
 
 /// Completes an object's type and name from the URL, and rejects one that contradicts it.
-fn match_target(call: &Call, resource: &Resource, object: &mut Object) -> Result<()> {
+fn fill_identity_from_url(call: &Call, resource: &Resource, object: &mut Object) -> Result<()> {
     let set = |parent: &mut Value, key: &str, expected: &str| {
         if !expected.is_empty() && !["", expected].contains(&parent[key].text()) {
             return Err(ApiError::bad_request(format!(

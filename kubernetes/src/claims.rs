@@ -32,7 +32,7 @@ pub(crate) fn template_of<'a>(set: &'a Object, claim: &str) -> Option<&'a Value>
 pub(crate) fn is_bound(volume: &Object, holder: &str, claim: &Object) -> bool {
     holder == qualify(claim.namespace(), claim.name())
         && match claim.at("spec.volumeName").text() {
-            "" => is_reserved_for(volume, &claim.0) || has_class_of(volume, &claim.0),
+            "" => is_reserved_for(volume, &claim.0) || has_same_storage_class(volume, &claim.0),
             name => name == volume.name(),
         }
 }
@@ -50,7 +50,7 @@ pub(crate) fn is_reserved_for(volume: &Object, claim: &Value) -> bool {
 pub(crate) fn satisfies(volume: &Object, claim: &Value) -> bool {
     let (spec, claim_spec) = (&volume.0["spec"], &claim["spec"]);
     spec["claimRef"].is_null()
-        && has_class_of(volume, claim)
+        && has_same_storage_class(volume, claim)
         && capacity(volume) >= units(&claim_spec["resources"]["requests"]["storage"])
         && claim_spec["accessModes"].items().iter().all(|mode| spec["accessModes"].items().contains(mode))
         && (claim_spec["selector"].is_null() || selector::matches(&claim_spec["selector"], volume.labels()))
@@ -60,6 +60,6 @@ pub(crate) fn capacity(volume: &Object) -> Option<u64> {
     units(&volume.0["spec"]["capacity"]["storage"])
 }
 
-fn has_class_of(volume: &Object, claim: &Value) -> bool {
+fn has_same_storage_class(volume: &Object, claim: &Value) -> bool {
     volume.0["spec"]["storageClassName"].text() == claim["spec"]["storageClassName"].text()
 }

@@ -5,7 +5,7 @@ use rswarm_formats::terminal::escape;
 use std::fmt;
 
 /// The most diagnostics of one severity that are kept for an object.
-const PER_OBJECT_MAX: usize = 50;
+const DIAGNOSTICS_PER_OBJECT_MAX: usize = 50;
 /// The longest path or message, in characters.
 const TEXT_MAX: usize = 600;
 
@@ -65,7 +65,7 @@ impl Diagnostics {
         let [path, message] = [path, message].map(|text| text.chars().take(TEXT_MAX).collect());
         let new = Diagnostic { severity, object, path, message };
         let earlier = || self.0.iter().rev().take_while(|it| it.object == new.object);
-        if earlier().filter(|it| it.severity == severity).count() < PER_OBJECT_MAX
+        if earlier().filter(|it| it.severity == severity).count() < DIAGNOSTICS_PER_OBJECT_MAX
             && earlier().all(|it| *it != new)
         {
             self.0.push(new);

@@ -8,7 +8,7 @@ use std::fmt;
 
 const LABEL_PREFIX: &str = "pod-security.kubernetes.io/";
 const APPARMOR_PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
-const LATEST: u32 = u32::MAX;
+const LATEST_VERSION: u32 = u32::MAX;
 
 const BASELINE_CAPABILITIES: &str = "AUDIT_WRITE CHOWN DAC_OVERRIDE FOWNER FSETID KILL MKNOD NET_BIND_SERVICE SETFCAP \
     SETGID SETPCAP SETUID SYS_CHROOT";
@@ -42,7 +42,7 @@ impl Standard {
     pub(crate) fn of(namespace: &Object, mode: &str) -> Option<Self> {
         let label = |suffix: &str| namespace.labels()[format!("{LABEL_PREFIX}{mode}{suffix}")].as_str();
         let level = label("").filter(|it| *it != "privileged")?;
-        let version = label("-version").and_then(parse_version).unwrap_or(LATEST);
+        let version = label("-version").and_then(parse_version).unwrap_or(LATEST_VERSION);
         Some(Self { is_restricted: level != "baseline", version })
     }
 
@@ -50,14 +50,18 @@ impl Standard {
     pub(crate) fn violations<'a>(self, template: &Field<'a>) -> Vec<Violation<'a>> {
         let spec = template.at("spec");
         let containers = ["containers", "initContainers", "ephemeralContainers"].map(|it| spec.at(it).list());
-        let mut check =
-            Check { version: self.version, spec, containers: containers.concat(), found: Vec::new() };
+        let mut check = PodChecker {
+            version: self.version,
+            spec,
+            containers: containers.concat(),
+            violations: Vec::new(),
+        };
         check.check_host_access();
         check.check_confinement(template);
         if self.is_restricted {
             check.check_restricted();
         }
-        check.found
+        check.violations
     }
 }
 
@@ -65,7 +69,7 @@ impl fmt::Display for Standard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let level = if self.is_restricted { "restricted" } else { "baseline" };
         match self.version {
-            LATEST => write!(f, "PodSecurity \"{level}:latest\""),
+            LATEST_VERSION => write!(f, "PodSecurity \"{level}:latest\""),
             minor => write!(f, "PodSecurity \"{level}:v1.{minor}\""),
         }
     }
@@ -89,21 +93,21 @@ pub(crate) fn check_labels(namespace: &Object, diagnostics: &mut Diagnostics) {
 }
 
 fn parse_version(text: &str) -> Option<u32> {
-    if text == "latest" { Some(LATEST) } else { text.strip_prefix("v1.")?.parse().ok() }
+    if text == "latest" { Some(LATEST_VERSION) } else { text.strip_prefix("v1.")?.parse().ok() }
 }
 
 fn is_listed(list: &str, word: &str) -> bool {
     list.split(' ').any(|it| it == word)
 }
 
-struct Check<'a> {
+struct PodChecker<'a> {
     version: u32,
     spec: Field<'a>,
     containers: Vec<Field<'a>>,
-    found: Vec<Violation<'a>>,
+    violations: Vec<Violation<'a>>,
 }
 
-impl<'a> Check<'a> {
+impl<'a> PodChecker<'a> {
     fn check_host_access(&mut self) {
         for name in ["hostNetwork", "hostPID", "hostIPC"] {
             self.forbid(self.spec.at(name), |it| it.is_true(), "must not be true");
@@ -139,8 +143,8 @@ impl<'a> Check<'a> {
                 self.forbid(capability, is_extra, "only the default capabilities may be added");
             }
             for name in ["appArmorProfile.type", "seccompProfile.type"] {
-                let is_open = |it: &Field<'_>| !is_listed("RuntimeDefault Localhost", it.text());
-                self.forbid(context.at(name), is_open, "must be RuntimeDefault or Localhost");
+                let is_unconfined = |it: &Field<'_>| !is_listed("RuntimeDefault Localhost", it.text());
+                self.forbid(context.at(name), is_unconfined, "must be RuntimeDefault or Localhost");
             }
             let is_custom = |it: &Field<'_>| !allows(SELINUX_TYPES, it);
             self.forbid(context.at("seLinuxOptions.type"), is_custom, "must be a container type");
@@ -153,12 +157,12 @@ impl<'a> Check<'a> {
             }
         }
         for (key, profile) in template.at("metadata.annotations").map() {
-            let is_open = |it: &Field<'_>| {
+            let is_unconfined = |it: &Field<'_>| {
                 key.starts_with(APPARMOR_PREFIX)
                     && !["", "runtime/default"].contains(&it.text())
                     && !it.text().starts_with("localhost/")
             };
-            self.forbid(profile, is_open, "must be runtime/default or localhost/PROFILE");
+            self.forbid(profile, is_unconfined, "must be runtime/default or localhost/PROFILE");
         }
     }
 
@@ -187,7 +191,7 @@ impl<'a> Check<'a> {
                 (22, !drops_all, "capabilities.drop", "must include ALL"),
                 (22, adds_others, "capabilities.add", "may include only NET_BIND_SERVICE"),
             ] {
-                self.found
+                self.violations
                     .extend((is_broken && version >= since).then(|| (container_context.at(name), rule)));
             }
         }
@@ -201,7 +205,7 @@ impl<'a> Check<'a> {
     /// Records a violation if the field is set to a forbidden value.
     fn forbid(&mut self, field: Field<'a>, is_forbidden: impl Fn(&Field<'a>) -> bool, rule: &'static str) {
         if !field.is_null() && is_forbidden(&field) {
-            self.found.push((field, rule));
+            self.violations.push((field, rule));
         }
     }
 }

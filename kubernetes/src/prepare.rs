@@ -7,7 +7,7 @@ mod versions;
 use crate::diagnostic::{Diagnostics, Severity};
 use crate::json::{object_mut, remove};
 use crate::object::Object;
-use crate::resource::{self, Handling, Resource, group_of};
+use crate::resource::{self, KindSupport, Resource, group_of};
 use crate::support::{Support, SupportTable, warned, whole};
 use crate::{defaults, schema, translate, validate};
 use rswarm_control::spelling::typo_hint;
@@ -48,7 +48,7 @@ pub fn prepare(
 ) {
     let mut object_diagnostics = Diagnostics::default();
     match find_resource(object) {
-        Ok(resource) => prepare_known(object, resource, old, unknown, &mut object_diagnostics),
+        Ok(resource) => prepare_supported_kind(object, resource, old, unknown, &mut object_diagnostics),
         Err(message) => object_diagnostics.error(&object.at("kind"), message),
     }
     diagnostics.0.append(&mut object_diagnostics.0);
@@ -66,7 +66,7 @@ pub(crate) fn current_version(mut object: Object) -> Object {
     object
 }
 
-fn prepare_known(
+fn prepare_supported_kind(
     object: &mut Object,
     resource: &Resource,
     old: Option<&Object>,
@@ -103,7 +103,7 @@ fn prepare_known(
     defaults::fill(object);
     validate::check(object, old, diagnostics);
     match resource.handling {
-        Handling::Ignored(reason) => diagnostics.warn(&object.root(), format!("has no effect: {reason}")),
+        KindSupport::Ignored(reason) => diagnostics.warn(&object.root(), format!("has no effect: {reason}")),
         _ => SUPPORT.check(resource.kind, &object.root(), diagnostics),
     }
 }
@@ -122,10 +122,10 @@ fn find_resource(object: &Object) -> Result<&'static Resource, String> {
         });
     };
     match resource.handling {
-        Handling::Applied | Handling::Ignored(_) => Ok(resource),
-        Handling::Derived => {
+        KindSupport::Applied | KindSupport::Ignored(_) => Ok(resource),
+        KindSupport::Derived => {
             Err("objects of this kind describe the cluster's state and cannot be submitted".into())
         }
-        Handling::Rejected(reason) => Err(format!("{reason}; leave this object out")),
+        KindSupport::Rejected(reason) => Err(format!("{reason}; leave this object out")),
     }
 }

@@ -6,7 +6,7 @@ use crate::json::Json;
 use crate::names::service_name;
 use crate::object::Object;
 use crate::quantity::{canonical, units};
-use crate::resource::{self, Handling};
+use crate::resource::{self, KindSupport};
 use crate::stored;
 use rswarm_control::model::{Manifest, QuotaResource, qualify};
 use rswarm_control::state::State;
@@ -14,7 +14,7 @@ use serde_json::Value;
 
 const STORAGE_CLASS: &str = ".storageclass.storage.k8s.io/";
 /// The resources that a quota can name without `count/`.
-const CORE_COUNTS: [&str; 5] =
+const CORE_COUNTED_RESOURCES: [&str; 5] =
     ["configmaps", "replicationcontrollers", "resourcequotas", "secrets", "services"];
 
 /// The quota of the namespace that a key sets.
@@ -34,7 +34,7 @@ pub(crate) fn native_resource(key: &str) -> Option<QuotaResource> {
 
 /// What a key counts in manifests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Measure<'a> {
+pub(crate) enum QuotaMetric<'a> {
     /// The objects of a kind; `None` for a kind that rswarm does not have.
     Objects(Option<&'static str>),
     LoadBalancers,
@@ -51,7 +51,7 @@ pub(crate) enum Measure<'a> {
     },
 }
 
-impl<'a> Measure<'a> {
+impl<'a> QuotaMetric<'a> {
     pub(crate) fn of(key: &'a str) -> Option<Self> {
         let (class, rest) =
             key.split_once(STORAGE_CLASS).map_or((None, key), |(class, rest)| (Some(class), rest));
@@ -63,14 +63,14 @@ impl<'a> Measure<'a> {
             _ if class.is_some() || native_resource(key).is_some() => return None,
             "services.loadbalancers" => Self::LoadBalancers,
             "services.nodeports" => Self::NodePorts,
-            _ if CORE_COUNTS.contains(&key) || key.starts_with("count/") => {
+            _ if CORE_COUNTED_RESOURCES.contains(&key) || key.starts_with("count/") => {
                 let name = key.strip_prefix("count/").unwrap_or(key);
                 let (plural, group) = name.split_once('.').unwrap_or((name, ""));
                 let is_named = |it: &&resource::Resource| {
                     it.plural == plural && (it.group() == group || group == "extensions")
                 };
                 match resource::ALL.iter().find(is_named) {
-                    Some(it) if it.handling == Handling::Derived => return None,
+                    Some(it) if it.handling == KindSupport::Derived => return None,
                     found => Self::Objects(found.map(|it| it.kind)),
                 }
             }
@@ -109,21 +109,21 @@ impl Inventory {
         Self(objects.into_iter().zip(counts).collect())
     }
 
-    pub(crate) fn usage(&self, measure: Measure<'_>) -> u64 {
+    pub(crate) fn usage(&self, measure: QuotaMetric<'_>) -> u64 {
         let sets = Vec::from_iter(self.0.iter().filter(|it| it.0.kind() == "StatefulSet"));
         let amount = |(object, pods): &(Object, u64)| {
             let spec = &object.0["spec"];
             let service_type = if object.kind() == "Service" { spec["type"].text() } else { "" };
             match measure {
-                Measure::Objects(kind) => u64::from(kind == Some(object.kind())),
-                Measure::LoadBalancers => u64::from(service_type == "LoadBalancer"),
-                Measure::NodePorts if ["NodePort", "LoadBalancer"].contains(&service_type) => {
+                QuotaMetric::Objects(kind) => u64::from(kind == Some(object.kind())),
+                QuotaMetric::LoadBalancers => u64::from(service_type == "LoadBalancer"),
+                QuotaMetric::NodePorts if ["NodePort", "LoadBalancer"].contains(&service_type) => {
                     let allocates = spec["allocateLoadBalancerNodePorts"].as_bool() != Some(false);
                     spec["ports"].items().iter().filter(|it| allocates || !it["nodePort"].is_null()).count()
                         as u64
                 }
-                Measure::NodePorts => 0,
-                Measure::Claims { class, is_size } => {
+                QuotaMetric::NodePorts => 0,
+                QuotaMetric::Claims { class, is_size } => {
                     let amount = |claim: &Value| match &claim["spec"] {
                         spec if class.is_some_and(|it| spec["storageClassName"] != it) => 0,
                         spec if is_size => {
@@ -141,9 +141,9 @@ impl Inventory {
                         .any(|(set, pods)| slot < Some(*pods) && template_of(set, object.name()).is_some());
                     if is_counted { 0 } else { amount(&object.0) }
                 }
-                Measure::Pods { side, name } => object
+                QuotaMetric::Pods { side, name } => object
                     .pod_template()
-                    .map_or(0, |it| pod_amount(&it["spec"], side, name).saturating_mul(*pods)),
+                    .map_or(0, |it| pod_resource_amount(&it["spec"], side, name).saturating_mul(*pods)),
             }
         };
         sum(self.0.iter().map(amount))
@@ -174,7 +174,7 @@ fn peak_pods(state: &State, object: &Object, autoscalers: &[&Object]) -> u64 {
 }
 
 /// The most that a pod's containers need at the same time. A request defaults to its limit.
-fn pod_amount(spec: &Value, side: &str, name: &str) -> u64 {
+fn pod_resource_amount(spec: &Value, side: &str, name: &str) -> u64 {
     let amount = |container: &Value| {
         let resources = &container["resources"];
         let declared = resources[side].get(name).or(resources["limits"].get(name));

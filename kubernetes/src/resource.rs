@@ -1,6 +1,6 @@
 //! The kinds of objects that rswarm knows.
 
-use Handling::{Applied, Derived, Ignored, Rejected};
+use KindSupport::{Applied, Derived, Ignored, Rejected};
 
 /// A kind of object, with its names in the API.
 #[derive(Debug, PartialEq, Eq)]
@@ -16,12 +16,12 @@ pub struct Resource {
     /// Whether its objects belong to a namespace.
     pub is_namespaced: bool,
     /// What submitting an object does.
-    pub handling: Handling,
+    pub handling: KindSupport,
 }
 
 /// What submitting an object does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Handling {
+pub enum KindSupport {
     /// It is stored and translated.
     Applied,
     /// It is stored, with this warning.
@@ -56,7 +56,7 @@ const fn namespaced(
     kind: Text,
     plural: Text,
     short_name: Text,
-    handling: Handling,
+    handling: KindSupport,
 ) -> Resource {
     Resource { api_version, kind, plural, short_name, is_namespaced: true, handling }
 }
@@ -66,7 +66,7 @@ const fn cluster_wide(
     kind: Text,
     plural: Text,
     short_name: Text,
-    handling: Handling,
+    handling: KindSupport,
 ) -> Resource {
     Resource { api_version, kind, plural, short_name, is_namespaced: false, handling }
 }
@@ -78,12 +78,12 @@ const MONITORING: &str = "monitoring.coreos.com/v1";
 const NETWORKING: &str = "networking.k8s.io/v1";
 const RBAC: &str = "rbac.authorization.k8s.io/v1";
 
-const CERTIFICATES: &str =
+const CERT_MANAGER_WARNING: &str =
     "the cluster orders the certificates of its routes itself; see `rswarm http update --help`";
-const METRICS: &str = "rswarm runs no Prometheus operator; use its service discovery instead";
-const ROLES: &str = "only a RoleBinding to `view`, `edit` or `admin` grants access";
-const ROUTES: &str = "the built-in gateway serves all routes";
-const VOLUMES: &str = "claims become volumes on a node's disk";
+const MONITORING_WARNING: &str = "rswarm runs no Prometheus operator; use its service discovery instead";
+const RBAC_WARNING: &str = "only a RoleBinding to `view`, `edit` or `admin` grants access";
+const GATEWAY_WARNING: &str = "the built-in gateway serves all routes";
+const STORAGE_CLASS_WARNING: &str = "claims become volumes on a node's disk";
 pub(crate) const NO_OPERATORS: &str = "rswarm does not support custom resources or operators";
 const NO_WEBHOOKS: &str = "rswarm does not support admission webhooks";
 
@@ -116,22 +116,22 @@ pub const ALL: &[Resource] = &[
     namespaced("discovery.k8s.io/v1", "EndpointSlice", "endpointslices", "", Derived),
     namespaced(NETWORKING, "Ingress", "ingresses", "ing", Applied),
     namespaced(NETWORKING, "NetworkPolicy", "networkpolicies", "netpol", Applied),
-    cluster_wide(NETWORKING, "IngressClass", "ingressclasses", "", Ignored(ROUTES)),
+    cluster_wide(NETWORKING, "IngressClass", "ingressclasses", "", Ignored(GATEWAY_WARNING)),
     namespaced(GATEWAY, "HTTPRoute", "httproutes", "", Applied),
-    namespaced(GATEWAY, "Gateway", "gateways", "gtw", Ignored(ROUTES)),
-    cluster_wide(GATEWAY, "GatewayClass", "gatewayclasses", "gc", Ignored(ROUTES)),
-    namespaced(RBAC, "Role", "roles", "", Ignored(ROLES)),
+    namespaced(GATEWAY, "Gateway", "gateways", "gtw", Ignored(GATEWAY_WARNING)),
+    cluster_wide(GATEWAY, "GatewayClass", "gatewayclasses", "gc", Ignored(GATEWAY_WARNING)),
+    namespaced(RBAC, "Role", "roles", "", Ignored(RBAC_WARNING)),
     namespaced(RBAC, "RoleBinding", "rolebindings", "", Applied),
-    cluster_wide(RBAC, "ClusterRole", "clusterroles", "", Ignored(ROLES)),
-    cluster_wide(RBAC, "ClusterRoleBinding", "clusterrolebindings", "", Ignored(ROLES)),
-    cluster_wide("storage.k8s.io/v1", "StorageClass", "storageclasses", "sc", Ignored(VOLUMES)),
+    cluster_wide(RBAC, "ClusterRole", "clusterroles", "", Ignored(RBAC_WARNING)),
+    cluster_wide(RBAC, "ClusterRoleBinding", "clusterrolebindings", "", Ignored(RBAC_WARNING)),
+    cluster_wide("storage.k8s.io/v1", "StorageClass", "storageclasses", "sc", Ignored(STORAGE_CLASS_WARNING)),
     cluster_wide("scheduling.k8s.io/v1", "PriorityClass", "priorityclasses", "pc", Applied),
-    namespaced(MONITORING, "ServiceMonitor", "servicemonitors", "", Ignored(METRICS)),
-    namespaced(MONITORING, "PodMonitor", "podmonitors", "", Ignored(METRICS)),
-    namespaced(MONITORING, "PrometheusRule", "prometheusrules", "", Ignored(METRICS)),
-    namespaced(CERT_MANAGER, "Certificate", "certificates", "cert", Ignored(CERTIFICATES)),
-    namespaced(CERT_MANAGER, "Issuer", "issuers", "", Ignored(CERTIFICATES)),
-    cluster_wide(CERT_MANAGER, "ClusterIssuer", "clusterissuers", "", Ignored(CERTIFICATES)),
+    namespaced(MONITORING, "ServiceMonitor", "servicemonitors", "", Ignored(MONITORING_WARNING)),
+    namespaced(MONITORING, "PodMonitor", "podmonitors", "", Ignored(MONITORING_WARNING)),
+    namespaced(MONITORING, "PrometheusRule", "prometheusrules", "", Ignored(MONITORING_WARNING)),
+    namespaced(CERT_MANAGER, "Certificate", "certificates", "cert", Ignored(CERT_MANAGER_WARNING)),
+    namespaced(CERT_MANAGER, "Issuer", "issuers", "", Ignored(CERT_MANAGER_WARNING)),
+    cluster_wide(CERT_MANAGER, "ClusterIssuer", "clusterissuers", "", Ignored(CERT_MANAGER_WARNING)),
     cluster_wide("apiextensions.k8s.io/v1", "CustomResourceDefinition", "customresourcedefinitions", "crd", Rejected(NO_OPERATORS)),
     cluster_wide(ADMISSION, "MutatingWebhookConfiguration", "mutatingwebhookconfigurations", "", Rejected(NO_WEBHOOKS)),
     cluster_wide(ADMISSION, "ValidatingWebhookConfiguration", "validatingwebhookconfigurations", "", Rejected(NO_WEBHOOKS)),

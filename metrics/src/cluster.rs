@@ -38,7 +38,7 @@ pub(super) fn is_leader(status: &pb::StatusResponse) -> bool {
 }
 
 /// Adds the metrics of this node as a member of the cluster.
-pub(super) fn add_member(text: &mut TextEncoder, status: &pb::StatusResponse, hostname: &str) {
+pub(super) fn add_membership_metrics(text: &mut TextEncoder, status: &pb::StatusResponse, hostname: &str) {
     if status.node_id.is_empty() {
         return;
     }
@@ -98,10 +98,10 @@ impl Cluster {
 
     /// The services by name, with their numbers of tasks by state.
     pub(super) fn service_tasks(&self) -> Vec<(&str, [(&'static str, u32); 5])> {
-        let tasks = tasks(&self.tasks);
+        let tasks = count_tasks_by_service(&self.tasks);
         let states = self.services().map(|(name, service, status)| {
-            let of_service = tasks.get(service.id.as_str()).copied().unwrap_or_default();
-            let TaskCounts { ready, starting, pending, .. } = of_service;
+            let counts = tasks.get(service.id.as_str()).copied().unwrap_or_default();
+            let TaskCounts { ready, starting, pending, .. } = counts;
             let states = [
                 ("desired", status.desired),
                 ("running", status.running),
@@ -115,7 +115,7 @@ impl Cluster {
     }
 
     fn add_services(&self, text: &mut TextEncoder, now_ms: u64) {
-        let tasks = tasks(&self.tasks);
+        let tasks = count_tasks_by_service(&self.tasks);
         let states = self.service_tasks().into_iter().flat_map(|(name, states)| {
             states.map(|(state, count)| {
                 (Labels::single("service", name).with("state", state), f64::from(count))
@@ -137,7 +137,7 @@ impl Cluster {
         let updates = self.services().map(|(name, service, _)| {
             let state =
                 service.update_status.as_ref().map_or(UpdateState::Unspecified, |update| update.state());
-            (Labels::single("service", name).with("state", update_name(state)), 1.0)
+            (Labels::single("service", name).with("state", update_state_label(state)), 1.0)
         });
         text.add(Kind::Gauge, "rswarm_service_update", "The state of each service's last update.", updates);
         let canaries = self.services().filter_map(|(name, service, _)| {
@@ -198,7 +198,7 @@ fn pending_reason(task: &pb::Task) -> Option<PendingReason> {
 }
 
 /// The tasks whose desired state is running, by service ID.
-fn tasks(all: &[pb::Task]) -> BTreeMap<&str, TaskCounts> {
+fn count_tasks_by_service(all: &[pb::Task]) -> BTreeMap<&str, TaskCounts> {
     let mut services: BTreeMap<&str, TaskCounts> = BTreeMap::new();
     for task in all.iter().filter(|task| task.desired() == Desired::Running) {
         let tasks = services.entry(task.service.as_str()).or_default();
@@ -232,7 +232,7 @@ fn is_ready(task: &pb::Task) -> bool {
     !task.status.as_ref().is_some_and(|status| status.unready || unhealthy(status))
 }
 
-fn update_name(state: UpdateState) -> &'static str {
+fn update_state_label(state: UpdateState) -> &'static str {
     match state {
         UpdateState::Unspecified => "none",
         UpdateState::Updating | UpdateState::RollbackStarted => "updating",

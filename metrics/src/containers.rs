@@ -20,43 +20,51 @@ const EXPORTED_LABELS: [&str; 6] = [
 ];
 
 /// The CFS period over which a CPU limit is enforced, in microseconds.
-const PERIOD_US: u64 = 100_000;
+const CFS_PERIOD_US: u64 = 100_000;
 
 /// A metric: its type, its name, its description, and its value.
 type Metric = (Kind, &'static str, &'static str, fn(&pb::TaskUsage) -> f64);
 
 /// The metrics of each container, and of the whole machine, whose `id` is `/`.
 const METRICS: [Metric; 17] = [
-    (Counter, "container_cpu_usage_seconds_total", "CPU time consumed.", |of| nanos_to_seconds(of.cpu_ns)),
-    (Counter, "container_cpu_user_seconds_total", "User CPU time consumed.", |of| {
-        nanos_to_seconds(of.user_cpu_ns)
+    (Counter, "container_cpu_usage_seconds_total", "CPU time consumed.", |usage| {
+        nanos_to_seconds(usage.cpu_ns)
     }),
-    (Counter, "container_cpu_system_seconds_total", "System CPU time consumed.", |of| {
-        nanos_to_seconds(of.system_cpu_ns)
+    (Counter, "container_cpu_user_seconds_total", "User CPU time consumed.", |usage| {
+        nanos_to_seconds(usage.user_cpu_ns)
     }),
-    (Counter, "container_cpu_cfs_periods_total", "Elapsed CFS periods.", |of| of.periods as f64),
-    (Counter, "container_cpu_cfs_throttled_periods_total", "Throttled periods.", |of| {
-        of.throttled_periods as f64
+    (Counter, "container_cpu_system_seconds_total", "System CPU time consumed.", |usage| {
+        nanos_to_seconds(usage.system_cpu_ns)
     }),
-    (Counter, "container_cpu_cfs_throttled_seconds_total", "Throttled time.", |of| {
-        nanos_to_seconds(of.throttled_ns)
+    (Counter, "container_cpu_cfs_periods_total", "Elapsed CFS periods.", |usage| usage.periods as f64),
+    (Counter, "container_cpu_cfs_throttled_periods_total", "Throttled periods.", |usage| {
+        usage.throttled_periods as f64
     }),
-    (Gauge, "container_memory_usage_bytes", "Memory usage, including cache.", |of| of.charged_bytes as f64),
+    (Counter, "container_cpu_cfs_throttled_seconds_total", "Throttled time.", |usage| {
+        nanos_to_seconds(usage.throttled_ns)
+    }),
+    (Gauge, "container_memory_usage_bytes", "Memory usage, including cache.", |usage| {
+        usage.charged_bytes as f64
+    }),
     (
         Gauge,
         "container_memory_working_set_bytes",
         "Working set: memory that cannot be reclaimed immediately.",
-        |of| of.memory_bytes as f64,
+        |usage| usage.memory_bytes as f64,
     ),
-    (Gauge, "container_memory_rss", "Anonymous memory in bytes.", |of| of.anonymous_bytes as f64),
-    (Gauge, "container_memory_cache", "Bytes of the page cache.", |of| of.cache_bytes as f64),
-    (Gauge, "container_memory_swap", "Swap usage in bytes.", |of| of.swap_bytes as f64),
-    (Counter, "container_oom_events_total", "Processes killed by the OOM killer.", |of| of.oom_kills as f64),
-    (Gauge, "container_threads", "Processes and threads.", |of| of.pids as f64),
-    (Counter, "container_fs_reads_total", "Reads from disks.", |of| of.reads as f64),
-    (Counter, "container_fs_writes_total", "Writes to disks.", |of| of.writes as f64),
-    (Counter, "container_fs_reads_bytes_total", "Bytes read from disks.", |of| of.read_bytes as f64),
-    (Counter, "container_fs_writes_bytes_total", "Bytes written to disks.", |of| of.written_bytes as f64),
+    (Gauge, "container_memory_rss", "Anonymous memory in bytes.", |usage| usage.anonymous_bytes as f64),
+    (Gauge, "container_memory_cache", "Bytes of the page cache.", |usage| usage.cache_bytes as f64),
+    (Gauge, "container_memory_swap", "Swap usage in bytes.", |usage| usage.swap_bytes as f64),
+    (Counter, "container_oom_events_total", "Processes killed by the OOM killer.", |usage| {
+        usage.oom_kills as f64
+    }),
+    (Gauge, "container_threads", "Processes and threads.", |usage| usage.pids as f64),
+    (Counter, "container_fs_reads_total", "Reads from disks.", |usage| usage.reads as f64),
+    (Counter, "container_fs_writes_total", "Writes to disks.", |usage| usage.writes as f64),
+    (Counter, "container_fs_reads_bytes_total", "Bytes read from disks.", |usage| usage.read_bytes as f64),
+    (Counter, "container_fs_writes_bytes_total", "Bytes written to disks.", |usage| {
+        usage.written_bytes as f64
+    }),
 ];
 
 /// A network metric: its name, its description, and its value for a device and for a container.
@@ -95,10 +103,10 @@ pub(super) fn add(text: &mut TextEncoder, containers: &Containers, machine: &Mac
         let machine_usage = Some((&root, value(&machine_usage))).filter(|(_, value)| *value > 0.0);
         text.add(kind, name, help, machine_usage.into_iter().chain(per_container));
     }
-    for (name, help, of_device, value) in NETWORK_METRICS {
+    for (name, help, device_value, value) in NETWORK_METRICS {
         let devices = machine.devices.iter().filter(|device| device.name != "lo");
         let devices =
-            devices.map(|device| (root.clone().with("interface", &device.name), of_device(device) as f64));
+            devices.map(|device| (root.clone().with("interface", &device.name), device_value(device) as f64));
         // The containers of a task share their interfaces.
         let per_container = running
             .iter()
@@ -129,13 +137,13 @@ pub(super) fn add(text: &mut TextEncoder, containers: &Containers, machine: &Mac
         Gauge,
         "container_spec_cpu_quota",
         "CPU quota per period in microseconds; 0 for no limit.",
-        per_container(|container| (container.limits().nano_cpus / (1_000_000_000 / PERIOD_US)) as f64),
+        per_container(|container| (container.limits().nano_cpus / (1_000_000_000 / CFS_PERIOD_US)) as f64),
     );
     text.add(
         Gauge,
         "container_spec_cpu_period",
         "CFS period in microseconds.",
-        per_container(|_| PERIOD_US as f64),
+        per_container(|_| CFS_PERIOD_US as f64),
     );
     let last_seen = running.iter().map(|(labels, ..)| (labels, (now_ms / 1000) as f64));
     text.add(Gauge, "container_last_seen", "Time of this measurement since the Unix epoch.", last_seen);

@@ -147,7 +147,7 @@ impl MetricsSnapshot {
         containers::add(&mut text, &self.containers, &self.machine, self.now_ms);
         self.machine.add(&mut text, hostname, self.now_ms);
         versions::add(&mut text, &self.status, &self.machine);
-        cluster::add_member(&mut text, &self.status, hostname);
+        cluster::add_membership_metrics(&mut text, &self.status, hostname);
         gateway::add(&mut text, &self.containers.http);
         namespaces::add_usage(&mut text, &self.containers.namespace_usage);
         if let Some(cluster) = self.cluster.as_ref().filter(|_| part == MetricSubset::All) {
@@ -193,7 +193,7 @@ async fn list_objects(client: &mut Client, status: pb::StatusResponse) -> Result
     let services = pb::ListServicesRequest { without_tasks: true, ..Default::default() };
     let mut services = client.control.list_services(services).await?.into_inner();
     // Each run has a new name, which would start new series.
-    rswarm_client::lists::remove_runs(&mut services);
+    rswarm_client::lists::remove_cron_runs(&mut services);
     let tasks = pb::ListTasksRequest { brief: true, ..Default::default() };
     let tasks = client.tasks(tasks).await?.tasks;
     let syncs = client.git_syncs("").await?;

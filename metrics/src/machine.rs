@@ -167,7 +167,7 @@ impl Machine {
                 cpus.flat_map(move |(_, ticks)| modes.iter().filter_map(move |mode| ticks.get(*mode)));
             ticks.sum::<u64>().saturating_mul(10_000_000)
         };
-        let of_disks = |column: usize| self.disks.iter().map(|disk| disk.count(column)).sum::<u64>();
+        let sum_over_disks = |column: usize| self.disks.iter().map(|disk| disk.count(column)).sum::<u64>();
         pb::TaskUsage {
             cpu_ns: time_ns(&[0, 1, 2, 5, 6]),
             user_cpu_ns: time_ns(&[0, 1]),
@@ -177,10 +177,10 @@ impl Machine {
             anonymous_bytes: self.meminfo_value("AnonPages"),
             cache_bytes: self.meminfo_value("Cached"),
             swap_bytes: self.meminfo_value("SwapTotal").saturating_sub(self.meminfo_value("SwapFree")),
-            reads: of_disks(0),
-            read_bytes: of_disks(2).saturating_mul(SECTOR_BYTES),
-            writes: of_disks(4),
-            written_bytes: of_disks(6).saturating_mul(SECTOR_BYTES),
+            reads: sum_over_disks(0),
+            read_bytes: sum_over_disks(2).saturating_mul(SECTOR_BYTES),
+            writes: sum_over_disks(4),
+            written_bytes: sum_over_disks(6).saturating_mul(SECTOR_BYTES),
             ..Default::default()
         }
     }
@@ -232,8 +232,8 @@ impl Machine {
     }
 
     fn add_filesystems(&self, text: &mut TextEncoder) {
-        type Amount = fn(&Filesystem) -> u64;
-        let amounts: [(&str, &str, Amount); 3] = [
+        type ByteGetter = fn(&Filesystem) -> u64;
+        let amounts: [(&str, &str, ByteGetter); 3] = [
             ("node_filesystem_size_bytes", "Size of each file system.", |system| system.size_bytes),
             ("node_filesystem_free_bytes", "Free space.", |system| system.free_bytes),
             ("node_filesystem_avail_bytes", "Space available to non-root users.", |system| {

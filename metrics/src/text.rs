@@ -20,11 +20,11 @@ pub(crate) enum Format {
 impl Format {
     /// Selects the format for this `Accept` header.
     pub(super) fn from_accept_header(accept: &str) -> Self {
-        let is_open = |kind: &str| {
+        let is_open_metrics = |kind: &str| {
             let mut parts = kind.split(';').map(str::trim);
             parts.next() == Some("application/openmetrics-text") && parts.any(|part| part == "version=1.0.0")
         };
-        if accept.split(',').any(is_open) { Self::OpenMetrics } else { Self::Prometheus }
+        if accept.split(',').any(is_open_metrics) { Self::OpenMetrics } else { Self::Prometheus }
     }
 
     /// The format's content type. Prometheus rejects a response without a content type.

@@ -45,7 +45,7 @@ mod udp;
 pub(crate) use self::{measure::measure, stream_header::exit_notice};
 pub use self::{
     measure::{MeasureError, Throughput},
-    routed::{ReachError, RelayedStream, TaskConnection},
+    routed::{RelayedStream, TaskConnectError, TaskConnection},
 };
 
 /// How long to wait for any task to accept before resetting the client's connection.
@@ -59,7 +59,7 @@ const REBIND_DELAY: Duration = Duration::from_millis(50);
 /// The maximum number of concurrent connections through this node's published ports.
 const CONNECTIONS_MAX: usize = 16 << 10;
 /// The maximum bytes of queued datagrams on this node, across all published ports.
-const DATAGRAM_BYTES: usize = 32 << 20;
+const QUEUED_DATAGRAM_BYTES_MAX: usize = 32 << 20;
 
 /// Connects to tasks on this node, from the network's namespace.
 pub trait Connect: Send + Sync + 'static {
@@ -148,7 +148,7 @@ impl Default for IngressLimits {
     fn default() -> Self {
         Self {
             connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
-            datagram_bytes: Arc::new(Semaphore::new(DATAGRAM_BYTES)),
+            datagram_bytes: Arc::new(Semaphore::new(QUEUED_DATAGRAM_BYTES_MAX)),
             measurements: Semaphore::new(measure::CONCURRENT_MAX),
         }
     }

@@ -43,7 +43,7 @@ mod vip_rules;
 
 pub use filter::Vip;
 pub use gateway_rules::GatewayPorts;
-pub use sandbox::{DnsSockets, NAME_SERVER, Sandbox};
+pub use sandbox::{DNS_SERVER, DnsSockets, Sandbox};
 pub use uplink::Uplink;
 
 /// The TUN that leads to the other nodes.
@@ -130,7 +130,7 @@ pub struct Backends {
 
 /// The result of [`Network::render`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Rendered {
+pub struct RenderOutcome {
     /// Whether the packet filter changed.
     pub changed: bool,
     /// How many conntrack entries were deleted because their backend is gone or they are no longer allowed.
@@ -279,7 +279,7 @@ impl Network {
         self.links.set_up(&network_link).await?;
         let address = IpAddr::V4(attachment.address);
         if !created {
-            self.forget_other_routes(&network_link, address).await?;
+            self.remove_stale_routes(&network_link, address).await?;
         }
         self.links.ensure_route(&Route::direct(address, 32, &network_link)).await?;
 
@@ -290,7 +290,9 @@ impl Network {
         }
         sandbox_links.ensure_address(sandbox_link, address, self.spec.prefix_len).await?;
         // Larger packets only cost more. A kernel that does not know the setting works without it.
-        if let Err(error) = sandbox_links.set_segments_max(sandbox_link, segments_max(self.spec.mtu)).await {
+        if let Err(error) =
+            sandbox_links.set_gso_max_segments(sandbox_link, segments_max(self.spec.mtu)).await
+        {
             tracing::debug!(%error, "cannot limit the size of GSO packets");
         }
         sandbox_links.set_up(sandbox_link).await?;
@@ -327,7 +329,7 @@ impl Network {
     /// - connections that the policy no longer allows, so that their next packet is rejected.
     ///
     /// The conntrack table is scanned only if an entry might need deleting, and after [`Network::repair_settings`].
-    pub fn render(&self, backends: &Backends) -> Result<Rendered> {
+    pub fn render(&self, backends: &Backends) -> Result<RenderOutcome> {
         let changed = self.nft.ensure_table(&filter::build_table(&self.spec, backends))?;
         let mut swept = self.last_swept.lock().unwrap_or_else(PoisonError::into_inner);
         // The kernel scans the connections of all namespaces, which takes long if there are many.
@@ -338,7 +340,7 @@ impl Network {
             forgotten = self.conntrack.delete(|connection| rules.is_stale(connection))?;
         }
         *swept = Some(backends.clone());
-        Ok(Rendered { changed, forgotten })
+        Ok(RenderOutcome { changed, forgotten })
     }
 
     /// Connects to a container of this network from the client's own address, so that the container sees the
@@ -413,7 +415,7 @@ impl Network {
         self.netns.run(|| (0..count).map(|_| open()).collect()).map_err(io::Error::other)?
     }
 
-    async fn forget_other_routes(&self, link_name: &str, address: IpAddr) -> Result<()> {
+    async fn remove_stale_routes(&self, link_name: &str, address: IpAddr) -> Result<()> {
         for route in self.links.routes(false, Some(MAIN_TABLE)).await? {
             if route.dev.as_deref() == Some(link_name) && route.destination != Some((address, 32)) {
                 self.links.remove_route(&route).await?;
@@ -453,12 +455,12 @@ const CONTAINER_LINK_PREFIX: &str = "v";
 
 /// The name of the network's end of a container's link.
 fn network_side_link(sandbox: &str, link: &str) -> String {
-    short_name(CONTAINER_LINK_PREFIX, &format!("{sandbox}/{link}"))
+    hashed_link_name(CONTAINER_LINK_PREFIX, &format!("{sandbox}/{link}"))
 }
 
 /// A link name of at most 15 bytes: a prefix of one or two bytes, and 13 characters that encode the 64-bit FNV-1a hash
 /// of `id`. It is stable across restarts and builds.
-fn short_name(prefix: &str, id: &str) -> String {
+fn hashed_link_name(prefix: &str, id: &str) -> String {
     const BASE32_ALPHABET: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
     let hash = id.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
@@ -492,7 +494,7 @@ fn is_inside_user_namespace() -> bool {
 }
 
 /// Deletes the conntrack entries for `destination`, whatever it was translated to.
-fn forget_connections_to(netns: &Netns, destination: Ipv4Addr) -> Result<usize> {
+fn delete_conntrack_entries_to(netns: &Netns, destination: Ipv4Addr) -> Result<usize> {
     Conntrack::open(netns)?.delete(|connection: &conntrack::Connection| {
         connection.original.destination == IpAddr::V4(destination)
     })

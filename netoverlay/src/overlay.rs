@@ -24,7 +24,7 @@ pub use self::local::LocalSandbox;
 pub use self::problems::{Problem, ProblemKind};
 use self::{
     networks::Networks,
-    problems::{Monitor, Observation},
+    problems::{Observation, ProblemMonitor},
     reconciler::{Inbox, RECONCILE_INTERVAL, Reconciler},
 };
 use crate::{
@@ -36,7 +36,8 @@ use crate::{
     handover::{CLAIM_TIMEOUT, Handover, Sockets},
     host::{HostState, HostWatch},
     ingress::{
-        self, Ingress, MeasureError, PortEvent, PortState, Ports, ReachError, TaskConnection, Throughput,
+        self, Ingress, MeasureError, PortEvent, PortState, Ports, TaskConnectError, TaskConnection,
+        Throughput,
     },
     peer::{self, Mesh, PeerStatus, StartError},
     resolver::Resolver,
@@ -197,7 +198,7 @@ pub struct Overlay {
     ingress: Arc<Ingress>,
     host: watch::Receiver<HostState>,
     network_problems: watch::Receiver<BTreeMap<NetworkId, String>>,
-    monitor: Arc<Mutex<Monitor>>,
+    monitor: Arc<Mutex<ProblemMonitor>>,
     listen: SocketAddr,
     run_dir: PathBuf,
 }
@@ -467,7 +468,7 @@ impl Overlay {
         &self,
         network: NetworkId,
         task: SocketAddrV4,
-    ) -> Result<TaskConnection, ReachError> {
+    ) -> Result<TaskConnection, TaskConnectError> {
         self.ingress.connect_routed(network, task).await
     }
 
@@ -483,14 +484,15 @@ impl Overlay {
         let peers: BTreeSet<NodeId> = {
             let view = self.view.borrow();
             let endpoints = &view.table.endpoints;
-            let is_here = |node: &NodeId| *node == self.node;
+            let is_local_node = |node: &NodeId| *node == self.node;
             let local_networks: BTreeSet<NetworkId> = endpoints
                 .iter()
-                .filter(|endpoint| is_here(&endpoint.node))
+                .filter(|endpoint| is_local_node(&endpoint.node))
                 .map(|endpoint| endpoint.network)
                 .collect();
-            let shares =
-                |endpoint: &&Endpoint| local_networks.contains(&endpoint.network) && !is_here(&endpoint.node);
+            let shares = |endpoint: &&Endpoint| {
+                local_networks.contains(&endpoint.network) && !is_local_node(&endpoint.node)
+            };
             endpoints.iter().filter(shares).map(|endpoint| endpoint.node.clone()).collect()
         };
         let mut barriers: JoinSet<bool> = peers

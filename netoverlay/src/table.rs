@@ -414,7 +414,7 @@ pub struct Table {
 pub enum InvalidTable {
     /// Two entries are the same, or claim the same address.
     #[error("the overlay's table lists {what} twice; list it once")]
-    Twice {
+    Duplicate {
         /// A description of the duplicate entry.
         what: String,
     },
@@ -426,7 +426,7 @@ pub enum InvalidTable {
     },
     /// An address outside of its network's subnet.
     #[error("address {address} is outside the subnet of network {network}")]
-    Outside {
+    OutsideSubnet {
         /// The address.
         address: Ipv4Addr,
         /// The network.
@@ -446,7 +446,7 @@ impl Table {
     /// Checks that all references resolve, that no address has two owners, and that every address is in its subnet.
     pub fn check(&self) -> Result<(), InvalidTable> {
         let ensure_unique = |fresh: bool, describe: &dyn Fn() -> String| {
-            if fresh { Ok(()) } else { Err(InvalidTable::Twice { what: describe() }) }
+            if fresh { Ok(()) } else { Err(InvalidTable::Duplicate { what: describe() }) }
         };
         let mut nodes = BTreeSet::new();
         for node in &self.nodes {
@@ -460,7 +460,7 @@ impl Table {
         }
         let check_address = |network: NetworkId, address: Ipv4Addr| match networks.get(&network) {
             None => Err(InvalidTable::Missing { what: format!("network {network}") }),
-            Some(found) if !found.contains(address) => Err(InvalidTable::Outside { address, network }),
+            Some(found) if !found.contains(address) => Err(InvalidTable::OutsideSubnet { address, network }),
             Some(_) => Ok(()),
         };
         let mut addresses = BTreeSet::new();
@@ -500,12 +500,12 @@ impl Table {
 
     /// The address that the gateway of `node` has on a network.
     pub fn gateway_of(&self, node: &NodeId, network: NetworkId) -> Option<Ipv4Addr> {
-        let is_its = |endpoint: &&Endpoint| {
+        let is_node_gateway = |endpoint: &&Endpoint| {
             endpoint.network == network
                 && endpoint.node == *node
                 && endpoint.service.as_deref() == Some(GATEWAY_SERVICE)
         };
-        self.endpoints.iter().find(is_its).map(|endpoint| endpoint.address)
+        self.endpoints.iter().find(is_node_gateway).map(|endpoint| endpoint.address)
     }
 
     /// Looks up a network by ID.
@@ -541,17 +541,20 @@ mod tests {
     fn an_address_has_one_owner() {
         let mut table = table();
         table.endpoints.push(table.endpoints[0].clone());
-        assert!(matches!(table.check(), Err(InvalidTable::Twice { .. })));
+        assert!(matches!(table.check(), Err(InvalidTable::Duplicate { .. })));
         table.endpoints.pop();
         table.endpoints[0].address = [10, 50, 0, 1].into();
-        assert!(matches!(table.check(), Err(InvalidTable::Twice { .. })), "the gateway's address is taken");
+        assert!(
+            matches!(table.check(), Err(InvalidTable::Duplicate { .. })),
+            "the gateway's address is taken"
+        );
     }
 
     #[test]
     fn an_address_outside_its_network_is_rejected() {
         let mut table = table();
         table.endpoints[0].address = [10, 51, 0, 2].into();
-        assert!(matches!(table.check(), Err(InvalidTable::Outside { .. })));
+        assert!(matches!(table.check(), Err(InvalidTable::OutsideSubnet { .. })));
     }
 
     #[test]

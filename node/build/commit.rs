@@ -6,7 +6,7 @@ use std::process::Command;
 
 /// `git archive` writes the commit into this file; see `.gitattributes`.
 const ARCHIVE_STAMP: &str = "node/commit.txt";
-const DIGITS_MAX: usize = 12;
+const HASH_DIGITS_MAX: usize = 12;
 
 /// The abbreviated commit, if the tree records one.
 pub fn find(workspace: &Path) -> Option<String> {
@@ -17,7 +17,7 @@ pub fn find(workspace: &Path) -> Option<String> {
     [stamp, rev_parse(workspace, &["HEAD"]), checkout].into_iter().flatten().find_map(|text| {
         let text = text.trim();
         let is_hash = text.len() >= 7 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-        is_hash.then(|| text.chars().take(DIGITS_MAX).collect())
+        is_hash.then(|| text.chars().take(HASH_DIGITS_MAX).collect())
     })
 }
 

@@ -1,7 +1,7 @@
 //! Replaces `linux.rs` on other systems, where the binary is only a client. Commands that need Linux say so.
 
 use clap::{Args, Subcommand};
-use rswarm_cli::start::needs_linux;
+use rswarm_cli::start::linux_required_error;
 use rswarm_proto::v1::MachineChecks;
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -35,7 +35,7 @@ pub fn run_locally(_: LocalCommand, _socket: PathBuf) -> ExitCode {
 }
 
 pub fn check_without_daemon(_: String) -> Pin<Box<dyn Future<Output = anyhow::Result<MachineChecks>>>> {
-    Box::pin(async { Err(needs_linux()) })
+    Box::pin(async { Err(linux_required_error()) })
 }
 
 #[cfg(test)]

@@ -36,14 +36,14 @@ pub fn run_in_foreground(flags: Flags, socket: PathBuf) -> ExitCode {
         let config = Config::new(flags, Some(socket))?;
         let port = tls_port(&config)?;
         let otlp = otlp_endpoint(&config)?;
-        idle_memory::release_with(memory::release);
+        idle_memory::set_release_hook(memory::release);
         let runtime = idle_memory::watch(&mut Builder::new_multi_thread()).enable_all().build();
         let runtime = runtime.context("cannot start the async runtime")?;
         let result = runtime.block_on(async {
             let (docker, daemon) = (config.run_dir.join("docker.sock"), config.socket.clone());
             let metrics = serve_metrics(config.metrics_addr, daemon.clone());
             let (report, export_problems) = watch::channel(BTreeSet::new());
-            let exported = export(otlp, daemon.clone(), report);
+            let exported = export_telemetry(otlp, daemon.clone(), report);
             let (sender, sockets) = mpsc::channel(SOCKET_QUEUE_CAPACITY);
             let (remote_sender, remote) = mpsc::channel(SOCKET_QUEUE_CAPACITY);
             tokio::select! {
@@ -165,7 +165,11 @@ fn otlp_endpoint(config: &Config) -> Result<Option<OtlpEndpoint>> {
 }
 
 /// Exports OpenTelemetry data to this endpoint, if there is one.
-async fn export(endpoint: Option<OtlpEndpoint>, daemon: PathBuf, problems: watch::Sender<BTreeSet<String>>) {
+async fn export_telemetry(
+    endpoint: Option<OtlpEndpoint>,
+    daemon: PathBuf,
+    problems: watch::Sender<BTreeSet<String>>,
+) {
     if let Some(endpoint) = endpoint {
         rswarm_metrics::export_otlp(endpoint, daemon, problems).await;
     }

@@ -63,7 +63,7 @@ fn dispatch_server() -> Option<ExitCode> {
 
 /// Sets up this process. If it was started as an internal subprocess, runs that and returns its exit code.
 pub fn dispatch() -> Option<ExitCode> {
-    rswarm_containers::name_service::use_built_in();
+    rswarm_containers::name_service::disable_nss_modules();
     // This must run before any thread starts, because lab processes change namespaces, which requires a single thread.
     let dispatched = rswarm_chaos::lab::dispatch().or_else(rswarm::handover::dispatch);
     let dispatched = dispatched.or_else(rswarm_demo::stamp::dispatch).or_else(bench::exec::floor::dispatch);

@@ -179,20 +179,21 @@ struct Generator<'a> {
     kinds: BTreeMap<(String, i32), &'static str>,
     constants: BTreeSet<String>,
     /// The messages that are being laid out. A message within itself is skipped, so layouts have a finite depth.
-    open: BTreeSet<String>,
+    in_progress: BTreeSet<String>,
 }
 
 impl Generator<'_> {
     /// The constant with a message's layout, unless the message contains no names.
     fn layout(&mut self, name: &str) -> Option<String> {
-        let message = self.messages.get(name).copied().filter(|_| self.open.insert(name.to_owned()))?;
+        let message =
+            self.messages.get(name).copied().filter(|_| self.in_progress.insert(name.to_owned()))?;
         let mut fields = Vec::new();
         for field in &message.field {
             let kind = self.kinds.get(&(name.to_owned(), field.number())).map(ToString::to_string);
             let kind = kind.or_else(|| Some(format!("Message({})", self.layout(field.type_name())?)));
             fields.extend(kind.map(|kind| format!("({}, Field::{kind})", field.number())));
         }
-        self.open.remove(name);
+        self.in_progress.remove(name);
         let constant =
             name.strip_prefix(PACKAGE).filter(|_| !fields.is_empty())?.replace('.', "_").to_uppercase();
         self.constants.insert(format!("const {constant}: Layout = &[{}];\n", fields.join(", ")));

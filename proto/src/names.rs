@@ -58,7 +58,7 @@ pub fn translate(
     if direction == Direction::Request {
         // An empty string is not encoded. If the field does follow, its later value wins.
         for (number, _) in layout.iter().filter(|(_, field)| *field == Field::Generated) {
-            put(&mut output, *number, format!("{namespace}/").as_bytes());
+            write_field(&mut output, *number, format!("{namespace}/").as_bytes());
         }
     }
     while !message.is_empty() {
@@ -69,11 +69,11 @@ pub fn translate(
         match layout.iter().find(|it| it.0 == number && wire_type == WireType::LengthDelimited) {
             None => output.extend_from_slice(&start[..start.len() - message.len()]),
             Some((_, Field::Message(inner))) => {
-                put(&mut output, number, &translate(value, inner, namespace, direction)?)
+                write_field(&mut output, number, &translate(value, inner, namespace, direction)?)
             }
             Some((_, field)) => {
                 let name = translate_name(str::from_utf8(value).ok()?, *field, namespace, direction);
-                put(&mut output, number, name.as_bytes());
+                write_field(&mut output, number, name.as_bytes());
             }
         }
         if direction == Direction::Request && output.len() > REQUEST_BYTES_MAX {
@@ -128,7 +128,7 @@ fn translate_name(name: &str, field: Field, namespace: &str, direction: Directio
     }
 }
 
-fn put(output: &mut Vec<u8>, number: u32, value: &[u8]) {
+fn write_field(output: &mut Vec<u8>, number: u32, value: &[u8]) {
     encode_key(number, WireType::LengthDelimited, output);
     encode_varint(value.len() as u64, output);
     output.extend_from_slice(value);

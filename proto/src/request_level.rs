@@ -21,8 +21,8 @@ pub fn is_plan(path: &str) -> bool {
 /// The feature level required by the call with this path and body. An invalid request requires no level, so that it
 /// reaches the leader and gets a proper error.
 pub fn required_level(path: &str, body: &[u8]) -> u32 {
-    let is_plain = body.first() == Some(&0);
-    let message = body.get(GRPC_PREFIX_LEN..).filter(|_| is_plain).unwrap_or_default();
+    let is_uncompressed = body.first() == Some(&0);
+    let message = body.get(GRPC_PREFIX_LEN..).filter(|_| is_uncompressed).unwrap_or_default();
     message_level(path, message).unwrap_or(level::OLDEST)
 }
 

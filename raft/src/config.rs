@@ -6,7 +6,7 @@ use std::time::Duration;
 use openraft::SnapshotPolicy;
 
 use crate::disk::DiskGauge;
-use crate::storage::medium::Media;
+use crate::storage::medium::StorageBackend;
 use crate::{ClusterEpoch, ClusterTag, OpenError, RaftId, WrappingKey};
 
 /// The settings of a log. [`Config::new`] has the defaults; timings must be the same on all managers.
@@ -108,8 +108,8 @@ impl Config {
     }
 
     /// The storage backend for the log's files.
-    pub(crate) fn storage_backend(&self, gauge: DiskGauge) -> Media {
-        Media {
+    pub(crate) fn storage_backend(&self, gauge: DiskGauge) -> StorageBackend {
+        StorageBackend {
             gauge,
             #[cfg(feature = "sim")]
             sim: self.sim.clone(),

@@ -59,10 +59,10 @@ const SYNC_SAMPLES: usize = 15;
 
 /// The disk metrics of the log's writer; clones share them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct DiskGauge(Arc<Mutex<Reading>>);
+pub(crate) struct DiskGauge(Arc<Mutex<DiskMetrics>>);
 
 #[derive(Debug, Default)]
-struct Reading {
+struct DiskMetrics {
     sync_started: Option<Instant>,
     recent_syncs: VecDeque<Duration>,
     full: Option<DiskFull>,
@@ -70,53 +70,53 @@ struct Reading {
 
 impl DiskGauge {
     /// Records the start of a sync, unless one is in progress.
-    pub(crate) fn begin(&self) {
-        self.lock_reading().sync_started.get_or_insert_with(Instant::now);
+    pub(crate) fn begin_sync(&self) {
+        self.lock_metrics().sync_started.get_or_insert_with(Instant::now);
     }
 
     /// Records the end of a sync.
     pub(crate) fn end_sync(&self) {
-        let mut reading = self.lock_reading();
-        let Some(since) = reading.sync_started.take() else { return };
-        if reading.recent_syncs.len() == SYNC_SAMPLES {
-            reading.recent_syncs.pop_front();
+        let mut metrics = self.lock_metrics();
+        let Some(since) = metrics.sync_started.take() else { return };
+        if metrics.recent_syncs.len() == SYNC_SAMPLES {
+            metrics.recent_syncs.pop_front();
         }
-        reading.recent_syncs.push_back(since.elapsed());
+        metrics.recent_syncs.push_back(since.elapsed());
     }
 
     /// Records that there is no space for `wanted` bytes, and logs it once.
     pub(crate) fn record_full(&self, dir: &Path, wanted: u64) {
-        let mut reading = self.lock_reading();
-        if reading.full.is_none() {
+        let mut metrics = self.lock_metrics();
+        if metrics.full.is_none() {
             tracing::error!(dir = %dir.display(), wanted, "no space left for the log; rejecting proposals until space is freed");
-            reading.full = Some(DiskFull { dir: dir.to_owned(), needed_bytes: wanted });
+            metrics.full = Some(DiskFull { dir: dir.to_owned(), needed_bytes: wanted });
         }
     }
 
     pub(crate) fn clear(&self) {
-        if let Some(full) = self.lock_reading().full.take() {
+        if let Some(full) = self.lock_metrics().full.take() {
             tracing::info!(dir = %full.dir.display(), "there is space for the log again");
         }
     }
 
     /// The directory and the space it needs, if the disk is full.
     pub(crate) fn full(&self) -> Option<DiskFull> {
-        self.lock_reading().full.clone()
+        self.lock_metrics().full.clone()
     }
 
     /// The current state of the disk.
     pub(crate) fn disk_status(&self) -> DiskStatus {
-        let reading = self.lock_reading();
-        let mut last: Vec<Duration> = reading.recent_syncs.iter().copied().collect();
+        let metrics = self.lock_metrics();
+        let mut last: Vec<Duration> = metrics.recent_syncs.iter().copied().collect();
         last.sort_unstable();
         DiskStatus {
-            full: reading.full.is_some(),
-            current_sync: reading.sync_started.map_or(Duration::ZERO, |since| since.elapsed()),
+            full: metrics.full.is_some(),
+            current_sync: metrics.sync_started.map_or(Duration::ZERO, |since| since.elapsed()),
             median_sync: last.get(last.len() / 2).copied().unwrap_or_default(),
         }
     }
 
-    fn lock_reading(&self) -> MutexGuard<'_, Reading> {
+    fn lock_metrics(&self) -> MutexGuard<'_, DiskMetrics> {
         self.0.lock().expect("nothing panics while it holds this lock")
     }
 }
@@ -169,10 +169,10 @@ mod tests {
         let gauge = DiskGauge::default();
         assert_eq!(gauge.disk_status(), DiskStatus::default());
         for _ in 0..SYNC_SAMPLES {
-            gauge.begin();
+            gauge.begin_sync();
             gauge.end_sync();
         }
-        gauge.begin();
+        gauge.begin_sync();
         std::thread::sleep(Duration::from_millis(20));
         let disk = gauge.disk_status();
         assert!(

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::disk::{DiskFull, DiskStatus};
 use crate::network::PeerContext;
-use crate::status::{Metrics, WatchReceiverOf};
+use crate::status::{Metrics, MetricsReceiver};
 use crate::storage::log::LogStore;
 use crate::storage::machine::Machine;
 use crate::storage::run_blocking;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::RaftId;
 use crate::log::Log;
-use crate::status::WatchReceiverOf;
+use crate::status::MetricsReceiver;
 use openraft::Instant as _;
 
 /// Another manager, as the leader sees it.

@@ -201,7 +201,7 @@ pub(crate) struct EntryField<'a> {
     entry: &'a Entry,
     id: LogIdPb,
     /// Only for membership entries, which are rare.
-    other: Option<EntryPb>,
+    membership_entry: Option<EntryPb>,
     len: usize,
 }
 
@@ -211,9 +211,9 @@ const COMMAND_TAG: u32 = 2;
 impl<'a> EntryField<'a> {
     pub(crate) fn new(entry: &'a Entry) -> Self {
         let id = LogIdPb::from(entry.log_id);
-        let other = matches!(entry.payload, Payload::Membership(_)).then(|| EntryPb::from(entry));
-        let len = match (&other, &entry.payload) {
-            (Some(other), _) => other.encoded_len(),
+        let membership_entry = matches!(entry.payload, Payload::Membership(_)).then(|| EntryPb::from(entry));
+        let len = match (&membership_entry, &entry.payload) {
+            (Some(membership_entry), _) => membership_entry.encoded_len(),
             (None, Payload::Normal(command)) => {
                 let bytes = command.0.len();
                 let head = encoding::key_len(COMMAND_TAG) + encoding::encoded_len_varint(bytes as u64);
@@ -221,7 +221,7 @@ impl<'a> EntryField<'a> {
             }
             (None, _) => encoding::message::encoded_len(ID_TAG, &id),
         };
-        Self { entry, id, other, len }
+        Self { entry, id, membership_entry, len }
     }
 
     /// The field's length in bytes, including its tag and length prefix.
@@ -232,8 +232,8 @@ impl<'a> EntryField<'a> {
     pub(crate) fn encode(&self, tag: u32, out: &mut Vec<u8>) {
         encoding::encode_key(tag, WireType::LengthDelimited, out);
         encoding::encode_varint(self.len as u64, out);
-        if let Some(other) = &self.other {
-            return other.encode_raw(out);
+        if let Some(membership_entry) = &self.membership_entry {
+            return membership_entry.encode_raw(out);
         }
         encoding::message::encode(ID_TAG, &self.id, out);
         if let Payload::Normal(command) = &self.entry.payload {

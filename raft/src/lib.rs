@@ -93,10 +93,10 @@ impl ClusterEpoch {
     /// The epoch for a cluster restored at this Unix time from a backup of this epoch. The original cluster might have
     /// moved to later epochs since the backup, so the counter jumps to the seconds since 2026 to exceed all of them.
     pub fn restored(self, unix_seconds: u64, tail: u32) -> Self {
-        const EPOCH: u64 = 1_767_225_600;
+        const START_OF_2026: u64 = 1_767_225_600;
         /// The minimum increment, in case the machine's clock is wrong.
         const INCREMENT_MIN: u64 = 1000;
-        let by_clock = Some(unix_seconds.saturating_sub(EPOCH)).filter(|seconds| *seconds < 1 << 31);
+        let by_clock = Some(unix_seconds.saturating_sub(START_OF_2026)).filter(|seconds| *seconds < 1 << 31);
         Self(((self.0 >> 32) + INCREMENT_MIN).max(by_clock.unwrap_or(0)) << 32 | u64::from(tail))
     }
 

@@ -19,7 +19,7 @@ use crate::reads::ReadQueue;
 use crate::storage::log::LogStore;
 use crate::storage::machine::Machine;
 use crate::storage::snapshot::Snapshots;
-use crate::storage::wal::{Recovered, Wal};
+use crate::storage::wal::{RecoveredLog, Wal};
 use crate::storage::{Dir, Identity, run_blocking};
 use crate::wire::ClusterIdentity;
 use crate::{
@@ -99,7 +99,7 @@ impl Log {
             local_id: config.id,
             identity: ClusterIdentity { cluster: config.cluster, epoch },
             #[cfg(feature = "sim")]
-            flaws: config.sim.injected_faults,
+            injected_faults: config.sim.injected_faults,
             transport,
             append_timeout: config.append_timeout,
             snapshot_timeout: config.snapshot_timeout,
@@ -167,7 +167,7 @@ impl Log {
             snapshots,
         });
         tasks.push(tokio::spawn(reads::serve(core.clone(), read_requests)));
-        tasks.push(tokio::spawn(membership::finish_changes(core.clone())));
+        tasks.push(tokio::spawn(membership::finish_interrupted_changes(core.clone())));
         tasks.push(tokio::spawn(compaction::limit_memory(core.clone())));
         tasks.push(tokio::spawn(step_down_on_bad_disk(core.clone())));
         let runtime = tokio::runtime::Handle::current();
@@ -253,8 +253,8 @@ impl Log {
     }
 
     /// The other members that are known to have a full disk.
-    pub fn full_members(&self) -> BTreeSet<RaftId> {
-        self.0.core.context.full_members(self.status().is_leader())
+    pub fn members_with_full_disk(&self) -> BTreeSet<RaftId> {
+        self.0.core.context.members_with_full_disk(self.status().is_leader())
     }
 
     /// Waits until the status satisfies `predicate`, and returns it; `None` after `max_wait`.
@@ -329,9 +329,9 @@ impl Log {
     }
 }
 
-pub(crate) fn open_wal(dir: &Dir, config: &Config) -> Result<(Wal, Recovered), OpenError> {
-    let media = config.storage_backend(dir.gauge.clone());
-    Wal::open(&dir.path, dir.identity, dir.key.clone(), config.segment_bytes, config.epoch, &media)
+pub(crate) fn open_wal(dir: &Dir, config: &Config) -> Result<(Wal, RecoveredLog), OpenError> {
+    let backend = config.storage_backend(dir.gauge.clone());
+    Wal::open(&dir.path, dir.identity, dir.key.clone(), config.segment_bytes, config.epoch, &backend)
 }
 
 fn open_storage(config: &Config) -> Result<(LogStore, Snapshots, ClusterEpoch), OpenError> {

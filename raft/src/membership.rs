@@ -11,7 +11,7 @@ use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::engine::Core;
-use crate::status::{Metrics, WatchReceiverOf};
+use crate::status::{Metrics, MetricsReceiver};
 use crate::types::{Contact, Types};
 use crate::wire::{Body, ChangeDonePb, ChangePb};
 use crate::{ChangeError, Member, RaftId, Status, TransferError};
@@ -37,7 +37,7 @@ fn millis(duration: Duration) -> u64 {
 
 /// Completes a change of voters that an earlier leader left half done, whenever this manager becomes leader.
 /// Runs as a task.
-pub(crate) async fn finish_changes(core: Arc<Core>) {
+pub(crate) async fn finish_interrupted_changes(core: Arc<Core>) {
     let mut status = core.status.clone();
     let unfinished = |status: &Status| status.is_leader() && status.joint;
     loop {
@@ -171,13 +171,13 @@ impl Core {
                 if !self.wait_for_catch_up(change.id, deadline).await {
                     if !before {
                         let out = ChangeMembers::RemoveNodes(BTreeSet::from([change.id]));
-                        self.write(out, false, Instant::now() + self.config.request_timeout).await?;
+                        self.propose_change(out, false, Instant::now() + self.config.request_timeout).await?;
                     }
                     return Err(ChangeError::NotCaughtUp);
                 }
                 check_failpoint("member.caught-up")?;
                 let voter = ChangeMembers::AddVoterIds(BTreeSet::from([change.id]));
-                self.write(voter, true, Instant::now() + self.config.request_timeout).await?;
+                self.propose_change(voter, true, Instant::now() + self.config.request_timeout).await?;
                 check_failpoint("member.voter")
             }
             MAKE_LEARNER => {
@@ -193,7 +193,7 @@ impl Core {
                 check_failpoint("member.remove")?;
                 if status.learners.iter().any(|learner| learner.id.0 == change.id) {
                     let out = ChangeMembers::RemoveNodes(BTreeSet::from([change.id]));
-                    self.write(out, false, deadline).await?;
+                    self.propose_change(out, false, deadline).await?;
                     return check_failpoint("member.removed");
                 }
                 if status.voters.iter().all(|voter| voter.id.0 != change.id) {
@@ -222,7 +222,7 @@ impl Core {
                 Some(_) => ChangeMembers::SetNodes(nodes),
                 None => ChangeMembers::AddNodes(nodes),
             };
-            self.write(change, true, deadline).await?;
+            self.propose_change(change, true, deadline).await?;
         }
         Ok(before.is_some())
     }
@@ -279,11 +279,11 @@ impl Core {
             // The new leader makes the change.
             return Err(ChangeError::NotLeader { leader: Some(leader) });
         }
-        self.write(ChangeMembers::RemoveVoters(BTreeSet::from([id])), retain, deadline).await
+        self.propose_change(ChangeMembers::RemoveVoters(BTreeSet::from([id])), retain, deadline).await
     }
 
     /// Proposes a change until it is accepted or permanently rejected: an earlier change may not be committed yet.
-    async fn write(
+    async fn propose_change(
         &self,
         change: ChangeMembers<u64, Contact>,
         retain: bool,

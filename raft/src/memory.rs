@@ -44,7 +44,7 @@ impl Network {
 
     /// The transport of one manager.
     pub fn transport(&self, me: RaftId) -> Arc<dyn Transport> {
-        Arc::new(Port { network: self.clone(), me })
+        Arc::new(MemoryTransport { network: self.clone(), me })
     }
 
     /// Connects a log to the network.
@@ -130,12 +130,12 @@ impl Network {
     }
 }
 
-struct Port {
+struct MemoryTransport {
     network: Network,
     me: RaftId,
 }
 
-impl Transport for Port {
+impl Transport for MemoryTransport {
     fn call<'a>(&'a self, to: &'a Member, frame: Bytes, max_wait: Duration) -> Exchange<'a, Bytes> {
         Box::pin(async move {
             let response = match self.network.connect(self.me, to) {

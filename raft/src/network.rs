@@ -98,7 +98,7 @@ pub(crate) struct PeerContext {
     pub(crate) local_id: RaftId,
     pub(crate) identity: ClusterIdentity,
     #[cfg(feature = "sim")]
-    pub(crate) flaws: crate::sim::InjectedFaults,
+    pub(crate) injected_faults: crate::sim::InjectedFaults,
     pub(crate) transport: Arc<dyn Transport>,
     /// Maximum time without a response on an append stream.
     pub(crate) append_timeout: Duration,
@@ -139,11 +139,11 @@ impl PeerContext {
         let response = timeout(deadline, self.transport.call(to, frame, deadline))
             .await
             .map_err(|_| Unreachable(format!("no response from {to} within {deadline:?}")))??;
-        self.read(to, response)
+        self.decode_response(to, response)
     }
 
-    fn read(&self, from: &Member, frame: Bytes) -> Result<Body, Unreachable> {
-        let (sender, body) = self.open(frame).map_err(Unreachable)?;
+    fn decode_response(&self, from: &Member, frame: Bytes) -> Result<Body, Unreachable> {
+        let (sender, body) = self.decode_frame(frame).map_err(Unreachable)?;
         if sender != from.id {
             return Err(Unreachable(format!("{from} responded as manager {sender}")));
         }
@@ -161,7 +161,7 @@ impl PeerContext {
     }
 
     /// Decodes a message's envelope. If the sender belongs to a later cluster epoch, that epoch is recorded.
-    pub(crate) fn open(&self, frame: Bytes) -> Result<(RaftId, Body), String> {
+    pub(crate) fn decode_frame(&self, frame: Bytes) -> Result<(RaftId, Body), String> {
         if let Some(now) = self.superseded_by() {
             return Err(format!(
                 "this manager belongs to cluster epoch {}, but the current epoch is {now}",
@@ -182,13 +182,13 @@ impl PeerContext {
     }
 
     /// An append request, with the information that a leader adds to it.
-    fn append(&self, to: RaftId, request: &AppendEntriesRequest<Types>) -> Bytes {
-        let full = self.full_members(true).into_iter().map(|id| id.0).collect();
+    fn encode_append(&self, to: RaftId, request: &AppendEntriesRequest<Types>) -> Bytes {
+        let full = self.members_with_full_disk(true).into_iter().map(|id| id.0).collect();
         wire::encode_append(self.identity, self.local_id, to, request, full)
     }
 
     /// The members whose log disk is full. A leader uses the followers' reports; other members use the leader's.
-    pub(crate) fn full_members(&self, is_leader: bool) -> BTreeSet<RaftId> {
+    pub(crate) fn members_with_full_disk(&self, is_leader: bool) -> BTreeSet<RaftId> {
         if is_leader {
             let disks = self.disks.lock().expect("nothing panics while it holds this lock");
             return disks.iter().filter(|(_, disk)| disk.full).map(|(id, _)| *id).collect();
@@ -232,14 +232,14 @@ impl RaftNetworkFactory<Types> for Network {
 pub(crate) struct Client {
     context: Arc<PeerContext>,
     to: Member,
-    streams: bool,
+    uses_streams: bool,
     match_probe: MatchIndexProbe,
 }
 
 impl Client {
-    fn new(context: Arc<PeerContext>, to: Member, streams: bool) -> Self {
+    fn new(context: Arc<PeerContext>, to: Member, uses_streams: bool) -> Self {
         let search = MatchIndexProbe::new(context.snapshots_sent.load(Ordering::Relaxed));
-        Self { context, to, streams, match_probe: search }
+        Self { context, to, uses_streams, match_probe: search }
     }
 
     /// Updates the peer's address: openraft keeps a client for as long as the peer is a member.
@@ -264,7 +264,7 @@ impl NetAppend<Types> for Client {
         option: RPCOption,
     ) -> Rpc<AppendEntriesResponse<Types>> {
         self.refresh_peer_address();
-        let body = self.context.append(self.to.id, &request);
+        let body = self.context.encode_append(self.to.id, &request);
         match self.context.exchange(&self.to, body, option.hard_ttl()).await.map_err(rpc_error)? {
             Body::AppendDone(done) => Ok(match StreamAppendResult::<Types>::from(done) {
                 Ok(matched) => AppendEntriesResponse::PartialSuccess(matched),
@@ -288,7 +288,7 @@ impl NetStreamAppend<Types> for Client {
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
-        if !self.streams {
+        if !self.uses_streams {
             return stream_append_sequential(self, input, option);
         }
         self.refresh_peer_address();
@@ -314,7 +314,7 @@ impl NetStreamAppend<Types> for Client {
                 let known_match = self.match_probe.known_match;
                 input.map(move |request| {
                     outstanding.fetch_add(1, Ordering::Relaxed);
-                    context.append(to, &match_index_probe::trim_matched_entries(request, known_match))
+                    context.encode_append(to, &match_index_probe::trim_matched_entries(request, known_match))
                 })
             };
             let max_wait = self.context.append_timeout;
@@ -329,7 +329,7 @@ impl NetStreamAppend<Types> for Client {
             let results = futures_util::stream::unfold(state, move |state| async move {
                 let (mut responses, outstanding) = state?;
                 let response = next_response(&mut responses, &outstanding, max_wait, from).await?;
-                let result = response.and_then(|frame| match context.read(from, frame)? {
+                let result = response.and_then(|frame| match context.decode_response(from, frame)? {
                     Body::AppendDone(done) => Ok(StreamAppendResult::<Types>::from(done)),
                     _ => Err(unexpected_response(from)),
                 });
@@ -383,7 +383,7 @@ impl Client {
     /// Fault injection: makes a candidate count its own vote twice, in place of the first peer's vote.
     fn inject_double_vote(&self, request: &VoteRequest<Types>) -> Option<VoteResponse<Types>> {
         let first = RaftId(if self.context.local_id == RaftId(1) { 2 } else { 1 });
-        let votes_twice = self.context.flaws.vote_twice && self.to.id == first;
+        let votes_twice = self.context.injected_faults.vote_twice && self.to.id == first;
         votes_twice.then_some(VoteResponse {
             vote: request.vote,
             vote_granted: true,
@@ -459,7 +459,7 @@ impl NetSnapshot<Types> for Client {
             closed = cancel => return Err(StreamingError::Closed(closed)),
             sent = with_progress_timeout(sending, &progress, self.context.snapshot_timeout) => sent,
         };
-        let result = sent.and_then(|frame| match self.context.read(&self.to, frame)? {
+        let result = sent.and_then(|frame| match self.context.decode_response(&self.to, frame)? {
             Body::SnapshotDone(done) => Ok(SnapshotResponse::new(done.vote.into())),
             _ => Err(unexpected_response(&self.to)),
         });

@@ -92,7 +92,7 @@ impl Core {
             }
             let Some(leader) = status.leader else { continue };
             let outcome = match leader.id == self.config.id {
-                true => self.leader_index().await,
+                true => self.leader_read_index().await,
                 false => tokio::select! {
                     outcome = self.request_read_index(&leader) => outcome,
                     // A leader that has lost power never responds, but a change of leader ends the wait.
@@ -116,7 +116,7 @@ impl Core {
     }
 
     /// The leader side of a read: confirms with a quorum that this manager is still the leader.
-    pub(crate) async fn leader_index(&self) -> Result<u64, ReadError> {
+    pub(crate) async fn leader_read_index(&self) -> Result<u64, ReadError> {
         #[cfg(feature = "sim")]
         if self.config.sim.injected_faults.read_local_state && self.status.borrow().is_leader() {
             return Ok(self.status.borrow().applied);

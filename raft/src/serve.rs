@@ -13,7 +13,7 @@ use crate::engine::Core;
 use crate::failpoint::check_failpoint;
 use crate::format::{LogIdPb, Malformed};
 use crate::log::Log;
-use crate::status::WatchReceiverOf;
+use crate::status::MetricsReceiver;
 use crate::storage::machine::blocking;
 use crate::storage::snapshot::Writer;
 use crate::types::{LogId, SnapshotMeta, Types, Vote};
@@ -30,7 +30,7 @@ impl Log {
     /// as a manager of this cluster; this function checks that the frame is meant for this manager.
     pub async fn handle_call(&self, frame: Bytes) -> Bytes {
         let core = self.core();
-        let (from, response) = match core.open(frame) {
+        let (from, response) = match core.decode_frame(frame) {
             Ok((from, body)) => (from, core.handle_message(from, body).await),
             Err(reason) => (RaftId(0), Body::rejected(reason)),
         };
@@ -47,7 +47,7 @@ impl Log {
         let requests = {
             let (core, from, rejection) = (core.clone(), from.clone(), rejection.clone());
             frames.scan((), move |(), frame| {
-                let request = core.open(frame).and_then(|(sender, body)| {
+                let request = core.decode_frame(frame).and_then(|(sender, body)| {
                     from.store(sender.0, Ordering::Relaxed);
                     match body {
                         Body::Append(append) => {
@@ -99,8 +99,8 @@ impl Log {
 }
 
 impl Core {
-    fn open(&self, frame: Bytes) -> Result<(RaftId, Body), String> {
-        self.context.open(frame)
+    fn decode_frame(&self, frame: Bytes) -> Result<(RaftId, Body), String> {
+        self.context.decode_frame(frame)
     }
 
     fn encode_response(&self, to: RaftId, body: Body) -> Bytes {
@@ -125,7 +125,7 @@ impl Core {
                 Err(error) => Body::rejected(error),
             },
             Body::Transfer(transfer) => self.serve_transfer(transfer).await,
-            Body::ReadIndex(_) => match self.leader_index().await {
+            Body::ReadIndex(_) => match self.leader_read_index().await {
                 Ok(index) => Body::ReadIndexDone(ReadIndexDonePb { index }),
                 Err(ReadError::NoLeader) => self.not_leader_response(),
                 Err(error) => Body::rejected(error),
@@ -200,7 +200,7 @@ impl Core {
         from: &mut RaftId,
     ) -> Result<SnapshotDonePb, String> {
         let broken = "the snapshot stream ended unexpectedly";
-        let (sender, begin) = self.open(frames.next().await.ok_or(broken)?)?;
+        let (sender, begin) = self.decode_frame(frames.next().await.ok_or(broken)?)?;
         *from = sender;
         let Body::SnapshotBegin(begin) = begin else {
             return Err("the first message of a snapshot must contain its metadata".into());
@@ -214,7 +214,7 @@ impl Core {
         let mut writer = blocking(move || snapshots.create(created)).await.map_err(local)?;
         let (mut bytes, mut sum) = (0, 0);
         loop {
-            let (sender, body) = self.open(frames.next().await.ok_or(broken)?)?;
+            let (sender, body) = self.decode_frame(frames.next().await.ok_or(broken)?)?;
             if sender != *from {
                 return Err("the snapshot's frames come from different managers".into());
             }

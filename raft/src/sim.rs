@@ -52,12 +52,12 @@ struct State {
     full: bool,
     /// Whether the next sync fails.
     fails_next_sync: bool,
-    unsynced: Vec<Unsynced>,
+    unsynced: Vec<UnsyncedWrite>,
 }
 
 /// A write that a power cut may undo.
 #[derive(Debug)]
-struct Unsynced {
+struct UnsyncedWrite {
     file: Arc<File>,
     offset: u64,
     before: Vec<u8>,
@@ -138,7 +138,7 @@ impl Disk {
             }
         }
         file.write_all_at(bytes, offset)?;
-        state.unsynced.push(Unsynced { file: file.clone(), offset, before });
+        state.unsynced.push(UnsyncedWrite { file: file.clone(), offset, before });
         Ok(())
     }
 
@@ -226,11 +226,11 @@ thread_local! {
     static ARMED: RefCell<Option<(String, FailpointAction)>> = const { RefCell::new(None) };
 }
 
-/// Calls `strike` once, the next time this thread reaches `point`, and makes the interrupted operation fail. `point`
+/// Calls `action` once, the next time this thread reaches `point`, and makes the interrupted operation fail. `point`
 /// is one of [`FAILPOINTS`] or [`OFFLINE_FAILPOINTS`].
-pub fn arm(point: &str, strike: impl FnOnce() + 'static) {
+pub fn arm(point: &str, action: impl FnOnce() + 'static) {
     assert!(is_failpoint(point), "unknown failpoint {point}");
-    ARMED.set(Some((point.to_owned(), Box::new(strike))));
+    ARMED.set(Some((point.to_owned(), Box::new(action))));
 }
 
 fn is_failpoint(point: &str) -> bool {
@@ -240,8 +240,8 @@ fn is_failpoint(point: &str) -> bool {
 pub(crate) fn check_failpoint(point: &'static str) -> io::Result<()> {
     debug_assert!(is_failpoint(point), "failpoint {point} is not registered");
     let armed = ARMED.with_borrow_mut(|armed| armed.take_if(|(at, _)| at == point));
-    let Some((_, strike)) = armed else { return Ok(()) };
-    strike();
+    let Some((_, action)) = armed else { return Ok(()) };
+    action();
     Err(io::Error::other("the power failed"))
 }
 

@@ -101,10 +101,10 @@ impl Status {
         // A heartbeat alone does not notify watchers.
         let seen_at = next.quorum_seen_at.take();
         self.quorum_seen_at = None;
-        let wait_for_change = *self != next;
+        let has_changed = *self != next;
         *self = next;
         self.quorum_seen_at = seen_at;
-        wait_for_change
+        has_changed
     }
 }
 
@@ -115,13 +115,13 @@ const PUBLISH_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
 /// Converts openraft's metrics to statuses until openraft stops. Runs as a task.
 pub(crate) async fn publish(
-    mut metrics: impl WatchReceiverOf,
+    mut metrics: impl MetricsReceiver,
     mut server_metrics: openraft::alias::WatchReceiverOf<Types, RaftServerMetrics<Types>>,
     status: Arc<watch::Sender<Status>>,
     context: Arc<PeerContext>,
     (heartbeat, stall): (Duration, Duration),
 ) {
-    let mut members = Members::default();
+    let mut members = MemberCache::default();
     let mut progress = (0, Instant::now());
     let mut membership = 0;
     let mut polled_at = tokio::time::Instant::now();
@@ -158,8 +158,8 @@ pub(crate) async fn publish(
             }
         }
         // Removal and stalling cause no change of openraft's metrics.
-        let wait_for_change = timeout(Duration::from_secs(1), metrics.wait_for_change()).await;
-        if let Ok(false) = wait_for_change {
+        let has_changed = timeout(Duration::from_secs(1), metrics.wait_for_change()).await;
+        if let Ok(false) = has_changed {
             let now = metrics.current();
             status.send_modify(|status| {
                 status.role = Role::Stopped;
@@ -175,13 +175,13 @@ pub(crate) async fn publish(
 
 /// openraft's watch, reduced to the functions needed. The value is cloned, since holding the borrow would
 /// block openraft.
-pub(crate) trait WatchReceiverOf: Send {
+pub(crate) trait MetricsReceiver: Send {
     fn current(&self) -> Metrics;
     /// Waits for a change; `false` once there will be no more.
     fn wait_for_change(&mut self) -> impl Future<Output = bool> + Send;
 }
 
-impl WatchReceiverOf for openraft::alias::WatchReceiverOf<Types, Metrics> {
+impl MetricsReceiver for openraft::alias::WatchReceiverOf<Types, Metrics> {
     fn current(&self) -> Metrics {
         self.borrow_watched().clone()
     }
@@ -193,13 +193,13 @@ impl WatchReceiverOf for openraft::alias::WatchReceiverOf<Types, Metrics> {
 
 /// The members, converted only when they change.
 #[derive(Default)]
-struct Members {
+struct MemberCache {
     source: Option<Arc<StoredMembership>>,
     voters: Arc<[Member]>,
     learners: Arc<[Member]>,
 }
 
-impl Members {
+impl MemberCache {
     fn status(&mut self, metrics: &Metrics) -> Status {
         self.update(&metrics.membership_config);
         let index = |id: &Option<LogId>| id.map_or(0, |id| id.index);

@@ -115,7 +115,7 @@ fn unescape(raw: &str) -> Result<String, Malformed> {
 }
 
 /// Converts a normalized path to the form that rules match. As in Traefik, only reserved characters stay encoded.
-pub(crate) fn for_matching(path: &str) -> Cow<'_, str> {
+pub(crate) fn decode_for_matching(path: &str) -> Cow<'_, str> {
     decode(path, RESERVED)
 }
 

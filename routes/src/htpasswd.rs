@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 /// The prefixes of the hashes that gateways can verify.
 const HASH_PREFIXES: [&str; 5] = ["{SHA}", "$apr1$", "$2a$", "$2b$", "$2y$"];
 /// The maximum bcrypt cost, at which a check takes about a second. One gateway checks passwords for all services.
-const COST_MAX: &str = "14";
+const BCRYPT_COST_MAX: &str = "14";
 
 /// Parses an htpasswd file.
 ///
@@ -29,8 +29,10 @@ pub(crate) fn parse_users<'a>(
         if !HASH_PREFIXES.iter().any(|prefix| hash.starts_with(prefix)) {
             return Err(format!("the password of {user} has an unknown hash; use `htpasswd -nB {user}`"));
         }
-        if hash.starts_with("$2") && hash.get(4..6).is_none_or(|cost| cost > COST_MAX) {
-            return Err(format!("the bcrypt cost of {user} is above {COST_MAX}; use `htpasswd -nB {user}`"));
+        if hash.starts_with("$2") && hash.get(4..6).is_none_or(|cost| cost > BCRYPT_COST_MAX) {
+            return Err(format!(
+                "the bcrypt cost of {user} is above {BCRYPT_COST_MAX}; use `htpasswd -nB {user}`"
+            ));
         }
         users.insert(user.to_owned(), hash.to_owned());
     }

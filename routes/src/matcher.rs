@@ -59,7 +59,7 @@ impl<'a> Request<'a> {
 }
 
 impl Matcher {
-    /// Whether a request matches. Its path must be in the [form for matching](address::for_matching).
+    /// Whether a request matches. Its path must be in the [form for matching](address::decode_for_matching).
     pub(crate) fn matches(&self, request: &Request<'_>) -> bool {
         match self {
             Self::All(all) => all.iter().all(|matcher| matcher.matches(request)),

@@ -188,7 +188,7 @@ impl Middleware {
     }
 
     /// Whether skipping this middleware could let through a request that it would reject or redirect.
-    pub fn may_protect(&self) -> bool {
+    pub fn may_reject_or_redirect(&self) -> bool {
         !matches!(self, Self::Headers(_) | Self::Cors(_) | Self::Compress | Self::Rewrite(_))
     }
 }

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 pub struct Router<T> {
     native: HostIndex,
     labeled: HostIndex,
-    owners: Vec<T>,
+    values: Vec<T>,
 }
 
 /// Entries by their hosts, each list in the order of precedence.
@@ -40,7 +40,7 @@ struct Entry {
     /// Some servers treat paths as case-insensitive, so a protected native route matches any case.
     ignores_case: bool,
     is_legacy: bool,
-    owner: usize,
+    route_index: usize,
 }
 
 /// The sort key of a route: its host kind, whether its path is a prefix, and the path length. Lower is more specific.
@@ -48,18 +48,18 @@ type Specificity = (u8, bool, Reverse<usize>);
 
 impl<T> Default for Router<T> {
     fn default() -> Self {
-        Self { native: HostIndex::default(), labeled: HostIndex::default(), owners: Vec::new() }
+        Self { native: HostIndex::default(), labeled: HostIndex::default(), values: Vec::new() }
     }
 }
 
 impl<T> Router<T> {
     /// Builds a router from these routes.
     pub fn new<'a>(routes: impl IntoIterator<Item = (&'a Route, T)>) -> Self {
-        let (routes, owners): (Vec<&Route>, Vec<T>) = routes.into_iter().unzip();
-        let mut router = Self { owners, ..Self::default() };
+        let (routes, values): (Vec<&Route>, Vec<T>) = routes.into_iter().unzip();
+        let mut router = Self { values, ..Self::default() };
         let (mut native, mut labeled) = (Vec::new(), Vec::new());
-        for (owner, route) in routes.iter().enumerate() {
-            let (entry, specificity) = (Entry::new(route, owner), specificity(route));
+        for (route_index, route) in routes.iter().enumerate() {
+            let (entry, specificity) = (Entry::new(route, route_index), specificity(route));
             let Some(label_router) = &route.router else {
                 native.push(((specificity, Reverse(0)), entry));
                 continue;
@@ -83,7 +83,7 @@ impl<T> Router<T> {
 
     /// The value associated with the route that matches a request.
     pub fn find(&self, request: &Request<'_>) -> Option<&T> {
-        Some(&self.owners[self.find_entry(request)?.owner])
+        Some(&self.values[self.find_entry(request)?.route_index])
     }
 
     /// Whether a task could interpret the request's path as a path that another route protects, as with
@@ -95,11 +95,11 @@ impl<T> Router<T> {
         else {
             return false;
         };
-        lenient.restricts_access && lenient.owner != strict.owner
+        lenient.restricts_access && lenient.route_index != strict.route_index
     }
 
     fn find_entry(&self, request: &Request<'_>) -> Option<&Entry> {
-        let path = address::for_matching(request.path);
+        let path = address::decode_for_matching(request.path);
         let request = Request { path: &path, ..*request };
         match (self.native.find(&request), self.labeled.find(&request)) {
             (former, Some(labeled)) if labeled.is_legacy && former.is_none_or(|it| it.is_legacy) => {
@@ -129,13 +129,13 @@ fn more_specific<'a>(native: &'a Entry, labeled: &'a Entry) -> &'a Entry {
         return labeled;
     }
     std::cmp::min_by_key(native, labeled, |it| {
-        (it.specificity, !it.restricts_access, it.condition.is_none(), it.owner)
+        (it.specificity, !it.restricts_access, it.condition.is_none(), it.route_index)
     })
 }
 
 impl Entry {
-    fn new(route: &Route, owner: usize) -> Self {
-        let (mut path, restricts_access) = (route.rule.path.for_matching(), route.restricts_access());
+    fn new(route: &Route, route_index: usize) -> Self {
+        let (mut path, restricts_access) = (route.rule.path.decode_for_matching(), route.restricts_access());
         let ignores_case = restricts_access && route.router.is_none();
         if ignores_case {
             path.path = path.path.to_lowercase();
@@ -149,7 +149,7 @@ impl Entry {
             restricts_access,
             ignores_case,
             is_legacy: route.router.as_ref().is_some_and(|router| router.is_legacy),
-            owner,
+            route_index,
         }
     }
 
@@ -169,7 +169,7 @@ impl HostIndex {
     fn add_sorted<K: Ord + Copy>(&mut self, mut entries: Vec<(K, Entry)>, routes: &[&Route]) {
         entries.sort_by_key(|(key, _)| *key);
         for (rank, (_, entry)) in entries.into_iter().enumerate() {
-            self.entries(&routes[entry.owner].rule.host).push(Entry { rank, ..entry });
+            self.entries(&routes[entry.route_index].rule.host).push(Entry { rank, ..entry });
         }
     }
 

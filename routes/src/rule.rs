@@ -73,9 +73,9 @@ impl PathRule {
         }
     }
 
-    /// This rule with its path in the [form for matching](address::for_matching).
-    pub(crate) fn for_matching(&self) -> Self {
-        Self { path: address::for_matching(&self.path).into_owned(), kind: self.kind }
+    /// This rule with its path in the [form for matching](address::decode_for_matching).
+    pub(crate) fn decode_for_matching(&self) -> Self {
+        Self { path: address::decode_for_matching(&self.path).into_owned(), kind: self.kind }
     }
 
     /// Whether a path matches.
@@ -131,8 +131,8 @@ impl FromStr for Rule {
         let host = match host {
             "*" => HostRule::Any,
             _ => match host.strip_prefix("*.") {
-                Some(domain) => HostRule::Wildcard(name(domain).map_err(invalid)?),
-                None => HostRule::Name(name(host).map_err(invalid)?),
+                Some(domain) => HostRule::Wildcard(parse_hostname(domain).map_err(invalid)?),
+                None => HostRule::Name(parse_hostname(host).map_err(invalid)?),
             },
         };
         if path.contains(['?', '#', '*']) {
@@ -150,7 +150,7 @@ impl FromStr for Rule {
 }
 
 /// Validates a hostname, and returns it in lowercase.
-pub(crate) fn name(text: &str) -> Result<String, &'static str> {
+pub(crate) fn parse_hostname(text: &str) -> Result<String, &'static str> {
     let is_label = |label: &str| {
         let is_valid_char = |c: u8| c.is_ascii_alphanumeric() || c == b'-' || c == b'_';
         (1..=63).contains(&label.len()) && label.bytes().all(is_valid_char) && !label.starts_with('-')

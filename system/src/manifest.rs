@@ -102,10 +102,10 @@ impl Manifest {
 
     /// The total size of all files and links, excluding placeholders. A tree of size 0 is considered empty.
     pub fn bytes(&self) -> u64 {
-        self.bytes_at("")
+        self.subtree_bytes("")
     }
 
-    fn bytes_at(&self, root: &str) -> u64 {
+    fn subtree_bytes(&self, root: &str) -> u64 {
         let sizes = self.subtree(root).map(|(path, entry)| match &entry.content {
             Content::File { size, .. } if !is_placeholder(path) => *size,
             Content::Link { target } => target.len() as u64,
@@ -138,7 +138,7 @@ impl Manifest {
         let placeholders = self.entries.keys().filter(|path| is_placeholder(path)).map(|path| split(path).0);
         let roots: BTreeSet<&str> =
             base.untracked.iter().map(String::as_str).chain(placeholders).chain([""]).collect();
-        for root in roots.into_iter().filter(|root| self.bytes_at(root) == 0) {
+        for root in roots.into_iter().filter(|root| self.subtree_bytes(root) == 0) {
             let ancestors =
                 root.match_indices('/').filter_map(|(end, _)| base.entries.get_key_value(&root[..end]));
             for (path, entry) in ancestors.chain(base.subtree(root)) {

@@ -22,7 +22,7 @@ pub struct Platform {
 /// The error for a string that is not a platform.
 #[derive(Debug, thiserror::Error)]
 #[error("`{0}` is not a platform; expected for example linux/amd64 or linux/arm/v7")]
-pub struct NotAPlatform(String);
+pub struct ParsePlatformError(String);
 
 impl Platform {
     /// The platform of this machine.
@@ -73,10 +73,10 @@ fn variant_level(variant: &str) -> u32 {
 }
 
 impl FromStr for Platform {
-    type Err = NotAPlatform;
+    type Err = ParsePlatformError;
 
-    fn from_str(text: &str) -> Result<Self, NotAPlatform> {
-        let error = || NotAPlatform(text.chars().take(100).collect());
+    fn from_str(text: &str) -> Result<Self, ParsePlatformError> {
+        let error = || ParsePlatformError(text.chars().take(100).collect());
         let mut parts = text.split('/').map(str::to_ascii_lowercase);
         let mut next = || {
             let part = parts.next()?;

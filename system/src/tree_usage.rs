@@ -32,7 +32,7 @@ pub fn measure_tree(root: &Path) -> io::Result<Usage> {
 }
 
 /// A file of the tree that a process has open for writing, with the id of that process.
-pub fn open_for_writing(root: &Path) -> io::Result<Option<(PathBuf, u32)>> {
+pub fn find_file_open_for_writing(root: &Path) -> io::Result<Option<(PathBuf, u32)>> {
     let mut written = HashMap::new();
     for process in fs::read_dir("/proc")?.flatten() {
         let Some(pid) = process.file_name().to_str().and_then(|name| name.parse::<u32>().ok()) else {

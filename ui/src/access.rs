@@ -42,9 +42,9 @@ impl Access {
 
     /// All routes. Static files are open to all local users, and `private` needs the cookie. Requests must carry the
     /// peer's [`SocketAddr`] as an extension.
-    pub(super) fn guard(self, private: Router) -> Router {
+    pub(super) fn into_router(self, private: Router) -> Router {
         let access = Arc::new(self);
-        let public = page::router().route("/enter", post(enter).with_state(access.clone()));
+        let public = page::router().route("/enter", post(handle_sign_in).with_state(access.clone()));
         let authenticate = move |request: Request| {
             std::future::ready(access.check_cookie(request.headers()).map(|()| request))
         };
@@ -90,7 +90,7 @@ pub(super) async fn not_found() -> HttpError {
     HttpError::new(StatusCode::NOT_FOUND, "not found")
 }
 
-async fn enter(
+async fn handle_sign_in(
     State(access): State<Arc<Access>>,
     Extension(peer): Extension<SocketAddr>,
     token: String,

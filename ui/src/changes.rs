@@ -1,7 +1,7 @@
 //! Streams changes to a page as server-sent events, resuming after the version that the page has seen.
 
 use super::board::Cursor;
-use super::live::Live;
+use super::live::LiveView;
 use super::reply;
 use axum::extract::{Query, State};
 use axum::response::Response;
@@ -23,8 +23,8 @@ pub(super) struct Params {
     tasks: Option<u8>,
 }
 
-struct Viewer {
-    live: Arc<Live>,
+struct ChangeSubscriber {
+    live: Arc<LiveView>,
     changes: watch::Receiver<()>,
     seen: Option<Cursor>,
     with_tasks: bool,
@@ -32,7 +32,7 @@ struct Viewer {
 
 /// Sends all objects that the page has not seen, and then each change.
 pub(super) async fn stream(
-    State(live): State<Arc<Live>>,
+    State(live): State<Arc<LiveView>>,
     Query(params): Query<Params>,
     headers: HeaderMap,
 ) -> Response {
@@ -40,12 +40,12 @@ pub(super) async fn stream(
     let last_event = headers.get("last-event-id").and_then(|id| id.to_str().ok());
     let seen = last_event.or(params.after.as_deref()).and_then(|seen| seen.parse().ok());
     let with_tasks = params.tasks != Some(0);
-    let viewer = Viewer { changes: live.changes(with_tasks), live, seen, with_tasks };
+    let viewer = ChangeSubscriber { changes: live.changes(with_tasks), live, seen, with_tasks };
     let messages = unfold(viewer, |mut viewer| async move { Some((viewer.next().await?, viewer)) });
     reply::stream("text/event-stream", messages)
 }
 
-impl Viewer {
+impl ChangeSubscriber {
     /// The next message; `None` at the end. Changes are batched for a slow browser.
     async fn next(&mut self) -> Option<String> {
         loop {

@@ -61,7 +61,7 @@ impl Ui {
             return self.link.print(cx).await;
         }
         let mut client = cx.client().await?;
-        SnapshotResponses::check(&mut client).await?;
+        SnapshotResponses::require_manager(&mut client).await?;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, self.port));
         let error_context = || format!("cannot listen on {address}");
         let listener = TcpListener::bind(address).await.with_context(error_context)?;

@@ -36,23 +36,23 @@ impl From<&pb::WhoAmIResponse> for Audience {
 
 /// The board, and the notifications between its writers and readers.
 #[derive(Debug)]
-pub(super) struct Live {
+pub(super) struct LiveView {
     /// Held by the session that polls. The value is whether a page has ever asked for data.
-    turn: tokio::sync::Mutex<bool>,
+    poller_lock: tokio::sync::Mutex<bool>,
     board: Mutex<Board>,
     /// Whether a client has subscribed to tasks. The page does not, and they are most of a large cluster's objects.
     has_tasks: AtomicBool,
     /// Sent after each change of the board. Its receivers are the open pages.
     changed: watch::Sender<()>,
     /// Notified when a page is opened, and when a request waits for a snapshot.
-    wanted: Notify,
-    latest: watch::Sender<Latest>,
+    refresh_requested: Notify,
+    latest: watch::Sender<LatestSnapshot>,
     /// The user's grants, and a number that increases whenever everything fetched so far is outdated.
     epoch: Mutex<(Vec<Grant>, u64)>,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Latest {
+struct LatestSnapshot {
     snapshot: Arc<Snapshot>,
     version: u64,
     epoch: u64,
@@ -60,14 +60,14 @@ struct Latest {
     is_current: bool,
 }
 
-impl Live {
+impl LiveView {
     pub(super) fn new() -> Self {
         Self {
-            turn: Default::default(),
+            poller_lock: Default::default(),
             board: Mutex::new(Board::new(u64::from(u32::from_be_bytes(random_bytes())))),
             has_tasks: AtomicBool::new(false),
             changed: watch::Sender::new(()),
-            wanted: Notify::new(),
+            refresh_requested: Notify::new(),
             latest: watch::Sender::default(),
             epoch: Mutex::default(),
         }
@@ -78,7 +78,7 @@ impl Live {
         let (epoch, mut updates) = (self.epoch(), self.latest.subscribe());
         let mut latest = updates.borrow_and_update().clone();
         while !latest.is_current || latest.epoch < epoch {
-            self.wanted.notify_one();
+            self.refresh_requested.notify_one();
             updates.changed().await.map_err(anyhow::Error::from)?;
             latest = updates.borrow_and_update().clone();
         }
@@ -112,7 +112,7 @@ impl Live {
         }
         let changes = self.changed.subscribe();
         if self.changed.receiver_count() == 1 {
-            self.wanted.notify_one();
+            self.refresh_requested.notify_one();
         }
         changes
     }
@@ -132,10 +132,10 @@ impl Live {
         let ages = SharedResponseAge::default();
         let reader = in_all_namespaces(connection).client(Some(ages.clone()));
         loop {
-            let (mut is_wanted, events) = (self.turn.lock().await, EventFeed::default());
+            let (mut is_wanted, events) = (self.poller_lock.lock().await, EventFeed::default());
             let poll = async {
                 if !*is_wanted {
-                    self.wanted.notified().await;
+                    self.refresh_requested.notified().await;
                     *is_wanted = true;
                 }
                 self.poll(reader.clone(), &ages, &events, audience.as_ref()).await;
@@ -192,7 +192,7 @@ impl Live {
             };
             tokio::select! {
                 () = delay => {}
-                () = self.wanted.notified() => {}
+                () = self.refresh_requested.notified() => {}
             }
         }
     }
@@ -203,7 +203,7 @@ impl Live {
         if is_changed || latest.epoch != epoch {
             (latest.snapshot, latest.version) = (Arc::new(snapshot), latest.version + 1);
         }
-        let previous = self.latest.send_replace(Latest { epoch, is_current: true, ..latest });
+        let previous = self.latest.send_replace(LatestSnapshot { epoch, is_current: true, ..latest });
         // Freeing a snapshot is slow, too.
         spawn_blocking(move || drop(previous));
         if is_changed {
@@ -213,7 +213,7 @@ impl Live {
 
     fn update_board(&self) {
         let mut board = lock(&self.board);
-        let Latest { snapshot, version, .. } = self.latest.borrow().clone();
+        let LatestSnapshot { snapshot, version, .. } = self.latest.borrow().clone();
         let mut objects = objects_without_tasks(&snapshot);
         if self.has_tasks.load(Ordering::Relaxed) {
             objects.extend(snapshot.tasks.iter().map(|(id, task)| (format!("task/{id}"), to_json(task))));
@@ -251,7 +251,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_up_to_date_browser_gets_no_message() {
-        let live = Live::new();
+        let live = LiveView::new();
         let mut changes = live.changes(true);
         let (seen, _) = live.message(None, true).expect("a new page gets the whole");
         live.publish(Snapshot::unavailable("the daemon is gone"), 0);
@@ -266,7 +266,7 @@ mod tests {
 
     #[tokio::test]
     async fn tasks_are_serialized_only_once_a_client_subscribes_to_them() {
-        let (live, mut snapshot) = (Live::new(), Snapshot::unavailable("gone"));
+        let (live, mut snapshot) = (LiveView::new(), Snapshot::unavailable("gone"));
         live.publish(snapshot.clone(), 0);
         let page = live.changes(false);
         snapshot.tasks.insert("1".into(), Default::default());
@@ -280,7 +280,7 @@ mod tests {
 
     #[tokio::test]
     async fn one_session_polls_for_all_and_another_takes_over_when_it_ends() {
-        let live = Arc::new(Live::new());
+        let live = Arc::new(LiveView::new());
         let [first, second] = [(); 2].map(|()| Arc::new(AtomicBool::new(false)));
         let follow = |has_connected: Arc<AtomicBool>| {
             let connection = Connection::with_connector(Box::new(move || {

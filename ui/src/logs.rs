@@ -57,7 +57,7 @@ pub(super) async fn stream(
     }
     let is_file = params.file != 0;
     let kind = if is_file { "text/plain; charset=utf-8" } else { "application/x-ndjson" };
-    let write: fn(Result<pb::LogLine, Status>) -> String = if is_file { line_of_file } else { line };
+    let write: fn(Result<pb::LogLine, Status>) -> String = if is_file { format_text_line } else { line };
     let chunks = select_all(streams).map(write).ready_chunks(LINES_MAX).map(|lines| lines.concat());
     Ok(reply::stream(kind, chunks))
 }
@@ -99,18 +99,18 @@ pub(super) async fn search(
     let lines = connection.client(None).control.search_logs(request).await?.into_inner();
     Ok(reply::stream(
         "application/x-ndjson",
-        lines.map(line_of_search).ready_chunks(LINES_MAX).map(|lines| lines.concat()),
+        lines.map(format_search_line).ready_chunks(LINES_MAX).map(|lines| lines.concat()),
     ))
 }
 
-fn line_of_search(result: Result<pb::LogLine, Status>) -> String {
+fn format_search_line(result: Result<pb::LogLine, Status>) -> String {
     match result {
         Ok(result) => line(Ok(result)),
         Err(status) => to_json(&(0, "", "", "error", failure_from_status(&status).to_string(), false)) + "\n",
     }
 }
 
-fn line_of_file(line: Result<pb::LogLine, Status>) -> String {
+fn format_text_line(line: Result<pb::LogLine, Status>) -> String {
     match line {
         Ok(line) if line.note.is_empty() => {
             let text = String::from_utf8_lossy(&line.line);
@@ -153,7 +153,7 @@ mod tests {
             "[1795216027500.25,\"web.1\",\"0000000000001\",\"err\",\"<script>\\u001b[1m\u{fffd}\",false]\n";
         assert_eq!(line(Ok(written.clone())), wanted);
         let wanted = "2026-11-20T23:07:07.50025Z web.1 <script>\u{1b}[1m\u{fffd}\n";
-        assert_eq!(line_of_file(Ok(written)), wanted);
+        assert_eq!(format_text_line(Ok(written)), wanted);
         let report = line(Err(Status::unavailable("node n2 is gone")));
         assert_eq!(report, "[0,\"\",\"\",\"note\",\"node n2 is gone\",false]\n");
     }

@@ -12,7 +12,7 @@ use std::net::SocketAddrV4;
 pub(super) async fn is_trusted(peer: SocketAddrV4) -> bool {
     let owner = if cfg!(target_os = "linux") {
         let tables = ["/proc/net/tcp", "/proc/net/tcp6"];
-        tables.iter().find_map(|path| owner(&fs::read_to_string(path).ok()?, peer))
+        tables.iter().find_map(|path| find_socket_owner(&fs::read_to_string(path).ok()?, peer))
     } else {
         lsof::find_owner(peer).await
     };
@@ -31,7 +31,7 @@ fn trusted_uids() -> [Option<u32>; 3] {
 
 /// The UID that owns the connection with local address `from`. Each row has an index, both addresses, five other
 /// columns, and the UID.
-fn owner(table: &str, from: SocketAddrV4) -> Option<u32> {
+fn find_socket_owner(table: &str, from: SocketAddrV4) -> Option<u32> {
     // The kernel prints an IPv4 address as one hex number. In the IPv6 table, it is the end of a longer number.
     let from = format!("{:08X}:{:04X}", u32::from_ne_bytes(from.ip().octets()), from.port());
     table.lines().skip(1).find_map(|row| {
@@ -70,7 +70,7 @@ mod tests {
             row(&format!("{here}:CF08"), 1000),
             row(&format!("0000000000000000FFFF0000{here}:CF09"), 1001)
         );
-        let owner = |port| owner(&table, SocketAddrV4::new(Ipv4Addr::LOCALHOST, port));
+        let owner = |port| find_socket_owner(&table, SocketAddrV4::new(Ipv4Addr::LOCALHOST, port));
         assert_eq!((owner(0xcf08), owner(0xcf09), owner(0xcf0a)), (Some(1000), Some(1001), None));
     }
 }

@@ -41,17 +41,18 @@ impl App {
     pub(super) fn with_feed(connection: Connection, feed: Arc<Feed>) -> Self {
         let all_namespaces = in_all_namespaces(connection.clone());
         let not_found = async || HttpError::new(StatusCode::NOT_FOUND, "not found");
-        let released = |route: MethodRouter<Client>| route.route_layer(map_response(with_released_status));
+        let with_legacy_status =
+            |route: MethodRouter<Client>| route.route_layer(map_response(map_to_legacy_status));
         let router = Router::new()
-            .route("/plan", released(post(deploy::plan)))
-            .route("/apply", released(post(deploy::apply)))
-            .route("/update", released(post(updates::handle_button)))
+            .route("/plan", with_legacy_status(post(deploy::plan)))
+            .route("/apply", with_legacy_status(post(deploy::apply)))
+            .route("/update", with_legacy_status(post(updates::handle_button)))
             .with_state(connection.client(None))
             .route("/changes", get(changes::stream).with_state(feed.live.clone()))
-            .route("/history", released(get(history::usage)))
-            .route("/logs", released(get(logs::stream)))
+            .route("/history", with_legacy_status(get(history::usage)))
+            .route("/logs", with_legacy_status(get(logs::stream)))
             .route("/api/logs/search", get(logs::search).with_state(all_namespaces.clone()))
-            .route("/why", released(get(why)))
+            .route("/why", with_legacy_status(get(why)))
             .with_state(all_namespaces.client(None))
             .merge(api::router(all_namespaces, connection.selected_namespace(), feed.clone()))
             .fallback(not_found)
@@ -67,7 +68,7 @@ pub(super) fn in_all_namespaces(connection: Connection) -> Connection {
 
 /// The routes outside `/api` keep the statuses of 0.1.0: 409 for whatever the daemon rejects, and 400 for a body that is
 /// too large. There, 401 and 403 are only about the browser's session and origin.
-async fn with_released_status(mut response: Response) -> Response {
+async fn map_to_legacy_status(mut response: Response) -> Response {
     *response.status_mut() = match response.status() {
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND => StatusCode::CONFLICT,
         StatusCode::PAYLOAD_TOO_LARGE => StatusCode::BAD_REQUEST,

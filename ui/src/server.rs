@@ -22,7 +22,7 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Serves browsers until the future is dropped.
 pub(super) async fn serve(listener: TcpListener, access: Access, connection: Connection) {
     let App { router, background: _background, .. } = App::new(connection);
-    let router = access.guard(router);
+    let router = access.into_router(router);
     let mut connections = JoinSet::new();
     loop {
         while connections.try_join_next().is_some() {}

@@ -5,7 +5,7 @@ mod failure;
 mod transport;
 
 use crate::error::printable;
-use crate::storage::{Storage, StoredFile, if_found};
+use crate::storage::{Storage, StoredFile, ignore_not_found};
 use bytes::Bytes;
 use failure::Failure;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredential};
@@ -26,7 +26,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(if cfg!(test) { 1 } else { 2
 /// Retries for half a minute, which outlasts a restart of the server.
 const RETRIES_MAX: u32 = 7;
 /// For stalled requests, and for servers that are not known to work.
-const FEW_RETRIES_MAX: u32 = 2;
+const REDUCED_RETRIES_MAX: u32 = 2;
 const LISTING_PAGES_MAX: usize = 10_000;
 const LISTING_ENTRIES_MAX: usize = 4_000_000;
 
@@ -104,14 +104,14 @@ impl S3Storage {
             .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() })
             .with_http_connector(Transport { client, secrets, stall_timeout })
             .build()
-            .map_err(invalid)?;
-        let prefix = Path::parse(config.prefix).map_err(invalid)?.to_string();
+            .map_err(invalid_input)?;
+        let prefix = Path::parse(config.prefix).map_err(invalid_input)?.to_string();
         let prefix = if prefix.is_empty() { prefix } else { prefix + "/" };
         Ok(Self { bucket, prefix, is_available: AtomicBool::new(false) })
     }
 
     fn key(&self, path: &str) -> io::Result<Path> {
-        Path::parse(format!("{}{path}", self.prefix)).map_err(invalid)
+        Path::parse(format!("{}{path}", self.prefix)).map_err(invalid_input)
     }
 
     fn relative_path(&self, key: &Path) -> Option<String> {
@@ -164,7 +164,7 @@ impl S3Storage {
             };
             let retries_max = match (self.is_available.load(Ordering::Relaxed), failure.kind) {
                 (false, ErrorKind::TimedOut) => 0,
-                (false, _) | (true, ErrorKind::TimedOut) => FEW_RETRIES_MAX,
+                (false, _) | (true, ErrorKind::TimedOut) => REDUCED_RETRIES_MAX,
                 (true, _) => RETRIES_MAX,
             };
             if !failure.is_transient || retries >= retries_max {
@@ -207,7 +207,7 @@ impl Storage for S3Storage {
 
     fn remove(&self, path: &str) -> io::Result<()> {
         let key = self.key(path)?;
-        if_found(self.request(|| self.bucket.delete(&key))).map(drop)
+        ignore_not_found(self.request(|| self.bucket.delete(&key))).map(drop)
     }
 }
 
@@ -216,7 +216,7 @@ fn parse_endpoint(text: &str) -> io::Result<Url> {
     Url::parse(text)
         .ok()
         .filter(is_plain)
-        .ok_or_else(|| invalid("the S3 endpoint must be a URL like https://HOST[:PORT]"))
+        .ok_or_else(|| invalid_input("the S3 endpoint must be a URL like https://HOST[:PORT]"))
 }
 
 /// The region in `s3.REGION.PROVIDER.com`.
@@ -228,11 +228,11 @@ fn region_of(hostname: &str) -> Option<&str> {
 
 fn validate(name: &str, value: &str, is_allowed: fn(&u8) -> bool) -> io::Result<()> {
     if value.is_empty() || !value.as_bytes().iter().all(is_allowed) {
-        return Err(invalid(format!("{name} is missing or contains invalid characters")));
+        return Err(invalid_input(format!("{name} is missing or contains invalid characters")));
     }
     Ok(())
 }
 
-fn invalid(message: impl ToString) -> io::Error {
+fn invalid_input(message: impl ToString) -> io::Error {
     io::Error::new(ErrorKind::InvalidInput, printable(&message.to_string()))
 }

@@ -2,7 +2,7 @@
 
 use super::storage::{CLIENT, s3_config};
 use super::*;
-use crate::{DirectoryStorage, Pruned, S3Config, S3Storage};
+use crate::{DirectoryStorage, PruneOutcome, S3Config, S3Storage};
 use rswarm_testing::skip_optional;
 use std::fs;
 use std::net::TcpListener;
@@ -51,7 +51,7 @@ fn exercise_s3(port: u16) {
         .map(|prefix| Repository::open_or_init(connect(config(prefix)), "password").unwrap());
     let forget = [backup(&repository, &numbered(0..30)).unwrap().id];
     let trees = [numbered([1]), all_file_types()].map(|tree| (backup(&repository, &tree).unwrap().id, tree));
-    assert!(matches!(repository.prune(&forget).unwrap(), Pruned::Done { freed_bytes: 1_000_000.. }));
+    assert!(matches!(repository.prune(&forget).unwrap(), PruneOutcome::Done { freed_bytes: 1_000_000.. }));
     trees.iter().for_each(|(id, tree)| assert_restores(&repository, id, tree));
     assert_eq!(volumes.repositories().unwrap(), ["db", "db2"]);
     for (config, expected) in [

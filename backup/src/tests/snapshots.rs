@@ -2,9 +2,9 @@
 
 use super::*;
 use crate::encoding::Time;
-use crate::lock::{HOLDER, LockFile};
+use crate::lock::{LOCK_HOSTNAME, LockFile};
 use crate::storage::FileKind;
-use crate::{Error, Pruned};
+use crate::{Error, PruneOutcome};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -129,7 +129,7 @@ fn a_restore_survives_a_concurrent_repack() {
     let snapshot = backup(&repository, &numbered((0..300).step_by(3))).unwrap();
     let mut sink = |_| {
         if let Some(id) = forget.take() {
-            assert!(matches!(repository.prune(&[id])?, Pruned::Done { freed_bytes: 7_000_000.. }));
+            assert!(matches!(repository.prune(&[id])?, PruneOutcome::Done { freed_bytes: 7_000_000.. }));
         }
         Ok(())
     };
@@ -139,10 +139,10 @@ fn a_restore_survives_a_concurrent_repack() {
 #[test]
 fn locks_apply_until_they_are_stale() {
     for (hostname, exclusive, age_seconds, can_back_up, can_prune) in [
-        (HOLDER, false, 10, true, false),
-        (HOLDER, true, 10, false, false),
-        (HOLDER, true, 120, true, true),
-        (HOLDER, true, -3600, true, true),
+        (LOCK_HOSTNAME, false, 10, true, false),
+        (LOCK_HOSTNAME, true, 10, false, false),
+        (LOCK_HOSTNAME, true, 120, true, true),
+        (LOCK_HOSTNAME, true, -3600, true, true),
         ("laptop", true, 600, false, false),
         ("laptop", true, 3600, true, true),
     ] {
@@ -150,8 +150,10 @@ fn locks_apply_until_they_are_stale() {
         let time = Time::from_unix((Time::now().to_unix().0 - age_seconds, 0));
         let lock = LockFile { time, exclusive, hostname: hostname.into(), pid: 1 };
         repository.store.save(FileKind::Lock, &lock).unwrap();
-        let outcome =
-            (backup(&repository, &numbered([])).is_ok(), repository.prune(&[]).unwrap() != Pruned::Skipped);
+        let outcome = (
+            backup(&repository, &numbered([])).is_ok(),
+            repository.prune(&[]).unwrap() != PruneOutcome::Skipped,
+        );
         assert_eq!(outcome, (can_back_up, can_prune), "{hostname} {exclusive} {age_seconds}");
     }
 }
@@ -169,7 +171,7 @@ fn a_backup_refreshes_its_lock_and_stops_without_it() {
     while first.keys().any(|path| storage.read(path).is_ok()) {
         pause();
     }
-    assert_eq!(repository.prune(&[]).unwrap(), Pruned::Skipped);
+    assert_eq!(repository.prune(&[]).unwrap(), PruneOutcome::Skipped);
     storage.remove_all("locks");
     assert!(matches!(finishing.finish(), Err(Error::LockLost)));
     while writing.write(40_000, &[]).is_ok() {

@@ -123,7 +123,7 @@ impl Fleet {
             engine_version: env!("CARGO_PKG_VERSION").into(),
             ..Description::default()
         };
-        let (key_pem, csr_pem) = ca::request()?;
+        let (key_pem, csr_pem) = ca::generate_key_and_csr()?;
         let request = pb::IssueCertificateRequest {
             csr_pem,
             secret: token.secret.clone(),

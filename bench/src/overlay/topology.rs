@@ -116,7 +116,7 @@ impl TestCa {
 
     /// The configuration of `node`'s mesh.
     pub fn mesh(&self, node: &NodeId, listen: SocketAddr) -> Result<peer::Config> {
-        let (key, csr) = ca::request()?;
+        let (key, csr) = ca::generate_key_and_csr()?;
         let certificate =
             self.0.sign(&csr, node.as_str(), CLUSTER, SystemTime::now(), CERTIFICATE_LIFETIME)?;
         let credentials = tls::Credentials::new(&certificate, &self.0.cert_pem, &key)?;

@@ -188,7 +188,7 @@ fn spawn(command: &mut Command, dir: &Path, number: usize) -> Result<Child> {
 }
 
 fn issue_certificate(root: &RootCa, node: &str, dir: &Path) -> Result<()> {
-    let (key, request) = ca::request()?;
+    let (key, request) = ca::generate_key_and_csr()?;
     let cert = root.sign(&request, node, CLUSTER, SystemTime::now(), CERTIFICATE_LIFETIME)?;
     write_certificates(dir, &cert, &key, &root.cert_pem)
 }

@@ -31,7 +31,7 @@ impl Diagnostics {
     }
 
     /// Fails if anything was recorded.
-    pub fn check(&mut self) -> Result<(), Vec<Diagnostic>> {
+    pub fn fail_if_any(&mut self) -> Result<(), Vec<Diagnostic>> {
         if self.0.is_empty() { Ok(()) } else { Err(self.take()) }
     }
 }
@@ -58,8 +58,8 @@ pub fn quote(text: &str) -> String {
 }
 
 /// The message for a word that is not one of `candidates`.
-pub fn unknown(kind: &str, word: &str, candidates: &[&str]) -> String {
-    let fix = match closest(word, candidates) {
+pub fn unknown_value_message(kind: &str, word: &str, candidates: &[&str]) -> String {
+    let fix = match closest_match(word, candidates) {
         Some(other) => format!("did you mean {}?", quote(other)),
         None if candidates.is_empty() => "remove it".to_owned(),
         None => format!("use one of: {}", summarize(&candidates.join(", "))),
@@ -68,7 +68,7 @@ pub fn unknown(kind: &str, word: &str, candidates: &[&str]) -> String {
 }
 
 /// The candidate that `word` is probably a misspelling of.
-pub fn closest<'a>(word: &str, candidates: &[&'a str]) -> Option<&'a str> {
+pub fn closest_match<'a>(word: &str, candidates: &[&'a str]) -> Option<&'a str> {
     let distance_max = if word.trim_start_matches('-').len() > 4 { 2 } else { 1 };
     candidates
         .iter()

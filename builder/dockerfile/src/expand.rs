@@ -32,7 +32,7 @@ impl Variables {
     }
 
     /// Accounts for one copy of the variables.
-    pub fn charge(&self, budget: &Budget) -> Result<(), String> {
+    pub fn charge_to_budget(&self, budget: &Budget) -> Result<(), String> {
         self.entries.iter().try_for_each(|(name, value)| budget.spend(name.len() + value.len()))
     }
 }

@@ -51,7 +51,7 @@ impl Token {
 
 /// With `globstar`, `**` crosses directories.
 pub(crate) fn compile(pattern: &str, globstar: bool) -> Result<Vec<Token>, String> {
-    crate::path::check(pattern)?;
+    crate::path::validate(pattern)?;
     let invalid = |fix| format!("invalid pattern {}; {fix}", quote(pattern));
     let (mut tokens, mut chars) = (Vec::new(), pattern.chars().peekable());
     while let Some(mut c) = chars.next() {

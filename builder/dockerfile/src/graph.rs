@@ -55,7 +55,7 @@ pub type Config = Map<String, Value>;
 
 /// The result of planning.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Planned {
+pub enum PlanOutcome {
     /// The plan. The caller has supplied every image that it mentions.
     Complete(Plan),
     /// Plan again with the configurations of these images added.

@@ -28,7 +28,7 @@ pub fn relative(path: &str) -> String {
 
 pub fn absolute(directory: &str, path: &str) -> Result<String, String> {
     let path = if path.starts_with('/') { clean(path) } else { clean(&format!("/{directory}/{path}")) };
-    check(&path)?;
+    validate(&path)?;
     Ok(path)
 }
 
@@ -36,7 +36,7 @@ pub fn file_name(path: &str) -> &str {
     path.rsplit('/').find(|part| !part.is_empty()).unwrap_or_default()
 }
 
-pub fn check(path: &str) -> Result<(), String> {
+pub fn validate(path: &str) -> Result<(), String> {
     if path.len() > PATH_BYTES_MAX {
         return Err(format!("the path {} is longer than {PATH_BYTES_MAX} bytes; shorten it", quote(path)));
     }

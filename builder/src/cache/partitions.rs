@@ -14,7 +14,7 @@ use super::Cache;
 use super::prune::total_bytes;
 use crate::lock;
 
-const DIRECTORY: &str = "namespaces";
+const NAMESPACES_DIRECTORY: &str = "namespaces";
 
 pub struct Partitions {
     /// The cache of the builds whose images are shared.
@@ -25,7 +25,7 @@ pub struct Partitions {
 impl Partitions {
     pub fn open(directory: &Path, budget_bytes: Option<u64>) -> Result<Self> {
         let partitions = Self { shared: Cache::open(directory, budget_bytes)?, private: Mutex::default() };
-        for entry in fs::read_dir(directory.join(DIRECTORY)).into_iter().flatten().flatten() {
+        for entry in fs::read_dir(directory.join(NAMESPACES_DIRECTORY)).into_iter().flatten().flatten() {
             if let Some(namespace) = entry.file_name().to_str().filter(|name| is_namespace_name(name)) {
                 partitions.open_private(namespace)?;
             }
@@ -35,7 +35,7 @@ impl Partitions {
 
     pub fn open_private(&self, namespace: &str) -> Result<Arc<Cache>> {
         ensure!(is_namespace_name(namespace), "invalid namespace {namespace:?}");
-        let (mut private, parent) = (lock(&self.private), self.shared.directory.join(DIRECTORY));
+        let (mut private, parent) = (lock(&self.private), self.shared.directory.join(NAMESPACES_DIRECTORY));
         if let Some(cache) = private.get(namespace) {
             return Ok(cache.clone());
         }

@@ -25,14 +25,14 @@ enum Candidate {
 impl Cache {
     pub fn list(&self) -> pb::BuildCacheRecords {
         let index = lock(&self.index);
-        let records = index.records.iter().map(|(id, record)| describe(id, record));
-        let files = describe_files(&index, index.files_bytes, !index.active_builds.is_empty());
+        let records = index.records.iter().map(|(id, record)| record_to_proto(id, record));
+        let files = context_files_to_proto(&index, index.files_bytes, !index.active_builds.is_empty());
         pb::BuildCacheRecords { records: records.chain(files).collect(), budget_bytes: self.budget_bytes }
     }
 
     /// Prunes the cache to its budget, and saves the index.
     pub fn enforce_budget(&self) {
-        if exceeds(&lock(&self.index), self.budget_bytes) {
+        if exceeds_limits(&lock(&self.index), self.budget_bytes) {
             self.prune(&pb::PruneBuildCacheRequest { keep_bytes: self.budget_bytes, ..Default::default() });
         }
         self.save();
@@ -55,14 +55,14 @@ impl Cache {
                 Candidate::Record(id) if is_too_large || index.records.len() > RECORDS_MAX => {
                     let Some(record) = index.records.remove(&id) else { continue };
                     trash.push(self.move_to_trash(self.record_path(&id)));
-                    records.push(describe(&id, &record));
+                    records.push(record_to_proto(&id, &record));
                     bytes -= record.bytes;
                 }
                 Candidate::File(..) | Candidate::Record(_) => {}
             }
         }
         index.files_bytes -= files_bytes;
-        records.extend(describe_files(&index, files_bytes, false));
+        records.extend(context_files_to_proto(&index, files_bytes, false));
         if !records.is_empty() {
             index.save(&self.directory);
         }
@@ -139,7 +139,7 @@ pub fn total_bytes(index: &Index) -> u64 {
     index.records.values().map(|record| record.bytes).sum::<u64>() + index.files_bytes
 }
 
-fn exceeds(index: &Index, budget_bytes: u64) -> bool {
+fn exceeds_limits(index: &Index, budget_bytes: u64) -> bool {
     total_bytes(index) > budget_bytes || index.records.len() > RECORDS_MAX
 }
 
@@ -147,7 +147,7 @@ fn kind(record: &Record) -> Kind {
     if record.is_mount { Kind::CacheMount } else { Kind::Layer }
 }
 
-fn describe(id: &str, record: &Record) -> pb::BuildCacheRecord {
+fn record_to_proto(id: &str, record: &Record) -> pb::BuildCacheRecord {
     pb::BuildCacheRecord {
         id: id.into(),
         kind: kind(record).into(),
@@ -159,7 +159,7 @@ fn describe(id: &str, record: &Record) -> pb::BuildCacheRecord {
     }
 }
 
-fn describe_files(index: &Index, size_bytes: u64, in_use: bool) -> Option<pb::BuildCacheRecord> {
+fn context_files_to_proto(index: &Index, size_bytes: u64, in_use: bool) -> Option<pb::BuildCacheRecord> {
     (size_bytes > 0).then(|| pb::BuildCacheRecord {
         id: "contexts".into(),
         kind: Kind::ContextFiles.into(),

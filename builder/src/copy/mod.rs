@@ -62,7 +62,7 @@ pub fn copy<'a>(step: &StepRun<'_, 'a>, copy: &Copy) -> Result<Lease<'a>> {
             }
         }
     }
-    store(step, &target.changes, key, copy.link)
+    find_or_create_layer(step, &target.changes, key, copy.link)
 }
 
 pub fn create_workdir<'a>(step: &StepRun<'_, 'a>, path: &str, user: &str) -> Result<Lease<'a>> {
@@ -72,7 +72,7 @@ pub fn create_workdir<'a>(step: &StepRun<'_, 'a>, path: &str, user: &str) -> Res
     }
     let lower = step.rootfs.mount(step.build)?;
     let mut changes = Changes::default();
-    if let Some((_, existing)) = crate::files::follow(&lower, Path::new(path))? {
+    if let Some((_, existing)) = crate::files::follow_symlinks(&lower, Path::new(path))? {
         ensure!(existing.is_directory(), "`{path}` exists and is not a directory");
     } else {
         changes = Changes::new(
@@ -81,11 +81,11 @@ pub fn create_workdir<'a>(step: &StepRun<'_, 'a>, path: &str, user: &str) -> Res
         );
         changes.create_directories(Path::new(path))?;
     }
-    store(step, &changes, key, false)
+    find_or_create_layer(step, &changes, key, false)
 }
 
 /// Finds or creates the layer with these changes. With `is_linked`, it may have been made on top of other layers.
-fn store<'a>(
+fn find_or_create_layer<'a>(
     step: &StepRun<'_, 'a>,
     changes: &Changes,
     source_key: Key,

@@ -33,7 +33,7 @@ pub fn download<'a>(step: &StepRun<'_, 'a>, url: &str, checksum: Option<&str>) -
         (cache.temp_directory()?, cached.as_ref().and_then(|cached| cached.record().etag));
     let (path, bytes_max) =
         (directory.0.join(FILE_NAME), SizeLimits::default().layer_bytes.min(cache.available_bytes()?));
-    let report = |done_bytes, total| step.progress.transferred(done_bytes, total);
+    let report = |done_bytes, total| step.progress.report_transfer(done_bytes, total);
     let Some(response) = step.build.session.wait(crate::download::download(
         url,
         &path,

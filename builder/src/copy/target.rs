@@ -7,7 +7,7 @@ use rswarm_dockerfile::{Copy, IgnoreRules, Source, glob};
 
 use crate::build::Build;
 use crate::cache::TempPath;
-use crate::files::{Changes, Entry, Kind, Tree, archive, follow, resolve, select};
+use crate::files::{Changes, Entry, Kind, Tree, archive, follow_symlinks, resolve, select};
 use crate::stage::StepRun;
 
 pub struct Target<'s, 'a> {
@@ -47,7 +47,7 @@ impl<'s, 'a> Target<'s, 'a> {
                 self.add_with_parents(tree, &path, select::pivot_depth(pattern), &unfollowed, entry)?;
                 continue;
             }
-            match follow(tree, &unfollowed)? {
+            match follow_symlinks(tree, &unfollowed)? {
                 Some((from, entry)) if entry.is_directory() => self.add_directory(tree, &from)?,
                 Some((_, entry)) => self.add_file(&path, entry, unpack)?,
                 None if glob::has_wildcards(pattern) => self.add_file(&path, entry, false)?,
@@ -131,7 +131,7 @@ impl<'s, 'a> Target<'s, 'a> {
         let parents: Vec<&Path> = path.ancestors().take(relative_path.iter().count()).skip(1).collect();
         for parent in parents.into_iter().rev() {
             let to = self.changes.resolve(&self.path.join(relative(parent)))?;
-            if let (None, Some((_, entry))) = (self.changes.get(&to)?, follow(tree, parent)?) {
+            if let (None, Some((_, entry))) = (self.changes.get(&to)?, follow_symlinks(tree, parent)?) {
                 self.changes.add(&to, entry)?;
             }
         }

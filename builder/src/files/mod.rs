@@ -150,7 +150,7 @@ pub fn resolve(get: &dyn Fn(&Path) -> Result<Option<Entry>>, path: &Path) -> Res
 }
 
 /// The entry that a path leads to, and its path without symlinks.
-pub fn follow(tree: &dyn Tree, path: &Path) -> Result<Option<(PathBuf, Entry)>> {
+pub fn follow_symlinks(tree: &dyn Tree, path: &Path) -> Result<Option<(PathBuf, Entry)>> {
     let resolved = resolve(&|path| tree.get(path), path)?;
     Ok(tree.get(&resolved)?.map(|entry| (resolved, entry)))
 }

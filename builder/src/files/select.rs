@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Result, ensure};
 use rswarm_dockerfile::glob;
 
-use super::{ENTRIES_MAX, Tree, follow};
+use super::{ENTRIES_MAX, Tree, follow_symlinks};
 
 /// Expands wildcards. The paths may contain symlinks, and need not exist. With `is_recursive`, `**` matches any number
 /// of directories.
@@ -19,7 +19,9 @@ pub fn expand(tree: &dyn Tree, pattern: &str, is_recursive: bool) -> Result<BTre
                 matches.insert(path.join(part));
                 continue;
             }
-            let Some((directory, _)) = follow(tree, &path)?.filter(|(_, entry)| entry.is_directory()) else {
+            let Some((directory, _)) =
+                follow_symlinks(tree, &path)?.filter(|(_, entry)| entry.is_directory())
+            else {
                 continue;
             };
             let names = tree.names(&directory)?;

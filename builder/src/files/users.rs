@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result};
 
-use super::{Entry, Kind, Tree, follow};
+use super::{Entry, Kind, Tree, follow_symlinks};
 use crate::cache::Cache;
 
 const FILE_BYTES_MAX: u64 = 10 << 20;
@@ -25,7 +25,7 @@ fn find_ids(cache: &Cache, tree: &dyn Tree, kind: &str, file: &str, name: &str) 
         return Ok((id, id));
     }
     let mut content = Vec::new();
-    if let Some((_, Entry { kind: Kind::File { data, .. }, .. })) = follow(tree, Path::new(file))? {
+    if let Some((_, Entry { kind: Kind::File { data, .. }, .. })) = follow_symlinks(tree, Path::new(file))? {
         data.open(cache)?.take(FILE_BYTES_MAX).read_to_end(&mut content)?;
     }
     let found = String::from_utf8_lossy(&content).lines().find_map(|line| {

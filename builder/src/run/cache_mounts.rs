@@ -11,7 +11,7 @@ use rswarm_dockerfile::{Mount, Permissions, Run, Sharing, Source};
 use rswarm_system::tree_usage::measure_tree;
 use rswarm_system::wall_clock::now_ms;
 
-use super::mounts::{MOUNTED_NAME, bind, copy_source, source_key};
+use super::mounts::{MOUNT_SOURCE_NAME, bind, copy_source, source_key};
 use crate::cache::{Key, Lease};
 use crate::stage::StepRun;
 
@@ -21,7 +21,7 @@ pub struct CacheMount<'a> {
 }
 
 /// One cache, which a step may mount several times.
-struct Wanted<'s> {
+struct CacheMountSpec<'s> {
     id: &'s str,
     from: &'s Source,
     source: &'s str,
@@ -43,19 +43,25 @@ pub fn acquire<'a>(
             continue;
         };
         let key = Key::of(&("cache mount", id, permissions, source_key(step.build, from, source)?));
-        let wanted =
-            Wanted { id, from, source, sharing: *sharing, permissions: *permissions, targets: Vec::new() };
-        caches.entry(key).or_insert(wanted).targets.push((target, *readonly));
+        let spec = CacheMountSpec {
+            id,
+            from,
+            source,
+            sharing: *sharing,
+            permissions: *permissions,
+            targets: Vec::new(),
+        };
+        caches.entry(key).or_insert(spec).targets.push((target, *readonly));
     }
     let mut mounts = Vec::new();
-    for (key, wanted) in caches {
-        let (key, guard) = lock(step, key, &wanted)?;
-        let record = find_or_create(step, key, &wanted)?;
+    for (key, spec) in caches {
+        let (key, guard) = lock(step, key, &spec)?;
+        let record = find_or_create(step, key, &spec)?;
         record.update(|record| (record.is_mount, record.is_synced, record.ran_ms) = (true, false, now_ms()));
-        let source = record.directory().join(MOUNTED_NAME);
+        let source = record.directory().join(MOUNT_SOURCE_NAME);
         request
             .mounts
-            .extend(wanted.targets.iter().map(|(target, readonly)| bind(source.clone(), target, *readonly)));
+            .extend(spec.targets.iter().map(|(target, readonly)| bind(source.clone(), target, *readonly)));
         mounts.push(CacheMount { record, _guard: guard });
     }
     if !mounts.is_empty() {
@@ -65,12 +71,12 @@ pub fn acquire<'a>(
 }
 
 /// Returns the key of the instance that was locked, and the lock's guard.
-fn lock(step: &StepRun, mut key: Key, wanted: &Wanted) -> Result<(Key, Box<dyn Any>)> {
+fn lock(step: &StepRun, mut key: Key, spec: &CacheMountSpec) -> Result<(Key, Box<dyn Any>)> {
     let session = step.build.session;
-    let report = || step.progress.report_waiting(&format!("waiting for the cache mount {}", wanted.id));
+    let report = || step.progress.report_waiting(&format!("waiting for the cache mount {}", spec.id));
     loop {
         let lock = step.build.cache.lock_for(&key);
-        if wanted.sharing == Sharing::Shared {
+        if spec.sharing == Sharing::Shared {
             if lock.try_read().is_err() {
                 report();
             }
@@ -78,7 +84,7 @@ fn lock(step: &StepRun, mut key: Key, wanted: &Wanted) -> Result<(Key, Box<dyn A
         }
         match lock.clone().try_write_owned() {
             Ok(guard) => return Ok((key, Box::new(guard))),
-            Err(_) if wanted.sharing == Sharing::Private => key = Key::of(&("next instance", key)),
+            Err(_) if spec.sharing == Sharing::Private => key = Key::of(&("next instance", key)),
             Err(_) => {
                 report();
                 return Ok((key, Box::new(session.wait(lock.write_owned())?)));
@@ -87,23 +93,23 @@ fn lock(step: &StepRun, mut key: Key, wanted: &Wanted) -> Result<(Key, Box<dyn A
     }
 }
 
-fn find_or_create<'a>(step: &StepRun<'_, 'a>, key: Key, wanted: &Wanted) -> Result<Lease<'a>> {
+fn find_or_create<'a>(step: &StepRun<'_, 'a>, key: Key, spec: &CacheMountSpec) -> Result<Lease<'a>> {
     let build = step.build;
     let _creating = build.session.wait(build.cache.lock_for(&Key::of(&("create", &key))).write_owned())?;
     if let Some(record) = build.cache.find(&key) {
         return Ok(record);
     }
-    let directory = if *wanted.from == Source::Scratch {
+    let directory = if *spec.from == Source::Scratch {
         let directory = build.cache.temp_directory()?;
-        let (path, Permissions { uid, gid, mode }) = (directory.0.join(MOUNTED_NAME), wanted.permissions);
+        let (path, Permissions { uid, gid, mode }) = (directory.0.join(MOUNT_SOURCE_NAME), spec.permissions);
         fs::create_dir(&path)?;
         chown(&path, Some(uid), Some(gid))?;
         fs::set_permissions(&path, fs::Permissions::from_mode(mode))?;
         directory
     } else {
-        copy_source(build, wanted.from, wanted.source)?
+        copy_source(build, spec.from, spec.source)?
     };
-    let record = build.cache.insert(&directory, &format!("cache mount {:.200}", wanted.id), &key)?;
+    let record = build.cache.insert(&directory, &format!("cache mount {:.200}", spec.id), &key)?;
     record.add_keys(&[key]);
     Ok(record)
 }

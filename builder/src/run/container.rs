@@ -18,7 +18,7 @@ use crate::progress::Progress;
 use crate::{ID_PREFIX, random_id};
 
 /// The shim kills the step this long after the daemon has died.
-const LEASE: Duration = Duration::from_secs(30);
+const LEASE_DURATION: Duration = Duration::from_secs(30);
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A container that is killed and removed when this is dropped.
@@ -33,7 +33,8 @@ impl<'s, 'a> Container<'s, 'a> {
         build.cache.check_space(0)?;
         let container =
             Self { build, executor: &build.builder.executor, id: format!("{ID_PREFIX}{}", random_id()) };
-        let request = ContainerRequest { id: container.id.clone(), lease_duration: Some(LEASE), ..request };
+        let request =
+            ContainerRequest { id: container.id.clone(), lease_duration: Some(LEASE_DURATION), ..request };
         match build.session.runtime.block_on(container.executor.create(request)) {
             Err(Error::Invalid { reason, .. }) => anyhow::bail!(reason),
             created => created?,
@@ -88,7 +89,7 @@ impl<'s, 'a> Container<'s, 'a> {
             loop {
                 tokio::time::sleep(CHECK_INTERVAL).await;
                 self.build.cache.check_space(0)?;
-                let until = rswarm_shim::protocol::boot_time_ms() + LEASE.as_millis() as u64;
+                let until = rswarm_shim::protocol::boot_time_ms() + LEASE_DURATION.as_millis() as u64;
                 // This fails once the container has exited, which `work` notices.
                 let _ = self.executor.extend_lease(&self.id, until).await;
             }

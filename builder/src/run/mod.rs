@@ -31,7 +31,7 @@ const CPU_WEIGHT: u16 = 20;
 /// A node that runs out of memory kills steps before services.
 const OOM_SCORE_ADJ: i32 = 1000;
 /// A step that took this long is recorded at once, in case the daemon stops before the build ends.
-const SLOW_STEP: Duration = Duration::from_secs(1);
+const SLOW_STEP_THRESHOLD: Duration = Duration::from_secs(1);
 
 /// Returns the step's layer, and the key of everything that it read.
 pub fn run<'a>(step: &StepRun<'_, 'a>, run: &Run) -> Result<(Lease<'a>, Key)> {
@@ -77,12 +77,12 @@ pub fn run<'a>(step: &StepRun<'_, 'a>, run: &Run) -> Result<(Lease<'a>, Key)> {
         }
         return Err(error);
     }
-    let layer = store(step, &container.into_layer()?)?;
+    let layer = store_layer(step, &container.into_layer()?)?;
     layer.add_keys(&[key.clone(), step.position_key()]);
     if let Some((egress, network)) = network {
         lock(&build.idle_networks).entry(egress).or_default().push(network);
     }
-    if started.elapsed() > SLOW_STEP {
+    if started.elapsed() > SLOW_STEP_THRESHOLD {
         build.cache.save();
     }
     Ok((layer, key))
@@ -90,7 +90,7 @@ pub fn run<'a>(step: &StepRun<'_, 'a>, run: &Run) -> Result<(Lease<'a>, Key)> {
 
 /// Adds a layer to the cache. If the step produced the same files last time, the old layer is used instead, so that the
 /// image keeps its digest.
-fn store<'a>(step: &StepRun<'_, 'a>, layer: &TempPath) -> Result<Lease<'a>> {
+fn store_layer<'a>(step: &StepRun<'_, 'a>, layer: &TempPath) -> Result<Lease<'a>> {
     let (cache, images) = (step.build.cache, &step.build.builder.images);
     if let Some(previous) = cache.find(&step.position_key())
         // The same files can take a few blocks more or less.

@@ -13,12 +13,12 @@ use super::cache_mounts::{self, CacheMount};
 use crate::build::Build;
 use crate::cache::{Key, TempPath};
 use crate::copy::describe_missing;
-use crate::files::{Changes, Kind, Tree, follow};
+use crate::files::{Changes, Kind, Tree, follow_symlinks};
 use crate::session::Request;
 use crate::stage::{Files, StepRun};
 
 /// The name of the file or directory that is mounted, in the directory that holds it.
-pub const MOUNTED_NAME: &str = "mounted";
+pub const MOUNT_SOURCE_NAME: &str = "mounted";
 
 /// What must exist while the step runs.
 #[derive(Default)]
@@ -44,7 +44,9 @@ pub fn input_keys(build: &Build, run: &Run) -> Result<Vec<Key>> {
 
 pub fn source_key(build: &Build, from: &Source, source: &str) -> Result<Key> {
     match Files::of(build, from)? {
-        Files::Context(context) => select(build, &*context.listing, from, source)?.content_key(),
+        Files::Context(context) => {
+            collect_source_files(build, &*context.listing, from, source)?.content_key()
+        }
         Files::Layers(rootfs) => Ok(Key::of(&(rootfs.layers_key, source))),
     }
 }
@@ -52,17 +54,23 @@ pub fn source_key(build: &Build, from: &Source, source: &str) -> Result<Key> {
 /// Copies the source of a mount, so that writes are discarded and the timestamps are the current ones.
 pub fn copy_source(build: &Build, from: &Source, source: &str) -> Result<TempPath> {
     let tree = Files::of(build, from)?.open(build)?;
-    select(build, &*tree, from, source)?.write(build.cache, &|| build.session.check_canceled())
+    collect_source_files(build, &*tree, from, source)?.write(build.cache, &|| build.session.check_canceled())
 }
 
-fn select(build: &Build, tree: &dyn Tree, from: &Source, source: &str) -> Result<Changes<'static>> {
+fn collect_source_files(
+    build: &Build,
+    tree: &dyn Tree,
+    from: &Source,
+    source: &str,
+) -> Result<Changes<'static>> {
     let (path, entry) =
-        follow(tree, Path::new(source))?.with_context(|| describe_missing(build, from, source))?;
+        follow_symlinks(tree, Path::new(source))?.with_context(|| describe_missing(build, from, source))?;
     ensure!(
         matches!(entry.kind, Kind::Directory | Kind::File { .. }),
         "`{source}` is not a file or a directory"
     );
-    let (mut changes, is_directory, to) = (Changes::default(), entry.is_directory(), Path::new(MOUNTED_NAME));
+    let (mut changes, is_directory, to) =
+        (Changes::default(), entry.is_directory(), Path::new(MOUNT_SOURCE_NAME));
     changes.add(to, entry)?;
     if is_directory {
         changes.add_children(tree, &path, to, &IgnoreRules::default(), Path::new(""))?;
@@ -84,7 +92,7 @@ impl<'a> Mounts<'a> {
             Mount::Cache { .. } => {}
             Mount::Bind { target, from, source, writable } => {
                 let copy = copy_source(build, from, source)?;
-                request.mounts.push(bind(copy.0.join(MOUNTED_NAME), target, !writable));
+                request.mounts.push(bind(copy.0.join(MOUNT_SOURCE_NAME), target, !writable));
                 self.copies.push(copy);
             }
             Mount::Tmpfs { target, size_bytes } => {

@@ -111,7 +111,7 @@ async fn claim_subnet(
             continue;
         }
         match links.create_veth(&name, MTU, HOST_PORT, switch_namespace).await {
-            Err(error) if error.is_present() => continue,
+            Err(error) if error.already_exists() => continue,
             claimed => claimed?,
         }
         links.ensure_address(&name, subnet.host().into(), 24).await?;

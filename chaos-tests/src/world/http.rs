@@ -8,7 +8,7 @@ use super::rng::Rng;
 use super::{Event, InjectedBug, Options, World};
 use crate::invariants::has_gateway;
 use rswarm_control::admission::{ContentSpec, NodeUpdate, Request};
-use rswarm_control::certificates::dns::WRITER_LABEL;
+use rswarm_control::certificates::dns::SOLVER_LABEL;
 use rswarm_control::model::{
     ACME_LABEL, Acme, AddressBlock, ContainerSpec, ContentKind, HTTP_LABEL, HttpRoute, Labels, NodeStatus,
     RedactedBytes, ServiceSpec, Settings,
@@ -134,7 +134,7 @@ impl World {
     pub(super) fn import(&self, payload: PayloadId) -> Option<Request> {
         let (bytes, (token, name)) = (&self.log.committed_state.payload(payload)?.bytes.0, TOKEN);
         if **bytes == *token.as_bytes() {
-            let labels = Labels::from([(WRITER_LABEL.to_owned(), "cloudflare".to_owned())]);
+            let labels = Labels::from([(SOLVER_LABEL.to_owned(), "cloudflare".to_owned())]);
             let (kind, name) = (ContentKind::Secret, name.to_owned());
             let secret = ContentSpec { kind, name, labels, template: false, payload };
             return Some(Request::CreateContent(secret));

@@ -621,7 +621,7 @@ fn is_change(state: &State, report: &Report) -> bool {
 /// A copy of the state that allows each update one failure more than requested.
 fn allow_one_more_failure(state: &State) -> State {
     let moves = |service: &rswarm_control::model::Service| {
-        service.update_status.as_ref().is_some_and(|status| status.state.is_moving())
+        service.update_status.as_ref().is_some_and(|status| status.state.is_in_progress())
     };
     if !state.services().any(|service| moves(service)) {
         return state.clone();

@@ -679,7 +679,7 @@ impl World {
             return Some((invariants::CONVERGES_IN_TIME, format!("{} is {}", task.name(), task.observed)));
         }
         let is_moving = |service: &rswarm_control::model::Service| {
-            service.update_status.as_ref().is_some_and(|status| status.state.is_moving())
+            service.update_status.as_ref().is_some_and(|status| status.state.is_in_progress())
         };
         // An update without a deadline may wait forever for capacity, and so may the updates after it.
         let has_waiting_task =

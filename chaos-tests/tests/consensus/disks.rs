@@ -146,7 +146,7 @@ fn a_leader_with_a_full_disk_steps_down_and_catches_up_once_space_is_freed() {
         let next = scenario.leader().await;
         assert_ne!(next, full, "the leader did not change");
         for id in (1..=3).filter(|id| *id != full) {
-            let known = scenario.log(id).full_members();
+            let known = scenario.log(id).members_with_full_disk();
             assert_eq!(
                 known.into_iter().map(|id| id.0).collect::<Vec<_>>(),
                 [full],
@@ -160,7 +160,7 @@ fn a_leader_with_a_full_disk_steps_down_and_catches_up_once_space_is_freed() {
         scenario.write(Duration::from_secs(5)).await;
         scenario.wait_for_replication().await;
         assert_eq!(scenario.term(), term, "the recovered manager caused an election");
-        assert!(scenario.log(next).full_members().is_empty());
+        assert!(scenario.log(next).members_with_full_disk().is_empty());
         scenario.shut_down().await;
     });
 }

@@ -86,11 +86,17 @@ impl Login {
     }
 
     fn context_name(&self, address: &DaemonAddress) -> Result<String> {
-        Ok(match (&self.name, ContextFile::load()?.names_of(address).as_slice(), self.address.host()) {
-            (Some(name), _, _) | (None, [name], _) => name.clone(),
-            (None, _, host) if docker::validate_name(host).is_ok() => host.to_owned(),
-            (None, _, host) => format!("host-{}", host.replace(':', "-")),
-        })
+        Ok(
+            match (
+                &self.name,
+                ContextFile::load()?.names_with_address(address).as_slice(),
+                self.address.host(),
+            ) {
+                (Some(name), _, _) | (None, [name], _) => name.clone(),
+                (None, _, host) if docker::validate_name(host).is_ok() => host.to_owned(),
+                (None, _, host) => format!("host-{}", host.replace(':', "-")),
+            },
+        )
     }
 
     async fn obtain_credentials(&self, cx: &mut Context, context: &str) -> Result<Credentials> {
@@ -104,10 +110,10 @@ impl Login {
         };
         let (ca_hash, response) = if self.oidc || self.device || self.ca_hash.is_some() {
             let ca_hash = self.pinned_hash(context)?;
-            let flow = oidc::Flow { address: &self.address, ca_hash: &ca_hash, request };
+            let flow = oidc::OidcFlow { address: &self.address, ca_hash: &ca_hash, request };
             let response = match self.device {
-                true => flow.with_device_code(cx).await?,
-                false => flow.with_browser(cx, !self.no_open).await?,
+                true => flow.log_in_with_device_code(cx).await?,
+                false => flow.log_in_with_browser(cx, !self.no_open).await?,
             };
             (ca_hash, response)
         } else {

@@ -22,14 +22,18 @@ const CONNECTIONS_MAX: usize = 32;
 /// RFC 8628, section 3.5.
 const SLOW_DOWN_STEP: Duration = Duration::from_secs(5);
 
-pub(super) struct Flow<'a> {
+pub(super) struct OidcFlow<'a> {
     pub address: &'a ApiAddress,
     pub ca_hash: &'a str,
     pub request: pb::LogInRequest,
 }
 
-impl Flow<'_> {
-    pub async fn with_browser(mut self, cx: &mut Context, opens_browser: bool) -> Result<pb::LogInResponse> {
+impl OidcFlow<'_> {
+    pub async fn log_in_with_browser(
+        mut self,
+        cx: &mut Context,
+        opens_browser: bool,
+    ) -> Result<pb::LogInResponse> {
         let listener =
             TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.context("cannot listen on 127.0.0.1")?;
         self.request.redirect_uri = format!("http://{}/callback", listener.local_addr()?);
@@ -45,7 +49,7 @@ impl Flow<'_> {
         self.log_in(Credential::AuthorizationCode(code?)).await
     }
 
-    pub async fn with_device_code(mut self, cx: &mut Context) -> Result<pb::LogInResponse> {
+    pub async fn log_in_with_device_code(mut self, cx: &mut Context) -> Result<pb::LogInResponse> {
         let started = self.start(None).await?;
         writeln!(
             cx.err,

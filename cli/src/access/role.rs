@@ -94,13 +94,13 @@ impl RoleCommand {
             grant: Some((&grant).into()),
         };
         let request = pb::RoleRequest { binding: Some(binding.clone()), force };
-        let (changed, takes_effect) = match is_grant {
+        let (changed, adverb) = match is_grant {
             true => (client.accounts.grant_role(request).await, "now"),
             false => (client.accounts.revoke_role(request).await, "no longer"),
         };
         cx.print_warnings(&changed.into_message().context("cannot change the role")?.warnings)?;
         let (kind, name) = subject(&binding);
-        Ok(writeln!(cx.out, "The {kind} {name} is {takes_effect} {}.", describe_grant(&grant))?)
+        Ok(writeln!(cx.out, "The {kind} {name} is {adverb} {}.", describe_grant(&grant))?)
     }
 }
 

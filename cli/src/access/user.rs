@@ -50,7 +50,7 @@ pub enum UserCommand {
         format: Option<String>,
     },
     /// Deny users all access, and close their connections
-    Disable(Lockout),
+    Disable(RevokeAccessArgs),
     /// Restore the access of disabled users
     Enable {
         /// Names of the users
@@ -67,11 +67,11 @@ pub enum UserCommand {
     },
     /// Remove users and their grants
     #[command(visible_alias = "remove")]
-    Rm(Lockout),
+    Rm(RevokeAccessArgs),
 }
 
 #[derive(Debug, clap::Args)]
-pub struct Lockout {
+pub struct RevokeAccessArgs {
     /// Names of the users
     #[arg(required = true, value_name = "USER_NAME")]
     names: Vec<String>,
@@ -107,13 +107,13 @@ impl UserCommand {
                 let users: Vec<Value> = users.iter().map(user_value).collect::<Result<_>>()?;
                 cx.print(&inspect::print(&users, format.as_deref())?)
             }
-            Self::Disable(Lockout { names, force }) => {
+            Self::Disable(RevokeAccessArgs { names, force }) => {
                 change_each(cx, &names, force, async |user| client.accounts.disable_user(user).await).await
             }
             Self::Enable { names } => {
                 change_each(cx, &names, false, async |user| client.accounts.enable_user(user).await).await
             }
-            Self::Rm(Lockout { names, force }) => {
+            Self::Rm(RevokeAccessArgs { names, force }) => {
                 change_each(cx, &names, force, async |user| client.accounts.remove_user(user).await).await
             }
         }

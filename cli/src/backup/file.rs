@@ -10,7 +10,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 /// Maximum number of bytes read from a passphrase or recovery key file.
-const SECRET_MAX: u64 = 64 << 10;
+const SECRET_FILE_BYTES_MAX: u64 = 64 << 10;
 
 /// Writes a backup. A failed one leaves no partial file and preserves any existing file of the same name.
 pub(super) async fn back_up(cx: &mut Context, output: &Path, passphrase_file: Option<&Path>) -> Result<()> {
@@ -67,7 +67,7 @@ fn render(summary: &pb::BackupDone, bytes: u64, destination: &str, key: Option<&
 pub fn read_secret_file(path: &Path) -> Result<String> {
     let read = || {
         let mut text = String::new();
-        File::open(path)?.take(SECRET_MAX).read_to_string(&mut text)?;
+        File::open(path)?.take(SECRET_FILE_BYTES_MAX).read_to_string(&mut text)?;
         Ok::<_, std::io::Error>(text)
     };
     let text = read().with_context(|| format!("cannot read {}", path.display()))?;

@@ -27,8 +27,9 @@ pub struct InspectOptions {
 impl InspectOptions {
     pub async fn print(self, cx: &mut Context, volumes: &[String]) -> Result<()> {
         let all = cx.client().await?.backup_policies().await?.policies;
-        let find =
-            |volume: &String| all.iter().find(|it| it.volume == *volume).ok_or_else(|| no_policy(volume));
+        let find = |volume: &String| {
+            all.iter().find(|it| it.volume == *volume).ok_or_else(|| missing_policy_error(volume))
+        };
         let policies = volumes.iter().map(find).collect::<Result<Vec<_>, _>>()?;
         if self.pretty {
             return cx.print(
@@ -99,7 +100,7 @@ pub(super) async fn find(client: &mut Client, volume: &str) -> Result<Option<Bac
     Ok(client.backup_policies().await?.policies.into_iter().find(|policy| policy.volume == volume))
 }
 
-fn no_policy(volume: &str) -> Failure {
+fn missing_policy_error(volume: &str) -> Failure {
     Failure::general(format!("{} has no backup policy", text::subject(volume)))
         .with_help(format!("create one with `{} --to DESTINATION`", command("set", volume)))
 }

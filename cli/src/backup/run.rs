@@ -2,7 +2,7 @@
 
 use super::text::{command, format_stored, label, subject};
 use crate::output::units::format_duration;
-use crate::waiting::{Retries, Waiting};
+use crate::waiting::{RetryTimer, Waiting};
 use crate::{Client, Context, Failure, pb};
 use anyhow::{Context as _, Result};
 use pb::backup_event::What;
@@ -14,20 +14,22 @@ use std::time::{Duration, Instant};
 use tonic::{Code, Status};
 
 /// How often a backup that waits for its turn tries to start.
-const START_INTERVAL: Duration = Duration::from_millis(500);
+const START_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Backs up a volume or the cluster, and fails unless every destination has the snapshot.
 pub async fn run(cx: &mut Context, volume: &str, waiting: &Waiting) -> Result<()> {
     let mut client = cx.client().await?;
     let started_at = Instant::now();
-    let started =
-        waiting.limit(start(cx, &mut client, volume), "the backup was still waiting to start").await;
+    let started = waiting
+        .run_with_timeout(start(cx, &mut client, volume), "the backup was still waiting to start")
+        .await;
     let run = started.with_context(|| format!("cannot back up {}", subject(volume)))?;
     if waiting.detach {
         return Ok(writeln!(cx.out, "{}", label(volume))?);
     }
     let help = format!("the backup continues; stop it with `{}`", command("cancel", volume));
-    let result = waiting.limit_since(started_at, watch(cx, &mut client, volume, run), &help).await?;
+    let result =
+        waiting.run_with_timeout_since(started_at, watch(cx, &mut client, volume, run), &help).await?;
     for stored in &result.stored {
         writeln!(cx.out, "Stored snapshot {}.", format_stored(stored))?;
     }
@@ -63,13 +65,13 @@ async fn start(cx: &mut Context, client: &mut Client, volume: &str) -> Result<u6
                 return Ok(started.map_err(Failure::from)?.into_inner().run);
             }
         }
-        tokio::time::sleep(START_INTERVAL).await;
+        tokio::time::sleep(START_RETRY_INTERVAL).await;
     }
 }
 
 /// Shows the progress of a run until it has a result, and reconnects after a leader change.
 async fn watch(cx: &mut Context, client: &mut Client, volume: &str, run: u64) -> Result<BackupResult> {
-    let (mut display, mut retries) = (cx.new_progress(), Retries::default());
+    let (mut display, mut retries) = (cx.new_progress(), RetryTimer::default());
     loop {
         let status =
             match client.backups.watch_backup(pb::WatchBackupRequest { volume: volume.into(), run }).await {
@@ -80,7 +82,7 @@ async fn watch(cx: &mut Context, client: &mut Client, volume: &str, run: u64) ->
                         Ok(None) => break Status::unavailable("the daemon closed the connection"),
                         Err(status) => break status,
                     };
-                    retries = Retries::default();
+                    retries = RetryTimer::default();
                     match event.what {
                         Some(What::Progress(progress)) => {
                             display.show_backup(&mut cx.err, label(volume), &progress)?

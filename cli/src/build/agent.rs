@@ -14,7 +14,7 @@ use tokio::net::UnixStream;
 const MESSAGE_BYTES_MAX: u32 = 256 << 10;
 const CONNECTIONS_MAX: usize = 128;
 /// The starts of `REQUEST_IDENTITIES`, `SIGN_REQUEST`, and the extension that destination-restricted keys need.
-const ALLOWED: [&[u8]; 3] = [&[11], &[13], b"\x1b\0\0\0\x18session-bind@openssh.com"];
+const ALLOWED_MESSAGE_PREFIXES: [&[u8]; 3] = [&[11], &[13], b"\x1b\0\0\0\x18session-bind@openssh.com"];
 const SSH_AGENT_FAILURE: &[u8] = &[5];
 
 #[derive(Default)]
@@ -52,7 +52,7 @@ impl Agents {
         let pb::BuildAgentRequest { ssh_id, connection, message } = request;
         let socket =
             self.sockets.get(&ssh_id).with_context(|| format!("pass `--ssh {ssh_id}` to forward it"))?;
-        if !message.is_empty() && !ALLOWED.iter().any(|start| message.starts_with(start)) {
+        if !message.is_empty() && !ALLOWED_MESSAGE_PREFIXES.iter().any(|start| message.starts_with(start)) {
             return Ok(Some(SSH_AGENT_FAILURE.into()));
         }
         let key = (ssh_id, connection);

@@ -18,7 +18,7 @@ const OUTPUT_BYTES_MAX: u64 = 16 << 10;
 const SETTINGS: &str = "core.autocrlf=false core.eol=lf core.hooksPath=/dev/null core.fsmonitor=false \
     core.logAllRefUpdates=false gc.auto=0 maintenance.auto=false http.lowSpeedLimit=1 http.lowSpeedTime=300";
 /// The variables that a Dockerfile's checkout inherits, in upper or lower case.
-const INHERITED: &str = "PATH HTTP_PROXY HTTPS_PROXY ALL_PROXY NO_PROXY SSL_CERT_FILE SSL_CERT_DIR GIT_SSL_CAINFO \
+const INHERITED_VARIABLES: &str = "PATH HTTP_PROXY HTTPS_PROXY ALL_PROXY NO_PROXY SSL_CERT_FILE SSL_CERT_DIR GIT_SSL_CAINFO \
     GIT_SSL_CAPATH GIT_EXEC_PATH";
 /// In a Git hook, these variables point at the user's own repository.
 const REPOSITORY_VARIABLES: &str = "GIT_DIR GIT_WORK_TREE GIT_INDEX_FILE GIT_COMMON_DIR GIT_OBJECT_DIRECTORY \
@@ -137,14 +137,15 @@ impl GitSource<'_> {
             .context("cannot run `git`, which Git sources need on this machine")?;
         let leader = child.id().filter(|_| matches!(self.origin, Origin::Dockerfile { .. }));
         let mut group = ProcessGroup(leader.and_then(|id| Pid::from_raw(id.cast_signed())));
-        let (output, errors) = tokio::join!(read_start(child.stdout.take()), read_start(child.stderr.take()));
+        let (output, errors) =
+            tokio::join!(read_truncated(child.stdout.take()), read_truncated(child.stderr.take()));
         let status = child.wait().await?;
         group.0 = None;
         if status.success() {
             return Ok(output);
         }
         let errors =
-            self.login().iter().fold(errors, |text, (private, public)| text.replace(private, public));
+            self.base_url_pair().iter().fold(errors, |text, (private, public)| text.replace(private, public));
         let lines =
             errors.lines().filter(|line| !line.is_empty()).map(|line| line.trim_start_matches("fatal: "));
         bail!("git {} failed ({status}): {}", args[0], lines.collect::<Vec<_>>().join("\n  "))
@@ -159,7 +160,7 @@ impl GitSource<'_> {
         }
         if let Origin::Dockerfile { agent } = self.origin {
             let inherited = std::env::vars_os()
-                .filter(|(name, _)| INHERITED.split(' ').any(|it| name.eq_ignore_ascii_case(it)));
+                .filter(|(name, _)| INHERITED_VARIABLES.split(' ').any(|it| name.eq_ignore_ascii_case(it)));
             git.process_group(0)
                 .env_clear()
                 .envs(inherited)
@@ -177,7 +178,7 @@ impl GitSource<'_> {
             ]);
         }
         // A password in the URL must not be stored in `.git`, which can end up in the image.
-        if let Some((private, public)) = self.login() {
+        if let Some((private, public)) = self.base_url_pair() {
             git.env("GIT_CONFIG_COUNT", "1").env("GIT_CONFIG_KEY_0", format!("url.{private}.insteadOf"));
             git.env("GIT_CONFIG_VALUE_0", public);
         }
@@ -185,7 +186,7 @@ impl GitSource<'_> {
     }
 
     /// For an HTTP URL with credentials, its server with and without them.
-    fn login(&self) -> Option<(String, String)> {
+    fn base_url_pair(&self) -> Option<(String, String)> {
         let (scheme, rest) =
             self.url.remote.split_once("://").filter(|(scheme, _)| scheme.starts_with("http"))?;
         let (user, host) = rest.split('/').next()?.rsplit_once('@')?;
@@ -194,7 +195,8 @@ impl GitSource<'_> {
 
     fn public_remote(&self) -> String {
         let remote = &self.url.remote;
-        self.login().map_or_else(|| remote.clone(), |(private, public)| remote.replacen(&private, &public, 1))
+        self.base_url_pair()
+            .map_or_else(|| remote.clone(), |(private, public)| remote.replacen(&private, &public, 1))
     }
 }
 
@@ -210,7 +212,7 @@ impl Drop for ProcessGroup {
 }
 
 /// Reads a pipe to its end, and returns the first part.
-async fn read_start(pipe: Option<impl AsyncRead + Unpin>) -> String {
+async fn read_truncated(pipe: Option<impl AsyncRead + Unpin>) -> String {
     let mut bytes = Vec::new();
     if let Some(mut pipe) = pipe {
         let _ = (&mut pipe).take(OUTPUT_BYTES_MAX).read_to_end(&mut bytes).await;

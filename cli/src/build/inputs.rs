@@ -1,9 +1,9 @@
 //! Opens a job's Dockerfile, contexts, secrets and SSH agents, so that mistakes surface before any step runs.
 
 use super::agent::Agents;
-use super::context::{BuildContext, Directory, HashCache, Kind, Piped, Tree, resolve};
+use super::context::{BuildContext, Directory, HashCache, Kind, StdinContext, Tree, resolve};
 use super::git::{GitSource, Origin};
-use super::{Dockerfile, Job, Secret, unblock};
+use super::{Dockerfile, Job, Secret, run_blocking};
 use crate::{Failure, pb};
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use bytes::Bytes;
@@ -54,13 +54,13 @@ impl Inputs {
             inputs.start.args.entry("SOURCE_DATE_EPOCH".into()).or_insert(epoch);
         }
         inputs.start.ssh_ids = job.ssh.keys().cloned().collect();
-        inputs.agents = unblock(|| Agents::new(job.ssh)).await?;
+        inputs.agents = run_blocking(|| Agents::new(job.ssh)).await?;
         for (id, secret) in job.secrets {
             inputs.add_secret(&id, secret).await.with_context(|| format!("cannot read the secret `{id}`"))?;
         }
         let source =
             if job.context == "-" { Source::Stdin } else { inputs.locate(&job.context, notify).await? };
-        let (context, name, text) = unblock(move || open_context(source, job.dockerfile)).await?;
+        let (context, name, text) = run_blocking(move || open_context(source, job.dockerfile)).await?;
         (inputs.dockerfile_name, inputs.start.dockerfile) = (name, text.into());
         inputs.contexts.insert(String::new(), context);
         for (name, location) in job.contexts {
@@ -71,7 +71,7 @@ impl Inputs {
                 let source = inputs.locate(&location, notify).await?;
                 // Without a Dockerfile of its own, only its `.dockerignore` applies.
                 let (context, ..) =
-                    unblock(|| open_context(source, Dockerfile::Inline(String::new()))).await?;
+                    run_blocking(|| open_context(source, Dockerfile::Inline(String::new()))).await?;
                 inputs.contexts.insert(name, context);
             }
         }
@@ -80,7 +80,7 @@ impl Inputs {
 
     async fn add_secret(&mut self, id: &str, secret: Secret) -> Result<()> {
         let value = match secret {
-            Secret::File(path) => unblock(move || read_file(&path, SECRET_BYTES_MAX)).await?,
+            Secret::File(path) => run_blocking(move || read_file(&path, SECRET_BYTES_MAX)).await?,
             Secret::Value(value) => read_limited(&value[..], SECRET_BYTES_MAX)?,
             Secret::Cluster(name) => {
                 self.start.cluster_secrets.insert(id.into(), name);
@@ -123,8 +123,8 @@ fn open_context(source: Source, dockerfile: Dockerfile) -> Result<(BuildContext,
         Source::Local(path) => (open_directory(&path)?, Some(path)),
         Source::Checkout(files) => (BuildContext::new(files), None),
         Source::Stdin => {
-            let piped =
-                Piped::read(io::stdin().lock()).context("cannot read the context from standard input")?;
+            let piped = StdinContext::read(io::stdin().lock())
+                .context("cannot read the context from standard input")?;
             if let Some(text) = piped.dockerfile {
                 ensure!(
                     dockerfile == Dockerfile::Default,

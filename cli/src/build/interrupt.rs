@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result};
 use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, sigaction};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-static RECEIVED: AtomicBool = AtomicBool::new(false);
+static SIGNAL_RECEIVED: AtomicBool = AtomicBool::new(false);
 
 /// Records SIGINT and SIGTERM until it is dropped. A repeated signal ends the process at once.
 pub struct InterruptGuard(Vec<(Signal, SigAction)>);
@@ -25,7 +25,7 @@ impl InterruptGuard {
     }
 
     pub fn was_received(&self) -> bool {
-        RECEIVED.load(Ordering::Relaxed)
+        SIGNAL_RECEIVED.load(Ordering::Relaxed)
     }
 }
 
@@ -39,5 +39,5 @@ impl Drop for InterruptGuard {
 }
 
 extern "C" fn record(_: std::ffi::c_int) {
-    RECEIVED.store(true, Ordering::Relaxed);
+    SIGNAL_RECEIVED.store(true, Ordering::Relaxed);
 }

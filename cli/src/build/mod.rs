@@ -138,7 +138,7 @@ async fn run_all(
 }
 
 /// Runs blocking work on a detached thread. With `spawn_blocking`, a canceled command could not exit until it ends.
-async fn unblock<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     let (sender, receiver) = tokio::sync::oneshot::channel();
     std::thread::Builder::new().spawn(move || drop(sender.send(work()))).context("cannot start a thread")?;
     receiver.await.context("a background thread panicked")?

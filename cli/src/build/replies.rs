@@ -3,7 +3,7 @@
 use super::context::{BuildContext, Kind, Listing, read_error};
 use super::git::{GitSource, Origin};
 use super::inputs::Inputs;
-use super::unblock;
+use super::run_blocking;
 use crate::pb;
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
@@ -51,12 +51,12 @@ impl<'a> Responder<'a> {
         let value = match request.kind.context("the daemon needs a newer client; see `rswarm version`")? {
             Request::List(request) => {
                 let listing = self.list(request).await?;
-                return unblock(move || writer.write_entries(&listing)).await;
+                return run_blocking(move || writer.write_entries(&listing)).await;
             }
             Request::Files(request) => {
                 let listing = self.listings.borrow().get(&request.context).cloned();
                 let listing = listing.context("the daemon requested files before listing them")?;
-                return unblock(move || writer.write_files(&listing, &request.paths)).await;
+                return run_blocking(move || writer.write_files(&listing, &request.paths)).await;
             }
             Request::Secret(id) => self.inputs.secrets.get(&id).cloned(),
             // The node uses its own credentials, as for `image pull`.
@@ -89,7 +89,7 @@ impl<'a> Responder<'a> {
                 BuildContext::new(files)
             }
         };
-        let listing = Arc::new(unblock(move || context.list(&paths)).await?);
+        let listing = Arc::new(run_blocking(move || context.list(&paths)).await?);
         self.listings.borrow_mut().insert(name, listing.clone());
         Ok(listing)
     }

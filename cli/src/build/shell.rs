@@ -23,7 +23,7 @@ impl Shell {
     pub fn start(sender: Sender<pb::BuildInput>, has_terminal: bool) -> io::Result<Self> {
         let (raw_mode, mut tasks) = (has_terminal.then(RawModeGuard::enable).flatten(), JoinSet::new());
         if has_terminal {
-            tasks.spawn(forward_sizes(sender.clone()));
+            tasks.spawn(forward_resizes(sender.clone()));
         }
         std::thread::Builder::new().name("stdin".into()).spawn(move || forward_stdin(&sender))?;
         Ok(Self { has_terminal, _raw_mode: raw_mode, _tasks: tasks })
@@ -46,7 +46,7 @@ fn terminal_size() -> pb::BuildTerminalSize {
 }
 
 /// Starts with the current size, which may have changed during the build.
-async fn forward_sizes(sender: Sender<pb::BuildInput>) {
+async fn forward_resizes(sender: Sender<pb::BuildInput>) {
     let Ok(mut changes) = signal(SignalKind::window_change()) else { return };
     while sender.send(pb::BuildInput { kind: Some(Input::ShellResize(terminal_size())) }).await.is_ok() {
         changes.recv().await;

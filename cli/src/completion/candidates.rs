@@ -43,7 +43,7 @@ impl Candidates {
         };
         let mut names = BTreeSet::new();
         // If the daemon is slow or returns an error, the names received so far are still useful.
-        let _ = tokio::time::timeout(DAEMON_TIMEOUT, find(cx, &kinds, &mut names)).await;
+        let _ = tokio::time::timeout(DAEMON_TIMEOUT, collect_names(cx, &kinds, &mut names)).await;
         let begin = last.to_string_lossy();
         for name in names.iter().filter(|name| name.starts_with(&*begin)) {
             writeln!(cx.out, "{option}{name}")?;
@@ -124,16 +124,16 @@ fn expected_value_name(root: &Command, args: &[OsString]) -> Option<String> {
 
 /// The option that `word` names, if that option takes the next word as its value.
 fn option_before_value<'a>(command: &'a Command, word: &str) -> Option<&'a Arg> {
-    let is_it = |arg: &&Arg| match word.strip_prefix("--") {
+    let matches_word = |arg: &&Arg| match word.strip_prefix("--") {
         Some(name) => arg.get_long() == Some(name),
         None => word.starts_with('-') && arg.get_short().is_some_and(|short| word.ends_with(short)),
     };
     let has_value = |arg: &&Arg| arg.get_action().takes_values() && !arg.is_require_equals_set();
-    command.get_arguments().filter(has_value).find(is_it)
+    command.get_arguments().filter(has_value).find(matches_word)
 }
 
 /// Collects the names of all objects whose kind appears in `kinds`, a value name such as `TASK|SERVICE`.
-async fn find(cx: &Context, kinds: &str, names: &mut BTreeSet<String>) -> Result<()> {
+async fn collect_names(cx: &Context, kinds: &str, names: &mut BTreeSet<String>) -> Result<()> {
     let mut client = cx.client().await?;
     // This node's own objects come first, because they need no leader.
     if kinds.contains("VOLUME") {

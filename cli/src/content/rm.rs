@@ -17,8 +17,8 @@ impl Rm {
     pub async fn run(self, kind: ContentKind, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
         cx.run_for_each(&self.contents, async |cx, name| {
-            let kind_of = pb::ContentKind::from(kind).into();
-            let request = pb::RemoveContentRequest { kind: kind_of, content: name.to_owned() };
+            let wire_kind = pb::ContentKind::from(kind).into();
+            let request = pb::RemoveContentRequest { kind: wire_kind, content: name.to_owned() };
             let removed = client.control.remove_content(request).await.into_message();
             removed.with_context(|| format!("cannot remove {kind} `{name}`"))?;
             Ok(writeln!(cx.out, "{name}")?)

@@ -1,6 +1,6 @@
 //! `rswarm cron create --name report --schedule '30 2 * * *' reports:1`
 
-use super::flags::{CronOptions, for_cron_jobs};
+use super::flags::{CronOptions, adapt_arg_for_cron};
 use crate::service::create::{SpecOptions, build_request};
 use crate::service::dependencies::DependsOn;
 use crate::service::registry_flags::RegistryOptions;
@@ -11,7 +11,7 @@ use rswarm_control::model::CronSpec;
 
 /// Create a cron job, and show when it will run
 #[derive(Debug, clap::Args)]
-#[command(mut_args(for_new_cron_jobs))]
+#[command(mut_args(adapt_arg_for_cron_create))]
 pub struct Create {
     #[command(flatten)]
     cron: CronOptions,
@@ -23,8 +23,8 @@ pub struct Create {
     job: SpecOptions,
 }
 
-fn for_new_cron_jobs(arg: Arg) -> Arg {
-    for_cron_jobs(match arg.get_id().as_str() {
+fn adapt_arg_for_cron_create(arg: Arg) -> Arg {
+    adapt_arg_for_cron(match arg.get_id().as_str() {
         "name" => arg.required(true).help("Name of the cron job").display_order(0),
         "schedule" => arg.required(true),
         // Endless retries would block all later runs.
@@ -46,7 +46,7 @@ impl Create {
         let pb::CreateServiceRequest { spec: job, networks, .. } =
             build_request(&mut client, job, networks).await?;
         let request = pb::PutCronJobRequest { spec: Some((&spec).into()), job, networks, version: None };
-        super::print_changed(
+        super::print_name_and_next_runs(
             cx,
             client.cron.create_cron_job(request).await.into_message().context(error_context)?,
         )

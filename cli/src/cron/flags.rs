@@ -62,7 +62,7 @@ const SERVICE_ONLY: [(&[&str], &str); 2] = [
 ];
 
 /// Adapts an option of `service create` or `service update`, or hides and rejects it.
-pub fn for_cron_jobs(arg: Arg) -> Arg {
+pub fn adapt_arg_for_cron(arg: Arg) -> Arg {
     let id = arg.get_id().as_str();
     let rejected =
         SERVICE_ONLY.into_iter().find(|(prefixes, _)| prefixes.iter().any(|it| id.starts_with(it)));

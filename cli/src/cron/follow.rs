@@ -3,7 +3,7 @@
 //! The log stream of a service does not end with its tasks, so the log is read once more when the run has finished.
 
 use crate::service::logs::{LogOptions, LogPrinter};
-use crate::waiting::Retries;
+use crate::waiting::RetryTimer;
 use crate::{Client, Context, pb};
 use anyhow::{Context as _, Result};
 use rswarm_client::Error;
@@ -44,11 +44,11 @@ pub async fn follow(
     let mut reader = LogReader {
         client: client.clone(),
         request: pb::LogsRequest {
-            of: options.container.select_in(&service.to_string()),
+            of: options.container.qualify_name(&service.to_string()),
             ..options.request()?
         },
         printer: options.printer(),
-        printed: Positions::default(),
+        printed: LogPositions::default(),
     };
     let finished = async {
         while run.is_active() {
@@ -82,7 +82,7 @@ async fn wait_reasons(client: &mut Client, run: &CronRun) -> Option<Vec<String>>
 /// The state of a run after a short wait.
 async fn poll(client: &mut Client, name: &str, run: &CronRun) -> Result<CronRun> {
     sleep(POLL_INTERVAL).await;
-    let mut retries = Retries::default();
+    let mut retries = RetryTimer::default();
     let job = loop {
         match client.cron_job(name).await {
             Ok(job) => break job,
@@ -99,7 +99,7 @@ struct LogReader<'a> {
     client: Client,
     request: pb::LogsRequest,
     printer: LogPrinter<'a>,
-    printed: Positions,
+    printed: LogPositions,
 }
 
 impl LogReader<'_> {
@@ -146,9 +146,9 @@ impl LogReader<'_> {
 
 /// For each task, the timestamp of its last line, and the number of lines with that timestamp.
 #[derive(Clone, Default)]
-struct Positions(BTreeMap<String, (u64, u64)>);
+struct LogPositions(BTreeMap<String, (u64, u64)>);
 
-impl Positions {
+impl LogPositions {
     fn advance(&mut self, line: &pb::LogLine) {
         let (at_ns, count) = self.0.entry(line.task_id.clone()).or_default();
         *count = if *at_ns == line.at_ns { *count + 1 } else { 1 };
@@ -176,7 +176,7 @@ mod tests {
         let log = [("a", 1), ("a", 2), ("b", 1), ("a", 2), ("a", 2), ("b", 3), ("a", 4)]
             .map(|(task, at_ns)| pb::LogLine { task_id: task.into(), at_ns, ..Default::default() });
         for printed in 0..=log.len() {
-            let mut positions = Positions::default();
+            let mut positions = LogPositions::default();
             log[..printed].iter().for_each(|line| positions.advance(line));
             assert!(log.iter().filter(|line| !positions.skip(line)).eq(&log[printed..]), "{printed}");
         }

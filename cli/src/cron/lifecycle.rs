@@ -57,7 +57,7 @@ async fn set_suspended(cx: &mut Context, names: &[String], suspended: bool) -> R
     cx.run_for_each(names, async |cx, name| {
         let request = pb::SuspendCronJobRequest { name: name.clone(), suspended };
         let changed = client.cron.suspend_cron_job(request).await.into_message();
-        super::print_changed(cx, changed.with_context(|| format!("cannot {verb} `{name}`"))?)
+        super::print_name_and_next_runs(cx, changed.with_context(|| format!("cannot {verb} `{name}`"))?)
     })
     .await
 }

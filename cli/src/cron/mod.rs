@@ -36,7 +36,7 @@ group! {
 }
 
 /// Prints the name of a cron job that has changed, and on standard error its next times.
-fn print_changed(cx: &mut Context, mut response: pb::PutCronJobResponse) -> Result<()> {
+fn print_name_and_next_runs(cx: &mut Context, mut response: pb::PutCronJobResponse) -> Result<()> {
     let job: CronJob = decode_one(response.cron_job.context("the daemon returned no cron job")?)?;
     let restart = &job.job.task.restart;
     if restart.condition == RestartCondition::None && restart.max_attempts.is_some() {

@@ -29,7 +29,10 @@ impl Run {
             return Ok(writeln!(cx.out, "{}", run.name)?);
         }
         let help = format!("the run continues; follow it with `rswarm cron logs -f {name}`");
-        let run = self.waiting.limit(follow(cx, &mut client, name, run, &LogOptions::raw()), &help).await?;
+        let run = self
+            .waiting
+            .run_with_timeout(follow(cx, &mut client, name, run, &LogOptions::raw()), &help)
+            .await?;
         if run.state == CronRunState::Succeeded {
             return Ok(writeln!(cx.err, "{} succeeded", run.name)?);
         }

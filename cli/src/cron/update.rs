@@ -1,6 +1,6 @@
 //! `rswarm cron update --schedule @hourly --image reports:2 report`
 
-use super::flags::{CronOptions, for_cron_jobs};
+use super::flags::{CronOptions, adapt_arg_for_cron};
 use crate::service::registry_flags::RegistryOptions;
 use crate::service::update::SpecChanges;
 use crate::{Context, IntoMessage, pb};
@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result};
 
 /// Update a cron job; active runs are not affected
 #[derive(Debug, clap::Args)]
-#[command(mut_args(for_cron_jobs))]
+#[command(mut_args(adapt_arg_for_cron))]
 pub struct Update {
     /// Name of the cron job
     #[arg(value_name = "CRON_JOB")]
@@ -35,7 +35,7 @@ impl Update {
             networks: Vec::new(),
             version: Some(cron.version),
         };
-        super::print_changed(
+        super::print_name_and_next_runs(
             cx,
             client.cron.update_cron_job(request).await.into_message().with_context(error_context)?,
         )

@@ -97,7 +97,7 @@ fn tabs(state: &State) -> String {
     };
     let tabs: String = (1..).zip(&List::ALL).map(tab).collect();
     let mut parts = vec![tabs.trim_end().to_owned()];
-    if let Some((_, name)) = &state.within {
+    if let Some((_, name)) = &state.scope {
         parts.push(format!("of {name}"));
     }
     if !state.filter.is_empty() {
@@ -110,7 +110,7 @@ fn tabs(state: &State) -> String {
 }
 
 fn empty_list_message(state: &State, snapshot: &Snapshot) -> &'static str {
-    let is_restricted = state.problems_only || !state.filter.is_empty() || state.within.is_some();
+    let is_restricted = state.problems_only || !state.filter.is_empty() || state.scope.is_some();
     match state.list {
         _ if snapshot.cluster.node.is_empty() => "",
         _ if is_restricted => "  no matches; press Escape to show more",

@@ -44,13 +44,13 @@ pub(super) async fn watch_snapshots(
 }
 
 /// Fetches the content of the text view (an explanation, logs or charts), one request at a time.
-pub(super) struct Fetch {
+pub(super) struct TextFetcher {
     client: Client,
     /// The fetch in progress. Each fetch has its own channel, so it never receives lines from an earlier one.
     running: Option<(JoinHandle<()>, mpsc::Receiver<Vec<String>>)>,
 }
 
-impl Fetch {
+impl TextFetcher {
     pub(super) fn new(client: Client) -> Self {
         Self { client, running: None }
     }

@@ -20,7 +20,7 @@ use crate::view_model::{Snapshot, SnapshotResponses};
 use crate::{Context, Failure};
 use anyhow::{Context as _, Result};
 use draw::{FRAME_LINES, draw};
-use fetch::Fetch;
+use fetch::TextFetcher;
 use ratatui::crossterm::event::Event;
 use rswarm_client::SharedResponseAge;
 use screen::Screen;
@@ -45,10 +45,10 @@ impl Dashboard {
         }
         let ages = SharedResponseAge::default();
         let mut client = cx.connect(Some(ages.clone())).await?;
-        SnapshotResponses::check(&mut client).await?;
+        SnapshotResponses::require_manager(&mut client).await?;
         let (sender, mut snapshots) = watch::channel(Snapshot::default());
         tokio::spawn(fetch::watch_snapshots(client.clone(), ages, sender));
-        let mut fetch = Fetch::new(client);
+        let mut fetch = TextFetcher::new(client);
         let mut screen = Screen::enter().context("cannot use the terminal")?;
         let mut events = keys::listen().context("cannot read keyboard input")?;
         let mut state = State::default();
@@ -76,7 +76,7 @@ impl Dashboard {
                         Action::None => {}
                         Action::Explain(kind, id) => fetch.explain(kind, id),
                         Action::Follow(id) => fetch.follow(id),
-                        Action::Measure(kind, id) => fetch.fetch_usage(&snapshots.borrow(), kind, &id),
+                        Action::FetchUsage(kind, id) => fetch.fetch_usage(&snapshots.borrow(), kind, &id),
                         Action::Stop => fetch.stop(),
                         Action::Quit => return Ok(()),
                     }

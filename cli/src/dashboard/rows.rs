@@ -54,25 +54,25 @@ pub(super) struct Row {
     /// The row's full details, in case the screen is too narrow for them; may be empty.
     pub(super) details: String,
     /// The ID of the failed task that previously had this task's slot; may be empty.
-    pub(super) previous: String,
+    pub(super) previous_task_id: String,
 }
 
 /// The rows of a list, worst first. `scope` is the ID of the service or node whose tasks to list.
 pub(super) fn rows(list: List, scope: Option<&str>, snapshot: &Snapshot, now_ms: u64) -> Vec<Row> {
     let mut rows: Vec<Row> = match list {
-        List::Problems => return problems(snapshot, now_ms),
+        List::Problems => return problem_rows(snapshot, now_ms),
         List::Events => {
-            return snapshot.events.values().rev().map(|entry| event(entry, snapshot, now_ms)).collect();
+            return snapshot.events.values().rev().map(|entry| event_row(entry, snapshot, now_ms)).collect();
         }
-        List::Services => services(snapshot).collect(),
-        List::Tasks => tasks(snapshot, scope, now_ms).collect(),
-        List::Nodes => nodes(snapshot).collect(),
+        List::Services => service_rows(snapshot).collect(),
+        List::Tasks => task_rows(snapshot, scope, now_ms).collect(),
+        List::Nodes => node_rows(snapshot).collect(),
     };
-    rows.sort_by(order);
+    rows.sort_by(compare_rows);
     rows
 }
 
-fn order(a: &Row, b: &Row) -> Ordering {
+fn compare_rows(a: &Row, b: &Row) -> Ordering {
     a.display_status
         .cmp(&b.display_status)
         .then_with(|| natural_cmp(&a.name, &b.name))
@@ -87,7 +87,7 @@ fn format_elapsed(since_ms: u64, now_ms: u64) -> String {
     }
 }
 
-fn problems(snapshot: &Snapshot, now_ms: u64) -> Vec<Row> {
+fn problem_rows(snapshot: &Snapshot, now_ms: u64) -> Vec<Row> {
     let row = |problem: &Problem| {
         let subject = if problem.name.is_empty() { &problem.of } else { &problem.name };
         let since = format_elapsed(problem.since_ms, now_ms);
@@ -124,7 +124,7 @@ fn kind(name: &str) -> &'static str {
     ["service", "task", "node"].into_iter().find(|kind| *kind == name).unwrap_or_default()
 }
 
-fn event(event: &Event, snapshot: &Snapshot, now_ms: u64) -> Row {
+fn event_row(event: &Event, snapshot: &Snapshot, now_ms: u64) -> Row {
     let node = snapshot.nodes.get(&event.node).map_or(event.node.as_str(), |node| node.name.as_str());
     let is_bad =
         ["fail", "miss", "reject", "orphan", "health_status: unhealthy"].contains(&event.action.as_str());
@@ -146,7 +146,7 @@ fn event(event: &Event, snapshot: &Snapshot, now_ms: u64) -> Row {
     }
 }
 
-fn services(snapshot: &Snapshot) -> impl Iterator<Item = Row> {
+fn service_rows(snapshot: &Snapshot) -> impl Iterator<Item = Row> {
     snapshot.services.iter().filter(|(_, service)| !service.is_run).map(|(id, service)| {
         let tasks = match service.total {
             0 => format!("{}/{}", service.running, service.desired),
@@ -165,7 +165,7 @@ fn services(snapshot: &Snapshot) -> impl Iterator<Item = Row> {
     })
 }
 
-fn tasks(snapshot: &Snapshot, scope: Option<&str>, now_ms: u64) -> impl Iterator<Item = Row> {
+fn task_rows(snapshot: &Snapshot, scope: Option<&str>, now_ms: u64) -> impl Iterator<Item = Row> {
     let past_tasks = snapshot.tasks.iter().filter(|(_, task)| task.is_past);
     let past_tasks: BTreeMap<(&str, &str), &String> =
         past_tasks.map(|(id, task)| ((task.service.as_str(), task.name.as_str()), id)).collect();
@@ -182,7 +182,7 @@ fn tasks(snapshot: &Snapshot, scope: Option<&str>, now_ms: u64) -> impl Iterator
             name: task.name.clone(),
             display_status: task.display_status,
             text: format!("{}\t{}\t{node}\t{since}\t{}", task.name, task.state, task.message),
-            previous: past_tasks
+            previous_task_id: past_tasks
                 .get(&(task.service.as_str(), task.name.as_str()))
                 .copied()
                 .cloned()
@@ -192,7 +192,7 @@ fn tasks(snapshot: &Snapshot, scope: Option<&str>, now_ms: u64) -> impl Iterator
     })
 }
 
-fn nodes(snapshot: &Snapshot) -> impl Iterator<Item = Row> {
+fn node_rows(snapshot: &Snapshot) -> impl Iterator<Item = Row> {
     let mut counts: BTreeMap<&str, u32> = BTreeMap::new();
     for task in snapshot.tasks.values().filter(|task| !task.is_past) {
         *counts.entry(&task.node).or_default() += 1;

@@ -2,7 +2,7 @@
 
 use super::keys::navigate;
 use super::rows::{List, Row, rows};
-use super::text::Text;
+use super::text::TextView;
 use crate::view_model::{DisplayStatus, Snapshot};
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
@@ -28,7 +28,7 @@ pub(super) enum Action {
     /// Follow the output of the service or task with this id.
     Follow(String),
     /// Fetch the resource usage of the object with this kind and ID.
-    Measure(&'static str, String),
+    FetchUsage(&'static str, String),
     /// Stop fetching.
     Stop,
     /// Exit the dashboard.
@@ -48,7 +48,7 @@ pub(super) enum TextInput {
 pub(super) struct State {
     pub(super) list: List,
     /// The id and the name of the service or node whose tasks are shown.
-    pub(super) within: Option<(String, String)>,
+    pub(super) scope: Option<(String, String)>,
     pub(super) filter: String,
     pub(super) typing: Option<TextInput>,
     /// Whether only rows with problems are shown.
@@ -56,12 +56,12 @@ pub(super) struct State {
     /// The index and ID of the selected row. If the row moves, the selection follows its ID.
     pub(super) selected: (usize, String),
     /// A text view that is shown instead of the list.
-    pub(super) text: Option<Text>,
+    pub(super) text: Option<TextView>,
 }
 
 impl State {
     pub(super) fn rows(&self, snapshot: &Snapshot, now_ms: u64) -> Vec<Row> {
-        let scope = self.within.as_ref().map(|(id, _)| id.as_str());
+        let scope = self.scope.as_ref().map(|(id, _)| id.as_str());
         let mut rows = rows(self.list, scope, snapshot, now_ms);
         let filter = self.filter.to_lowercase();
         rows.retain(|row| {
@@ -120,7 +120,7 @@ impl State {
             KeyCode::Char('q') => return Action::Quit,
             KeyCode::Char('/') => self.typing = Some(TextInput::Filter),
             KeyCode::Char(':') => self.typing = Some(TextInput::Jump(String::new())),
-            KeyCode::Char('?') => self.text = Some(Text::with_content("Keys", HELP)),
+            KeyCode::Char('?') => self.text = Some(TextView::with_content("Keys", HELP)),
             KeyCode::Char(digit @ '1'..='5') => self.show(List::ALL[digit as usize - '1' as usize], None),
             KeyCode::Esc => self.back(),
             _ => return rows.get(index).map_or(Action::None, |row| self.handle_row_key(key, row)),
@@ -130,15 +130,15 @@ impl State {
 
     /// Handles a key that acts on the selected row.
     fn handle_row_key(&mut self, key: KeyCode, row: &Row) -> Action {
-        let Row { kind, id, name, details, previous, .. } = row;
+        let Row { kind, id, name, details, previous_task_id, .. } = row;
         match (key, *kind) {
             // An event's object may no longer exist, but the event itself can still be shown.
             (KeyCode::Enter, _) if self.list == List::Events => {
-                self.text = Some(Text::with_content("Event", details));
+                self.text = Some(TextView::with_content("Event", details));
                 Action::None
             }
             (KeyCode::Enter | KeyCode::Char('w' | 'd'), "") if !details.is_empty() => {
-                self.text = Some(Text::with_content("Problem", details));
+                self.text = Some(TextView::with_content("Problem", details));
                 Action::None
             }
             (KeyCode::Enter, "service" | "node") => {
@@ -146,27 +146,27 @@ impl State {
                 Action::None
             }
             (KeyCode::Enter | KeyCode::Char('w' | 'd'), "service" | "node" | "task") => {
-                self.text = Some(Text::waiting(format!("Why {name}")));
+                self.text = Some(TextView::waiting(format!("Why {name}")));
                 Action::Explain(kind, id.clone())
             }
             (KeyCode::Char('l'), "service" | "task") => {
-                self.text = Some(Text::following(format!("Logs of {name}")));
+                self.text = Some(TextView::following(format!("Logs of {name}")));
                 Action::Follow(id.clone())
             }
             (KeyCode::Char('u'), "service" | "node" | "task") => {
-                self.text = Some(Text::waiting(format!("Resource usage of {name} over the last hour")));
-                Action::Measure(kind, id.clone())
+                self.text = Some(TextView::waiting(format!("Resource usage of {name} over the last hour")));
+                Action::FetchUsage(kind, id.clone())
             }
-            (KeyCode::Char('p'), "task") if !previous.is_empty() => {
-                self.text = Some(Text::following(format!("Logs of {name} before it was replaced")));
-                Action::Follow(previous.clone())
+            (KeyCode::Char('p'), "task") if !previous_task_id.is_empty() => {
+                self.text = Some(TextView::following(format!("Logs of {name} before it was replaced")));
+                Action::Follow(previous_task_id.clone())
             }
             _ => Action::None,
         }
     }
 
-    fn show(&mut self, list: List, within: Option<(String, String)>) {
-        (self.list, self.within, self.selected) = (list, within, (0, String::new()));
+    fn show(&mut self, list: List, scope: Option<(String, String)>) {
+        (self.list, self.scope, self.selected) = (list, scope, (0, String::new()));
         self.filter.clear();
     }
 
@@ -174,8 +174,8 @@ impl State {
     fn back(&mut self) {
         if !self.filter.is_empty() {
             self.filter.clear();
-        } else if self.within.is_some() {
-            self.within = None;
+        } else if self.scope.is_some() {
+            self.scope = None;
         } else {
             self.show(List::Problems, None);
         }

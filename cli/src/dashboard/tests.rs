@@ -212,7 +212,7 @@ fn the_last_event_comes_first_and_cannot_control_the_terminal() {
 #[test]
 fn one_key_shows_the_resource_usage_of_a_node() {
     let (text, action) = render_after_keys(&mut State::default(), &[KeyCode::Char('4'), KeyCode::Char('u')]);
-    assert_eq!(action, Action::Measure("node", "n1".into()));
+    assert_eq!(action, Action::FetchUsage("node", "n1".into()));
     assert!(text.contains("Resource usage of one over the last hour"), "{text}");
 }
 

@@ -10,7 +10,7 @@ use unicode_width::UnicodeWidthChar as _;
 const LINES_MAX: usize = 5_000;
 
 #[derive(Debug)]
-pub(super) struct Text {
+pub(super) struct TextView {
     title: String,
     /// Only lines with this text are shown.
     pub(super) filter: String,
@@ -21,7 +21,7 @@ pub(super) struct Text {
     follows: bool,
 }
 
-impl Text {
+impl TextView {
     /// Creates a view of a complete text.
     pub(super) fn with_content(title: &str, text: &str) -> Self {
         let lines = text.lines().map(sanitize_line).collect();
@@ -61,7 +61,7 @@ impl Text {
     }
 
     /// The scroll offset of the last page. Long lines wrap onto several rows.
-    fn end(&self, (width, height): (usize, usize)) -> usize {
+    fn max_scroll_offset(&self, (width, height): (usize, usize)) -> usize {
         let mut available = height;
         let last = self.matching_lines().rev().take_while(|line| {
             let rows = wrap_line(line, width).len();
@@ -75,7 +75,7 @@ impl Text {
 
     /// Handles a key, given the screen's width and height.
     pub(super) fn handle_key(&mut self, key: KeyCode, size: (usize, usize)) {
-        let end = self.end(size);
+        let end = self.max_scroll_offset(size);
         let top = if self.follows { end } else { self.top };
         let Some(top) = navigate(key, top, end, size.1) else { return };
         self.top = top;
@@ -92,7 +92,7 @@ impl Text {
             rows.drain(..rows.len().saturating_sub(height));
             return rows;
         }
-        let top = self.top.min(self.end((width, height)));
+        let top = self.top.min(self.max_scroll_offset((width, height)));
         self.matching_lines()
             .skip(top)
             .take(height)
@@ -159,7 +159,7 @@ mod tests {
 
     #[test]
     fn scrolling_up_stops_following() {
-        let mut text = Text::following("Logs".into());
+        let mut text = TextView::following("Logs".into());
         text.add(numbered(10));
         assert_eq!(text.rows(80, 3), ["7", "8", "9"]);
         text.handle_key(KeyCode::Up, (80, 3));
@@ -172,7 +172,7 @@ mod tests {
 
     #[test]
     fn long_lines_take_several_rows() {
-        let text = Text::with_content("Why", "abcdef\n\ngh");
+        let text = TextView::with_content("Why", "abcdef\n\ngh");
         assert_eq!(text.rows(4, 3), ["abcd", "ef", ""]);
         assert_eq!(text.rows(4, 9), ["abcd", "ef", "", "gh"]);
         assert_eq!(wrap_line("a日本語", 4), ["a日", "本語"]);
@@ -180,14 +180,14 @@ mod tests {
 
     #[test]
     fn the_end_of_long_lines_can_be_reached() {
-        let mut text = Text::with_content("Why", "abcdefgh\nijklmnop\nqr");
+        let mut text = TextView::with_content("Why", "abcdefgh\nijklmnop\nqr");
         text.handle_key(KeyCode::End, (4, 3));
         assert_eq!(text.rows(4, 3), ["ijkl", "mnop", "qr"]);
     }
 
     #[test]
     fn a_filter_shows_some_lines_and_also_later_ones() {
-        let mut text = Text::following("Logs".into());
+        let mut text = TextView::following("Logs".into());
         text.add(numbered(20));
         text.filter = "1".into();
         assert_eq!(text.rows(80, 3), ["17", "18", "19"]);
@@ -200,7 +200,7 @@ mod tests {
 
     #[test]
     fn only_the_last_lines_are_kept() {
-        let mut text = Text::waiting("Logs".into());
+        let mut text = TextView::waiting("Logs".into());
         text.add(numbered(LINES_MAX + 2));
         assert_eq!(text.rows(80, 1), ["2"]);
     }

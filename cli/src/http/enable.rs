@@ -115,7 +115,7 @@ impl Enable {
         let has_options =
             self.labels != LabelOptions::default() || self.internal_ca.or(self.redirect_https).is_some();
         if has_options && cluster.http.is_none() {
-            return Err(settings::needs_upgrade().into());
+            return Err(settings::upgrade_required_error().into());
         }
         let http = cluster.http.clone().map(|mut http| {
             let is_first = http.labels.is_none() || !cluster.http_labels;
@@ -145,13 +145,13 @@ impl LabelOptions {
             constraints.trim().clone_into(&mut settings.constraints);
         }
         for (name, port) in &self.entrypoint {
-            for (list, its_port) in [
+            for (list, list_port) in [
                 (&mut settings.http_entry_points, Some(80)),
                 (&mut settings.https_entry_points, Some(443)),
                 (&mut settings.unserved_entry_points, None),
             ] {
                 list.retain(|existing| !existing.eq_ignore_ascii_case(name));
-                list.extend((*port == its_port).then(|| name.clone()));
+                list.extend((*port == list_port).then(|| name.clone()));
             }
         }
         for (values, list) in [

@@ -19,7 +19,7 @@ pub(super) async fn update_settings(client: &mut Client, request: pb::UpdateClus
 }
 
 /// The error for a setting that nodes running an older version would ignore.
-pub(super) fn needs_upgrade() -> Failure {
+pub(super) fn upgrade_required_error() -> Failure {
     Failure::general("some nodes run an older version that does not support these options")
         .with_help("upgrade all nodes first")
 }
@@ -27,7 +27,7 @@ pub(super) fn needs_upgrade() -> Failure {
 /// Whether a cluster has these settings.
 fn has_settings(cluster: &pb::GetClusterResponse, request: &pb::UpdateClusterRequest) -> bool {
     let acme = request.acme.as_ref().filter(|acme| !acme.email.is_empty());
-    request.http_labels.is_none_or(|count| count == cluster.http_labels)
+    request.http_labels.is_none_or(|enabled| enabled == cluster.http_labels)
         && (acme.is_none() || cluster.acme.is_some())
         && (request.gateways.is_none() || cluster.gateways.is_some())
 }

@@ -81,7 +81,7 @@ async fn fetch_totals(client: &mut Client) -> Result<(TotalsByRevision, Vec<Stri
     let (mut sums, mut warnings) = (TotalsByRevision::new(), Vec::new());
     for pb::NodeUsage { node, problem, r#use } in nodes {
         match r#use.and_then(|usage| usage.http) {
-            Some(http) => add(&mut sums, http),
+            Some(http) => add_node_counts(&mut sums, http),
             None if problem.is_empty() => {
                 warnings.push(format!("node {node} runs an older version that does not count requests"));
             }
@@ -91,7 +91,7 @@ async fn fetch_totals(client: &mut Client) -> Result<(TotalsByRevision, Vec<Stri
     Ok((sums, warnings))
 }
 
-fn add(sums: &mut TotalsByRevision, http: pb::HttpCounts) {
+fn add_node_counts(sums: &mut TotalsByRevision, http: pb::HttpCounts) {
     for count in http.counts {
         let sum = sums.entry((count.service, count.version)).or_default();
         sum.requests += count.classes.iter().sum::<u64>();
@@ -194,9 +194,9 @@ mod tests {
     #[test]
     fn the_requests_of_all_nodes_are_added_by_revision() {
         let mut sums = TotalsByRevision::new();
-        add(&mut sums, counts(0, [0, 0, 4, 0, 0], [4, 0, 0]));
-        add(&mut sums, counts(7, [0, 90, 0, 0, 0], [80, 10, 0]));
-        add(&mut sums, counts(7, [0, 8, 0, 0, 2], [0, 0, 10]));
+        add_node_counts(&mut sums, counts(0, [0, 0, 4, 0, 0], [4, 0, 0]));
+        add_node_counts(&mut sums, counts(7, [0, 90, 0, 0, 0], [80, 10, 0]));
+        add_node_counts(&mut sums, counts(7, [0, 8, 0, 0, 2], [0, 0, 10]));
         assert_eq!(
             render_totals(&sums),
             "web -- 4 0.00 % ≤ 5 ms ≤ 5 ms\nweb 12 100 2.00 % ≤ 5 ms > 100 ms\n"
@@ -206,10 +206,10 @@ mod tests {
     #[test]
     fn requests_before_the_first_sample_are_excluded() {
         let (mut before, mut sums) = (TotalsByRevision::new(), TotalsByRevision::new());
-        add(&mut before, counts(1, [0, 10, 0, 0, 0], [10, 0, 0]));
-        add(&mut before, counts(2, [0, 10, 0, 0, 5], [15, 0, 0]));
-        add(&mut sums, counts(1, [0, 10, 0, 0, 0], [10, 0, 0]));
-        add(&mut sums, counts(2, [0, 12, 0, 0, 5], [15, 2, 0]));
+        add_node_counts(&mut before, counts(1, [0, 10, 0, 0, 0], [10, 0, 0]));
+        add_node_counts(&mut before, counts(2, [0, 10, 0, 0, 5], [15, 0, 0]));
+        add_node_counts(&mut sums, counts(1, [0, 10, 0, 0, 0], [10, 0, 0]));
+        add_node_counts(&mut sums, counts(2, [0, 12, 0, 0, 5], [15, 2, 0]));
         subtract_baseline(&mut sums, &before);
         assert_eq!(render_totals(&sums), "web earlier 2 0.00 % ≤ 100 ms ≤ 100 ms\n");
     }

@@ -41,8 +41,10 @@ impl Update {
         }
         let mut client = cx.client().await?;
         let cluster = super::fetch_cluster(&mut client).await?;
-        let (gateways, http) =
-            (self.apply_to(cluster.gateways.unwrap_or_default())?, self.change_routes(cluster.http)?);
+        let (gateways, http) = (
+            self.apply_to(cluster.gateways.unwrap_or_default())?,
+            self.updated_route_settings(cluster.http)?,
+        );
         let trusted = match &gateways.trusted[..] {
             [] => "none".to_owned(),
             trusted => trusted.join(", "),
@@ -67,11 +69,11 @@ impl Update {
     }
 
     /// The new route settings; `None` if no option changes them.
-    fn change_routes(&self, http: Option<pb::HttpSettings>) -> Result<Option<pb::HttpSettings>> {
+    fn updated_route_settings(&self, http: Option<pb::HttpSettings>) -> Result<Option<pb::HttpSettings>> {
         if self.redirect_https.is_none() && self.response_timeout.or(self.idle_timeout).is_none() {
             return Ok(None);
         }
-        let mut http = http.ok_or_else(super::settings::needs_upgrade)?;
+        let mut http = http.ok_or_else(super::settings::upgrade_required_error)?;
         let nanos = |timeout: Duration| {
             Some(u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX)).filter(|ns| *ns > 0)
         };

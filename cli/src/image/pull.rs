@@ -40,7 +40,7 @@ impl Pull {
                 last = Some(message.clone());
             }
             if !self.quiet {
-                show_layer(cx, &mut progress, &mut layers, message)?;
+                update_layer_progress(cx, &mut progress, &mut layers, message)?;
             }
         }
         let last = last
@@ -56,7 +56,7 @@ impl Pull {
 }
 
 /// Updates one layer's progress, and redraws the progress of all layers.
-pub fn show_layer(
+pub fn update_layer_progress(
     cx: &mut Context,
     progress: &mut ProgressDisplay,
     layers: &mut Vec<pb::ImageProgress>,

@@ -1,6 +1,6 @@
 //! `rswarm image push registry.lan:5000/web:1`
 
-use super::pull::show_layer;
+use super::pull::update_layer_progress;
 use crate::view::image::repository_and_tag;
 use crate::{Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
@@ -74,7 +74,7 @@ pub async fn upload(cx: &mut Context, name: &str, quiet: bool) -> Result<pb::Ima
             return Ok(message);
         }
         if !quiet {
-            show_layer(cx, &mut progress, &mut layers, message)?;
+            update_layer_progress(cx, &mut progress, &mut layers, message)?;
         }
     }
     Err(Failure::general("the push ended without a result").into())

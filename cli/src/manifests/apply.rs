@@ -2,7 +2,7 @@
 
 use super::hooks;
 use super::input::InputOptions;
-use super::writer::Writer;
+use super::writer::ManifestWriter;
 use crate::service::dry_run::DryRun;
 use crate::service::wait::WaitOptions;
 use crate::stack::project::reject_namespace_prefix;
@@ -52,7 +52,7 @@ impl Apply {
             abandon_data: self.abandon_data,
             ..Default::default()
         };
-        let mut writer = Writer::connect(cx, &documents).await?;
+        let mut writer = ManifestWriter::connect(cx, &documents).await?;
         let mut objects = Vec::from_iter(documents.iter().map(|document| &document.object));
         if objects.iter().copied().any(hooks::is_job) {
             ensure!(!self.dry.writes_plan_file(), "a plan file cannot run Helm hooks; omit them with --skip");

@@ -2,7 +2,7 @@
 
 use super::hooks;
 use super::input::InputOptions;
-use super::writer::Writer;
+use super::writer::ManifestWriter;
 use crate::service::dry_run::DryRun;
 use crate::service::wait::WaitOptions;
 use crate::{Context, Failure, pb};
@@ -37,7 +37,8 @@ impl Delete {
             origin: self.input.origin(),
             ..Default::default()
         };
-        let absent = Writer::connect(cx, &documents).await?.write(request, &self.dry, &self.wait).await?;
+        let absent =
+            ManifestWriter::connect(cx, &documents).await?.write(request, &self.dry, &self.wait).await?;
         ensure!(
             absent < documents.len() || self.ignore_not_found,
             Failure::general("none of the objects exists")

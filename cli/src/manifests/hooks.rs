@@ -4,7 +4,7 @@ use rswarm_kubernetes::manifest::Document;
 use rswarm_kubernetes::object::Object;
 use std::collections::BTreeSet;
 
-const HOOK: &str = "helm.sh/hook";
+const HOOK_ANNOTATION: &str = "helm.sh/hook";
 
 /// Hooks run by weight, and then by name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,14 +20,14 @@ pub fn remove_unused(documents: &mut Vec<Document>) -> Vec<String> {
     let is_unused = |document: &mut Document| {
         document
             .object
-            .annotation(HOOK)
+            .annotation(HOOK_ANNOTATION)
             .is_some_and(|it| !it.contains("-install") && !it.contains("-upgrade"))
     };
     let note = |Document { object, .. }| {
         format!(
             "Note: skipping {}, a Helm hook for `{}`",
             object.key(),
-            object.annotation(HOOK).unwrap_or("")
+            object.annotation(HOOK_ANNOTATION).unwrap_or("")
         )
     };
     documents.extract_if(.., is_unused).map(note).collect()
@@ -35,7 +35,7 @@ pub fn remove_unused(documents: &mut Vec<Document>) -> Vec<String> {
 
 /// Whether the object is a hook that runs to completion.
 pub fn is_job(object: &Object) -> bool {
-    object.annotation(HOOK).is_some() && matches!(object.kind(), "Job" | "Pod")
+    object.annotation(HOOK_ANNOTATION).is_some() && matches!(object.kind(), "Job" | "Pod")
 }
 
 /// The objects of each request. Each includes the earlier ones, so that the last can prune.
@@ -50,7 +50,7 @@ pub fn steps<'a>(objects: &[&'a Object], is_upgrade: bool) -> Vec<Vec<&'a Object
 fn stage(object: &Object, is_upgrade: bool) -> Option<Stage<'_>> {
     let events = if is_upgrade { ["pre-upgrade", "post-upgrade"] } else { ["pre-install", "post-install"] };
     let [is_before, is_after] =
-        events.map(|event| object.annotation(HOOK).is_some_and(|it| it.contains(event)));
+        events.map(|event| object.annotation(HOOK_ANNOTATION).is_some_and(|it| it.contains(event)));
     let weight = object.annotation("helm.sh/hook-weight").and_then(|it| it.parse().ok()).unwrap_or(0);
     match is_job(object) {
         true if is_before => Some(Stage::Before(weight, object.name())),
@@ -75,7 +75,7 @@ mod tests {
             ("Pod", "seed", Some("post-install"), "0"),
         ]
         .map(|(kind, name, hook, weight)| {
-            let annotations = json!({HOOK: hook, "helm.sh/hook-weight": weight});
+            let annotations = json!({HOOK_ANNOTATION: hook, "helm.sh/hook-weight": weight});
             Object(json!({"kind": kind, "metadata": {"name": name, "annotations": annotations}}))
         });
         let names = |step: Vec<&Object>| Vec::from_iter(step.into_iter().map(Object::name)).join(" ");

@@ -33,7 +33,9 @@ impl InputOptions {
     pub fn read(&self, cx: &mut Context) -> Result<Vec<Document>> {
         let mut reader = Reader::default();
         let mut documents = match &self.kustomize {
-            Some(directory) => kustomize::build(directory, &Disk, &mut reader).map_err(Failure::general)?,
+            Some(directory) => {
+                kustomize::build(directory, &LocalFiles, &mut reader).map_err(Failure::general)?
+            }
             None => self.read_files(&mut reader)?,
         };
         cx.print_warnings(&reader.warnings)?;
@@ -62,7 +64,7 @@ impl InputOptions {
 
     /// The paths, for the stack's history.
     pub fn origin(&self) -> String {
-        format!("{:.128}", Vec::from_iter(self.paths().map(|path| Disk.display(path))).join(", "))
+        format!("{:.128}", Vec::from_iter(self.paths().map(|path| LocalFiles.display(path))).join(", "))
     }
 
     fn paths(&self) -> impl Iterator<Item = &PathBuf> {
@@ -78,7 +80,8 @@ impl InputOptions {
                     .with_help("pipe `curl -fL URL` into `-f -`")
             );
             for file in if path.is_dir() { self.list_directory(path)? } else { vec![path.clone()] } {
-                let read = Disk.read(&file).and_then(|bytes| reader.read(&Disk.display(&file), &bytes));
+                let read =
+                    LocalFiles.read(&file).and_then(|bytes| reader.read(&LocalFiles.display(&file), &bytes));
                 documents.extend(read.map_err(Failure::general)?);
             }
         }
@@ -118,9 +121,9 @@ impl InputOptions {
     }
 }
 
-struct Disk;
+struct LocalFiles;
 
-impl Files for Disk {
+impl Files for LocalFiles {
     fn canonicalize(&self, path: &Path) -> Result<PathBuf, String> {
         path.canonicalize().map_err(|error| format!("cannot read {}: {error}", self.display(path)))
     }

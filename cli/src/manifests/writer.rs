@@ -2,7 +2,7 @@
 
 use super::report::report;
 use crate::service::dry_run::DryRun;
-use crate::service::results::wait_for_set;
+use crate::service::results::wait_for_applied_objects;
 use crate::service::wait::WaitOptions;
 use crate::{Client, Context, Failure, IntoMessage as _, pb};
 use anyhow::Result;
@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use std::io::Write as _;
 use tonic::Code;
 
-pub struct Writer<'a> {
+pub struct ManifestWriter<'a> {
     cx: &'a mut Context,
     client: Client,
     namespace: String,
@@ -23,7 +23,7 @@ pub struct Writer<'a> {
     printed: BTreeSet<String>,
 }
 
-impl<'a> Writer<'a> {
+impl<'a> ManifestWriter<'a> {
     pub async fn connect(cx: &'a mut Context, documents: &'a [Document]) -> Result<Self> {
         // The selected namespace is only a default, and the manifests may have yet to create it.
         let selected =
@@ -80,10 +80,17 @@ impl<'a> Writer<'a> {
         self.cx.out.flush()?;
         if let Some(mut plan) = response.rehearsal {
             plan.warnings.retain(|warning| !self.printed.contains(warning));
-            dry.print_rehearsal(self.cx, &mut self.client, plan).await?;
+            dry.print_and_save_plan(self.cx, &mut self.client, plan).await?;
         }
         for set in response.sets.iter().filter(|_| !dry.is_enabled()) {
-            wait_for_set(self.cx, &mut self.client, &set.objects, (&set.owner, set.release), wait).await?;
+            wait_for_applied_objects(
+                self.cx,
+                &mut self.client,
+                &set.objects,
+                (&set.owner, set.release),
+                wait,
+            )
+            .await?;
         }
         Ok(response.outcomes.iter().filter(|outcome| outcome.change == "absent").count())
     }

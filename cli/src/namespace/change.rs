@@ -39,7 +39,7 @@ impl Create {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut namespace = Namespace { name: self.name, ..Namespace::default() };
         self.options.update(&mut namespace)?;
-        send(cx, "create", &namespace.name, Action::Create((&namespace).into())).await
+        send_change(cx, "create", &namespace.name, Action::Create((&namespace).into())).await
     }
 }
 
@@ -52,20 +52,20 @@ impl Update {
         let found = super::decode(super::fetch(cx, &[self.name]).await?.namespaces)?.pop();
         let (mut namespace, _) = found.context("the daemon returned no namespace")?;
         self.options.update(&mut namespace)?;
-        send(cx, "update", &namespace.name, Action::Update((&namespace).into())).await
+        send_change(cx, "update", &namespace.name, Action::Update((&namespace).into())).await
     }
 }
 
 impl Rm {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         cx.run_for_each(&self.names, async |cx, name| {
-            send(cx, "remove", name, Action::Remove(name.clone())).await
+            send_change(cx, "remove", name, Action::Remove(name.clone())).await
         })
         .await
     }
 }
 
-async fn send(cx: &mut Context, verb: &str, name: &str, action: Action) -> Result<()> {
+async fn send_change(cx: &mut Context, verb: &str, name: &str, action: Action) -> Result<()> {
     let request = pb::ChangeNamespaceRequest { action: Some(action) };
     let response = cx.client().await?.namespaces.change_namespace(request).await;
     cx.print_warnings(&response.into_message().with_context(|| format!("cannot {verb} `{name}`"))?.warnings)?;

@@ -29,7 +29,7 @@ group! {
 }
 
 /// What counts toward each quota, by resource.
-type Used = BTreeMap<String, u64>;
+type QuotaUsage = BTreeMap<String, u64>;
 
 /// Requests the named namespaces, or all.
 async fn fetch(cx: &mut Context, names: &[String]) -> Result<pb::ListNamespacesResponse> {
@@ -38,7 +38,7 @@ async fn fetch(cx: &mut Context, names: &[String]) -> Result<pb::ListNamespacesR
     response.into_message().context("cannot read namespaces")
 }
 
-fn decode(statuses: Vec<pb::NamespaceStatus>) -> Result<Vec<(Namespace, Used)>> {
+fn decode(statuses: Vec<pb::NamespaceStatus>) -> Result<Vec<(Namespace, QuotaUsage)>> {
     statuses.into_iter().map(|it| Ok((decode_one(it.namespace.unwrap_or_default())?, it.used))).collect()
 }
 

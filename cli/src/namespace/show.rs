@@ -1,6 +1,6 @@
 //! `rswarm namespace ls` and `namespace inspect`
 
-use super::{Used, decode, fetch};
+use super::{QuotaUsage, decode, fetch};
 use crate::Context;
 use crate::output::{ListFormat, ListOptions, Struct, Value, filter, inspect};
 use anyhow::Result;
@@ -54,17 +54,17 @@ impl Ls {
 impl Inspect {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let response = fetch(cx, &self.names).await?;
-        let of_cluster: AdmissionPolicy = decode_one(response.cluster_policy.unwrap_or_default())?;
+        let cluster_policy: AdmissionPolicy = decode_one(response.cluster_policy.unwrap_or_default())?;
         let namespaces = decode(response.namespaces)?;
         let selected =
             self.names.iter().filter_map(|name| namespaces.iter().find(|(it, _)| it.name == *name));
-        let views = selected.map(|it| render(it).with("ClusterPolicy", render_policy(&of_cluster)));
+        let views = selected.map(|it| render(it).with("ClusterPolicy", render_policy(&cluster_policy)));
         let views = Vec::from_iter(views.map(|it| inspect::with_response_age(it.into(), cx.response_age())));
         cx.print(&inspect::print(&views, self.format.as_deref())?)
     }
 }
 
-fn table_row((namespace, used): &(Namespace, Used)) -> Struct {
+fn table_row((namespace, used): &(Namespace, QuotaUsage)) -> Struct {
     let cell = |resource: QuotaResource| {
         let limit =
             namespace.limit(resource).map(|it| format!("/{}", resource.format(it))).unwrap_or_default();
@@ -79,7 +79,7 @@ fn table_row((namespace, used): &(Namespace, Used)) -> Struct {
         .with("Tasks", cell(QuotaResource::Tasks))
 }
 
-fn render((namespace, used): &(Namespace, Used)) -> Struct {
+fn render((namespace, used): &(Namespace, QuotaUsage)) -> Struct {
     let defaults = Struct::new("Defaults")
         .with("Limits", namespace.defaults.limits.keys())
         .with("Reservations", namespace.defaults.reservations.keys())
@@ -99,7 +99,7 @@ fn render((namespace, used): &(Namespace, Used)) -> Struct {
         .with("Policy", render_policy(&namespace.policy))
 }
 
-pub(super) fn render_amounts(amounts: &Used) -> Value {
+pub(super) fn render_amounts(amounts: &QuotaUsage) -> Value {
     Value::Map(amounts.iter().map(|(resource, amount)| (resource.clone(), (*amount).into())).collect())
 }
 

@@ -1,7 +1,7 @@
 //! `rswarm namespace usage --since 24h`
 
 use super::show::render_amounts;
-use super::{Used, decode, fetch};
+use super::{QuotaUsage, decode, fetch};
 use crate::output::units::parse_duration;
 use crate::output::{Struct, Value, inspect, table};
 use crate::{Context, IntoMessage, pb};
@@ -46,7 +46,7 @@ impl Usage {
         let average =
             |cpu_seconds: f64, byte_seconds: f64| {
                 let sums = [(QuotaResource::Cpu, cpu_seconds * 1e9), (QuotaResource::Memory, byte_seconds)];
-                Used::from(sums.map(|(of, sum)| {
+                QuotaUsage::from(sums.map(|(of, sum)| {
                     (of.to_string(), (sum / f64::from(period_seconds.max(1))).round() as u64)
                 }))
             };

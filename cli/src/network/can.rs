@@ -79,14 +79,14 @@ fn render(
     let name =
         |id: &NetworkId| networks.get(id).map_or_else(|| id.to_string(), |network| network.name.clone());
     let mut text = String::new();
-    if to.spec.task.is_on_host() {
+    if to.spec.task.uses_host_network() {
         writeln!(
             text,
             "no: {target} uses the host network and has no DNS name; connect to one of its nodes"
         )?;
         return Ok(text);
     }
-    if from.spec.task.is_on_host() {
+    if from.spec.task.uses_host_network() {
         writeln!(text, "no: {source} uses the host network, where cluster DNS names do not resolve")?;
     } else if paths.networks.is_empty() {
         writeln!(text, "no: {source} and {target} have no network in common")?;
@@ -101,7 +101,7 @@ fn render(
                 format!("network {network} is not isolated, and {target} accepts all connections on it")
             }
             PolicyDecision::Allowed(entry) => format!("on network {network}, {target} allows {entry}"),
-            PolicyDecision::Missing { isolated } => {
+            PolicyDecision::Denied { isolated } => {
                 let allowed: Vec<String> = to.spec.endpoint.allow.iter().map(ToString::to_string).collect();
                 let allowed = if allowed.is_empty() { "nobody".to_owned() } else { allowed.join(", ") };
                 let network = match isolated {
@@ -162,7 +162,7 @@ mod tests {
         text += &explain(&web, &service("mute", &[2], &[]), 53, Protocol::Udp);
         text += &explain(&far, &db, 1, Protocol::Tcp);
         let mut agent = service("agent", &[], &[]);
-        std::sync::Arc::make_mut(&mut agent.spec.task).set_on_host(true);
+        std::sync::Arc::make_mut(&mut agent.spec.task).set_host_network(true);
         text += &explain(&web, &agent, 80, Protocol::Tcp);
         text += &explain(&agent, &db, 80, Protocol::Tcp);
         expect![[r#"

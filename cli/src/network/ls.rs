@@ -37,14 +37,14 @@ const DRIVERS: [&str; 7] = ["overlay", "bridge", "host", "ipvlan", "macvlan", "n
 
 impl Ls {
     pub async fn run(mut self, cx: &mut Context) -> Result<()> {
-        check(&self.options.filters)?;
+        validate_filters(&self.options.filters)?;
         let networks = decode_all(cx.client().await?.networks(&[]).await?)?;
         self.options.age = cx.response_age();
         cx.print(&render(networks, &self.options)?)
     }
 }
 
-fn check(filters: &[Filter]) -> Result<()> {
+fn validate_filters(filters: &[Filter]) -> Result<()> {
     filter::validate_keys(filters, &["id", "name", "label", "driver", "scope"])?;
     filter::validate_values(filters, "scope", &["swarm", "global", "local"])?;
     filter::validate_values(filters, "driver", &DRIVERS)
@@ -87,10 +87,10 @@ mod tests {
 
     #[test]
     fn filters_that_no_network_can_match_are_rejected() {
-        let check = |text: &str| check(&[text.parse().expect(text)]);
-        check("driver=bridge").expect("Docker has this driver");
+        let validate_filters = |text: &str| validate_filters(&[text.parse().expect(text)]);
+        validate_filters("driver=bridge").expect("Docker has this driver");
         for impossible in ["driver=overly", "scope=world", "type=custom"] {
-            check(impossible).expect_err(impossible);
+            validate_filters(impossible).expect_err(impossible);
         }
     }
 

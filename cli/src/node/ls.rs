@@ -76,8 +76,8 @@ impl Ls {
         let mut client = cx.client().await?;
         let (nodes, response) = list_nodes(&mut client).await?;
         let format = self.options.format.as_deref();
-        let of_usage = LISTING.columns[BASE_COLUMN_COUNT..].iter().map(|(name, _)| *name);
-        let usages = match self.usage || usage::uses_any_field(format, of_usage) {
+        let usage_columns = LISTING.columns[BASE_COLUMN_COUNT..].iter().map(|(name, _)| *name);
+        let usages = match self.usage || usage::uses_any_field(format, usage_columns) {
             true => {
                 let tasks = client.tasks(pb::ListTasksRequest::default()).await?.tasks;
                 let request = pb::UseRequest { files: usage::needs_disk_usage(format), ..Default::default() };

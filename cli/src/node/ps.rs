@@ -17,7 +17,7 @@ pub struct Ps {
 
 impl Ps {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        self.options.check()?;
+        self.options.validate_filters()?;
         let mut client = cx.client().await?;
         let (all_nodes, response) = list_nodes(&mut client).await?;
         let ids = self

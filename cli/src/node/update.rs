@@ -80,11 +80,12 @@ impl Update {
                 .with_context(error_context);
         }
         let drains = self.availability == Some(AvailabilityArg::Drain);
-        let mut emptied = None;
+        let mut evacuated_node = None;
         if self.move_volumes {
             anyhow::ensure!(drains, Failure::usage_error("--move-volumes needs `--availability drain`"));
             let (nodes, node_list) = super::list_nodes(&mut client).await?;
-            let id = emptied.insert(super::find(&nodes, &node_list.self_id, &self.node)?.id.to_string());
+            let id =
+                evacuated_node.insert(super::find(&nodes, &node_list.self_id, &self.node)?.id.to_string());
             // Move the volumes before the drain, so that tasks keep running while their data is copied.
             evacuate_node(cx, &mut client, id)
                 .await
@@ -94,7 +95,7 @@ impl Update {
             if drains { drain_preview(&mut client, &request).await } else { Default::default() };
         let updated = client.control.update_node(request).await;
         updated.into_message().with_context(|| format!("cannot update `{}`", self.node))?;
-        if let Some(id) = emptied {
+        if let Some(id) = evacuated_node {
             // A new volume may have been placed on the node in the meantime.
             evacuate_node(cx, &mut client, &id).await?;
         }

@@ -4,11 +4,11 @@ use clap::builder::TypedValueParser;
 use clap::{Arg, ArgAction, Command, value_parser};
 
 /// Gives each flag of the command an optional value. A flag without a value keeps its meaning.
-pub fn with_values(root: Command) -> Command {
-    root.mut_args(with_value).mut_subcommands(with_values)
+pub fn with_optional_bool_values(root: Command) -> Command {
+    root.mut_args(with_optional_bool_value).mut_subcommands(with_optional_bool_values)
 }
 
-fn with_value(arg: Arg) -> Arg {
+fn with_optional_bool_value(arg: Arg) -> Arg {
     let is_bool = arg.get_value_parser().type_id() == value_parser!(bool).type_id();
     if !matches!(arg.get_action(), ArgAction::SetTrue) {
         return if is_bool { arg.value_parser(bool_parser()) } else { arg };

@@ -26,7 +26,7 @@ pub fn parse<P: Parser>(args: impl IntoIterator<Item = OsString>) -> Result<P, E
     }
     let mut root = P::command();
     let args = expand_alias(&root, args);
-    root = flags::with_values(help::with_help_text(root));
+    root = flags::with_optional_bool_values(help::with_help_text(root));
     let matches = root.try_get_matches_from_mut(&args);
     let parsed = matches.and_then(|mut matches| {
         P::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut root))

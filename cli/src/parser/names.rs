@@ -109,10 +109,10 @@ pub fn expand_alias(root: &Command, mut args: Vec<OsString>) -> Vec<OsString> {
     if args[at] == "compose" {
         move_compose_options(&mut args, at);
     }
-    for (dockers, replacement) in ALIASES {
-        let count = dockers.split(' ').count();
+    for (alias, replacement) in ALIASES {
+        let count = alias.split(' ').count();
         let input = args.iter().skip(at).take(count);
-        if input.eq(dockers.split(' ')) {
+        if input.eq(alias.split(' ')) {
             drop(args.splice(at..at + count, replacement.split(' ').map(OsString::from)));
             break;
         }
@@ -157,9 +157,9 @@ mod tests {
             let mut names = path.split(' ').take_while(|word| !word.starts_with('-'));
             names.try_fold(&root, |command, name| command.find_subcommand(name)).is_some()
         };
-        for (dockers, ours) in ALIASES {
+        for (alias, ours) in ALIASES {
             assert!(known(ours), "{ours}");
-            assert!(!known(dockers), "{dockers} has become a command of its own");
+            assert!(!known(alias), "{alias} has become a command of its own");
         }
     }
 

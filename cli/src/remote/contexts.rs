@@ -13,7 +13,7 @@ use std::io::Write as _;
 use std::path::PathBuf;
 
 /// The built-in context, for the daemon on this machine.
-const DEFAULT: &str = "default";
+const DEFAULT_CONTEXT: &str = "default";
 const FILE_NAME: &str = "contexts.json";
 
 const LISTING: ListFormat = ListFormat {
@@ -63,7 +63,7 @@ impl ContextCommand {
             Self::Ls { options } => {
                 filter::validate_keys(&options.filters, &["name"])?;
                 let (file, mut rows) = (ContextFile::load()?, Vec::new());
-                for name in [DEFAULT].into_iter().chain(file.hosts.keys().map(String::as_str)) {
+                for name in [DEFAULT_CONTEXT].into_iter().chain(file.hosts.keys().map(String::as_str)) {
                     if filter::matches_any(&options.filters, "name", |part| name.contains(part)) {
                         let row = Struct::new("context")
                             .with("Name", name)
@@ -116,13 +116,13 @@ impl ContextFile {
     }
 
     pub(super) fn current(&self) -> &str {
-        self.current.as_deref().unwrap_or(DEFAULT)
+        self.current.as_deref().unwrap_or(DEFAULT_CONTEXT)
     }
 
     pub(super) fn address(&self, name: &str) -> Result<DaemonAddress> {
         match self.hosts.get(name) {
             Some(url) => url.parse().with_context(|| format!("invalid context `{name}`")),
-            None if name == DEFAULT => Ok(DaemonAddress::Unix(DEFAULT_SOCKET.into())),
+            None if name == DEFAULT_CONTEXT => Ok(DaemonAddress::Unix(DEFAULT_SOCKET.into())),
             None => Err(Failure::general(format!("no such context: {name}"))
                 .with_help("see `rswarm context ls`")
                 .into()),
@@ -134,7 +134,7 @@ impl ContextFile {
     }
 
     /// The names of the contexts with this address.
-    pub(crate) fn names_of(&self, address: &DaemonAddress) -> Vec<String> {
+    pub(crate) fn names_with_address(&self, address: &DaemonAddress) -> Vec<String> {
         let url = address.to_string();
         self.hosts.iter().filter(|(_, host)| **host == url).map(|(name, _)| name.clone()).collect()
     }
@@ -156,7 +156,7 @@ impl ContextFile {
     }
 
     fn remove(&mut self, name: &str) -> Result<()> {
-        anyhow::ensure!(name != DEFAULT, "the default context cannot be removed");
+        anyhow::ensure!(name != DEFAULT_CONTEXT, "the default context cannot be removed");
         if name == self.current() {
             let failure = Failure::general(format!("`{name}` is the current context"));
             return Err(failure.with_help("run `rswarm context use default` first").into());

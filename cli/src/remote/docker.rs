@@ -70,11 +70,11 @@ pub(crate) fn validate_name(name: &str) -> Result<(), Failure> {
 }
 
 fn is_valid_name(name: &str) -> bool {
-    let is_part = |c: char| c.is_ascii_alphanumeric() || "_.+-".contains(c);
+    let is_allowed_char = |c: char| c.is_ascii_alphanumeric() || "_.+-".contains(c);
     name.len() > 1
         && name != "default"
         && name.starts_with(|first: char| first.is_ascii_alphanumeric())
-        && name.chars().all(is_part)
+        && name.chars().all(is_allowed_char)
 }
 
 /// The Docker CLI's configuration directory.
@@ -88,7 +88,7 @@ fn docker_config_dir() -> Result<PathBuf> {
 pub(crate) fn write_login(name: &str, address: &ApiAddress, credentials: &Credentials) -> Result<()> {
     let config = docker_config_dir()?;
     anyhow::ensure!(
-        is_login(&config, name) || !context_dir(&config, "meta", name).exists(),
+        is_login_context(&config, name) || !context_dir(&config, "meta", name).exists(),
         "Docker already has a context `{name}`; remove it, and run `rswarm context docker`"
     );
     write(&config, name, &address.to_string(), LOGIN_DESCRIPTION)
@@ -98,7 +98,7 @@ pub(crate) fn write_login(name: &str, address: &ApiAddress, credentials: &Creden
 
 /// Replaces the certificates in the Docker context of a login, if it still exists.
 pub(super) fn update_login(name: &str, credentials: &Credentials) -> Result<()> {
-    let Some(config) = docker_config_dir().ok().filter(|config| is_login(config, name)) else {
+    let Some(config) = docker_config_dir().ok().filter(|config| is_login_context(config, name)) else {
         return Ok(());
     };
     let directory = context_dir(&config, "tls", name).join("docker");
@@ -114,7 +114,7 @@ pub(super) fn update_login(name: &str, credentials: &Credentials) -> Result<()> 
 
 /// Removes the Docker context of a login, if it still exists.
 pub(super) fn remove_login(name: &str) -> Result<()> {
-    let Some(config) = docker_config_dir().ok().filter(|config| is_login(config, name)) else {
+    let Some(config) = docker_config_dir().ok().filter(|config| is_login_context(config, name)) else {
         return Ok(());
     };
     ["tls", "meta"].iter().try_for_each(|store| remove_directory(&context_dir(&config, store, name)))
@@ -127,7 +127,7 @@ fn remove_directory(path: &Path) -> Result<()> {
     }
 }
 
-fn is_login(config: &Path, name: &str) -> bool {
+fn is_login_context(config: &Path, name: &str) -> bool {
     let meta = std::fs::read(context_dir(config, "meta", name).join("meta.json")).unwrap_or_default();
     serde_json::from_slice::<serde_json::Value>(&meta)
         .is_ok_and(|meta| meta["Metadata"]["Description"] == LOGIN_DESCRIPTION)

@@ -78,7 +78,7 @@ impl DaemonSelector {
     pub fn resolve(self) -> Result<Target> {
         let namespace = match self.selected_namespace {
             Some(namespace) => Some(namespace),
-            None => variable("RSWARM_NAMESPACE")?
+            None => env_var("RSWARM_NAMESPACE")?
                 .map(|name| parse_namespace(&name.to_string_lossy()))
                 .transpose()
                 .context("cannot use RSWARM_NAMESPACE")?,
@@ -93,11 +93,11 @@ impl DaemonSelector {
             (Some(socket), None, None) => direct(DaemonAddress::Unix(socket)),
             (None, Some(address), None) => direct(address),
             (None, None, Some(name)) => from_context(Some(name)),
-            (None, None, None) => match (variable("RSWARM_SOCKET")?, variable("RSWARM_HOST")?) {
+            (None, None, None) => match (env_var("RSWARM_SOCKET")?, env_var("RSWARM_HOST")?) {
                 (Some(socket), _) => direct(DaemonAddress::Unix(socket.into())),
                 (None, Some(host)) => direct(host.to_string_lossy().parse().context("invalid RSWARM_HOST")?),
                 (None, None) => {
-                    from_context(variable("RSWARM_CONTEXT")?.map(|name| name.to_string_lossy().into()))
+                    from_context(env_var("RSWARM_CONTEXT")?.map(|name| name.to_string_lossy().into()))
                 }
             },
             _ => Err(Failure::usage_error("use only one of -H, --context and --socket").into()),
@@ -117,13 +117,13 @@ impl DaemonSelector {
         }
         match self.socket {
             Some(socket) => Ok(socket),
-            None => Ok(variable("RSWARM_SOCKET")?.unwrap_or_else(|| DEFAULT_SOCKET.into()).into()),
+            None => Ok(env_var("RSWARM_SOCKET")?.unwrap_or_else(|| DEFAULT_SOCKET.into()).into()),
         }
     }
 }
 
 /// An empty variable is an error, because it is usually a missing CI secret, and another daemon would get the command.
-fn variable(name: &str) -> Result<Option<OsString>> {
+fn env_var(name: &str) -> Result<Option<OsString>> {
     match std::env::var_os(name) {
         Some(value) if value.is_empty() => {
             Err(Failure::usage_error(format!("{name} is empty; give it a value or unset it")).into())

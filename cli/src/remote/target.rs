@@ -2,7 +2,7 @@
 
 use super::contexts::ContextFile;
 use super::credentials::Credentials;
-use super::{DaemonAddress, variable};
+use super::{DaemonAddress, env_var};
 use crate::Failure;
 use anyhow::{Context as _, Result};
 use rswarm_client::tls::ApiAddress;
@@ -47,7 +47,7 @@ impl Target {
     }
 
     async fn open(&self) -> Result<Connection> {
-        let connection = match (&self.address, variable(TOKEN_VARIABLE)?) {
+        let connection = match (&self.address, env_var(TOKEN_VARIABLE)?) {
             (DaemonAddress::Unix(socket), None) => Connection::open(socket).await?,
             (DaemonAddress::Ssh(address), None) => address.connect().await?,
             (DaemonAddress::Api(address), None) => {
@@ -70,7 +70,7 @@ impl Target {
     /// The name and the credentials of the selected context, or else of a login to the same address or cluster.
     pub(crate) async fn stored_login(&self, address: &ApiAddress) -> Result<(String, Credentials)> {
         let (file, mut logins) = (ContextFile::load()?, Vec::new());
-        for name in file.names_of(&self.address) {
+        for name in file.names_with_address(&self.address) {
             if self.context.as_ref().is_none_or(|selected| *selected == name) {
                 logins.extend(Credentials::load(&name)?.map(|credentials| (name, credentials)));
             }

@@ -10,11 +10,17 @@ use serde_json::Value;
 use std::collections::btree_map::{BTreeMap, Entry};
 
 /// Warns about the `VOLUME` paths in these services' images, whose contents are lost when a task is replaced.
-pub async fn warn_of_discarded(cx: &mut Context, client: &mut Client, names: &[String]) -> Result<()> {
+pub async fn warn_about_ephemeral_volumes(
+    cx: &mut Context,
+    client: &mut Client,
+    names: &[String],
+) -> Result<()> {
     let mut images = ImageVolumes::default();
-    for service in services(client, names).await.iter().filter(|service| !keeps_volumes(service)) {
+    for service in
+        fetch_existing_services(client, names).await.iter().filter(|service| !keeps_volumes(service))
+    {
         for container in &service.spec.task.containers {
-            let (name, paths) = (&service.spec.name, images.uncovered(client, container).await);
+            let (name, paths) = (&service.spec.name, images.unmounted_paths(client, container).await);
             let warning = |path: &String| {
                 format!(
                     "{name} loses the data in {path}, a VOLUME of its image, whenever a task is replaced; mount \
@@ -28,12 +34,18 @@ pub async fn warn_of_discarded(cx: &mut Context, client: &mut Client, names: &[S
 }
 
 /// Warns that existing services adopted by `up` lose their anonymous volumes: only new tasks get persistent ones.
-pub async fn warn_of_takeover(cx: &mut Context, client: &mut Client, names: &[String]) -> Result<()> {
+pub async fn warn_about_volume_loss_on_adoption(
+    cx: &mut Context,
+    client: &mut Client,
+    names: &[String],
+) -> Result<()> {
     let mut images = ImageVolumes::default();
-    for service in services(client, names).await.iter().filter(|service| !keeps_volumes(service)) {
+    for service in
+        fetch_existing_services(client, names).await.iter().filter(|service| !keeps_volumes(service))
+    {
         for container in &service.spec.task.containers {
             let is_anonymous = |mount: &&Mount| matches!(mount, Mount::Volume { source, read_only: false, spec, .. } if source.is_empty() && spec.options.is_empty());
-            let mut paths = images.uncovered(client, container).await;
+            let mut paths = images.unmounted_paths(client, container).await;
             paths.extend(container.mounts.iter().filter(is_anonymous).map(|mount| mount.target().to_owned()));
             let name = &service.spec.name;
             let warning = |path: &String| {
@@ -53,7 +65,7 @@ fn keeps_volumes(service: &Service) -> bool {
 }
 
 /// Fetches the named services that exist. Errors are ignored, because a warning must not fail the command.
-async fn services(client: &mut Client, names: &[String]) -> Vec<Service> {
+async fn fetch_existing_services(client: &mut Client, names: &[String]) -> Vec<Service> {
     // A request for several services fails if one of them is missing.
     if names.len() > 1
         && let Some(services) = fetch_services(client, names).await
@@ -79,7 +91,7 @@ struct ImageVolumes(BTreeMap<String, Vec<String>>);
 
 impl ImageVolumes {
     /// The `VOLUME` paths of the container's image that have no mount.
-    async fn uncovered(&mut self, client: &mut Client, container: &ContainerSpec) -> Vec<String> {
+    async fn unmounted_paths(&mut self, client: &mut Client, container: &ContainerSpec) -> Vec<String> {
         let volumes = match self.0.entry(container.pinned_image()) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => entry.insert(image_volumes(client, container.pinned_image()).await),

@@ -1,7 +1,7 @@
 //! `rswarm service apply-plan FILE`
 
 use super::dry_run;
-use super::results::{finish, wait_for_updates};
+use super::results::{print_results_and_wait, wait_for_updates};
 use super::wait;
 use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
@@ -42,9 +42,9 @@ pub async fn wait_for_plan(
         wait::wait_for_update(cx, client, &response.name, &service, options).await
     } else if let Some(set) = response.set {
         for other in response.other_sets {
-            finish(cx, client, other, options).await?;
+            print_results_and_wait(cx, client, other, options).await?;
         }
-        finish(cx, client, set, options).await
+        print_results_and_wait(cx, client, set, options).await
     } else if let Some(content) = response.content {
         wait_for_updates(cx, client, &content.services, options).await
     } else {

@@ -19,9 +19,9 @@ pub struct ContentOptions {
 }
 
 impl ContentOptions {
-    pub fn apply(self, profile: &mut RuntimeOptions) {
-        profile.secrets = self.secrets;
-        profile.configs = self.configs;
+    pub fn apply(self, runtime_options: &mut RuntimeOptions) {
+        runtime_options.secrets = self.secrets;
+        runtime_options.configs = self.configs;
     }
 }
 
@@ -44,19 +44,19 @@ pub struct ContentChanges {
 
 impl ContentChanges {
     /// Warnings about attempts to remove a secret or config that the container does not have.
-    pub fn removal_warnings(&self, profile: &RuntimeOptions) -> Vec<String> {
+    pub fn removal_warnings(&self, runtime_options: &RuntimeOptions) -> Vec<String> {
         let is_in = |files: &[ContentFile], name: &str| files.iter().any(|file| is_from_source(file, name));
         [
-            removal_warnings("--secret-rm", &self.secret_rm, |name| is_in(&profile.secrets, name)),
-            removal_warnings("--config-rm", &self.config_rm, |name| is_in(&profile.configs, name)),
+            removal_warnings("--secret-rm", &self.secret_rm, |name| is_in(&runtime_options.secrets, name)),
+            removal_warnings("--config-rm", &self.config_rm, |name| is_in(&runtime_options.configs, name)),
         ]
         .concat()
     }
 
     /// Applies the options to a container. Secrets and configs that are not mentioned keep their current versions.
-    pub fn apply(self, profile: &mut RuntimeOptions) {
-        update_files(ContentKind::Secret, &mut profile.secrets, &self.secret_rm, self.secret_add);
-        update_files(ContentKind::Config, &mut profile.configs, &self.config_rm, self.config_add);
+    pub fn apply(self, runtime_options: &mut RuntimeOptions) {
+        update_files(ContentKind::Secret, &mut runtime_options.secrets, &self.secret_rm, self.secret_add);
+        update_files(ContentKind::Config, &mut runtime_options.configs, &self.config_rm, self.config_add);
     }
 }
 
@@ -86,10 +86,10 @@ fn is_from_source(file: &ContentFile, name: &str) -> bool {
 
 /// Writes a container's secrets and configs for `--pretty`, as Docker does.
 pub fn write_pretty(out: &mut String, container: &ContainerSpec) -> std::fmt::Result {
-    let profile = &container.options;
+    let runtime_options = &container.options;
     for (heading, kind, files) in [
-        ("Configs", ContentKind::Config, &profile.configs),
-        ("Secrets", ContentKind::Secret, &profile.secrets),
+        ("Configs", ContentKind::Config, &runtime_options.configs),
+        ("Secrets", ContentKind::Secret, &runtime_options.secrets),
     ] {
         if !files.is_empty() {
             writeln!(out, "{heading}:")?;
@@ -120,23 +120,26 @@ mod tests {
         ContentFile { content: ContentId(id), version, payload: PayloadId(id), ..file }
     }
 
-    fn changed(profile: &RuntimeOptions, argv: &[&str]) -> RuntimeOptions {
-        let mut profile = profile.clone();
+    fn changed(runtime_options: &RuntimeOptions, argv: &[&str]) -> RuntimeOptions {
+        let mut runtime_options = runtime_options.clone();
         let changes: ContentChanges = arguments(["update"].iter().chain(argv)).expect("it parses");
-        changes.apply(&mut profile);
-        profile
+        changes.apply(&mut runtime_options);
+        runtime_options
     }
 
     #[test]
     fn a_new_service_asks_for_the_current_versions() {
         let argv = ["create", "--secret", "key", "--secret", "source=key,target=old", "--config=conf"];
         let options: ContentOptions = arguments(argv).expect("it parses");
-        let mut profile = RuntimeOptions::default();
-        options.apply(&mut profile);
-        let secrets: Vec<_> =
-            profile.secrets.iter().map(|file| (file.path(ContentKind::Secret), file.version)).collect();
+        let mut runtime_options = RuntimeOptions::default();
+        options.apply(&mut runtime_options);
+        let secrets: Vec<_> = runtime_options
+            .secrets
+            .iter()
+            .map(|file| (file.path(ContentKind::Secret), file.version))
+            .collect();
         assert_eq!(secrets, [("/run/secrets/key".to_owned(), 0), ("/run/secrets/old".to_owned(), 0)]);
-        assert_eq!(profile.configs[0].path(ContentKind::Config), "/conf");
+        assert_eq!(runtime_options.configs[0].path(ContentKind::Config), "/conf");
     }
 
     #[test]

@@ -117,7 +117,7 @@ impl Create {
         writeln!(cx.out, "{}", created.id)?;
         cx.out.flush()?;
         wait::wait_for_convergence(cx, &mut client, &name, created.version, &wait).await?;
-        super::anonymous::warn_of_discarded(cx, &mut client, &[name]).await?;
+        super::anonymous::warn_about_ephemeral_volumes(cx, &mut client, &[name]).await?;
         if has_ports {
             crate::status::warn_about_ports(cx, &mut client).await?;
         }

@@ -18,7 +18,7 @@ use std::time::Duration;
 /// The format version of plan files.
 const PLAN_FORMAT_VERSION: u64 = 1;
 /// The largest size of a plan file, in bytes.
-const FILE_MAX: u64 = 64 << 20;
+const PLAN_FILE_BYTES_MAX: u64 = 64 << 20;
 
 /// The options for a dry run.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -46,11 +46,11 @@ impl DryRun {
     pub async fn print_plan(&self, cx: &mut Context, client: &mut Client, operation: What) -> Result<()> {
         let request = pb::PlannedRequest { what: Some(operation) };
         let plan = client.diagnostics.rehearse(request).await.into_message()?;
-        self.print_rehearsal(cx, client, plan).await
+        self.print_and_save_plan(cx, client, plan).await
     }
 
     /// Prints the result of a dry run, and saves it for `--plan-out`.
-    pub async fn print_rehearsal(
+    pub async fn print_and_save_plan(
         &self,
         cx: &mut Context,
         client: &mut Client,
@@ -199,11 +199,11 @@ fn render(plan: &pb::Rehearsal, volumes: &[String]) -> Result<String> {
             "\nRESERVED ON\tCPUS NOW\tAT MOST\tTHEN\tOF\tMEMORY NOW\tAT MOST\tTHEN\tOF\n".to_owned();
         for Peak { node, before, most, after, capacity } in &plan.peaks {
             let columns = [before, most, after, capacity].map(|resources| resources.unwrap_or_default());
-            let of_cpus: Vec<String> =
+            let cpu_cells: Vec<String> =
                 columns.iter().map(|resources| format_cpus(resources.nano_cpus)).collect();
-            let of_memory: Vec<String> =
+            let memory_cells: Vec<String> =
                 columns.iter().map(|resources| format_memory(resources.memory_bytes)).collect();
-            writeln!(rows, "{node}\t{}\t{}", of_cpus.join("\t"), of_memory.join("\t"))?;
+            writeln!(rows, "{node}\t{}\t{}", cpu_cells.join("\t"), memory_cells.join("\t"))?;
         }
         text += &table::align_columns(&rows);
     }
@@ -276,7 +276,7 @@ pub fn file(plan: &pb::Rehearsal) -> Value {
 pub fn read(path: &Path) -> Result<Vec<u8>> {
     let error_context = || format!("cannot read the plan in {}", path.display());
     let size = std::fs::metadata(path).with_context(error_context)?.len();
-    if size > FILE_MAX {
+    if size > PLAN_FILE_BYTES_MAX {
         return Err(Failure::general(format!(
             "{} is not a plan file: too large ({size} bytes)",
             path.display()
@@ -284,23 +284,23 @@ pub fn read(path: &Path) -> Result<Vec<u8>> {
         .into());
     }
     let text = std::fs::read_to_string(path).with_context(error_context)?;
-    let no_plan = |reason: String| {
+    let invalid_plan = |reason: String| {
         Failure::general(format!("{} is not a plan file: {reason}", path.display()))
             .with_help("create one with --plan-out FILE, as in `rswarm service update --plan-out FILE …`")
     };
-    let file: Value = serde_json::from_str(&text).map_err(|error| no_plan(error.to_string()))?;
+    let file: Value = serde_json::from_str(&text).map_err(|error| invalid_plan(error.to_string()))?;
     match file["rswarm_plan"].as_u64() {
         Some(PLAN_FORMAT_VERSION) => {}
         Some(other) => {
-            return Err(no_plan(format!(
+            return Err(invalid_plan(format!(
                 "unsupported format version {other} (expected {PLAN_FORMAT_VERSION})"
             ))
             .into());
         }
-        None => return Err(no_plan("`rswarm_plan` is missing".into()).into()),
+        None => return Err(invalid_plan("`rswarm_plan` is missing".into()).into()),
     }
-    let plan = file["plan"].as_str().ok_or_else(|| no_plan("`plan` is missing".into()))?;
-    Ok(BASE64.decode(plan).map_err(|error| no_plan(format!("`plan`: {error}")))?)
+    let plan = file["plan"].as_str().ok_or_else(|| invalid_plan("`plan` is missing".into()))?;
+    Ok(BASE64.decode(plan).map_err(|error| invalid_plan(format!("`plan`: {error}")))?)
 }
 
 #[cfg(test)]

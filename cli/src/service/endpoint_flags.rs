@@ -248,7 +248,7 @@ mod tests {
             let warnings = NetworkArg::apply(&joins(joined), &left, &mut spec, find)
                 .map_err(|failure| failure.exit_status)?;
             let aliases: Vec<&str> = spec.endpoint.aliases.values().flatten().map(String::as_str).collect();
-            Ok((spec.task.is_on_host(), spec.task.networks.len(), aliases.join(","), warnings.len()))
+            Ok((spec.task.uses_host_network(), spec.task.networks.len(), aliases.join(","), warnings.len()))
         };
         assert_eq!(change(&["name=back,alias=db"], &[]), Ok((false, 1, "db".into(), 0)));
         assert_eq!(change(&["name=back,alias=store"], &[]), Ok((false, 1, "store".into(), 0)));

@@ -75,7 +75,7 @@ pub enum RestartArg {
 
 /// The handling of a task whose node is lost, as an option's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum LossArg {
+pub enum NodeLossArg {
     /// Replace the task immediately
     Replace,
     /// Replace the task once it is known to have stopped, so that two never run at once
@@ -153,7 +153,7 @@ pub struct CommonOptions {
     /// What to do with a task whose node is lost [default: replace; with a volume: wait]. Changing this to replace
     /// moves a waiting task immediately, with an empty volume
     #[arg(long, value_enum)]
-    on_node_loss: Option<LossArg>,
+    on_node_loss: Option<NodeLossArg>,
     /// Time to wait after the stop signal before killing a task [default: 10s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     stop_grace_period: Option<Duration>,
@@ -184,7 +184,7 @@ pub struct CommonOptions {
     #[command(flatten)]
     scheduling: super::scheduling::SchedulingOptions,
     #[command(flatten)]
-    replacement: super::update_flags::ReplacementOptions,
+    replacement: super::update_flags::RolloutOptions,
     #[command(flatten)]
     ordering: super::strategy::OrderOptions,
     #[command(flatten)]
@@ -254,17 +254,17 @@ impl CommonOptions {
         set(&mut task.restart.window, self.restart_window);
         set(&mut task.restart.in_place, self.restart_in_place);
         let loss = self.on_node_loss.map(|loss| match loss {
-            LossArg::Replace => OnNodeLoss::Replace,
-            LossArg::Fence => OnNodeLoss::Fence,
-            LossArg::Wait => OnNodeLoss::Wait,
+            NodeLossArg::Replace => OnNodeLoss::Replace,
+            NodeLossArg::Fence => OnNodeLoss::Fence,
+            NodeLossArg::Wait => OnNodeLoss::Wait,
         });
         task.on_node_loss = loss.or(task.on_node_loss);
         let container = main_container(task);
         set(&mut container.stop_grace, self.stop_grace_period);
-        set_text(&mut container.stop_signal, self.stop_signal);
-        set_text(&mut container.user, self.user);
-        set_text(&mut container.workdir, self.workdir);
-        set_text(&mut container.hostname, self.hostname);
+        set_or_clear(&mut container.stop_signal, self.stop_signal);
+        set_or_clear(&mut container.user, self.user);
+        set_or_clear(&mut container.workdir, self.workdir);
+        set_or_clear(&mut container.hostname, self.hostname);
         set(&mut container.command, self.entrypoint.map(|ShellWords(words)| words));
         set(&mut container.read_only, self.read_only);
         self.shape.apply(task)
@@ -287,7 +287,7 @@ pub fn set<T>(field: &mut T, value: Option<T>) {
 }
 
 /// Sets an optional string; an empty value restores the default.
-fn set_text(field: &mut Option<String>, value: Option<String>) {
+fn set_or_clear(field: &mut Option<String>, value: Option<String>) {
     if let Some(value) = value {
         *field = Some(value).filter(|value| !value.is_empty());
     }

@@ -12,13 +12,13 @@ use std::time::Duration;
 #[command(next_help_heading = "Health and readiness")]
 pub struct HealthOptions {
     /// Command to run to check health, as a shell command or JSON array; empty to use the image's
-    #[arg(long, value_name = "COMMAND", value_parser = command, group = "health_probe", allow_hyphen_values = true)]
+    #[arg(long, value_name = "COMMAND", value_parser = parse_health_command, group = "health_probe", allow_hyphen_values = true)]
     health_cmd: Option<HealthCommand>,
     /// Check health with an HTTP GET to this path and port; the port follows the last colon
     #[arg(long, value_name = "PATH:PORT", group = "health_probe")]
     health_http: Option<HttpProbe>,
     /// Check health with a TCP connection to this port
-    #[arg(long, value_name = "PORT", value_parser = port, group = "health_probe")]
+    #[arg(long, value_name = "PORT", value_parser = parse_port, group = "health_probe")]
     health_tcp: Option<u16>,
     /// Check health with any probe, such as https=/healthz:8443,header=Host:app or grpc=9000,service=app
     #[arg(long, value_name = "PROBE", value_parser = parse_probe, group = "health_probe")]
@@ -45,13 +45,13 @@ pub struct HealthOptions {
     ])]
     no_healthcheck: bool,
     /// Command to run to check readiness for connections
-    #[arg(long, value_name = "COMMAND", value_parser = command, group = "ready_probe", allow_hyphen_values = true)]
+    #[arg(long, value_name = "COMMAND", value_parser = parse_health_command, group = "ready_probe", allow_hyphen_values = true)]
     ready_cmd: Option<HealthCommand>,
     /// Check readiness with an HTTP GET to this path and port
     #[arg(long, value_name = "PATH:PORT", group = "ready_probe")]
     ready_http: Option<HttpProbe>,
     /// Check readiness with a TCP connection to this port
-    #[arg(long, value_name = "PORT", value_parser = port, group = "ready_probe")]
+    #[arg(long, value_name = "PORT", value_parser = parse_port, group = "ready_probe")]
     ready_tcp: Option<u16>,
     /// Check readiness with any probe, as for --health-test
     #[arg(long, value_name = "PROBE", value_parser = parse_probe, group = "ready_probe")]
@@ -74,7 +74,7 @@ pub struct HealthOptions {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct HealthCommand(Option<Probe>);
 
-fn command(text: &str) -> Result<HealthCommand, String> {
+fn parse_health_command(text: &str) -> Result<HealthCommand, String> {
     if text.trim().is_empty() {
         return Ok(HealthCommand(None));
     }
@@ -85,7 +85,7 @@ fn command(text: &str) -> Result<HealthCommand, String> {
     }
 }
 
-fn port(text: &str) -> Result<u16, String> {
+fn parse_port(text: &str) -> Result<u16, String> {
     let port = text.parse::<u16>().ok().filter(|port| *port > 0);
     port.ok_or_else(|| format!("invalid port `{text}`: expected a number from 1 to 65535"))
 }
@@ -96,15 +96,16 @@ impl HealthOptions {
         if self.no_healthcheck {
             *health = HealthSpec { test: HealthTest::None, ..HealthSpec::default() };
         }
-        let of_image = self.health_cmd == Some(HealthCommand(None));
-        let custom_probe = probe(self.health_cmd, self.health_http, self.health_tcp).or(self.health_test);
+        let uses_image_check = self.health_cmd == Some(HealthCommand(None));
+        let custom_probe =
+            probe_from_flags(self.health_cmd, self.health_http, self.health_tcp).or(self.health_test);
         let times = [
             (&mut health.interval, self.health_interval),
             (&mut health.timeout, self.health_timeout),
             (&mut health.start_period, self.health_start_period),
             (&mut health.start_interval, self.health_start_interval),
         ];
-        let mut has_options = of_image || custom_probe.is_some() || self.health_retries.is_some();
+        let mut has_options = uses_image_check || custom_probe.is_some() || self.health_retries.is_some();
         for (field, time) in times {
             if let Some(time) = time {
                 has_options = true;
@@ -117,7 +118,7 @@ impl HealthOptions {
         }
         match custom_probe {
             Some(custom_probe) => health.test = HealthTest::Probe(custom_probe),
-            None if of_image || has_options && health.test == HealthTest::None => {
+            None if uses_image_check || has_options && health.test == HealthTest::None => {
                 health.test = HealthTest::Image
             }
             None => {}
@@ -127,7 +128,9 @@ impl HealthOptions {
         if self.no_readiness || is_ready_cleared {
             *readiness = None;
         }
-        if let Some(probe) = probe(self.ready_cmd, self.ready_http, self.ready_tcp).or(self.ready_test) {
+        if let Some(probe) =
+            probe_from_flags(self.ready_cmd, self.ready_http, self.ready_tcp).or(self.ready_test)
+        {
             match readiness {
                 Some(readiness) => readiness.probe = probe,
                 None => *readiness = Some(Readiness::new(probe)),
@@ -150,7 +153,7 @@ impl HealthOptions {
     }
 }
 
-fn probe(cmd: Option<HealthCommand>, http: Option<HttpProbe>, tcp: Option<u16>) -> Option<Probe> {
+fn probe_from_flags(cmd: Option<HealthCommand>, http: Option<HttpProbe>, tcp: Option<u16>) -> Option<Probe> {
     cmd.and_then(|HealthCommand(probe)| probe).or(http.map(Probe::Http)).or(tcp.map(Probe::Tcp))
 }
 

@@ -2,14 +2,15 @@
 
 use crate::{Client, pb};
 use rswarm_control::model::Service;
-use rswarm_routes::labels::has_any;
+use rswarm_routes::labels::has_any_traefik_label;
 use std::collections::BTreeSet;
 
 /// The routes from Traefik labels. They depend on the cluster's settings, so only a manager can derive them.
 pub async fn fetch_label_routes(client: &mut Client, services: &[pb::Service]) -> Vec<pb::RouteStatus> {
     let has_labels = |spec: &pb::ServiceSpec| {
         let mut containers = spec.task.iter().flat_map(|task| &task.containers);
-        has_any(&spec.labels) || containers.any(|container| has_any(&container.labels))
+        has_any_traefik_label(&spec.labels)
+            || containers.any(|container| has_any_traefik_label(&container.labels))
     };
     if !services.iter().filter_map(|service| service.spec.as_ref()).any(has_labels) {
         return Vec::new();

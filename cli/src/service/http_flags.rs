@@ -51,7 +51,7 @@ impl HttpChanges {
             routes.iter().flat_map(|route| &route.options).any(|option| matches_option(removed, option))
         }));
         let mut labels = spec.task.containers.iter().map(|container| &container.labels).chain([&spec.labels]);
-        if !self.http_option_add.is_empty() && labels.any(rswarm_routes::labels::has_any) {
+        if !self.http_option_add.is_empty() && labels.any(rswarm_routes::labels::has_any_traefik_label) {
             warnings.push(
                 "--http-option-add does not affect routes from Traefik labels; use middlewares for those"
                     .into(),
@@ -61,7 +61,7 @@ impl HttpChanges {
     }
 
     /// Fails if options are set on a service that will have no route.
-    pub fn check(&self, spec: &ServiceSpec) -> Result<(), Failure> {
+    pub fn require_native_route(&self, spec: &ServiceSpec) -> Result<(), Failure> {
         if self.http_option_add.is_empty() || !self.http_add.is_empty() || !spec.endpoint.http.is_empty() {
             return Ok(());
         }

@@ -87,8 +87,8 @@ fn format_pretty(service: &Service, names: &BTreeMap<String, String>) -> Result<
         writeln!(out, "Pending Update:\twaiting for dependencies")?;
     }
     super::strategy::write_strategy(out, service)?;
-    update_config(out, "Update", &spec.update)?;
-    update_config(out, "Rollback", &spec.rollback)?;
+    write_update_config(out, "Update", &spec.update)?;
+    write_update_config(out, "Rollback", &spec.rollback)?;
     write_task(out, service, names)?;
     for (network, aliases) in &service.spec.endpoint.aliases {
         for alias in aliases {
@@ -143,7 +143,7 @@ pub fn write_task(out: &mut String, service: &Service, names: &BTreeMap<String, 
     write_restart_policy(out, task)?;
     write_optional_field(out, "In Place", task.restart.in_place.then_some("true"))?;
     let on_node_loss = match task.node_loss_policy() {
-        OnNodeLoss::Replace if service.stays_with_host_path() => "wait, unless its host paths are shared",
+        OnNodeLoss::Replace if service.is_pinned_by_host_path() => "wait, unless its host paths are shared",
         policy => policy.name(),
     };
     writeln!(out, "On Node Loss:\t{on_node_loss}")?;
@@ -157,18 +157,18 @@ pub fn write_task(out: &mut String, service: &Service, names: &BTreeMap<String, 
             write_resources(out, " Reservations", &reservations)?;
             write_resources(out, " Limits", &limits)?;
         }
-        list(out, "Command", &container.command)?;
-        list(out, "Args", &container.args)?;
+        write_list(out, "Command", &container.command)?;
+        write_list(out, "Args", &container.args)?;
         let env: Vec<String> =
             container.env.iter().map(|env| format!("{}={}", env.name, env.value)).collect();
-        list(out, "Env", &env)?;
+        write_list(out, "Env", &env)?;
         write_optional_field(out, "Dir", container.workdir.as_deref())?;
         write_optional_field(out, "User", container.user.as_deref())?;
         write_optional_field(out, "Hostname", container.hostname.as_deref())?;
         write_optional_field(out, "StopSignal", container.stop_signal.as_deref())?;
         writeln!(out, " StopGrace:\t{}", units::format_duration(container.stop_grace))?;
         for mount in &container.mounts {
-            writeln!(out, " Mount:\t\t{}", self::mount(mount))?;
+            writeln!(out, " Mount:\t\t{}", self::describe_mount(mount))?;
         }
         super::profile::write_pretty(out, container)?;
         super::health::write_pretty(out, container)?;
@@ -180,7 +180,7 @@ pub fn write_task(out: &mut String, service: &Service, names: &BTreeMap<String, 
     }
     write_resources(out, "Limits", &task.resources.limits)?;
     super::profile::write_pretty_limits(out, &task.resources.bounds)?;
-    let host = task.is_on_host().then(|| HOST_NETWORK.to_owned());
+    let host = task.uses_host_network().then(|| HOST_NETWORK.to_owned());
     let networks: Vec<String> = task.networks.iter().map(|id| network_name(id, names)).chain(host).collect();
     writeln!(out, "Networks:\t{}", networks.join(" "))
 }
@@ -222,7 +222,7 @@ fn write_placement(out: &mut String, task: &TaskSpec) -> std::fmt::Result {
     Ok(())
 }
 
-fn update_config(out: &mut String, label: &str, config: &UpdateConfig) -> std::fmt::Result {
+fn write_update_config(out: &mut String, label: &str, config: &UpdateConfig) -> std::fmt::Result {
     let UpdateConfig { parallelism, delay, monitor, max_failure_permille, .. } = config;
     writeln!(out, "{label}Config:\n Parallelism:\t{parallelism}")?;
     if !delay.is_zero() {
@@ -256,14 +256,17 @@ fn write_restart_policy(out: &mut String, task: &TaskSpec) -> std::fmt::Result {
 }
 
 /// Describes a mount in one line.
-pub fn mount(mount: &Mount) -> String {
+pub fn describe_mount(mount: &Mount) -> String {
     match mount {
         Mount::Bind { source, target, read_only, propagation, .. } => {
-            let spreads = match propagation {
+            let propagation_suffix = match propagation {
                 Propagation::Private => String::new(),
                 other => format!(" ({})", other.name()),
             };
-            format!("{source} at {target}{}{spreads}", if *read_only { " (read-only)" } else { "" })
+            format!(
+                "{source} at {target}{}{propagation_suffix}",
+                if *read_only { " (read-only)" } else { "" }
+            )
         }
         Mount::Volume { source, target, read_only, upload: Some(upload), .. } => {
             let volume = if source.is_empty() { String::new() } else { format!(" in volume {source}") };
@@ -291,7 +294,7 @@ fn write_key_values(out: &mut String, name: &str, pairs: &rswarm_control::model:
     pairs.iter().try_for_each(|(key, value)| writeln!(out, " {key}={value}"))
 }
 
-fn list(out: &mut String, name: &str, items: &[String]) -> std::fmt::Result {
+fn write_list(out: &mut String, name: &str, items: &[String]) -> std::fmt::Result {
     if items.is_empty() { Ok(()) } else { writeln!(out, " {name}:\t\t{}", items.join(" ")) }
 }
 

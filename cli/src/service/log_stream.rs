@@ -34,7 +34,7 @@ pub(crate) async fn open(
     if !follow {
         return Ok(lines.boxed());
     }
-    let follower = Follower { client, query, progress, lines: Some(lines) };
+    let follower = LogFollower { client, query, progress, lines: Some(lines) };
     let lines = stream::try_unfold(follower, |mut follower| async move {
         let line = follower.next_line().await?;
         Ok::<_, Status>(line.map(|line| (line, follower)))
@@ -72,7 +72,7 @@ impl Query {
     }
 }
 
-struct Follower {
+struct LogFollower {
     client: Client,
     query: Query,
     progress: Progress,
@@ -80,7 +80,7 @@ struct Follower {
     lines: Option<Streaming<pb::LogLine>>,
 }
 
-impl Follower {
+impl LogFollower {
     async fn next_line(&mut self) -> Result<Option<pb::LogLine>, Status> {
         let Some(lines) = &mut self.lines else {
             self.lines = Some(self.reconnect().await?);

@@ -102,11 +102,11 @@ impl LogOptions {
         let request = self.request()?;
         let (mut client, mut streams) = (cx.client().await?, Vec::new());
         for of in of {
-            let request = pb::LogsRequest { of: self.container.select_in(of), ..request.clone() };
+            let request = pb::LogsRequest { of: self.container.qualify_name(of), ..request.clone() };
             let error_context = move || format!("cannot read the logs of `{of}`");
             let stream = match log_stream::open(client.clone(), Query::Read(request.clone())).await {
                 Ok(stream) => stream,
-                Err(status) if local_tasks::is_without_leader(&status) => {
+                Err(status) if local_tasks::is_leader_unreachable(&status) => {
                     let lines = local_tasks::logs(&mut client, &request).await.with_context(error_context)?;
                     lines.ok_or_else(|| failure_from_status(&status)).with_context(error_context)?
                 }

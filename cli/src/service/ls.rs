@@ -41,17 +41,17 @@ const HOSTNAMES_LISTING: ListFormat = ListFormat {
 
 impl Ls {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        check(&self.options)?;
+        validate_filters(&self.options)?;
         let mut client = cx.client().await?;
         let mut response = client.services(&[]).await?;
         if !self.runs {
-            rswarm_client::lists::remove_runs(&mut response);
+            rswarm_client::lists::remove_cron_runs(&mut response);
         }
         print(cx, &mut client, response, self.options).await
     }
 }
 
-pub fn check(options: &ListOptions) -> Result<()> {
+pub fn validate_filters(options: &ListOptions) -> Result<()> {
     filter::validate_keys(&options.filters, &["id", "label", "mode", "name", "runtime"])?;
     filter::validate_values(
         &options.filters,

@@ -15,16 +15,16 @@ pub struct PodOptions {
     #[arg(long, value_name = "name=NAME,target=PATH", value_parser = clearable(parse_scratch))]
     scratch: Vec<Clearable<ScratchMount>>,
     /// Mount only this relative path of the mount at TARGET
-    #[arg(long, value_name = "TARGET=PATH", value_parser = clearable(pair::<String>))]
+    #[arg(long, value_name = "TARGET=PATH", value_parser = clearable(parse_key_value::<String>))]
     subpath: Vec<Clearable<(String, String)>>,
     /// Hide the image's files in a directory, so that it has only the secrets and configs mounted there
-    #[arg(long, value_name = "PATH", value_parser = clearable(value::<String>))]
+    #[arg(long, value_name = "PATH", value_parser = clearable(parse_value::<String>))]
     content_dir: Vec<Clearable<String>>,
     /// Set a variable to a field such as task.ip, task.name or node.ip
-    #[arg(long, value_name = "NAME=FIELD", value_parser = clearable(pair::<TaskField>))]
+    #[arg(long, value_name = "NAME=FIELD", value_parser = clearable(parse_key_value::<TaskField>))]
     env_field: Vec<Clearable<(String, TaskField)>>,
     /// Mount a file with the value of a field
-    #[arg(long, value_name = "PATH=FIELD", value_parser = clearable(pair::<TaskField>))]
+    #[arg(long, value_name = "PATH=FIELD", value_parser = clearable(parse_key_value::<TaskField>))]
     field_file: Vec<Clearable<(String, TaskField)>>,
     /// Expand $(NAME) in variables, arguments and subpaths, and leave templates in variables alone
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
@@ -51,10 +51,10 @@ pub struct PodOptions {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     liveness_only: Option<bool>,
     /// Add a group that owns scratch volumes, secrets, configs and empty volumes
-    #[arg(long, value_name = "GID", value_parser = clearable(value::<u32>))]
+    #[arg(long, value_name = "GID", value_parser = clearable(parse_value::<u32>))]
     fs_group: Option<Clearable<u32>>,
     /// Set the primary group without changing the user
-    #[arg(long, value_name = "GID", value_parser = clearable(value::<u32>))]
+    #[arg(long, value_name = "GID", value_parser = clearable(parse_value::<u32>))]
     run_as_group: Option<Clearable<u32>>,
     /// Fail instead of running the container as root
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
@@ -127,13 +127,13 @@ fn clearable<T>(
     move |text| (!text.is_empty()).then(|| parse(text)).transpose().map(Clearable)
 }
 
-fn value<T: std::str::FromStr<Err: ToString>>(text: &str) -> Result<T, String> {
+fn parse_value<T: std::str::FromStr<Err: ToString>>(text: &str) -> Result<T, String> {
     text.parse::<T>().map_err(|error| error.to_string())
 }
 
-fn pair<T: std::str::FromStr<Err: ToString>>(text: &str) -> Result<(String, T), String> {
+fn parse_key_value<T: std::str::FromStr<Err: ToString>>(text: &str) -> Result<(String, T), String> {
     let (key, rest) = text.split_once('=').ok_or("expected two parts with `=` between them")?;
-    Ok((key.to_owned(), value(rest)?))
+    Ok((key.to_owned(), parse_value(rest)?))
 }
 
 fn replace<T, C: FromIterator<T>>(list: &mut C, values: Vec<Clearable<T>>) {

@@ -73,7 +73,7 @@ const MAX_ERROR_CHARS: usize = 30;
 
 impl Ps {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        self.options.check()?;
+        self.options.validate_filters()?;
         let request = pb::ListTasksRequest { services: self.services, ..Default::default() };
         let mut client = cx.client().await?;
         let tasks = client.tasks(request).await?;
@@ -82,7 +82,7 @@ impl Ps {
 }
 
 impl PsOptions {
-    pub fn check(&self) -> Result<()> {
+    pub fn validate_filters(&self) -> Result<()> {
         filter::validate_keys(&self.list.filters, &["id", "name", "node", "desired-state"])?;
         // No task stays accepted, but it is a valid state in Docker.
         let states = ["running", "shutdown", "accepted", "ready", "remove"];
@@ -98,8 +98,8 @@ pub async fn print(
 ) -> Result<()> {
     options.list.age = cx.response_age();
     let tasks = decode_all(response.tasks)?;
-    let of_usage = LISTING.columns[BASE_COLUMN_COUNT..].iter().map(|(name, _)| *name);
-    let used = match options.usage || usage::uses_any_field(options.list.format.as_deref(), of_usage) {
+    let usage_fields = LISTING.columns[BASE_COLUMN_COUNT..].iter().map(|(name, _)| *name);
+    let used = match options.usage || usage::uses_any_field(options.list.format.as_deref(), usage_fields) {
         true => Some(fetch_task_usage(client, &tasks).await),
         false => None,
     };
@@ -238,7 +238,7 @@ fn table_row(task: &Task, name: &str, node: &str, is_lost: bool, now_ms: u64, no
     Struct::new("task")
         .with("CurrentState", current + &task.container_summary())
         .with("DesiredState", desired_state(task))
-        .with("Error", error(task, no_trunc))
+        .with("Error", format_task_error(task, no_trunc))
         .with("ID", task.id.to_string())
         .with("Image", image)
         .with("Name", name)
@@ -258,7 +258,7 @@ fn desired_state(task: &Task) -> &'static str {
 }
 
 /// The task's error, or the reason why it waits.
-fn error(task: &Task, no_trunc: bool) -> String {
+fn format_task_error(task: &Task, no_trunc: bool) -> String {
     let message = match (task.status.error.as_str(), task.status.exit_code) {
         ("", _) if task.is_live() && !task.note.is_empty() => task.note.clone(),
         ("", Some(code)) if code != 0 && task.observed == Observed::Failed => format!("exited with {code}"),

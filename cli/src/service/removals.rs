@@ -7,8 +7,8 @@ use std::fmt::Display;
 pub fn removal_warnings<T: Display>(
     option: &str,
     requested: &[T],
-    is_there: impl Fn(&T) -> bool,
+    is_present: impl Fn(&T) -> bool,
 ) -> Vec<String> {
-    let absent = requested.iter().filter(|requested| !is_there(requested));
+    let absent = requested.iter().filter(|requested| !is_present(requested));
     absent.map(|requested| format!("{option} {requested} has no effect: not set on the service")).collect()
 }

@@ -11,7 +11,7 @@ use std::time::Instant;
 
 /// Prints a line for each object, then waits for services to converge or, if they were removed, for their tasks to
 /// stop.
-pub async fn finish(
+pub async fn print_results_and_wait(
     cx: &mut Context,
     client: &mut Client,
     response: pb::ApplySetResponse,
@@ -26,14 +26,14 @@ pub async fn finish(
         options.print_notes(cx, &images)?;
     }
     for object in objects.iter().filter(|object| !options.is_quiet() || is_changed(object)) {
-        writeln!(cx.out, "{}", line(object))?;
+        writeln!(cx.out, "{}", format_result(object))?;
     }
     cx.out.flush()?;
-    wait_for_set(cx, client, &objects, (&owner, release), options).await
+    wait_for_applied_objects(cx, client, &objects, (&owner, release), options).await
 }
 
 /// Waits for the services among `objects`, and for the stack's release with this number.
-pub async fn wait_for_set(
+pub async fn wait_for_applied_objects(
     cx: &mut Context,
     client: &mut Client,
     objects: &[Object],
@@ -43,7 +43,7 @@ pub async fn wait_for_set(
     let started = Instant::now();
     let services = objects.iter().filter(|object| object.kind == "service").map(wait_target).collect();
     let canaries = wait::wait_for_services(cx, client, services, options).await?;
-    Ok(wait::release(client, release, started, canaries, options).await?)
+    Ok(wait::wait_for_release(client, release, started, canaries, options).await?)
 }
 
 /// Prints the services that are updated because a secret or config changed, and waits for them.
@@ -70,7 +70,7 @@ fn is_changed(object: &Object) -> bool {
 }
 
 /// Formats the result line for one object.
-pub fn line(object: &Object) -> String {
+pub fn format_result(object: &Object) -> String {
     let outcome = match object.done() {
         Done::Created => "created",
         Done::Updated => "updated",
@@ -99,7 +99,7 @@ mod tests {
     #[test]
     fn each_object_has_a_line() {
         let object = |kind: &str, done: Done| {
-            line(&Object {
+            format_result(&Object {
                 kind: kind.into(),
                 name: "shop_x".into(),
                 done: done.into(),

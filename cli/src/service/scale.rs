@@ -1,7 +1,7 @@
 //! `rswarm service scale web=5 db=2`
 
 use super::dry_run::DryRun;
-use super::update::{build_request, find, send};
+use super::update::{build_request, find, send_update};
 use super::wait;
 use crate::{Context, Failure};
 use anyhow::{Context as _, Result};
@@ -69,7 +69,7 @@ impl Scale {
             }
             let updated = match service.autoscale {
                 Some(_) => super::autoscale::scale(&mut client, &service, *replicas).await,
-                None => send(&mut client, &service, &spec).await,
+                None => send_update(&mut client, &service, &spec).await,
             };
             let updated = updated.with_context(error_context)?;
             cx.print_warnings(&updated.warnings)?;

@@ -12,7 +12,7 @@ pub struct SchedulingOptions {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     preempt: Option<bool>,
     /// Maximum number of tasks that preemption and drains may leave unavailable
-    #[arg(long, value_name = "N|default", value_parser = parse_budget)]
+    #[arg(long, value_name = "N|default", value_parser = parse_disruption_budget)]
     max_disrupted: Option<u32>,
 }
 
@@ -30,7 +30,7 @@ impl SchedulingOptions {
     }
 }
 
-fn parse_budget(text: &str) -> Result<u32, &'static str> {
+fn parse_disruption_budget(text: &str) -> Result<u32, &'static str> {
     match text {
         "default" => Ok(0),
         _ => text.parse().ok().filter(|max| *max > 0).ok_or("expected a number of at least 1, or `default`"),

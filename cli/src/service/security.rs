@@ -8,7 +8,7 @@ use std::io::Read;
 use std::str::FromStr;
 
 /// Maximum file size in bytes. The file is stored with its whitespace removed.
-const FILE_MAX: u64 = 1 << 20;
+const SECCOMP_FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// One `--security-opt`: `NAME=VALUE`, or as in older files `NAME:VALUE`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,7 +29,9 @@ impl SecurityOption {
     pub fn apply(self, profile: &mut RuntimeOptions) -> Result<(), Failure> {
         match self {
             Self::Seccomp(filter) => profile.seccomp = filter,
-            Self::SeccompFile(path) => profile.seccomp = read(&path).map_err(Failure::usage_error)?,
+            Self::SeccompFile(path) => {
+                profile.seccomp = read_seccomp_profile(&path).map_err(Failure::usage_error)?
+            }
             Self::AppArmor(name) => profile.apparmor = name,
             Self::NewPrivileges(allowed) => profile.new_privileges = allowed,
             Self::NoOp => {}
@@ -60,10 +62,10 @@ impl FromStr for SecurityOption {
     }
 }
 
-fn read(path: &str) -> Result<Seccomp, String> {
+fn read_seccomp_profile(path: &str) -> Result<Seccomp, String> {
     let mut text = String::new();
     File::open(path)
-        .and_then(|file| file.take(FILE_MAX).read_to_string(&mut text))
+        .and_then(|file| file.take(SECCOMP_FILE_BYTES_MAX).read_to_string(&mut text))
         .map_err(|error| format!("cannot read {path}: {error}"))?;
     check_seccomp(&text).map_err(|reason| format!("{path} is not a valid seccomp profile: {reason}"))?;
     let json: serde_json::Value =

@@ -172,7 +172,7 @@ impl SpecChanges {
     ) -> Result<()> {
         let mut absent =
             NetworkArg::update_networks(client, &self.network_add, &self.network_rm, spec).await?;
-        if spec.task.networks.is_empty() && !spec.task.is_on_host() {
+        if spec.task.networks.is_empty() && !spec.task.uses_host_network() {
             let failure = Failure::general("the service must be attached to at least one network");
             return Err(failure.with_help("add another network with --network-add").into());
         }
@@ -216,7 +216,7 @@ impl SpecChanges {
         }
         spec.labels.extend(self.label_add);
         self.dependencies.apply(spec);
-        self.http.check(spec)?;
+        self.http.require_native_route(spec)?;
         self.http.apply(spec);
 
         let ports = &mut spec.endpoint.ports;
@@ -308,7 +308,7 @@ pub async fn find(client: &mut Client, name: &str) -> Result<Service> {
 }
 
 /// Sends a new spec for the service, based on the version that the caller has read.
-pub async fn send(
+pub async fn send_update(
     client: &mut Client,
     service: &Service,
     spec: &ServiceSpec,

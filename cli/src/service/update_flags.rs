@@ -17,7 +17,7 @@ pub enum OrderArg {
 
 /// The reaction to failures of new tasks, as an option's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum ActionArg {
+pub enum FailureActionArg {
     /// Pause the update
     Pause,
     /// Continue
@@ -38,7 +38,7 @@ pub enum RollbackActionArg {
 /// The options for the replacement of tasks. An absent option changes nothing.
 #[derive(Debug, Default, clap::Args)]
 #[command(next_help_heading = "Updates and rollbacks")]
-pub struct ReplacementOptions {
+pub struct RolloutOptions {
     /// Maximum number of tasks updated simultaneously; 0 for all at once [default: 1]
     #[arg(long, value_name = "N")]
     update_parallelism: Option<u32>,
@@ -53,7 +53,7 @@ pub struct ReplacementOptions {
     update_order: Option<OrderArg>,
     /// Action on update failure [default: pause]
     #[arg(long, value_enum)]
-    update_failure_action: Option<ActionArg>,
+    update_failure_action: Option<FailureActionArg>,
     /// Failure rate to tolerate during an update, from 0 to 1 [default: 0]
     #[arg(long, value_name = "RATIO", value_parser = parse_permille)]
     update_max_failure_ratio: Option<u16>,
@@ -89,16 +89,16 @@ pub struct ReplacementOptions {
     rollback_healthy_time: Option<Duration>,
 }
 
-impl ReplacementOptions {
+impl RolloutOptions {
     pub fn apply(self, spec: &mut ServiceSpec) {
         let order = |order: OrderArg| match order {
             OrderArg::StartFirst => UpdateOrder::StartFirst,
             OrderArg::StopFirst => UpdateOrder::StopFirst,
         };
         let action = self.update_failure_action.map(|action| match action {
-            ActionArg::Pause => FailureAction::Pause,
-            ActionArg::Continue => FailureAction::Continue,
-            ActionArg::Rollback => FailureAction::Rollback,
+            FailureActionArg::Pause => FailureAction::Pause,
+            FailureActionArg::Continue => FailureAction::Continue,
+            FailureActionArg::Rollback => FailureAction::Rollback,
         });
         let update = &mut spec.update;
         set(&mut update.parallelism, self.update_parallelism);

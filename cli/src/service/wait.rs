@@ -5,7 +5,7 @@ mod release;
 mod stream;
 
 pub use many::{WaitTarget, wait_for_all, wait_for_services};
-pub use release::release;
+pub use release::wait_for_release;
 
 use crate::context::{Color, Context};
 use crate::output::units::{format_duration, parse_duration};
@@ -211,12 +211,12 @@ fn progress_lines(
 
 /// Why a service has no tasks yet, if it is blocked on dependencies. There are no task lines to show the reason.
 fn blocked_reason(progress: &pb::ServiceProgress) -> Option<&str> {
-    let is_held = progress.state() == State::Converging
+    let is_blocked = progress.state() == State::Converging
         && progress.tasks.is_empty()
         && !progress.has_canary
         && progress.failing_task.is_empty()
         && !progress.message.is_empty();
-    is_held.then_some(progress.message.as_str())
+    is_blocked.then_some(progress.message.as_str())
 }
 
 pub fn task_line(task: &pb::TaskProgress) -> String {

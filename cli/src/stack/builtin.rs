@@ -33,7 +33,7 @@ impl BuiltinStack {
     }
 
     /// The advice for a user who has deployed the stack under this name.
-    pub(super) fn next_step(self, name: &str) -> String {
+    pub(super) fn next_step_hint(self, name: &str) -> String {
         match self {
             Self::Monitoring => {
                 format!("run `rswarm port-forward {name}_grafana.1 3000` and open http://localhost:3000/")

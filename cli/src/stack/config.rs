@@ -99,7 +99,7 @@ pub(super) fn validate(name: &str, mut declared: Declared) -> Result<()> {
         }
     }
     let check = |compose| {
-        let mut set = request::set(
+        let mut set = request::to_declared_set(
             name,
             String::new(),
             declared.clone(),

@@ -10,7 +10,7 @@ use super::upload::{ConflictAction, Uploader};
 use crate::build::Progress;
 use crate::service::dry_run::DryRun;
 use crate::service::registry_flags::share_logins;
-use crate::service::results::finish;
+use crate::service::results::print_results_and_wait;
 use crate::service::{anonymous, wait};
 use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
@@ -84,7 +84,7 @@ impl Deploy {
         };
         reject_namespace_prefix(&name)?;
         let mode = DeployMode { prune: self.prune, ..DeployMode::default() };
-        deploy(cx, source, &name, mode, BuildPolicy::NeedsFlag, &self.options).await
+        deploy(cx, source, &name, mode, BuildPolicy::RequireImage, &self.options).await
     }
 }
 
@@ -131,7 +131,8 @@ pub(super) async fn deploy_or_prepare(
         ProjectBuilds::new(cx, &source, &selected, if options.build { BuildPolicy::All } else { policy })?;
     let mut client = cx.client().await?;
     let resolves_images = matches!(options.resolve_image, Some(ResolveImage::Always));
-    let notes = builds.reuse(&mut client, name, resolves_images).await.with_context(error_context)?;
+    let notes =
+        builds.reuse_earlier_images(&mut client, name, resolves_images).await.with_context(error_context)?;
     options.wait.print_notes(cx, &notes)?;
     if !builds.is_empty() && options.dry.is_enabled() {
         cx.print_warnings(&builds.preview(&mut client, name, options.dry.writes_plan_file()).await?)?;
@@ -162,7 +163,7 @@ pub(super) async fn deploy_or_prepare(
     let (is_compose, names) =
         (mode.compose_project.is_some(), declared.services.keys().cloned().collect::<Vec<_>>());
     if is_compose {
-        anonymous::warn_of_takeover(cx, &mut client, &names).await?;
+        anonymous::warn_about_volume_loss_on_adoption(cx, &mut client, &names).await?;
         let specs = declared.services.values().map(|service| &service.spec);
         // A laptop's files say nothing about the nodes, so assume that the paths are meant to exist.
         let is_remote = cx.is_remote() || options.is_sync;
@@ -191,20 +192,20 @@ pub(super) async fn deploy_or_prepare(
         }
         let response =
             client.control.apply_set(declared_set).await.into_message().with_context(error_context)?;
-        finish(cx, &mut client, response, &options.wait).await
+        print_results_and_wait(cx, &mut client, response, &options.wait).await
     };
     match submit.await {
-        Err(error) => return Err(builds.explain(&mut client, error).await),
+        Err(error) => return Err(builds.add_build_hint(&mut client, error).await),
         Ok(()) if options.dry.is_enabled() => return Ok(None),
         Ok(()) => {}
     }
     if !is_compose {
-        anonymous::warn_of_discarded(cx, &mut client, &names).await?;
+        anonymous::warn_about_ephemeral_volumes(cx, &mut client, &names).await?;
     }
     if let Some(builtin) = source.builtin
         && !options.wait.is_quiet()
     {
-        writeln!(cx.err, "{}", builtin.next_step(name))?;
+        writeln!(cx.err, "{}", builtin.next_step_hint(name))?;
     }
     Ok(None)
 }

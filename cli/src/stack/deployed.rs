@@ -111,10 +111,10 @@ impl DeployedState {
         let new: Vec<(&String, &MountedPath)> =
             declared.paths.iter().filter(|(_, mounted)| is_new(mounted)).collect();
         let unmounted = self.existing_objects.volumes.keys().filter(|volume| {
-            let is_of_path = ["path", "file"]
+            let is_path_volume = ["path", "file"]
                 .iter()
                 .any(|kind| volume.starts_with(&format!("{}_{kind}.", self.stack_name)));
-            is_of_path && !declared.paths.values().any(|mounted| mounted.name == **volume)
+            is_path_volume && !declared.paths.values().any(|mounted| mounted.name == **volume)
         });
         let unmounted: Vec<&str> = unmounted.map(String::as_str).collect();
         for (path, mounted) in &new {
@@ -174,10 +174,10 @@ impl DeployedState {
             .iter()
             .filter(|((volume, _), it)| it.is_file && unmounted.contains(&volume.as_str()));
         for ((volume, path), _) in files {
-            let is_around = |(outer, it): &(&String, &MountedPath)| {
+            let is_ancestor_volume = |(outer, it): &(&String, &MountedPath)| {
                 it.volume.is_some() && Path::new(path).starts_with(outer)
             };
-            if let Some((outer, _)) = declared.paths.iter().rfind(is_around)
+            if let Some((outer, _)) = declared.paths.iter().rfind(is_ancestor_volume)
                 && list_written_files(client, volume, "").await?.count > 0
             {
                 let message = format!(

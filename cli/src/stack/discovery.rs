@@ -47,7 +47,9 @@ pub(super) fn find_stacks(
     }
     // Otherwise these would count as deleted.
     for directory in &layout.deployed {
-        if stacks.iter().all(|it| it.directory != *directory) && is_unsearched(root, directory, layout) {
+        if stacks.iter().all(|it| it.directory != *directory)
+            && is_behind_link_or_submodule(root, directory, layout)
+        {
             let reason = "it has become a link or a submodule, which is not searched; restore the directory, or delete it";
             stacks.push(StackSource { directory: directory.clone(), name: Err(reason.into()) });
         }
@@ -56,7 +58,7 @@ pub(super) fn find_stacks(
 }
 
 /// Whether a directory may still have a stack, but lies behind a link or in a submodule.
-fn is_unsearched(root: &Path, directory: &str, layout: &Layout) -> bool {
+fn is_behind_link_or_submodule(root: &Path, directory: &str, layout: &Layout) -> bool {
     let path = root.join(directory);
     path.ancestors().take_while(|it| *it != root).any(|it| {
         let is_submodule =

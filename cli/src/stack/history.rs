@@ -4,7 +4,7 @@ use super::ps::fetch_stack_summary;
 use crate::output::{ListFormat, ListOptions, Struct, Value, units};
 use crate::service::dry_run::DryRun;
 use crate::service::ls::without_digest;
-use crate::service::results::finish;
+use crate::service::results::print_results_and_wait;
 use crate::service::revisions::format_author;
 use crate::service::wait;
 use crate::{Context, IntoMessage, pb};
@@ -81,7 +81,7 @@ fn render(set: &pb::SetSummary, now_ms: u64, options: &ListOptions) -> Result<St
                 ReleaseOutcome::try_from(release.outcome()).map_or("unknown", ReleaseOutcome::word),
             )
             .with("Reason", &release.reason)
-            .with("Images", images(&set.owner, release))
+            .with("Images", format_images(&set.owner, release))
             .with("Origin", origin)
             .with("Release", release.number)
             .with("Since", units::format_time_ago(release.at_ms, now_ms))
@@ -104,7 +104,7 @@ fn format_changes(owner: &str, release: &pb::Release) -> String {
 }
 
 /// The services of a release with their images: `api=shop/api:2, db=postgres:17`.
-fn images(owner: &str, release: &pb::Release) -> String {
+fn format_images(owner: &str, release: &pb::Release) -> String {
     let images = release.images.iter().map(|(service, image)| {
         let short = service.strip_prefix(owner).and_then(|rest| rest.strip_prefix('_'));
         format!("{}={}", short.unwrap_or(service), without_digest(image))
@@ -131,7 +131,7 @@ impl Rollback {
         }
         let response =
             client.control.rollback_set(request).await.into_message().with_context(error_context)?;
-        finish(cx, &mut client, response, &wait).await
+        print_results_and_wait(cx, &mut client, response, &wait).await
     }
 }
 

@@ -54,16 +54,16 @@ fn render(mut sets: Vec<pb::SetSummary>, now_ms: u64, options: &ListOptions) -> 
 /// A stack deployed with the Docker CLI has no releases.
 fn table_row(set: &pb::SetSummary, now_ms: u64) -> Struct {
     let last = set.releases.last();
-    let of_last = |text: fn(&pb::Release) -> String| last.map(text).unwrap_or_default();
+    let last_release_field = |text: fn(&pb::Release) -> String| last.map(text).unwrap_or_default();
     Struct::new("stack")
-        .with("Author", of_last(|release| release.author.clone()))
+        .with("Author", last_release_field(|release| release.author.clone()))
         .with("Backups", set.backups.len().to_string())
         .with("Configs", set.configs.len().to_string())
         .with("CronJobs", set.cron_jobs.len().to_string())
         .with("Name", &set.owner)
         .with("Networks", set.networks.len().to_string())
         .with("Origin", &set.origin)
-        .with("Release", of_last(|release| release.number.to_string()))
+        .with("Release", last_release_field(|release| release.number.to_string()))
         .with("Secrets", set.secrets.len().to_string())
         .with("Services", set.services.len().to_string())
         .with("Since", last.map(|release| units::format_time_ago(release.at_ms, now_ms)).unwrap_or_default())

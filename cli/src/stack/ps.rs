@@ -40,9 +40,9 @@ pub struct Logs {
 
 impl Ps {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        self.options.check()?;
+        self.options.validate_filters()?;
         let mut client = cx.client().await?;
-        let set = fetch_nonempty(&mut client, &self.stack).await?;
+        let set = fetch_nonempty_stack(&mut client, &self.stack).await?;
         let tasks = cron_jobs::tasks(&mut client, &set).await?;
         print(cx, &mut client, tasks, self.options).await
     }
@@ -50,9 +50,9 @@ impl Ps {
 
 impl Services {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        ls::check(&self.options)?;
+        ls::validate_filters(&self.options)?;
         let mut client = cx.client().await?;
-        let set = fetch_nonempty(&mut client, &self.stack).await?;
+        let set = fetch_nonempty_stack(&mut client, &self.stack).await?;
         // A request without names would match all services in the cluster.
         let response = match set.services.is_empty() {
             true => pb::ListServicesResponse::default(),
@@ -65,7 +65,7 @@ impl Services {
 
 impl Logs {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let set = fetch_nonempty(&mut cx.client().await?, &self.stack).await?;
+        let set = fetch_nonempty_stack(&mut cx.client().await?, &self.stack).await?;
         print_logs(cx, &set, &self.options).await
     }
 }
@@ -78,7 +78,7 @@ pub async fn print_logs(cx: &mut Context, set: &pb::SetSummary, options: &LogOpt
     options.print_all(cx, &cron_jobs::services_and_runs(set)).await
 }
 
-async fn fetch_nonempty(client: &mut Client, stack: &str) -> Result<pb::SetSummary> {
+async fn fetch_nonempty_stack(client: &mut Client, stack: &str) -> Result<pb::SetSummary> {
     let set = fetch_stack_summary(client, stack).await?;
     if set.services.is_empty() && set.cron_jobs.is_empty() {
         return Err(Failure::general(format!("the stack `{stack}` has no services")).into());

@@ -40,7 +40,7 @@ pub struct DeployMode {
 }
 
 /// The apply set that the files declare, without its secrets and configs.
-pub fn set(owner: &str, origin: String, declared: Declared, mode: DeployMode) -> DeclaredSet {
+pub fn to_declared_set(owner: &str, origin: String, declared: Declared, mode: DeployMode) -> DeclaredSet {
     let Declared { services, networks, disabled, create_paths, cron_jobs, backups, autoscale, .. } = declared;
     let is_recreated = |name: &&String| {
         mode.force_recreate && (mode.selected_services.is_empty() || mode.selected_services.contains(*name))
@@ -83,7 +83,7 @@ pub async fn request(
         let spec = ContentSpec { kind, name, labels, template, ..ContentSpec::default() };
         contents.push(pb::CreateContentRequest { payload, ..(&spec).into() });
     }
-    let set = set(owner, origin, declared, mode);
+    let set = to_declared_set(owner, origin, declared, mode);
     let resolve_image = match resolve_image {
         ResolveImage::Always => pb::declared_set::ResolveImage::Unspecified,
         ResolveImage::Changed => pb::declared_set::ResolveImage::Changed,
@@ -110,7 +110,7 @@ pub(super) async fn check_external(
             "network" => client.networks(&[]).await?.into_iter().map(|network| network.name).collect(),
             "secret" => list_content_names(client, ContentKind::Secret).await?,
             "config" => list_content_names(client, ContentKind::Config).await?,
-            "volume" => volumes(client, external).await?,
+            "volume" => list_existing_volumes(client, external).await?,
             _ => Vec::new(),
         };
         existing.extend(names.into_iter().map(|name| (kind, name)));
@@ -122,7 +122,10 @@ pub(super) async fn check_external(
 }
 
 /// The volumes that have data on a current node, or had data on a node that left the cluster.
-async fn volumes(client: &mut Client, external: &BTreeSet<(&'static str, String)>) -> Result<Vec<String>> {
+async fn list_existing_volumes(
+    client: &mut Client,
+    external: &BTreeSet<(&'static str, String)>,
+) -> Result<Vec<String>> {
     let required = external.iter().filter(|(kind, _)| *kind == "volume").map(|(_, name)| name.clone());
     let listed = match client.control.list_cluster_volumes(pb::ListClusterVolumesRequest {}).await {
         // The managers' volume list is incomplete until all managers are upgraded.

@@ -1,7 +1,7 @@
 //! `rswarm stack rm shop`
 
 use crate::service::dry_run::DryRun;
-use crate::service::results::finish;
+use crate::service::results::print_results_and_wait;
 use crate::service::wait;
 use crate::{Client, Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
@@ -47,5 +47,5 @@ pub async fn remove(
     let request = pb::RemoveSetRequest { owner: stack.to_owned() };
     let response = client.control.remove_set(request).await.into_message();
     let response = response.with_context(|| format!("cannot remove `{stack}`"))?;
-    finish(cx, client, response, options).await
+    print_results_and_wait(cx, client, response, options).await
 }

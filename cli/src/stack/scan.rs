@@ -27,7 +27,7 @@ pub(super) struct ScanResult {
 /// The error for a path that exceeds the upload limits.
 #[derive(Debug, thiserror::Error)]
 #[error("the upload exceeds the limit of {} GiB or {FILES_MAX} files", BYTES_MAX >> 30)]
-pub(super) struct TooLarge;
+pub(super) struct UploadTooLarge;
 
 impl ScanResult {
     /// Reads a file or a directory, skipping the `mount_points` of other volumes. `report` receives the number of
@@ -48,7 +48,7 @@ impl ScanResult {
             let (path, name, metadata) = entry?;
             bytes = bytes.saturating_add(if metadata.is_file() { metadata.len() } else { 0 });
             if bytes > BYTES_MAX || listing.len() > FILES_MAX {
-                return Err(TooLarge.into());
+                return Err(UploadTooLarge.into());
             }
             listing.push((path, name, metadata));
         }
@@ -260,6 +260,6 @@ mod tests {
             .and_then(|file| file.set_len(20 << 30))
             .expect("a sparse file");
         let scanned = ScanResult::read(project.path(), &BTreeMap::new(), |_, _| panic!("it is read"));
-        assert!(scanned.is_err_and(|error| error.is::<TooLarge>()));
+        assert!(scanned.is_err_and(|error| error.is::<UploadTooLarge>()));
     }
 }

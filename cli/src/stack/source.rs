@@ -374,9 +374,9 @@ fn load_variables(
     directory: &Path,
     cwd: &Path,
 ) -> Result<(Variables, Vec<String>)> {
-    let default_value = directory.join(".env");
+    let default_env_file = directory.join(".env");
     let files = match options.env_files.as_slice() {
-        [] if default_value.is_file() => vec![default_value],
+        [] if default_env_file.is_file() => vec![default_env_file],
         [] => Vec::new(),
         named => named.iter().map(|path| cwd.join(path)).collect(),
     };

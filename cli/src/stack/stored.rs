@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const FILE_NAME: &str = "compose.yaml";
 /// The maximum number of bytes that are parsed to find the inputs that have no effect.
-const REPLAY_BYTES_MAX: usize = 8 << 20;
+const REPARSE_BYTES_MAX: usize = 8 << 20;
 
 /// A Compose file with everything that it refers to.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -49,7 +49,7 @@ impl StoredSource {
         let mut variables = inputs.variables.clone();
         variables.retain(|name, _| referenced.contains(name.as_str()));
         let bytes: usize = files.values().map(String::len).sum();
-        if bytes > DeclaredSet::SOURCE_BYTES_MAX || bytes * (2 * variables.len() + 1) > REPLAY_BYTES_MAX {
+        if bytes > DeclaredSet::SOURCE_BYTES_MAX || bytes * (2 * variables.len() + 1) > REPARSE_BYTES_MAX {
             return None;
         }
         let (text, profiles) = (files.remove(main)?, options.profiles.clone());

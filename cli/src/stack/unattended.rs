@@ -20,8 +20,8 @@ use std::rc::Rc;
 
 /// Lists the stacks of the checkout at `root`.
 pub fn discover(root: &Path, layout: &Layout) -> Result<Vec<StackSource>, SourceError> {
-    let mut cx = context(None, Captured::default());
-    find_stacks(&mut cx, root, layout, |error| explain(error).message).map_err(explain)
+    let mut cx = context(None, CapturedOutput::default());
+    find_stacks(&mut cx, root, layout, |error| to_source_error(error).message).map_err(to_source_error)
 }
 
 /// Builds a stack's images and uploads its files through `api`. Returns the request that deploys it, and warnings.
@@ -31,20 +31,22 @@ pub fn prepare(
     stack: &PrepareOptions,
     api: UnixStream,
 ) -> Result<(pb::DeclaredSet, Vec<String>), SourceError> {
-    let printed = Captured::default();
+    let printed = CapturedOutput::default();
     let request = async {
         let mut cx = context(Some(connect(api)?.with_namespace(&stack.namespace)?), printed.clone());
         let (source, options) =
             (open_stack(root, &stack.directory, layout)?, DeployOptions::for_sync(stack)?);
         let compose_project = stack.is_compose.then(Default::default);
         let mode = DeployMode { prune: stack.prune, compose_project, ..DeployMode::default() };
-        let set =
-            deploy_or_prepare(&mut cx, source, &stack.name, mode, BuildPolicy::NeedsFlag, &options).await?;
+        let set = deploy_or_prepare(&mut cx, source, &stack.name, mode, BuildPolicy::RequireImage, &options)
+            .await?;
         set.context("no request was prepared")
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let set =
-        runtime.map_err(|error| ErrorKind::Unavailable.error(error))?.block_on(request).map_err(explain)?;
+    let set = runtime
+        .map_err(|error| ErrorKind::Unavailable.error(error))?
+        .block_on(request)
+        .map_err(to_source_error)?;
     let printed = String::from_utf8_lossy(&printed.0.take()).into_owned();
     let warnings =
         printed.lines().filter_map(|line| line.strip_prefix("Warning: ").or(line.strip_prefix("Note: ")));
@@ -57,7 +59,7 @@ fn connect(api: UnixStream) -> io::Result<Connection> {
     Ok(Connection::with_connector(Box::new(move || api.take().ok_or(io::ErrorKind::NotConnected.into()))))
 }
 
-fn context(connection: Option<Connection>, printed: Captured) -> Context {
+fn context(connection: Option<Connection>, printed: CapturedOutput) -> Context {
     let mut cx = Context::with_stdio(Target::with_connection(connection), false, Default::default, |_| {
         Box::pin(async { anyhow::bail!("a sync cannot check the machine") })
     });
@@ -67,7 +69,7 @@ fn context(connection: Option<Connection>, printed: Captured) -> Context {
     cx
 }
 
-fn explain(error: anyhow::Error) -> SourceError {
+fn to_source_error(error: anyhow::Error) -> SourceError {
     let kind = error.chain().find_map(|cause| match cause.downcast_ref::<rswarm_client::Error>() {
         Some(error) => Some(Failure::from(error.clone()).kind),
         None => cause.downcast_ref::<Failure>().map(|failure| failure.kind),
@@ -81,9 +83,9 @@ fn explain(error: anyhow::Error) -> SourceError {
 }
 
 #[derive(Clone, Default)]
-struct Captured(Rc<RefCell<Vec<u8>>>);
+struct CapturedOutput(Rc<RefCell<Vec<u8>>>);
 
-impl io::Write for Captured {
+impl io::Write for CapturedOutput {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.borrow_mut().write(bytes)
     }

@@ -1,7 +1,7 @@
 //! Copies the files of relative bind mounts into the cluster, and puts their digests into the services.
 
 use super::deployed::{DeployedState, check_aliases};
-use super::scan::{ScanResult, TooLarge, find_modified_after, is_ignored};
+use super::scan::{ScanResult, UploadTooLarge, find_modified_after, is_ignored};
 use crate::output::units;
 use crate::{Client, Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result, ensure};
@@ -10,7 +10,7 @@ use rswarm_formats::files::{Declared, MountedPath};
 use rswarm_proto::upload::Batcher;
 use rswarm_system::manifest::{Content, Manifest};
 use rswarm_system::paths::PathSample;
-use rswarm_system::tree_usage::open_for_writing;
+use rswarm_system::tree_usage::find_file_open_for_writing;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
@@ -24,8 +24,8 @@ use tokio_stream::wrappers::ReceiverStream;
 /// Maximum total size of the relative mounts in one deployment.
 const DEPLOYMENT_BYTES_MAX: u64 = 4 << 30;
 /// The interval between progress updates on a terminal.
-const LIVE_INTERVAL: Duration = Duration::from_millis(200);
-const LOG_INTERVAL: Duration = Duration::from_secs(2);
+const TERMINAL_PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+const PLAIN_PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How to handle files that have changed both locally and in the cluster.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -208,7 +208,7 @@ impl Uploader<'_> {
             .is_some_and(|name| self.deployed.existing_objects.volumes.contains_key(name));
         if has_volume
             && !exists
-            && let Ok(Some((file, pid))) = open_for_writing(local)
+            && let Ok(Some((file, pid))) = find_file_open_for_writing(local)
         {
             let file = file.display();
             self.cx.print_warnings(&[format!(
@@ -266,7 +266,7 @@ impl Uploader<'_> {
                 mounted.name
             ),
         };
-        let scanned = scanned.map_err(|error| match error.is::<TooLarge>() {
+        let scanned = scanned.map_err(|error| match error.is::<UploadTooLarge>() {
             true => Failure::general(error.to_string())
                 .with_help(format!("list unneeded files in .rswarmignore, or {import}"))
                 .into(),
@@ -339,6 +339,6 @@ impl Uploader<'_> {
     }
 
     fn progress_interval(&self) -> Duration {
-        if self.cx.is_terminal { LIVE_INTERVAL } else { LOG_INTERVAL }
+        if self.cx.is_terminal { TERMINAL_PROGRESS_INTERVAL } else { PLAIN_PROGRESS_INTERVAL }
     }
 }

@@ -24,7 +24,7 @@ pub fn is_systemd_usable() -> bool {
 }
 
 /// Enables the systemd unit of an already running daemon, or warns that there is no unit.
-pub fn enable_running(err: &mut dyn Write) -> Result<()> {
+pub fn enable_for_running_daemon(err: &mut dyn Write) -> Result<()> {
     if read_unit_property("ActiveState")? != "active" {
         let warning =
             "Warning: the daemon was not started by rswarm.service, so it may not start after a reboot";
@@ -36,8 +36,8 @@ pub fn enable_running(err: &mut dyn Write) -> Result<()> {
 /// The changes that were made to start the daemon.
 #[derive(Debug)]
 pub struct UnitSetup {
-    was_installed: bool,
-    was_enabled: bool,
+    newly_installed: bool,
+    newly_enabled: bool,
 }
 
 impl UnitSetup {
@@ -45,8 +45,8 @@ impl UnitSetup {
     /// installed. A failure leaves nothing behind.
     pub fn run(err: &mut dyn Write) -> Result<Option<Self>> {
         let mut setup =
-            Self { was_installed: read_unit_property("LoadState")? == "not-found", was_enabled: false };
-        if setup.was_installed {
+            Self { newly_installed: read_unit_property("LoadState")? == "not-found", newly_enabled: false };
+        if setup.newly_installed {
             if let Err(error) = install() {
                 writeln!(err, "Warning: cannot install a systemd unit: {error:#}")?;
                 return Ok(None);
@@ -63,10 +63,10 @@ impl UnitSetup {
     }
 
     fn start(&mut self, err: &mut dyn Write) -> Result<()> {
-        if self.was_installed {
+        if self.newly_installed {
             run_systemctl(&["daemon-reload"])?;
         }
-        self.was_enabled = enable_unit()?;
+        self.newly_enabled = enable_unit()?;
         writeln!(err, "Starting the daemon (systemd unit rswarm)")?;
         run_systemctl(&["start", UNIT_NAME]).map(drop).map_err(|_| {
             let help = "check its log with `journalctl -u rswarm`";
@@ -77,10 +77,10 @@ impl UnitSetup {
     /// Stops the daemon and reverts the changes. Errors are ignored, because the caller is already reporting an error.
     pub fn undo(self) {
         let _ = run_systemctl(&["stop", UNIT_NAME]);
-        if self.was_enabled {
+        if self.newly_enabled {
             let _ = run_systemctl(&["disable", UNIT_NAME]);
         }
-        if self.was_installed {
+        if self.newly_installed {
             let _ = fs::remove_file(UNIT_PATH);
             let _ = run_systemctl(&["daemon-reload"]);
         }

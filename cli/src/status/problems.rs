@@ -11,7 +11,7 @@ use std::time::Duration;
 const LINES_MAX: usize = 20;
 
 /// One line for each problem, worst first, with a command that shows details.
-pub(super) fn list(text: &mut String, status: &pb::StatusResponse, now_ms: u64) {
+pub(super) fn append_list(text: &mut String, status: &pb::StatusResponse, now_ms: u64) {
     text.push_str("\nWhat is wrong:\n");
     for problem in status.problem_details.iter().take(LINES_MAX) {
         let _ = writeln!(text, "  - {}", format_problem(problem, now_ms));
@@ -113,7 +113,7 @@ mod tests {
             ..Default::default()
         };
         let mut text = String::new();
-        list(&mut text, &status, 1_720_000);
+        append_list(&mut text, &status, 1_720_000);
         expect![[r#"
 
             What is wrong:
@@ -139,7 +139,7 @@ mod tests {
         status.problem_details = vec![status.problem_details[1].clone(); 30];
         status.problem_counts = [("crash-loop".to_owned(), 200), ("no-place".to_owned(), 4)].into();
         let mut text = String::new();
-        list(&mut text, &status, 1_720_000);
+        append_list(&mut text, &status, 1_720_000);
         expect!["  - and 184 more; in total 200 crash-loop, 4 no-place; `rswarm status --format json` lists the 30 most severe"].assert_eq(text.lines().last().unwrap_or_default());
     }
 }

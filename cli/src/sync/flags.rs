@@ -87,9 +87,9 @@ impl SyncFlags {
         set(&mut spec.webhook_host, self.webhook);
         set(&mut spec.username, self.username);
         set(&mut spec.insecure, self.insecure);
-        set(&mut spec.allowed_signers, read("--signed-by", self.signed_by)?);
-        set(&mut spec.ca_pem, read("--ca-file", self.ca_file)?);
-        read("--token-file", self.token_file)
+        set(&mut spec.allowed_signers, read_option_file("--signed-by", self.signed_by)?);
+        set(&mut spec.ca_pem, read_option_file("--ca-file", self.ca_file)?);
+        read_option_file("--token-file", self.token_file)
     }
 }
 
@@ -100,7 +100,7 @@ fn set<T>(field: &mut T, new_value: Option<T>) {
 }
 
 /// Errors name the option instead of the path, which may be a token that was passed by mistake.
-fn read(option: &str, path: Option<String>) -> Result<Option<String>> {
+fn read_option_file(option: &str, path: Option<String>) -> Result<Option<String>> {
     let context = || format!("cannot read the file of {option}");
     let file: Box<dyn Read> = match path.as_deref() {
         None | Some("") => return Ok(path),

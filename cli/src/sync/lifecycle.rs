@@ -1,7 +1,7 @@
 //! `rswarm sync now`, `pause`, `resume`, `rollback` and `rm`
 
 use crate::output::units::parse_duration;
-use crate::service::results::finish;
+use crate::service::results::print_results_and_wait;
 use crate::service::wait::WaitOptions;
 use crate::waiting::Waiting;
 use crate::{Context, IntoMessage, pb};
@@ -96,7 +96,7 @@ impl Rollback {
         cx.print_warnings(&[
             "the rollback lasts until the next commit, and does not undo database migrations".into(),
         ])?;
-        finish_all(cx, response, &self.wait).await
+        wait_for_stacks(cx, response, &self.wait).await
     }
 }
 
@@ -118,12 +118,14 @@ impl Rm {
         let request = pb::RemoveSyncRequest { name: self.name.clone(), with_stacks: self.with_stacks };
         let response = cx.client().await?.syncs.remove_sync(request).await.into_message()?;
         writeln!(cx.out, "{}", self.name)?;
-        finish_all(cx, response, &self.wait).await
+        wait_for_stacks(cx, response, &self.wait).await
     }
 }
 
-async fn finish_all(cx: &mut Context, response: pb::SyncResponse, options: &WaitOptions) -> Result<()> {
+async fn wait_for_stacks(cx: &mut Context, response: pb::SyncResponse, options: &WaitOptions) -> Result<()> {
     let mut client = cx.client().await?;
-    cx.run_for_each(&response.stacks, async |cx, stack| finish(cx, &mut client, stack.clone(), options).await)
-        .await
+    cx.run_for_each(&response.stacks, async |cx, stack| {
+        print_results_and_wait(cx, &mut client, stack.clone(), options).await
+    })
+    .await
 }

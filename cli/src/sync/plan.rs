@@ -19,7 +19,7 @@ impl Diff {
         let plan =
             cx.client().await?.syncs.diff_sync(pb::SyncRequest { name: self.name }).await.into_message()?;
         print(cx, &plan)?;
-        check(&plan)
+        ensure_deployable(&plan)
     }
 }
 
@@ -53,7 +53,7 @@ pub(super) fn is_invalid(stack: &pb::sync_plan::Stack) -> bool {
 }
 
 /// Fails if a stack is invalid.
-pub(super) fn check(plan: &pb::SyncPlan) -> Result<()> {
+pub(super) fn ensure_deployable(plan: &pb::SyncPlan) -> Result<()> {
     let count = plan.stacks.iter().filter(|stack| is_invalid(stack)).count();
     ensure!(count == 0, "{count} of {} stacks cannot be deployed", plan.stacks.len());
     Ok(())

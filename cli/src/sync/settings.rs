@@ -43,7 +43,7 @@ impl Add {
         plan::print(cx, &planned)?;
         // One broken stack does not keep the others from being deployed.
         if self.dry_run || planned.stacks.iter().all(plan::is_invalid) {
-            return plan::check(&planned);
+            return plan::ensure_deployable(&planned);
         }
         if !self.yes {
             let reply = prompt_user(

@@ -1,6 +1,6 @@
 //! Requests a poll, and follows the deployment of the newest commit.
 
-use crate::waiting::{Retries, Waiting};
+use crate::waiting::{RetryTimer, Waiting};
 use crate::{Client, Context, ExitStatus, Failure, pb};
 use anyhow::Result;
 use rswarm_control::model::{
@@ -21,17 +21,22 @@ pub(super) async fn poll(
     let name = request.name.clone();
     let work = async {
         let before = client.git_sync(&name).await?;
-        let mut retries = Retries::default();
+        let mut retries = RetryTimer::default();
         while let Err(status) = client.syncs.poll_sync(request.clone()).await {
             retries.wait(status.into()).await?;
         }
-        if waiting.detach { Ok(()) } else { follow(cx, client, &name, &before).await }
+        if waiting.detach { Ok(()) } else { wait_for_deployment(cx, client, &name, &before).await }
     };
-    waiting.limit(work, "the sync continues; see `rswarm sync ls`").await
+    waiting.run_with_timeout(work, "the sync continues; see `rswarm sync ls`").await
 }
 
-async fn follow(cx: &mut Context, client: &mut Client, name: &str, before: &GitSync) -> Result<()> {
-    let (mut printed, mut retries) = (BTreeSet::new(), Retries::default());
+async fn wait_for_deployment(
+    cx: &mut Context,
+    client: &mut Client,
+    name: &str,
+    before: &GitSync,
+) -> Result<()> {
+    let (mut printed, mut retries) = (BTreeSet::new(), RetryTimer::default());
     loop {
         let sync = match client.git_sync(name).await {
             Ok(sync) => sync,
@@ -40,7 +45,7 @@ async fn follow(cx: &mut Context, client: &mut Client, name: &str, before: &GitS
                 continue;
             }
         };
-        retries = Retries::default();
+        retries = RetryTimer::default();
         for (name, stack) in &sync.stacks {
             let has_canary = sync.status_of(stack) == SyncState::Deploying.word()
                 && stack.deadline.is_some_and(|it| it.since.is_none());
@@ -64,12 +69,12 @@ async fn follow(cx: &mut Context, client: &mut Client, name: &str, before: &GitS
         if sync.paused || !is_busy {
             let rollbacks = rollback_statuses(client, &sync).await;
             if let Some((name, status)) = rollbacks.iter().find(|(_, it)| it.state.is_paused()) {
-                let reason = failure(&sync).map(|it| format!("{it}\n")).unwrap_or_default();
+                let reason = sync_failure(&sync).map(|it| format!("{it}\n")).unwrap_or_default();
                 let message = format!("{reason}the rollback of {name} has failed too: {}", status.message);
                 return Err(Failure::general(message).with_help(format!("see `rswarm why {name}`")).into());
             }
-            if !rollbacks.iter().any(|(_, it)| it.state.is_moving()) {
-                return failure(&sync).map_or(Ok(()), |failure| Err(failure.into()));
+            if !rollbacks.iter().any(|(_, it)| it.state.is_in_progress()) {
+                return sync_failure(&sync).map_or(Ok(()), |failure| Err(failure.into()));
             }
         }
         tokio::time::sleep(REFRESH_INTERVAL).await;
@@ -102,7 +107,7 @@ fn needs_decision(stack: &SyncedStack) -> bool {
 }
 
 /// Why the newest commit is not deployed, except where a user has held or paused a stack.
-fn failure(sync: &GitSync) -> Option<Failure> {
+fn sync_failure(sync: &GitSync) -> Option<Failure> {
     let name = &sync.name;
     if sync.paused {
         return Some(Failure::new(ExitStatus::Paused, format!("sync {name} was paused")));

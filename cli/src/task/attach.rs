@@ -1,6 +1,6 @@
 //! `rswarm attach web.1`
 
-use super::exec::resize;
+use super::exec::forward_resizes;
 use super::input::{FlowControlCredit, forward_stdin};
 use super::{input_message, open_task_stream, relay_output};
 use crate::output::raw_mode::{RawModeGuard, window_size};
@@ -81,7 +81,7 @@ struct DetachKeyMatcher {
 
 impl DetachKeyMatcher {
     /// Returns the bytes to forward, and whether the complete detach sequence followed them.
-    fn take(&mut self, bytes: &[u8]) -> (Vec<u8>, bool) {
+    fn feed(&mut self, bytes: &[u8]) -> (Vec<u8>, bool) {
         let mut out = Vec::with_capacity(bytes.len());
         for byte in bytes {
             let mut pending = self.keys[..self.matched_keys].to_vec();
@@ -126,7 +126,7 @@ impl Attach {
         let with_stdin = !self.no_stdin;
         let terminal = std::io::stdin().is_terminal() && with_stdin;
         let size = (std::io::stdout().is_terminal() || terminal).then(window_size);
-        let sized = size.is_some();
+        let has_window_size = size.is_some();
         let stream_options = pb::AttachStream { stdin: with_stdin, size };
         let (sender, mut output) =
             open_task_stream(&mut cx.client().await?, &self.task, StreamKind::Attach(stream_options)).await?;
@@ -134,8 +134,8 @@ impl Attach {
         let pb::TaskStreams { tty, stdin } = wait_until_attached(&self.task, &mut output, &credit).await?;
         // This terminal becomes raw only if the task has a terminal too.
         let _raw = (terminal && tty).then(RawModeGuard::enable).flatten();
-        if tty && sized {
-            tokio::spawn(resize(sender.clone()));
+        if tty && has_window_size {
+            tokio::spawn(forward_resizes(sender.clone()));
         }
         let (interrupt_sender, mut interrupted) = mpsc::channel(1);
         if self.sig_proxy {
@@ -150,7 +150,7 @@ impl Attach {
             let (sender, credit) = (sender.clone(), credit.clone());
             let forward = move || {
                 let mut matcher = DetachKeyMatcher { keys, matched_keys: 0 };
-                if forward_stdin(&sender, &credit, |bytes| matcher.take(bytes)) {
+                if forward_stdin(&sender, &credit, |bytes| matcher.feed(bytes)) {
                     let _ = detach.blocking_send(());
                 }
             };
@@ -247,17 +247,17 @@ mod tests {
     #[test]
     fn detach_keys_are_detected_across_reads_without_losing_input() {
         let mut matcher = DetachKeyMatcher { keys: vec![16, 17], matched_keys: 0 };
-        assert_eq!(matcher.take(b"ab\x10"), (b"ab".to_vec(), false));
-        assert_eq!(matcher.take(b"c"), (b"\x10c".to_vec(), false));
-        assert_eq!(matcher.take(b"\x10\x10"), (b"\x10".to_vec(), false));
-        assert_eq!(matcher.take(b"\x11rest"), (Vec::new(), true));
+        assert_eq!(matcher.feed(b"ab\x10"), (b"ab".to_vec(), false));
+        assert_eq!(matcher.feed(b"c"), (b"\x10c".to_vec(), false));
+        assert_eq!(matcher.feed(b"\x10\x10"), (b"\x10".to_vec(), false));
+        assert_eq!(matcher.feed(b"\x11rest"), (Vec::new(), true));
         let mut none = DetachKeyMatcher { keys: Vec::new(), matched_keys: 0 };
-        assert_eq!(none.take(b"\x10\x11"), (b"\x10\x11".to_vec(), false));
+        assert_eq!(none.feed(b"\x10\x11"), (b"\x10\x11".to_vec(), false));
     }
 
     #[test]
     fn detach_sequences_with_repeated_keys_are_detected() {
-        let matcher = |text: &[u8]| DetachKeyMatcher { keys: b"aab".to_vec(), matched_keys: 0 }.take(text);
+        let matcher = |text: &[u8]| DetachKeyMatcher { keys: b"aab".to_vec(), matched_keys: 0 }.feed(text);
         assert_eq!(matcher(b"aaab"), (b"a".to_vec(), true));
         assert_eq!(matcher(b"aacaab"), (b"aac".to_vec(), true));
         assert_eq!(matcher(b"xaa"), (b"x".to_vec(), false));

@@ -74,13 +74,13 @@ impl Cp {
             (CopyPath::Task(task, path), to @ (CopyPath::Local(_) | CopyPath::Stream)) => {
                 let error_context = || format!("cannot copy {}", self.source);
                 let task =
-                    self.container.select_in(&resolve_task(cx, task).await.with_context(error_context)?);
+                    self.container.qualify_name(&resolve_task(cx, task).await.with_context(error_context)?);
                 self.copy_from_task(cx, &task, path, to).await.with_context(error_context)
             }
             (from @ (CopyPath::Local(_) | CopyPath::Stream), CopyPath::Task(task, path)) => {
                 let error_context = || format!("cannot copy to {}", self.destination);
                 let task =
-                    self.container.select_in(&resolve_task(cx, task).await.with_context(error_context)?);
+                    self.container.qualify_name(&resolve_task(cx, task).await.with_context(error_context)?);
                 self.copy_to_task(cx, from, &task, path).await.with_context(error_context)
             }
             (CopyPath::Task(..), CopyPath::Task(..)) => {
@@ -121,7 +121,7 @@ impl Cp {
         };
         let absolute_path =
             std::path::absolute(local_path).context("cannot determine the current directory")?;
-        let absolute_path = with_slash(absolute_path, local_path);
+        let absolute_path = restore_trailing_slash(absolute_path, local_path);
         let work = tokio::task::spawn_blocking(move || {
             let reader = ChunkReader { receiver, chunk: bytes::Bytes::new() };
             files::unpack(&files::root()?, &absolute_path, &target, reader)
@@ -204,7 +204,7 @@ fn base_name(path: &Path) -> OsString {
 }
 
 /// Restores the trailing slash, which marks a directory, if the path as `written` had one.
-fn with_slash(path: PathBuf, written: &str) -> PathBuf {
+fn restore_trailing_slash(path: PathBuf, written: &str) -> PathBuf {
     if !written.ends_with('/') || path == Path::new("/") {
         return path;
     }
@@ -234,16 +234,16 @@ async fn receive_into(
     sender: &mpsc::Sender<io::Result<bytes::Bytes>>,
     copied: &mut u64,
 ) -> Result<()> {
-    let cut = || io::Error::new(io::ErrorKind::UnexpectedEof, "the archive is truncated");
+    let truncated_error = || io::Error::new(io::ErrorKind::UnexpectedEof, "the archive is truncated");
     loop {
         let payload = match output.message().await {
             Ok(Some(message)) => message.what,
             Ok(None) => {
-                let _ = sender.send(Err(cut())).await;
+                let _ = sender.send(Err(truncated_error())).await;
                 bail!("the node closed the connection before the copy was complete");
             }
             Err(status) => {
-                let _ = sender.send(Err(cut())).await;
+                let _ = sender.send(Err(truncated_error())).await;
                 return Err(failure_from_status(&status).into());
             }
         };
@@ -257,7 +257,7 @@ async fn receive_into(
             }
             Some(Output::ExitCode(_)) => return Ok(()),
             Some(Output::Failed(failed)) => {
-                let _ = sender.send(Err(cut())).await;
+                let _ = sender.send(Err(truncated_error())).await;
                 bail!(Failure::general(failed.message));
             }
             _ => {}
@@ -325,6 +325,6 @@ mod tests {
                 && means_directory_contents(".")
                 && !means_directory_contents("web/a.")
         );
-        assert_eq!(with_slash("/a/b".into(), "b/"), Path::new("/a/b/"));
+        assert_eq!(restore_trailing_slash("/a/b".into(), "b/"), Path::new("/a/b/"));
     }
 }

@@ -81,7 +81,7 @@ impl ExecOptions {
         command: Vec<String>,
         streams: StreamOptions,
     ) -> Result<()> {
-        let task = &*self.container.select_in(task);
+        let task = &*self.container.qualify_name(task);
         let stdin = std::io::stdin();
         if streams.tty && streams.interactive && !self.detach && !stdin.is_terminal() {
             let failure = Failure::general("standard input is not a terminal");
@@ -112,7 +112,7 @@ impl ExecOptions {
         }
         let _raw = (streams.tty && with_stdin).then(RawModeGuard::enable).flatten();
         if streams.tty {
-            tokio::spawn(resize(sender.clone()));
+            tokio::spawn(forward_resizes(sender.clone()));
         }
         if with_stdin {
             let (sender, credit) = (sender.clone(), credit.clone());
@@ -148,7 +148,7 @@ fn resolve_env_var(entry: String) -> Option<String> {
     std::env::var(&entry).ok().map(|value| format!("{entry}={value}"))
 }
 
-pub(super) async fn resize(sender: mpsc::Sender<pb::EnterInput>) {
+pub(super) async fn forward_resizes(sender: mpsc::Sender<pb::EnterInput>) {
     let Ok(mut changes) = signal(SignalKind::window_change()) else { return };
     while changes.recv().await.is_some() {
         if sender.send(input_message(Input::Resize(window_size()))).await.is_err() {

@@ -11,7 +11,7 @@ use std::io::Write as _;
 #[derive(Debug, clap::Args)]
 pub struct Kill {
     /// Signal: a name such as HUP or SIGRTMIN+3, or a number
-    #[arg(short, long, default_value = "KILL", value_parser = signal)]
+    #[arg(short, long, default_value = "KILL", value_parser = parse_signal)]
     signal: i32,
     /// Task names (such as `web.1`), IDs or ID prefixes
     #[arg(required = true, value_name = "TASK")]
@@ -36,7 +36,7 @@ impl Kill {
     }
 }
 
-fn signal(text: &str) -> Result<i32, String> {
+fn parse_signal(text: &str) -> Result<i32, String> {
     signal_number(text).ok_or_else(|| "invalid signal".to_owned())
 }
 

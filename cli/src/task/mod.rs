@@ -58,7 +58,7 @@ async fn open_task_stream(
     };
     let (mut sender, messages) = open(task.into());
     let mut response = client.tasks.enter(messages).await;
-    if response.as_ref().is_err_and(local_tasks::is_without_leader)
+    if response.as_ref().is_err_and(local_tasks::is_leader_unreachable)
         && let Some(id) = local_tasks::find_running_task(client, task).await
     {
         let messages;

@@ -120,7 +120,7 @@ fn table_row(response: &pb::TaskActionResponse, before: Option<&pb::TaskActionRe
     let now = response.usage.unwrap_or_default();
     let previous = before.and_then(|before| before.usage).filter(|previous| previous.at_ns < now.at_ns);
     // For a task that has just started, there is no earlier measurement.
-    let busy = previous.map(|previous| {
+    let cpu_percent = previous.map(|previous| {
         let cpu = now.cpu_ns.saturating_sub(previous.cpu_ns) as f64;
         cpu * 100.0 / (now.at_ns - previous.at_ns) as f64
     });
@@ -140,7 +140,7 @@ fn table_row(response: &pb::TaskActionResponse, before: Option<&pb::TaskActionRe
         .with("Container", response.task_id.as_str())
         .with("Name", response.task_name.as_str())
         .with("Node", response.node_name.as_str())
-        .with("CPUPerc", busy.map_or("--".to_owned(), percent))
+        .with("CPUPerc", cpu_percent.map_or("--".to_owned(), percent))
         .with(
             "MemUsage",
             format!("{} / {}", format_memory(now.memory_bytes), format_memory(now.memory_limit_bytes)),

@@ -41,7 +41,7 @@ fn render(processes: &[pb::TaskProcess], now_ms: u64) -> String {
     let mut text = String::from("UID\tPID\tPPID\tC\tSTIME\tTTY\tTIME\tCMD\n");
     for process in processes {
         let age_ms = now_ms.saturating_sub(process.started_at_ms).max(1);
-        let busy = (process.cpu_ns / 10_000 / age_ms).min(99);
+        let cpu_percent = (process.cpu_ns / 10_000 / age_ms).min(99);
         let timestamp = format_rfc3339(process.started_at_ms * 1_000_000);
         // The time for processes of the last 24 hours, and the date for older ones.
         let started = match age_ms < 24 * 60 * 60 * 1000 {
@@ -54,7 +54,7 @@ fn render(processes: &[pb::TaskProcess], now_ms: u64) -> String {
         let command: String = process.command.chars().map(|c| if c.is_control() { '?' } else { c }).collect();
         let pb::TaskProcess { uid, pid, ppid, .. } = process;
         let started = started.unwrap_or_default();
-        text += &format!("{uid}\t{pid}\t{ppid}\t{busy}\t{started}\t{tty}\t{time}\t{command}\n");
+        text += &format!("{uid}\t{pid}\t{ppid}\t{cpu_percent}\t{started}\t{tty}\t{time}\t{command}\n");
     }
     table::align_columns(&text)
 }

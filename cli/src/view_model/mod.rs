@@ -57,7 +57,7 @@ impl SnapshotResponses {
     ///
     /// # Errors
     /// If it does not respond, or its node is a worker, which knows only its own tasks.
-    pub async fn check(client: &mut Client) -> Result<(), Failure> {
+    pub async fn require_manager(client: &mut Client) -> Result<(), Failure> {
         let status = client.brief_status().await?;
         if status.state() == pb::status_response::State::Active && status.role() == pb::Role::Worker {
             let failure = Failure::general("this node is a worker and can only see its own tasks");
@@ -189,9 +189,9 @@ impl Snapshot {
             responses;
         let (problems, count) = collect_problems(&status);
         let nodes: Vec<model::Node> = decode_all(status.nodes.clone())?;
-        let of_services: Vec<model::Service> = decode_all(services.services)?;
+        let service_models: Vec<model::Service> = decode_all(services.services)?;
         let lost: BTreeSet<String> = tasks.lost_nodes.into_iter().collect();
-        let Tasks(of_tasks) = decode_one(tasks.tasks)?;
+        let Tasks(task_models) = decode_one(tasks.tasks)?;
 
         let impairs = |problem: &&Problem| problem.of == "service" && problem.severity != "warning";
         let impaired: BTreeSet<String> =
@@ -199,12 +199,12 @@ impl Snapshot {
         // Daemons of the first release send no task counts.
         let statuses =
             services.statuses.iter().copied().chain(std::iter::repeat(pb::ServiceStatus::default()));
-        let service_views = of_services.iter().zip(statuses).map(|(service, status)| {
+        let service_views = service_models.iter().zip(statuses).map(|(service, status)| {
             let id = service.id.to_string();
             let is_impaired = impaired.contains(&id);
             (id, Service::new(service, status, &routes, is_impaired))
         });
-        let reserved = node::reservations_by_node(&of_tasks);
+        let reserved = node::reservations_by_node(&task_models);
         let node_views = nodes.iter().map(|node| {
             let reserved = reserved.get(&node.id).copied().unwrap_or_default();
             let id = node.id.to_string();
@@ -215,7 +215,7 @@ impl Snapshot {
             cluster: cluster_summary(&status, count, unconfirmed),
             nodes: node_views.collect(),
             services: service_views.collect(),
-            tasks: task::visible_tasks(&of_tasks, &of_services, &lost),
+            tasks: task::visible_tasks(&task_models, &service_models, &lost),
             problems,
             cron_jobs: cron_jobs.iter().map(|job| (job.name.clone(), CronJob::new(job))).collect(),
             backups: schedules::backups(backups),

@@ -8,7 +8,7 @@ use rswarm_control::cron::next_start;
 use rswarm_control::model::{self, CronRunState};
 use serde::Serialize;
 
-const RESULTS_MAX: usize = 30;
+const RUNS_SHOWN_MAX: usize = 30;
 
 /// A cron job.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -54,7 +54,7 @@ pub struct Backup {
 
 impl CronJob {
     pub(super) fn new(job: &model::CronJob) -> Self {
-        let runs = job.history[job.history.len().saturating_sub(RESULTS_MAX)..].iter().map(|run| Run {
+        let runs = job.history[job.history.len().saturating_sub(RUNS_SHOWN_MAX)..].iter().map(|run| Run {
             at_ms: run.scheduled_at.0,
             state: run.state.word(),
             status: match run.state {

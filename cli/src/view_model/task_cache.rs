@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// With fewer tasks than this, all are always fetched.
-const TASKS_MIN: usize = 2_000;
+const INCREMENTAL_TASKS_MIN: usize = 2_000;
 /// With more changed services than this, all tasks are fetched.
-const SERVICES_MAX: usize = 32;
+const CHANGED_SERVICES_MAX: usize = 32;
 /// The maximum time between full fetches. Some changes, such as a task's readiness, emit no event.
 const FULL_FETCH_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -26,7 +26,7 @@ pub(super) struct ChangedServices {
 impl ChangedServices {
     /// Records a changed service.
     pub(super) fn add(&mut self, service: &str) {
-        if self.services.len() < SERVICES_MAX {
+        if self.services.len() < CHANGED_SERVICES_MAX {
             self.services.insert(service.to_owned());
         } else {
             self.affects_all |= !self.services.contains(service);
@@ -67,8 +67,8 @@ impl TaskCache {
     }
 
     fn can_refresh_partially(&self, changed: &ChangedServices, now: Instant) -> bool {
-        let is_young = self.full_fetch_at.is_some_and(|at| now.duration_since(at) < FULL_FETCH_INTERVAL);
-        is_young && !changed.affects_all && self.list.tasks.len() >= TASKS_MIN
+        let is_recent = self.full_fetch_at.is_some_and(|at| now.duration_since(at) < FULL_FETCH_INTERVAL);
+        is_recent && !changed.affects_all && self.list.tasks.len() >= INCREMENTAL_TASKS_MIN
     }
 
     /// Replaces all cached tasks of `services`. In a brief list, tasks share specs, so single tasks cannot be replaced.
@@ -107,11 +107,11 @@ mod tests {
         let cache =
             |count| TaskCache { list: list(vec![("web", "1"); count]).into(), full_fetch_at: Some(now) };
         let mut changed = ChangedServices::default();
-        (0..SERVICES_MAX).chain([0]).for_each(|number| changed.add(&number.to_string()));
-        assert!(cache(TASKS_MIN).can_refresh_partially(&changed, now));
-        assert!(!cache(TASKS_MIN - 1).can_refresh_partially(&changed, now));
-        assert!(!cache(TASKS_MIN).can_refresh_partially(&changed, now + FULL_FETCH_INTERVAL));
+        (0..CHANGED_SERVICES_MAX).chain([0]).for_each(|number| changed.add(&number.to_string()));
+        assert!(cache(INCREMENTAL_TASKS_MIN).can_refresh_partially(&changed, now));
+        assert!(!cache(INCREMENTAL_TASKS_MIN - 1).can_refresh_partially(&changed, now));
+        assert!(!cache(INCREMENTAL_TASKS_MIN).can_refresh_partially(&changed, now + FULL_FETCH_INTERVAL));
         changed.add("one more");
-        assert!(!cache(TASKS_MIN).can_refresh_partially(&changed, now));
+        assert!(!cache(INCREMENTAL_TASKS_MIN).can_refresh_partially(&changed, now));
     }
 }

@@ -72,7 +72,7 @@ impl Import {
         let generation = upload_files(cx, &mut client, head, &source).await.with_context(error_context)?;
         if listed.is_some() {
             let local_status = client.brief_status().await?;
-            await_report(cx, name, &local_status.node_id, generation).await?;
+            wait_until_registered(cx, name, &local_status.node_id, generation).await?;
             if existing.is_some() {
                 let generation = Some(generation).filter(|_| exists);
                 let adopted = cluster::switch_copy(
@@ -163,7 +163,7 @@ async fn send_chunks(
 }
 
 /// Waits until the managers know of the copy, so that the next deployment finds it.
-async fn await_report(cx: &Context, name: &str, node: &str, generation: u64) -> Result<()> {
+async fn wait_until_registered(cx: &Context, name: &str, node: &str, generation: u64) -> Result<()> {
     let deadline = Instant::now() + REPORT_TIMEOUT;
     loop {
         let response = cluster::list_if_tracked(cx).await?.unwrap_or_default();

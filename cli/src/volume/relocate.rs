@@ -106,8 +106,9 @@ async fn wait_for_move(
     moving_volumes: &[pb::ClusterVolume],
 ) -> Result<()> {
     let before = client.services(&[]).await.unwrap_or_default();
-    let services =
-        await_arrival(cx, client, moving_volumes).await.with_context(|| format!("`{name}` was not moved"))?;
+    let services = wait_for_transfer(cx, client, moving_volumes)
+        .await
+        .with_context(|| format!("`{name}` was not moved"))?;
     for (service, status) in decode_all::<_, Service>(before.services)?.iter().zip(before.statuses) {
         let is_standalone = service.spec.task.containers.iter().any(|container| container.options.standalone);
         let was_running = status.desired > 0 && status.running >= status.desired;
@@ -133,7 +134,7 @@ async fn wait_for_move(
 }
 
 /// Shows the progress of a move until its volumes are on the target. Returns the services that use them.
-async fn await_arrival(
+async fn wait_for_transfer(
     cx: &mut Context,
     client: &mut Client,
     moving_volumes: &[pb::ClusterVolume],

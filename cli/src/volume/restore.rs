@@ -52,7 +52,7 @@ impl Restore {
         let what =
             if self.all { "cannot restore the volumes".into() } else { format!("cannot restore `{volume}`") };
         let mut client = cx.client().await?;
-        if !has_options && is_local(&mut client, &volume, &snapshot).await? {
+        if !has_options && is_local_snapshot(&mut client, &volume, &snapshot).await? {
             let request = pb::SnapshotVolumeRequest { name: volume, snapshot: snapshot.clone() };
             client.local.restore_volume(request).await.into_message().context(what)?;
             return Ok(writeln!(cx.out, "{snapshot}")?);
@@ -112,7 +112,7 @@ pub(super) fn describe_snapshot(snapshot: &pb::BackupSnapshot) -> String {
 }
 
 /// Whether the name is that of a snapshot on this node, or cannot be that of a backup.
-async fn is_local(client: &mut Client, volume: &str, snapshot: &str) -> Result<bool> {
+async fn is_local_snapshot(client: &mut Client, volume: &str, snapshot: &str) -> Result<bool> {
     if snapshot != LATEST && !snapshot.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Ok(true);
     }

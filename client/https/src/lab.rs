@@ -14,7 +14,7 @@ pub fn config_hint() -> &'static str {
 }
 
 /// Adds the cause and the fix to a DNS or routing error in a lab without Internet access.
-pub(crate) fn explain_offline(error: io::Error) -> io::Error {
+pub(crate) fn add_offline_hint(error: io::Error) -> io::Error {
     if std::env::var_os(INTERNET_ENV_VAR).is_none_or(|internet| internet != "false") {
         return error;
     }

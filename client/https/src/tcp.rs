@@ -1,6 +1,6 @@
 //! TCP connections to servers outside of the cluster: directly, or through the proxy that `HTTPS_PROXY` names.
 
-use crate::lab::explain_offline;
+use crate::lab::add_offline_hint;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use http::Uri;
@@ -38,13 +38,13 @@ pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
 }
 
 pub(crate) async fn resolve_host(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-    Ok(tokio::net::lookup_host((host, port)).await.map_err(explain_offline)?.collect())
+    Ok(tokio::net::lookup_host((host, port)).await.map_err(add_offline_hint)?.collect())
 }
 
 pub(crate) async fn connect_to_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     connect_first(interleave_families(addresses), TcpStream::connect).await.map_err(|error| {
         match error.kind() {
-            io::ErrorKind::NetworkUnreachable => explain_offline(error),
+            io::ErrorKind::NetworkUnreachable => add_offline_hint(error),
             _ => error,
         }
     })

@@ -36,7 +36,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(8);
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the process waits for its response to be sent before it exits.
 const EXIT_DELAY: Duration = Duration::from_millis(50);
-const BURN_MAX: u64 = 64 << 30;
+const SIZE_BYTES_MAX: u64 = 64 << 30;
 const THREADS_MAX: u64 = 100_000;
 
 /// Run a small test service that identifies itself and fails on demand
@@ -357,7 +357,7 @@ async fn handle(
             log_line("answering no more, as told");
             text_response(StatusCode::OK, "no more answers from now on\n")
         }
-        "/burn" => match size(query("mem").unwrap_or("64m")) {
+        "/burn" => match parse_size(query("mem").unwrap_or("64m")) {
             Some(bytes) => allocate_memory(state, bytes),
             None => bad("mem"),
         },
@@ -379,7 +379,7 @@ async fn handle(
             Ok(count) => start_threads(count),
             Err(_) => bad("count"),
         },
-        "/shout" => match size(query("mem").unwrap_or("64m")) {
+        "/shout" => match parse_size(query("mem").unwrap_or("64m")) {
             Some(bytes) => flood_stdout(state, bytes),
             None => bad("mem"),
         },
@@ -548,14 +548,14 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
 }
 
 /// Parses a size in bytes, with an optional `k`, `m` or `g` suffix (powers of 1024).
-fn size(text: &str) -> Option<u64> {
+fn parse_size(text: &str) -> Option<u64> {
     let (number, unit) = match text.char_indices().last()? {
         (at, 'k' | 'K') => (&text[..at], 1 << 10),
         (at, 'm' | 'M') => (&text[..at], 1 << 20),
         (at, 'g' | 'G') => (&text[..at], 1 << 30),
         _ => (text, 1),
     };
-    number.parse::<u64>().ok()?.checked_mul(unit).filter(|bytes| *bytes <= BURN_MAX)
+    number.parse::<u64>().ok()?.checked_mul(unit).filter(|bytes| *bytes <= SIZE_BYTES_MAX)
 }
 
 #[cfg(test)]
@@ -597,9 +597,12 @@ mod tests {
         for nonsense in ["", "s", "-1s", "1d", "99999999999999999999s", "1.5s"] {
             assert!(parse_duration(nonsense).is_err(), "{nonsense}");
         }
-        assert_eq!((size("64m"), size("1"), size("2G")), (Some(64 << 20), Some(1), Some(2 << 30)));
+        assert_eq!(
+            (parse_size("64m"), parse_size("1"), parse_size("2G")),
+            (Some(64 << 20), Some(1), Some(2 << 30))
+        );
         for nonsense in ["", "m", "-1", "1t", "99999999g"] {
-            assert_eq!(size(nonsense), None, "{nonsense}");
+            assert_eq!(parse_size(nonsense), None, "{nonsense}");
         }
     }
 }

@@ -266,7 +266,7 @@ impl Cgroup {
     }
 
     /// Moves a process into the unified hierarchy on a hybrid host, where that hierarchy has no controllers.
-    pub fn add_uncontrolled(&self, pid: i32) -> io::Result<()> {
+    pub fn add_to_unified_if_hybrid(&self, pid: i32) -> io::Result<()> {
         match &self.layout.unified {
             Some(root) if !self.layout.unified_controls => self.join(root, "cgroup.procs", pid),
             _ => Ok(()),
@@ -326,15 +326,15 @@ impl Cgroup {
         let too_much = |bytes: u64| used() > bytes;
         // Exceeding `memory.max` triggers the OOM killer. Exceeding `memory.high` only triggers reclaim, which runs
         // synchronously during the write.
-        let marked = limits.memory_bytes.filter(|bytes| too_much(*bytes));
-        if let Some(bytes) = marked {
+        let reclaim_target = limits.memory_bytes.filter(|bytes| too_much(*bytes));
+        if let Some(bytes) = reclaim_target {
             self.set("", "memory.high", &bytes.to_string(), false)?;
         }
-        let set = match marked.is_some_and(too_much) {
+        let set = match reclaim_target.is_some_and(too_much) {
             true => Err(explain_memory_error(io::ErrorKind::ResourceBusy.into(), limits)),
             false => self.set("", "memory.max", &or_max(limits.memory_bytes), limited),
         };
-        if marked.is_some() {
+        if reclaim_target.is_some() {
             let _ = self.set("", "memory.high", "max", false);
         }
         set?;
@@ -486,12 +486,12 @@ impl Cgroup {
             }
         };
         let layout = CgroupLayout { unified, unified_controls: self.layout.unified_controls, controllers };
-        let part = Self { layout, path: format!("{}/{name}", self.path) };
-        let Some(directory) = part.layout.hierarchy_roots().next().map(|root| root.join(&part.path)) else {
+        let child = Self { layout, path: format!("{}/{name}", self.path) };
+        let Some(directory) = child.layout.hierarchy_roots().next().map(|root| root.join(&child.path)) else {
             return Ok(None);
         };
         make_directory(&directory)?;
-        Ok(Some(part))
+        Ok(Some(child))
     }
 
     /// Removes the cgroup, waiting up to `timeout` for its processes to exit. Succeeds if it does not exist.
@@ -504,11 +504,11 @@ impl Cgroup {
                     Ok(()) => break,
                     Err(error) if error.kind() == io::ErrorKind::NotFound => break,
                     Err(error) if error.raw_os_error() == Some(libc::EBUSY) => {
-                        let parts_gone = remove_children(&directory);
-                        if !parts_gone && Instant::now() >= deadline {
+                        let children_removed = remove_children(&directory);
+                        if !children_removed && Instant::now() >= deadline {
                             return Err(with_path_context(&directory, "cannot remove cgroup", error));
                         }
-                        if !parts_gone {
+                        if !children_removed {
                             thread::sleep(Duration::from_millis(1));
                         }
                     }
@@ -576,10 +576,10 @@ impl Cgroup {
 /// skipped, because the write would block on every concurrent cgroup creation and removal.
 pub(crate) fn enable_controllers(directory: &Path, controllers: &[&str]) {
     let read_list = |file: &str| fs::read_to_string(directory.join(file)).unwrap_or_default();
-    let (available, passes_on) = (read_list("cgroup.controllers"), read_list("cgroup.subtree_control"));
+    let (available, enabled) = (read_list("cgroup.controllers"), read_list("cgroup.subtree_control"));
     let contains = |list: &str, controller: &str| list.split_whitespace().any(|name| name == controller);
     for controller in controllers {
-        if contains(&available, controller) && !contains(&passes_on, controller) {
+        if contains(&available, controller) && !contains(&enabled, controller) {
             // If a controller cannot be enabled, setting a limit later fails with an error.
             let _ = fs::write(directory.join("cgroup.subtree_control"), format!("+{controller}"));
         }
@@ -591,7 +591,7 @@ fn read_pids_recursive(directory: &Path) -> Vec<i32> {
     let text = fs::read_to_string(directory.join("cgroup.procs")).unwrap_or_default();
     // A process of another pid namespace is listed as 0.
     let direct_pids = text.lines().filter_map(|line| line.parse().ok()).filter(|pid| *pid > 0);
-    direct_pids.chain(child_cgroups(directory).iter().flat_map(|part| read_pids_recursive(part))).collect()
+    direct_pids.chain(child_cgroups(directory).iter().flat_map(|child| read_pids_recursive(child))).collect()
 }
 
 /// The child cgroups of a cgroup.
@@ -605,11 +605,11 @@ fn child_cgroups(directory: &Path) -> Vec<PathBuf> {
 
 /// Removes the child cgroups. Returns `true` if there were any and all were removed.
 fn remove_children(directory: &Path) -> bool {
-    let parts = child_cgroups(directory);
-    let mut all_removed = !parts.is_empty();
-    for part in parts {
-        remove_children(&part);
-        all_removed &= fs::remove_dir(&part).is_ok();
+    let children = child_cgroups(directory);
+    let mut all_removed = !children.is_empty();
+    for child in children {
+        remove_children(&child);
+        all_removed &= fs::remove_dir(&child).is_ok();
     }
     all_removed
 }

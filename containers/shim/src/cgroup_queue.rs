@@ -10,7 +10,7 @@ use rswarm_shim::cgroup::{Cgroup, Limits};
 use crate::sys::{self, ForkResult};
 
 /// The maximum queue length; further operations are rejected.
-const WAITING_MAX: usize = 32;
+const QUEUE_LEN_MAX: usize = 32;
 
 /// A change to the container's cgroup.
 pub enum CgroupOperation {
@@ -45,7 +45,7 @@ pub struct CgroupQueue {
 
 impl CgroupQueue {
     pub fn add(&mut self, client: RawFd, task: CgroupOperation) -> io::Result<()> {
-        if self.waiting.len() >= WAITING_MAX {
+        if self.waiting.len() >= QUEUE_LEN_MAX {
             return Err(io::Error::other("too many pending cgroup operations"));
         }
         self.waiting.push_back((client, task));
@@ -98,10 +98,10 @@ impl CgroupQueue {
 
 fn spawn_operation(task: &CgroupOperation, cgroup: &Cgroup) -> io::Result<OwnedFd> {
     let failed = |failure: sys::StartFailure| io::Error::other(failure.message);
-    let (report, child_report) = sys::message_pair().map_err(failed)?;
+    let (report, child_report) = sys::seqpacket_pair().map_err(failed)?;
     match sys::clone_process(0, None).map_err(failed)? {
         ForkResult::Child => {
-            sys::keep_only(&[child_report.as_raw_fd()]);
+            sys::tie_to_parent_and_close_all_but(&[child_report.as_raw_fd()]);
             let message = match task.apply(cgroup) {
                 Ok(()) => b"K".to_vec(),
                 Err(error) => [b"E", error.to_string().as_bytes()].concat(),

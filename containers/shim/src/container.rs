@@ -60,7 +60,7 @@ fn spawn(bundle: &Bundle, users: Option<&UserNamespace>, stdio: [RawFd; 3]) -> R
     let namespaces = Namespaces::open(&bundle.spec.linux.namespaces)?;
     let cgroup = bundle.launch_options.cgroup.as_ref();
     let unified = cgroup.and_then(Cgroup::open_unified);
-    let (errors, child_errors) = sys::message_pair()?;
+    let (errors, child_errors) = sys::seqpacket_pair()?;
     let child = match sys::clone_process(namespaces.create, unified.as_ref().map(AsFd::as_fd))? {
         ForkResult::Child => {
             // Close the shim's end of the channel, or this child would not notice if the shim died.

@@ -25,7 +25,7 @@ pub(crate) fn attach_filter(cgroup: BorrowedFd<'_>, allowed: &[DeviceRule]) -> i
     let program = build_program(allowed);
     #[repr(C)]
     #[derive(Default)]
-    struct Load {
+    struct ProgLoadAttr {
         kind: u32,
         count: u32,
         instructions: u64,
@@ -36,15 +36,17 @@ pub(crate) fn attach_filter(cgroup: BorrowedFd<'_>, allowed: &[DeviceRule]) -> i
         kernel_version: u32,
         flags: u32,
     }
-    let load = Load {
+    let load = ProgLoadAttr {
         kind: BPF_PROG_TYPE_CGROUP_DEVICE,
         count: program.len() as u32,
         instructions: program.as_ptr() as u64,
         license: c"Apache-2.0".as_ptr() as u64,
-        ..Load::default()
+        ..ProgLoadAttr::default()
     };
     // SAFETY: `load` is a prefix of union bpf_attr, and what it points at outlives the call.
-    let fd = unsafe { libc::syscall(libc::SYS_bpf, BPF_PROG_LOAD, &raw const load, mem::size_of::<Load>()) };
+    let fd = unsafe {
+        libc::syscall(libc::SYS_bpf, BPF_PROG_LOAD, &raw const load, mem::size_of::<ProgLoadAttr>())
+    };
     if fd < 0 {
         return Err(io::Error::last_os_error());
     }

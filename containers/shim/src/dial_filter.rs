@@ -38,11 +38,11 @@ const fn bpf_instruction(code: u16, skip: u8, k: u32) -> libc::sock_filter {
 pub fn forbid_connect(socket: BorrowedFd<'_>) -> io::Result<()> {
     let program =
         libc::sock_fprog { len: DROP_SYN_ACK.len() as u16, filter: DROP_SYN_ACK.as_ptr().cast_mut() };
-    set(socket, SO_ATTACH_FILTER, &program)?;
-    set(socket, SO_LOCK_FILTER, &1_i32)
+    set_socket_option(socket, SO_ATTACH_FILTER, &program)?;
+    set_socket_option(socket, SO_LOCK_FILTER, &1_i32)
 }
 
-fn set<T>(socket: BorrowedFd<'_>, option: i32, value: &T) -> io::Result<()> {
+fn set_socket_option<T>(socket: BorrowedFd<'_>, option: i32, value: &T) -> io::Result<()> {
     let (value, length) = (ptr::from_ref(value).cast(), mem::size_of::<T>() as libc::socklen_t);
     // SAFETY: pointer and length describe a value of the option's type. The kernel copies it and the BPF program.
     let result = unsafe { libc::setsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, option, value, length) };

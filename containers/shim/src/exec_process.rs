@@ -27,7 +27,7 @@ pub struct ExecProcess {
 impl PendingExec {
     /// Starts a process in the container whose main process is `target`, and places it in all of `cgroups`.
     pub fn spawn(target: &OwnedFd, cgroups: &[&Cgroup], program: &ProcessLaunch<'_>) -> Result<Self> {
-        let (reports, child_reports) = sys::message_pair()?;
+        let (reports, child_reports) = sys::seqpacket_pair()?;
         sys::set_nonblocking(&reports)
             .map_err(|error| StartFailure::from_io("set non-blocking mode", &error))?;
         let innermost = cgroups.iter().rev().find_map(|cgroup| cgroup.open_unified());

@@ -191,12 +191,12 @@ impl ExecTable {
             let (pending_exec, _) = &mut self.starting[at];
             let received =
                 if ready.contains(&pending_exec.status_fd()) { pending_exec.receive() } else { None };
-            let Some(decided) = received else {
+            let Some(start_result) = received else {
                 at += 1;
                 continue;
             };
             let (_, exec) = self.starting.swap_remove(at);
-            self.handle_start_result(exec, decided, &mut responses);
+            self.handle_start_result(exec, start_result, &mut responses);
         }
         if self.starting.is_empty() {
             self.early_exits.clear();
@@ -207,10 +207,10 @@ impl ExecTable {
     fn handle_start_result(
         &mut self,
         mut exec: ExecSession,
-        decided: Result<ExecProcess, StartFailure>,
+        start_result: Result<ExecProcess, StartFailure>,
         responses: &mut Vec<Response>,
     ) {
-        match decided {
+        match start_result {
             Ok(ExecProcess { child: Child { pid, pidfd }, pty_master: terminal }) => {
                 exec.pidfd = Some(pidfd);
                 responses.extend(exec.build_response(Reply::Spawned { pid }, terminal));

@@ -12,7 +12,7 @@ use crate::sys::{self, Child, ForkResult, Result};
 pub struct KillGuard {
     child: Child,
     /// A descriptor that closes when the shim exits for any reason, which triggers the guard.
-    _hold: OwnedFd,
+    _liveness_pipe: OwnedFd,
 }
 
 impl KillGuard {
@@ -36,7 +36,7 @@ impl KillGuard {
                 // SAFETY: exits without running the shim's exit handlers or destructors.
                 unsafe { libc::_exit(0) }
             }
-            ForkResult::Parent(child) => Ok(Self { child, _hold: write_end }),
+            ForkResult::Parent(child) => Ok(Self { child, _liveness_pipe: write_end }),
         }
     }
 }

@@ -37,11 +37,12 @@ pub fn in_user_namespace() -> bool {
 /// Whether overlayfs supports `lowerdir+`, one option per layer (Linux 6.8 and later). Older kernels reject the mount
 /// and log an error.
 pub fn overlay_supports_lowerdir_append() -> bool {
-    std::fs::read_to_string("/proc/sys/kernel/osrelease").is_ok_and(|release| version(&release) >= (6, 8))
+    std::fs::read_to_string("/proc/sys/kernel/osrelease")
+        .is_ok_and(|release| parse_kernel_version(&release) >= (6, 8))
 }
 
 /// The major and minor version of a kernel release such as `6.1.0-59-cloud-amd64`.
-fn version(release: &str) -> (u32, u32) {
+fn parse_kernel_version(release: &str) -> (u32, u32) {
     let mut numbers =
         release.split(|c: char| !c.is_ascii_digit()).map(|digits| digits.parse::<u32>().unwrap_or(0));
     (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
@@ -108,9 +109,9 @@ mod tests {
 
     #[test]
     fn releases_are_compared_as_numbers() {
-        assert!(version("6.1.0-59-cloud-amd64") < (6, 8));
-        assert!(version("6.10.3-arch1-1\n") >= (6, 8));
-        assert!(version("7.0-rc1") >= (6, 8));
-        assert_eq!(version(""), (0, 0));
+        assert!(parse_kernel_version("6.1.0-59-cloud-amd64") < (6, 8));
+        assert!(parse_kernel_version("6.10.3-arch1-1\n") >= (6, 8));
+        assert!(parse_kernel_version("7.0-rc1") >= (6, 8));
+        assert_eq!(parse_kernel_version(""), (0, 0));
     }
 }

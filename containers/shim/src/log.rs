@@ -55,7 +55,7 @@ impl LogWriter {
             LogSink::None => return,
             LogSink::File(file) => {
                 pending.extend_from_slice(bytes);
-                let (lines, rest) = format(stream, pending, &format_rfc3339(now_unix_ns()));
+                let (lines, rest) = format_cri_lines(stream, pending, &format_rfc3339(now_unix_ns()));
                 file.write(&lines);
                 rest
             }
@@ -106,7 +106,7 @@ fn next_fragment(text: &[u8], at: usize) -> Option<(u8, &[u8], usize)> {
 
 /// Formats the complete lines of `text` in the CRI log format (`2026-01-31T12:00:00.000000000Z stdout F text`). Also
 /// returns the number of leftover bytes.
-fn format(stream: Stream, text: &[u8], time: &str) -> (Vec<u8>, usize) {
+fn format_cri_lines(stream: Stream, text: &[u8], time: &str) -> (Vec<u8>, usize) {
     let mut lines = Vec::new();
     let mut at = 0;
     let name: &[u8] = if stream == Stream::Stdout { b" stdout " } else { b" stderr " };
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn a_partial_line_is_buffered_until_its_newline() {
-        let (lines, rest) = format(Stream::Stderr, b"one\ntwo", "T");
+        let (lines, rest) = format_cri_lines(Stream::Stderr, b"one\ntwo", "T");
         assert_eq!(lines, b"T stderr F one\n");
         assert_eq!(rest, 3);
     }
@@ -164,11 +164,11 @@ mod tests {
     #[test]
     fn a_long_line_is_split_into_fragments() {
         let text = vec![b'x'; LINE_MAX + 1];
-        let (lines, rest) = format(Stream::Stdout, &text, "T");
+        let (lines, rest) = format_cri_lines(Stream::Stdout, &text, "T");
         assert!(lines.starts_with(b"T stdout P x"));
         assert_eq!(rest, 1);
         let mut exact = vec![b'x'; LINE_MAX];
         exact.push(b'\n');
-        assert!(format(Stream::Stdout, &exact, "T").0.starts_with(b"T stdout F x"));
+        assert!(format_cri_lines(Stream::Stdout, &exact, "T").0.starts_with(b"T stdout F x"));
     }
 }

@@ -130,7 +130,7 @@ impl LogFile {
             -1 => Err(io::Error::last_os_error()),
             0 => {
                 let compress = || -> io::Result<()> {
-                    sys::keep_only(&[from.as_raw_fd(), to.as_raw_fd()]);
+                    sys::tie_to_parent_and_close_all_but(&[from.as_raw_fd(), to.as_raw_fd()]);
                     // SAFETY: a call on this process only. Compression gets the lowest priority.
                     let _ = unsafe { libc::nice(19) };
                     let mut out = GzBuilder::new().comment(source_identity).write(&to, Compression::fast());

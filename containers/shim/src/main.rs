@@ -60,12 +60,12 @@ fn main() -> ExitCode {
     // In a cgroup of its own, the shim survives when the daemon's whole cgroup is killed.
     let shims = bundle.as_ref().ok().and_then(|bundle| bundle.launch_options.shims.as_ref());
     let unified = shims.and_then(Cgroup::open_unified);
-    let copied = match sys::clone_process(0, unified.as_ref().map(AsFd::as_fd)) {
+    let forked = match sys::clone_process(0, unified.as_ref().map(AsFd::as_fd)) {
         Ok(side) => Some((side, unified.is_some())),
         // A missing cgroup does not keep the container from starting.
         Err(_) => sys::clone_process(0, None).ok().map(|side| (side, false)),
     };
-    let cloned = match copied {
+    let cloned = match forked {
         None => return ExitCode::FAILURE,
         Some((ForkResult::Child, cloned)) => cloned,
         // The parent exits immediately, so that init inherits the shim.

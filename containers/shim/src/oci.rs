@@ -15,7 +15,7 @@ pub struct HostFacts<'a> {
     /// The user that the container runs as.
     pub user: &'a User,
     /// Whether this process may raise resource limits.
-    pub may_raise: bool,
+    pub may_raise_limits: bool,
     /// This process's hard limit for a resource, by the limit's name.
     pub hard_limit: &'a dyn Fn(&str) -> Option<u64>,
     /// The `oom_score_adj` of this process.
@@ -54,7 +54,7 @@ fn adapt_process(process: &mut Value, host_facts: &HostFacts<'_>) {
     {
         env.push(json!(format!("HOME={}", user.home_dir)));
     }
-    if host_facts.may_raise {
+    if host_facts.may_raise_limits {
         return;
     }
     // External runtimes fail to start the container if an rlimit cannot be set.
@@ -87,7 +87,7 @@ mod tests {
         User { uid, gid: 34, groups: vec![40], home_dir: "/srv".into() }
     }
 
-    fn of(user: &User, may_raise: bool) -> Value {
+    fn of(user: &User, may_raise_limits: bool) -> Value {
         let spec = json!({
             "root": {"path": "rootfs"},
             "process": {
@@ -103,7 +103,7 @@ mod tests {
         let facts = HostFacts {
             root: Path::new("/there/rootfs"),
             user,
-            may_raise,
+            may_raise_limits,
             hard_limit: &|_| Some(20),
             oom_score_adj: 3,
             has_sysctl: &|_| false,

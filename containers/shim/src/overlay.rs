@@ -13,7 +13,7 @@ use crate::sys::{
 
 pub fn mount(bundle: &Bundle, mount_point: &Path) -> Result<()> {
     mount_layers(bundle, mount_point)?;
-    replace_links(bundle, mount_point)
+    replace_symlinked_mount_targets(bundle, mount_point)
 }
 
 /// The options that keep the writable layer from referring to lower layers, if the container needs that.
@@ -64,8 +64,9 @@ fn mount_with_option_string(bundle: &Bundle, mount_point: &Path) -> Result<()> {
     let mut names: Vec<String> =
         opened.iter().map(|fd| format!("/proc/self/fd/{}", fd.as_raw_fd())).collect();
     let (work, upper) = (names.pop().unwrap_or_default(), names.pop().unwrap_or_default());
-    let marks = if sys::in_user_namespace() { ",userxattr" } else { "" };
-    let mut data = format!("lowerdir={},upperdir={upper},workdir={work},volatile{marks}", names.join(":"));
+    let userxattr = if sys::in_user_namespace() { ",userxattr" } else { "" };
+    let mut data =
+        format!("lowerdir={},upperdir={upper},workdir={work},volatile{userxattr}", names.join(":"));
     data.extend(layer_options(bundle).iter().map(|(key, value)| format!(",{key}={value}")));
     let data = c_string(data)?;
     let overlay = Some(c"overlay");
@@ -74,7 +75,7 @@ fn mount_with_option_string(bundle: &Bundle, mount_point: &Path) -> Result<()> {
 
 /// Replaces symlinks with regular files at the mount targets of generated files, such as `/etc/resolv.conf`. In full
 /// OS images, such symlinks point to files of a service that is not running, or into a directory hidden by a mount.
-fn replace_links(bundle: &Bundle, mount_point: &Path) -> Result<()> {
+fn replace_symlinked_mount_targets(bundle: &Bundle, mount_point: &Path) -> Result<()> {
     let root = sys::open(mount_point, libc::O_PATH | libc::O_DIRECTORY)?;
     let is_ours = |mount: &&Mount| {
         mount.kind.as_deref() == Some("bind")

@@ -114,7 +114,7 @@ pub fn exec_program(program: &ProcessLaunch<'_>) -> Result<()> {
         // Otherwise a setgid program could drop the primary group (CVE-2022-36109).
         user.groups.push(user.gid);
     }
-    take_stdio(program, &user)?;
+    set_up_stdio(program, &user)?;
     // SAFETY: calls on this process only, with plain integers.
     unsafe {
         libc::umask(0o022);
@@ -129,7 +129,7 @@ pub fn exec_program(program: &ProcessLaunch<'_>) -> Result<()> {
         env.push(format!("HOME={}", user.home_dir));
     }
     let command = PreparedCommand::new(&process.args, &env)?;
-    process.apparmor_profile.as_deref().map_or(Ok(()), confine_on_exec)?;
+    process.apparmor_profile.as_deref().map_or(Ok(()), apply_apparmor_on_exec)?;
     let capabilities = capability_mask(&process.capabilities.bounding)?;
     // SAFETY: a call on this process only.
     check(
@@ -166,7 +166,7 @@ pub fn exec_program(program: &ProcessLaunch<'_>) -> Result<()> {
 }
 
 /// Makes the next `execve` enter an AppArmor profile, as `aa_change_onexec(2)` does.
-fn confine_on_exec(profile: &str) -> Result<()> {
+fn apply_apparmor_on_exec(profile: &str) -> Result<()> {
     let confine = || -> io::Result<()> {
         let file =
             File::options().write(true).custom_flags(libc::O_NOFOLLOW).open("/proc/self/attr/apparmor/exec");
@@ -185,7 +185,7 @@ fn confine_on_exec(profile: &str) -> Result<()> {
     confine().map_err(|error| StartFailure::from_io(format_args!("apply AppArmor profile {profile}"), &error))
 }
 
-fn take_stdio(program: &ProcessLaunch<'_>, user: &User) -> Result<()> {
+fn set_up_stdio(program: &ProcessLaunch<'_>, user: &User) -> Result<()> {
     let to_host = |id: u32| program.user_namespace.map_or(Ok(id), |users| users.host_id(id));
     let (uid, gid) = (to_host(user.uid)?, to_host(user.gid)?);
     redirect_stdio(program.stdio)?;

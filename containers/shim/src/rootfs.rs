@@ -334,7 +334,7 @@ fn mask_path(root: &OwnedFd, target: &OwnedFd) -> Result<()> {
     }
     let null = open_if_exists(root, "/dev/null")?
         .ok_or_else(|| StartFailure::setup_error("no /dev/null to mask files with"))?;
-    let status = status(&null)?;
+    let status = fstat(&null)?;
     if status.st_mode & libc::S_IFMT != libc::S_IFCHR || status.st_rdev != libc::makedev(1, 3) {
         return Err(StartFailure::setup_error("/dev/null is not the null device"));
     }
@@ -342,10 +342,10 @@ fn mask_path(root: &OwnedFd, target: &OwnedFd) -> Result<()> {
 }
 
 fn is_directory(mount_point: &OwnedFd) -> Result<bool> {
-    Ok(status(mount_point)?.st_mode & libc::S_IFMT == libc::S_IFDIR)
+    Ok(fstat(mount_point)?.st_mode & libc::S_IFMT == libc::S_IFDIR)
 }
 
-fn status(mount_point: &OwnedFd) -> Result<libc::stat> {
+fn fstat(mount_point: &OwnedFd) -> Result<libc::stat> {
     // SAFETY: an all-zero stat is a valid buffer; the descriptor is open.
     unsafe {
         let mut status: libc::stat = std::mem::zeroed();

@@ -113,18 +113,18 @@ impl<'a> OciRuntime<'a> {
 
     /// Opens the console socket, over which the runtime sends the terminal's master side.
     fn listen(&self) -> Result<UnixListener> {
-        let home = sys::open(&self.state_dir, libc::O_PATH | libc::O_DIRECTORY)?;
+        let state_dir = sys::open(&self.state_dir, libc::O_PATH | libc::O_DIRECTORY)?;
         // The path may be longer than a socket address allows.
-        let path = format!("/proc/self/fd/{}/{CONSOLE_SOCKET}", home.as_raw_fd());
+        let path = format!("/proc/self/fd/{}/{CONSOLE_SOCKET}", state_dir.as_raw_fd());
         UnixListener::bind(path).map_err(|error| StartFailure::from_io("listen for a terminal", &error))
     }
 
     fn create(&self, stdio: [RawFd; 3], terminal: bool) -> Result<()> {
-        let home = sys::open(&self.state_dir, libc::O_PATH | libc::O_DIRECTORY)?;
+        let state_dir = sys::open(&self.state_dir, libc::O_PATH | libc::O_DIRECTORY)?;
         let bundle = self.state_dir.display().to_string();
         let pid_file = self.state_dir.join(PID_FILE).display().to_string();
         let mut arguments = vec!["create", "--bundle", &bundle, "--pid-file", &pid_file];
-        let socket = format!("/proc/{}/fd/{}/{CONSOLE_SOCKET}", std::process::id(), home.as_raw_fd());
+        let socket = format!("/proc/{}/fd/{}/{CONSOLE_SOCKET}", std::process::id(), state_dir.as_raw_fd());
         if terminal {
             arguments.extend(["--console-socket", &socket]);
         }
@@ -134,7 +134,7 @@ impl<'a> OciRuntime<'a> {
             // container's cgroup namespace would then be rooted in the wrong cgroup.
             if let Some(cgroup) = &self.bundle.launch_options.cgroup {
                 cgroup
-                    .add_uncontrolled(std::process::id() as i32)
+                    .add_to_unified_if_hybrid(std::process::id() as i32)
                     .map_err(|error| StartFailure::setup_error(error.to_string()))?;
             }
             let root = self.bundle.directory.join(ROOT_DIR);
@@ -163,7 +163,7 @@ impl<'a> OciRuntime<'a> {
         let global_args = ["--root", &state, "--log", &log_name, "--log-format", "json"];
         let program = c_path(self.path)?;
         let args = global_args.iter().chain(arguments).map(c_string).collect::<Result<Vec<_>>>()?;
-        let (reports, child_reports) = sys::message_pair()?;
+        let (reports, child_reports) = sys::seqpacket_pair()?;
         let child = match sys::clone_process(0, None)? {
             ForkResult::Child => {
                 drop(reports);
@@ -262,7 +262,7 @@ impl<'a> OciRuntime<'a> {
         let host_facts = HostFacts {
             root,
             user: &User::find(root, &launch.user, &launch.groups)?,
-            may_raise: can_raise_rlimits(),
+            may_raise_limits: can_raise_rlimits(),
             hard_limit: &|name| process::current_rlimit(name).ok().map(|limit| limit.rlim_max),
             oom_score_adj: adjustment.trim().parse().unwrap_or(0),
             has_sysctl: &|name| Path::new("/proc/sys").join(name.replace('.', "/")).exists(),

@@ -72,7 +72,7 @@ pub struct Shim<'a> {
     dev_null: File,
     /// The expiry of the container's lease, in [`boot_time_ms`] time.
     lease_expiry_ms: Option<u64>,
-    lease_over: bool,
+    lease_expired: bool,
     /// Whether the container has been sent its stop signal.
     stop_signal_sent: bool,
     /// Whether the shim has received SIGTERM, which init systems send to all processes at shutdown.
@@ -121,7 +121,7 @@ impl<'a> Shim<'a> {
             execs: ExecTable::default(),
             dev_null: null,
             lease_expiry_ms: lease,
-            lease_over: false,
+            lease_expired: false,
             stop_signal_sent: false,
             received_sigterm: false,
             kill_at: None,
@@ -133,10 +133,10 @@ impl<'a> Shim<'a> {
         let mut late_reads = 0;
         loop {
             let fixed = [listener.as_raw_fd(), signals.as_raw_fd()];
-            let full: Vec<RawFd> =
+            let blocked: Vec<RawFd> =
                 self.attached_clients.iter().flat_map(AttachedClient::blocked_fds).collect();
-            let is_read = !self.is_output_paused();
-            let outputs = self.outputs.iter().filter(|_| is_read).map(|(_, fd)| fd.as_raw_fd());
+            let reads_output = !self.is_output_paused();
+            let outputs = self.outputs.iter().filter(|_| reads_output).map(|(_, fd)| fd.as_raw_fd());
             let internal_fds = self.execs.status_fds().chain(self.cgroup_queue.completion_fd());
             let watched: Vec<RawFd> = fixed
                 .into_iter()
@@ -144,8 +144,8 @@ impl<'a> Shim<'a> {
                 .chain(internal_fds)
                 .chain(self.clients.keys().copied())
                 .collect();
-            let ready = poll(&watched, &full, self.deadline());
-            if ready.iter().any(|fd| full.contains(fd)) {
+            let ready = poll(&watched, &blocked, self.deadline());
+            if ready.iter().any(|fd| blocked.contains(fd)) {
                 self.attached_clients.iter_mut().for_each(AttachedClient::flush_pending);
             }
             self.read_outputs(&ready);
@@ -162,7 +162,7 @@ impl<'a> Shim<'a> {
                 self.kill_all();
             }
             self.execs.remove_leftover_cgroups();
-            if !is_read && let Some((_, until)) = &mut self.pending_exit {
+            if !reads_output && let Some((_, until)) = &mut self.pending_exit {
                 *until = Instant::now() + DRAIN_TIMEOUT;
             }
             if let Some((status, until)) = self.pending_exit
@@ -206,7 +206,7 @@ impl<'a> Shim<'a> {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        let lease = self.lease_expiry_ms.filter(|_| !self.lease_over && self.pending_exit.is_none());
+        let lease = self.lease_expiry_ms.filter(|_| !self.lease_expired && self.pending_exit.is_none());
         let lease =
             lease.map(|until| Instant::now() + Duration::from_millis(until.saturating_sub(boot_time_ms())));
         let awaited = self.attach_deadline.filter(|until| Instant::now() < *until);
@@ -311,10 +311,10 @@ impl<'a> Shim<'a> {
     /// is dead.
     fn enforce_lease(&mut self) {
         if self.pending_exit.is_none()
-            && !self.lease_over
+            && !self.lease_expired
             && self.lease_expiry_ms.is_some_and(|until| until <= boot_time_ms())
         {
-            self.lease_over = true;
+            self.lease_expired = true;
             self.kill_all();
         }
     }
@@ -331,7 +331,7 @@ impl<'a> Shim<'a> {
         self.log.finish();
         let cgroup = self.bundle.launch_options.cgroup.as_ref();
         let (code, signal) = decode_wait_status(status);
-        let stopped = self.lease_over.then_some((ExitReason::LeaseExpired, LEASE_EXPIRED_ERROR));
+        let stopped = self.lease_expired.then_some((ExitReason::LeaseExpired, LEASE_EXPIRED_ERROR));
         let stopped =
             stopped.or(self.received_sigterm.then_some((ExitReason::NodeShutdown, NODE_SHUTDOWN_ERROR)));
         let exit = ExitRecord {

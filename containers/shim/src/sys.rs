@@ -100,7 +100,7 @@ pub fn set_nonblocking(fd: &OwnedFd) -> io::Result<()> {
 }
 
 /// A pair of connected sockets that keep message boundaries.
-pub fn message_pair() -> Result<(OwnedFd, OwnedFd)> {
+pub fn seqpacket_pair() -> Result<(OwnedFd, OwnedFd)> {
     let mut fds = [0; 2];
     let kind = libc::SOCK_SEQPACKET | libc::SOCK_CLOEXEC;
     // SAFETY: `fds` has room for two descriptors.
@@ -298,14 +298,14 @@ impl FileSystem {
 
     /// Sets one option; without a value it is a flag.
     pub fn set(&self, key: &str, value: Option<&[u8]>) -> io::Result<()> {
-        const SET_FLAG: u32 = 0;
-        const SET_STRING: u32 = 1;
+        const FSCONFIG_SET_FLAG: u32 = 0;
+        const FSCONFIG_SET_STRING: u32 = 1;
         let invalid = |_| io::Error::from_raw_os_error(libc::EINVAL);
         let key = CString::new(key).map_err(invalid)?;
         let value = value.map(CString::new).transpose().map_err(invalid)?;
         let (command, pointer) = match &value {
-            Some(value) => (SET_STRING, value.as_ptr()),
-            None => (SET_FLAG, ptr::null()),
+            Some(value) => (FSCONFIG_SET_STRING, value.as_ptr()),
+            None => (FSCONFIG_SET_FLAG, ptr::null()),
         };
         // SAFETY: key and value are NUL-terminated and outlive the call.
         let result = unsafe {
@@ -316,10 +316,12 @@ impl FileSystem {
 
     /// Creates the file system, and returns a detached mount of it.
     pub fn mount(self, attributes: u64) -> Result<OwnedFd> {
-        const CREATE: u32 = 6;
+        const FSCONFIG_CMD_CREATE: u32 = 6;
         let null = ptr::null::<libc::c_char>();
         // SAFETY: this command takes neither key nor value.
-        let result = unsafe { libc::syscall(libc::SYS_fsconfig, self.fd.as_raw_fd(), CREATE, null, null, 0) };
+        let result = unsafe {
+            libc::syscall(libc::SYS_fsconfig, self.fd.as_raw_fd(), FSCONFIG_CMD_CREATE, null, null, 0)
+        };
         check(result, format_args!("create {}", self.kind))?;
         // SAFETY: plain integers; 1 is FSMOUNT_CLOEXEC.
         let fd = unsafe { libc::syscall(libc::SYS_fsmount, self.fd.as_raw_fd(), 1, attributes) };
@@ -390,7 +392,7 @@ pub fn receive_with_fds(socket: RawFd, buffer: &mut [u8]) -> io::Result<(usize, 
 }
 
 /// For forked children: closes all descriptors except `files`, and has the child killed when its parent exits.
-pub fn keep_only(files: &[RawFd]) {
+pub fn tie_to_parent_and_close_all_but(files: &[RawFd]) {
     // SAFETY: a call on this process only.
     unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) };
     close_all_but(files);

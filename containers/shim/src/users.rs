@@ -87,8 +87,8 @@ impl UserNamespace {
     /// From now on, files that this process creates belong to the container's root. The process keeps its
     /// privileges.
     pub fn create_files_as_root(&self) -> Result<()> {
-        const VERSION_3: u32 = 0x2008_0522;
-        let header: [u32; 2] = [VERSION_3, 0];
+        const CAPABILITY_VERSION_3: u32 = 0x2008_0522;
+        let header: [u32; 2] = [CAPABILITY_VERSION_3, 0];
         // The effective, permitted and inheritable sets: first their low 32 bits, then their high 32 bits.
         let mut data = [0_u32; 6];
         // SAFETY: calls on this process only; header and data have the layout of the version they name, and

@@ -151,7 +151,7 @@ impl DeviceRegistry {
         &self,
         task: &AssignedTask,
         spec: &ContainerSpec,
-        hooks_run: bool,
+        supports_hooks: bool,
         request: &mut ContainerRequest,
     ) -> Result<()> {
         let requested = spec.options.devices.iter().filter(|device| device.is_cdi());
@@ -164,13 +164,13 @@ impl DeviceRegistry {
         let claimed = claimed.filter(|name| self.definitions.contains_key(name));
         let device_names: BTreeSet<String> = requested.chain(claimed).collect();
         for name in device_names {
-            self.add_device(&name, hooks_run, request)
+            self.add_device(&name, supports_hooks, request)
                 .with_context(|| format!("cannot add device {name}"))?;
         }
         Ok(())
     }
 
-    fn add_device(&self, name: &str, hooks_run: bool, request: &mut ContainerRequest) -> Result<()> {
+    fn add_device(&self, name: &str, supports_hooks: bool, request: &mut ContainerRequest) -> Result<()> {
         let Some(definition) = self.definitions.get(name) else {
             let kind = parse_cdi_name(name).map_or(name, |(kind, _)| kind);
             let alternatives: Vec<&str> = self
@@ -195,17 +195,18 @@ impl DeviceRegistry {
                 duplicate.display()
             );
         }
-        apply(&definition.edits, hooks_run, request).with_context(|| definition.path.display().to_string())
+        apply_edits(&definition.edits, supports_hooks, request)
+            .with_context(|| definition.path.display().to_string())
     }
 }
 
-fn apply(edits: &ContainerEdits, hooks_run: bool, request: &mut ContainerRequest) -> Result<()> {
+fn apply_edits(edits: &ContainerEdits, supports_hooks: bool, request: &mut ContainerRequest) -> Result<()> {
     if let Some(edit_name) = edits.unknown.first() {
         bail!("the container edit `{edit_name}` is not supported");
     }
     if !edits.hooks.is_empty() {
         ensure!(
-            hooks_run,
+            supports_hooks,
             "hooks require an external runtime: start this node's daemon with `--runtime` and the path \
             of runc, or generate the file without hooks"
         );

@@ -32,7 +32,7 @@ impl Executor {
         let entry = self.running_entry(id)?;
         let failed = |error: io::Error| Error::Shim { id: id.into(), message: error.to_string() };
         let mut client = ShimClient::connect(&entry.run_directory).await.map_err(failed)?;
-        client.send_with(&Request::Attach, &sinks).await.map_err(failed)?;
+        client.send_with_fds(&Request::Attach, &sinks).await.map_err(failed)?;
         drop(sinks);
         match client.receive().await.map_err(failed)? {
             Reply::Attached => {

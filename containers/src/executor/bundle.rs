@@ -99,10 +99,10 @@ pub(super) fn create_base_layer(directory: &Path) -> io::Result<()> {
     }
 }
 
-/// Writes all files that a shim needs into `directory`, which is renamed to `home` once it is complete.
+/// Writes all files that a shim needs into `directory`, which is renamed to `final_dir` once it is complete.
 pub(super) fn write(
     directory: &Path,
-    home: &Path,
+    final_dir: &Path,
     request: &ContainerRequest,
     meta: &ContainerMeta,
     shims: Option<&Cgroup>,
@@ -130,14 +130,14 @@ pub(super) fn write(
     if let Some(filter) = filter.map_err(io::Error::other)? {
         fs::write(directory.join(SECCOMP_FILE), filter)?;
     }
-    let spec: Spec = serde_json::from_value(build_oci_spec(request, home, meta, memory_files))?;
+    let spec: Spec = serde_json::from_value(build_oci_spec(request, final_dir, meta, memory_files))?;
     fs::write(directory.join(CONFIG_FILE), serde_json::to_vec(&spec)?)?;
     let overrides = request.memory_files.iter().position(|file| file.has_overrides());
     let launch = LaunchOptions {
         id: request.id.clone(),
         lower: request.lower_dirs.clone(),
-        upper: home.join(OVERLAY_DIRS[0]),
-        work: home.join(OVERLAY_DIRS[1]),
+        upper: final_dir.join(OVERLAY_DIRS[0]),
+        work: final_dir.join(OVERLAY_DIRS[1]),
         user: request.user.clone(),
         groups: request.options.groups.clone(),
         init: request.init,
@@ -199,7 +199,7 @@ fn render_resolv_conf(request: &ContainerRequest) -> String {
 
 fn build_oci_spec(
     request: &ContainerRequest,
-    home: &Path,
+    final_dir: &Path,
     meta: &ContainerMeta,
     memory_files: &MemoryFiles,
 ) -> Value {
@@ -269,7 +269,7 @@ fn build_oci_spec(
             "apparmorProfile": Some(&request.options.apparmor).filter(|name| !name.is_empty()),
             "oomScoreAdj": request.options.oom_score_adj,
         },
-        "mounts": oci_mounts(request, home, meta, bound, memory_files),
+        "mounts": oci_mounts(request, final_dir, meta, bound, memory_files),
         "hooks": oci_hooks(request),
         "annotations": request.annotations,
         "linux": {
@@ -378,7 +378,7 @@ pub(super) fn canonical_capability(name: &str) -> Option<&'static str> {
 const ALL_KEYWORD: &str = "ALL";
 
 fn effective_capabilities(request: &ContainerRequest, cgroup: Option<&Cgroup>) -> BTreeSet<&'static str> {
-    let guarded = cgroup.is_some_and(|cgroup| cgroup.layout.restricts_devices());
+    let restricts_devices = cgroup.is_some_and(|cgroup| cgroup.layout.restricts_devices());
     let canonicalize = |names: &[String]| {
         names.iter().filter_map(|name| canonical_capability(name)).collect::<BTreeSet<_>>()
     };
@@ -387,7 +387,7 @@ fn effective_capabilities(request: &ContainerRequest, cgroup: Option<&Cgroup>) -
     let mut set: BTreeSet<&str> = base
         .iter()
         .copied()
-        .filter(|name| guarded || *name != MKNOD_CAPABILITY || added.contains(ALL_KEYWORD))
+        .filter(|name| restricts_devices || *name != MKNOD_CAPABILITY || added.contains(ALL_KEYWORD))
         .collect();
     if added.contains(ALL_KEYWORD) {
         // As in Docker, grant only the capabilities that the daemon holds; it may run in a container itself.
@@ -478,7 +478,7 @@ pub(super) fn oci_resources(request: &ContainerRequest) -> Value {
 
 fn oci_mounts(
     request: &ContainerRequest,
-    home: &Path,
+    final_dir: &Path,
     meta: &ContainerMeta,
     devices_bound: bool,
     memory_files: &MemoryFiles,
@@ -514,7 +514,7 @@ fn oci_mounts(
         let target = format!("/etc/{name}");
         // A file that the user mounts there takes precedence.
         if !targets.contains(&target.as_str()) {
-            mounts.push(bind(&target, home.join(name), &["bind", "nosuid", "nodev"]));
+            mounts.push(bind(&target, final_dir.join(name), &["bind", "nosuid", "nodev"]));
         }
     }
     for device in request.options.devices.iter().filter(|_| devices_bound) {
@@ -524,7 +524,7 @@ fn oci_mounts(
         mounts.push(match mount {
             Mount::Empty { target } => bind(
                 target,
-                home.join(mount_sources::empty_source_name(index)),
+                final_dir.join(mount_sources::empty_source_name(index)),
                 &hardened_with(&["bind", "ro"]),
             ),
             Mount::Scratch(mount) => {

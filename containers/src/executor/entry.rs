@@ -91,7 +91,7 @@ impl ContainerMeta {
 
 impl ContainerEntry {
     pub(super) fn new(config: &Config, id: &str, meta: ContainerMeta, state: State) -> Self {
-        let directory = containers(&config.root_dir).join(id);
+        let directory = containers_dir(&config.root_dir).join(id);
         let is_restartable = meta.shared_sandbox().is_some() && !directory.join(FINISHED_FILE).exists();
         Self {
             id: id.into(),
@@ -211,7 +211,7 @@ impl ContainerEntry {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
-        timeout(KILL_TIMEOUT, free).await.map_err(|_| Error::Undead(self.id.clone()))
+        timeout(KILL_TIMEOUT, free).await.map_err(|_| Error::Unkillable(self.id.clone()))
     }
 
     /// Kills the container's processes without its shim.
@@ -244,7 +244,7 @@ impl ContainerEntry {
             self.remove_runtime_cgroups(cgroup);
         }
         remove_directory(&self.run_directory)?;
-        leftovers.take(&self.directory)
+        leftovers.move_here(&self.directory)
     }
 }
 
@@ -276,7 +276,7 @@ pub(super) fn record_lost_exit(entry: &ContainerEntry, start_error: Option<Strin
     exit
 }
 
-pub(super) fn containers(root_dir: &Path) -> PathBuf {
+pub(super) fn containers_dir(root_dir: &Path) -> PathBuf {
     root_dir.join("containers")
 }
 

@@ -28,16 +28,16 @@ pub struct ExecHandle {
 impl Executor {
     /// Runs a command in a running container, and waits for it to exit.
     pub async fn exec(&self, id: &str, exec: ExecOptions, stdio: [OwnedFd; 3]) -> Result<ExecExit> {
-        self.begin(id, exec, stdio.into()).await?.wait().await
+        self.start_exec(id, exec, stdio.into()).await?.wait().await
     }
 
     /// Starts a command in a running container, with `stdio` as its standard input, output and error. Missing streams
     /// default to `/dev/null`. A process with a terminal uses the terminal for all three.
-    pub async fn begin(&self, id: &str, exec: ExecOptions, stdio: Vec<OwnedFd>) -> Result<ExecHandle> {
+    pub async fn start_exec(&self, id: &str, exec: ExecOptions, stdio: Vec<OwnedFd>) -> Result<ExecHandle> {
         let entry = self.running_entry(id)?;
         let failed = |error: io::Error| Error::Shim { id: id.into(), message: error.to_string() };
         let mut client = ShimClient::connect(&entry.run_directory).await.map_err(failed)?;
-        client.send_with(&Request::Exec(exec), &stdio).await.map_err(failed)?;
+        client.send_with_fds(&Request::Exec(exec), &stdio).await.map_err(failed)?;
         drop(stdio);
         match client.receive().await.map_err(failed)? {
             Reply::Spawned { pid } => {

@@ -35,11 +35,11 @@ pub(super) fn read_bind_mounts(directory: &Path) -> io::Result<Vec<BindMount>> {
         let source = mount.source().clone()?;
         Some(BindMount { source, target: mount.destination().clone() })
     });
-    let by_a_user = |bound: &BindMount| {
+    let is_user_mount = |bound: &BindMount| {
         !bound.source.starts_with(directory)
             && !KERNEL_PATHS.iter().any(|path| bound.target.starts_with(path))
     };
-    Ok(bind_mounts.filter(by_a_user).collect())
+    Ok(bind_mounts.filter(is_user_mount).collect())
 }
 
 /// Whether a container is known to have only read-only mounts of `source` and of paths below it.

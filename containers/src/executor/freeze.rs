@@ -21,16 +21,16 @@ const STOPPING_TIMEOUT: Duration = Duration::from_secs(60);
 /// The running containers that can write to a volume. No other container with the volume starts while this is held.
 pub struct VolumeWriters {
     entries: Vec<Arc<ContainerEntry>>,
-    _starts: OwnedRwLockWriteGuard<()>,
+    _start_lock: OwnedRwLockWriteGuard<()>,
 }
 
 /// Frozen writers, which are thawed when this is dropped.
 pub struct Freeze {
-    frozen: Arc<Mutex<Option<Frozen>>>,
+    frozen: Arc<Mutex<Option<FrozenWriters>>>,
     _watchdog: mpsc::Sender<()>,
 }
 
-struct Frozen {
+struct FrozenWriters {
     writers: VolumeWriters,
     /// Excludes the writers that a user has paused.
     to_thaw: Vec<Arc<ContainerEntry>>,
@@ -52,7 +52,7 @@ impl Executor {
         let (mut entries, data) = (self.running_with_volume(volume), data.to_owned());
         run_blocking(move || {
             entries.retain(|entry| !is_mounted_read_only(&entry.directory, &data));
-            VolumeWriters { entries, _starts: starts }
+            VolumeWriters { entries, _start_lock: starts }
         })
         .await
     }
@@ -69,7 +69,7 @@ impl Executor {
         let writers = self.volume_writers(volume, data).await;
         run_blocking(move || {
             let frozen =
-                Frozen { writers, to_thaw: Vec::new(), since: Instant::now(), _exclusive: exclusive };
+                FrozenWriters { writers, to_thaw: Vec::new(), since: Instant::now(), _exclusive: exclusive };
             frozen.begin(limit)
         })
         .await
@@ -131,7 +131,7 @@ impl Drop for Freeze {
     }
 }
 
-impl Frozen {
+impl FrozenWriters {
     fn begin(mut self, limit: Duration) -> Result<Option<Freeze>> {
         let deadline = self.since + limit;
         for entry in &self.writers.entries {
@@ -165,7 +165,7 @@ impl Frozen {
     }
 }
 
-impl Drop for Frozen {
+impl Drop for FrozenWriters {
     fn drop(&mut self) {
         self.to_thaw.iter().for_each(|entry| thaw_if_marked(entry));
     }

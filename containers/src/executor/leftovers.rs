@@ -70,7 +70,7 @@ impl TrashDirectory {
 
 impl DeletionPath {
     /// Moves a directory to this path. Succeeds if the directory does not exist.
-    pub(super) fn take(&self, directory: &Path) -> io::Result<()> {
+    pub(super) fn move_here(&self, directory: &Path) -> io::Result<()> {
         match fs::rename(directory, &self.path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),

@@ -1,8 +1,8 @@
 //! The steps behind the public operations: adopting, starting, watching and removing containers.
 
 use super::entry::{
-    ContainerEntry, ContainerMeta, PARTIAL_SUFFIX, containers, now_unix_ns, partial_path, record_lost_exit,
-    remove_directory,
+    ContainerEntry, ContainerMeta, PARTIAL_SUFFIX, containers_dir, now_unix_ns, partial_path,
+    record_lost_exit, remove_directory,
 };
 use super::freeze::{FreezeLocks, thaw_if_marked};
 use super::leftovers::TrashDirectory;
@@ -51,7 +51,7 @@ pub(super) fn remove_idle_cgroups(layout: Option<&CgroupLayout>, config: &Config
 
 impl Executor {
     pub(super) async fn open_and_adopt(config: Config) -> Result<Self> {
-        for directory in [containers(&config.root_dir), config.run_dir.clone()] {
+        for directory in [containers_dir(&config.root_dir), config.run_dir.clone()] {
             fs::create_dir_all(&directory)
                 .map_err(io_error(format!("cannot create {}", directory.display())))?;
         }
@@ -70,7 +70,7 @@ impl Executor {
                 let detected = OciRuntime::find(path, layout.as_ref()).await;
                 Some(detected.map_err(|error| {
                     // Keep the cgroups if containers from a previous daemon still exist.
-                    let outcome = fs::read_dir(containers(&config.root_dir));
+                    let outcome = fs::read_dir(containers_dir(&config.root_dir));
                     if outcome.is_ok_and(|mut outcome| outcome.next().is_none()) {
                         remove_idle_cgroups(layout.as_ref(), &config);
                     }
@@ -144,7 +144,7 @@ impl Executor {
             let entry = entry.clone();
             run_blocking(move || entry.force_kill()).await;
         }
-        timeout(KILL_TIMEOUT, entry.wait_for_exit()).await.map_err(|_| Error::Undead(entry.id.clone()))
+        timeout(KILL_TIMEOUT, entry.wait_for_exit()).await.map_err(|_| Error::Unkillable(entry.id.clone()))
     }
 
     pub(super) async fn start_entry(&self, entry: &Arc<ContainerEntry>) -> Result<RunningRecord> {
@@ -214,8 +214,8 @@ impl Executor {
 
     pub(super) fn write_bundle(&self, request: &ContainerRequest) -> Result<Arc<ContainerEntry>> {
         let inner = &self.inner;
-        let home = containers(&inner.config.root_dir).join(&request.id);
-        let partial = partial_path(&home);
+        let final_dir = containers_dir(&inner.config.root_dir).join(&request.id);
+        let partial = partial_path(&final_dir);
         let context = || io_error(format!("cannot create container {}", request.id));
         let cgroup = |path: String| inner.cgroup_layout.clone().map(|layout| Cgroup { layout, path });
         // Never reuse a cgroup path, so that an old container's dying processes cannot appear in a new container's
@@ -244,12 +244,12 @@ impl Executor {
             request.limits = request.limits.without_unsupported(&inner.missing_controllers);
             request.lower_dirs.push(inner.base_layer.clone());
             inner.memory_files.write(&request.id, &request.memory_files, meta.users)?;
-            bundle::write(&partial, &home, &request, &meta, shims.as_ref(), &inner.memory_files)?;
+            bundle::write(&partial, &final_dir, &request, &meta, shims.as_ref(), &inner.memory_files)?;
             if let Some(bytes) = request.layer_bytes {
                 quota::set_project_quota(&bundle::OVERLAY_DIRS.map(|name| partial.join(name)), bytes)?;
             }
             fs::write(partial.join(META_FILE), serde_json::to_vec(&meta)?)?;
-            fs::rename(&partial, &home)
+            fs::rename(&partial, &final_dir)
         };
         if let Err(error) = write() {
             let _ = remove_directory(&partial);
@@ -282,7 +282,7 @@ impl Executor {
     }
 
     pub(super) async fn adopt_containers(&self) -> Result<()> {
-        let root = containers(&self.inner.config.root_dir);
+        let root = containers_dir(&self.inner.config.root_dir);
         let context = || io_error(format!("cannot read {}", root.display()));
         for dir_entry in fs::read_dir(&root).map_err(context())? {
             let path = dir_entry.map_err(context())?.path();

@@ -27,7 +27,7 @@ const READ_AHEAD_MAX: usize = 256;
 /// The same for a search, whose entries are whole lines and can be much larger.
 const SEARCH_READ_AHEAD_MAX: usize = 16;
 /// How often a thread that follows a log checks whether its reader was dropped, in seconds.
-const IDLE_MAX_S: i64 = 1;
+const FOLLOW_POLL_TIMEOUT_S: i64 = 1;
 
 /// The stream to which a container wrote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -252,7 +252,8 @@ impl LogReader {
 
     fn wait_for_change(&self, watch: &OwnedFd) -> io::Result<()> {
         let mut watched = [PollFd::new(watch, PollFlags::IN)];
-        match rustix::event::poll(&mut watched, Some(&Timespec { tv_sec: IDLE_MAX_S, tv_nsec: 0 })) {
+        match rustix::event::poll(&mut watched, Some(&Timespec { tv_sec: FOLLOW_POLL_TIMEOUT_S, tv_nsec: 0 }))
+        {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
             Err(error) => return Err(error.into()),
         }

@@ -121,7 +121,7 @@ impl MemoryFiles {
     }
 
     /// Writes the files whose content has changed, and mounts them in the container if it is running. Returns their
-    /// indexes, for [`Self::accept`].
+    /// indexes, for [`Self::commit_update`].
     fn update_files(
         &self,
         container: &str,
@@ -136,7 +136,7 @@ impl MemoryFiles {
             if present.is_ok_and(|bytes| bytes[..] == file.bytes.0[..]) {
                 continue;
             }
-            let new = new_name(container, number);
+            let new = staged_name(container, number);
             // A previous daemon may have been interrupted during an update.
             self.set_aside(&new)?;
             self.put(&new, file, ids)?;
@@ -163,10 +163,10 @@ impl MemoryFiles {
     }
 
     /// Marks an update as complete. An interrupted update is repeated by the next daemon.
-    fn accept(&self, container: &str, changed: &[usize]) -> io::Result<()> {
+    fn commit_update(&self, container: &str, changed: &[usize]) -> io::Result<()> {
         let mut changed = changed.iter();
         changed.try_for_each(|number| {
-            fs::rename(self.0.path(new_name(container, *number)), self.host_path(container, *number))
+            fs::rename(self.0.path(staged_name(container, *number)), self.host_path(container, *number))
         })
     }
 
@@ -195,7 +195,7 @@ fn name(container: &str, number: usize) -> String {
     format!("{DIRECTORY_PREFIX}{container}/{number}")
 }
 
-fn new_name(container: &str, number: usize) -> String {
+fn staged_name(container: &str, number: usize) -> String {
     format!("{DIRECTORY_PREFIX}{container}/{number}.new")
 }
 
@@ -227,7 +227,7 @@ impl Executor {
                 for signal in signals {
                     entry.call(&Request::Kill { signal }).await?;
                 }
-                executor.inner.memory_files.accept(&entry.id, &changed).map_err(failed())
+                executor.inner.memory_files.commit_update(&entry.id, &changed).map_err(failed())
             };
             let update: Result<()> = update.await;
             if matches!(entry.state(), State::Exited(_)) {
@@ -305,12 +305,14 @@ fn replace_mounts(container: &File, memory: &Path, mounts: &[(PathBuf, &str)]) -
     move_into_link_name_space(container.as_fd(), Some(LinkNameSpaceType::Mount))?;
     rustix::process::fchdir(&descriptors)?;
     let root = files::open_directory(Path::new("/"))?;
-    trees.iter().try_fold(false, |is_stacked, (tree, target)| Ok(replace(&root, tree, target)? || is_stacked))
+    trees
+        .iter()
+        .try_fold(false, |is_stacked, (tree, target)| Ok(replace_mount(&root, tree, target)? || is_stacked))
 }
 
 /// Replaces the mount at `target`, or stacks on top of it and returns `true`. The thread's working directory must be
 /// `/proc/self/fd`.
-fn replace(root: &OwnedFd, tree: &OwnedFd, target: &str) -> io::Result<bool> {
+fn replace_mount(root: &OwnedFd, tree: &OwnedFd, target: &str) -> io::Result<bool> {
     let resolve_flags = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
     let old = openat2(root, target, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), resolve_flags)?;
     // The container may have rearranged its directories. It must not trick us into unmounting something else.

@@ -42,7 +42,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 pub use attach::{AttachEnd, AttachHandle};
-use entry::{ContainerEntry, containers, remove_directory};
+use entry::{ContainerEntry, containers_dir, remove_directory};
 pub use exec::{ExecExit, ExecHandle};
 pub use exited_mounts::BindMount;
 pub use freeze::{Freeze, VolumeWriters};
@@ -139,7 +139,7 @@ pub enum Error {
         message: String,
     },
     #[error("cannot kill container {0}: a process is stuck in uninterruptible sleep")]
-    Undead(String),
+    Unkillable(String),
     /// The configured OCI runtime cannot be used.
     #[error("{0}")]
     Runtime(String),
@@ -306,7 +306,7 @@ impl Executor {
     pub async fn create(&self, request: ContainerRequest) -> Result<()> {
         let executor = self.clone();
         run_to_completion(async move {
-            let request = run_blocking(move || request::check(&request).map(|()| request)).await?;
+            let request = run_blocking(move || request::validate(&request).map(|()| request)).await?;
             let runtime = executor.inner.runtime.as_ref();
             let rejected = match runtime {
                 Some(runtime) => runtime.rejection_reason(&request),
@@ -536,7 +536,7 @@ impl Executor {
             }
             let root = &inner.config.root_dir;
             let directories =
-                [&containers(root), &inner.base_layer, inner.trash.directory(), &inner.config.run_dir];
+                [&containers_dir(root), &inner.base_layer, inner.trash.directory(), &inner.config.run_dir];
             for directory in directories {
                 remove_directory(directory)?;
             }

@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 
 use crate::files::{self, Root};
 
-use super::entry::containers;
+use super::entry::containers_dir;
 use super::exited_mounts::{self, BindMount};
 use super::{Error, Executor, Result, State, dial, io_error, run_blocking};
 
@@ -41,7 +41,7 @@ pub struct Process {
 impl Executor {
     /// The directory of all containers.
     pub fn containers_dir(&self) -> PathBuf {
-        containers(&self.inner.config.root_dir)
+        containers_dir(&self.inner.config.root_dir)
     }
 
     /// The processes of a running container, by pid.

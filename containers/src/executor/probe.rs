@@ -146,7 +146,7 @@ impl Executor {
         let entry = self.entry(id).map_err(|error| format!("failed: {error}"))?;
         let delay = self.delay_freezes(&entry).await;
         let run = timeout(limit.saturating_add(KILL_TIMEOUT), async {
-            let mut process = self.begin(id, exec, stdio.into()).await?;
+            let mut process = self.start_exec(id, exec, stdio.into()).await?;
             drop(delay);
             process.wait().await
         });
@@ -176,7 +176,7 @@ impl Executor {
         let exec = ExecOptions { args: args.to_vec(), timeout_ms, contained: true, ..ExecOptions::default() };
         let run = timeout(limit + KILL_TIMEOUT, self.exec(id, exec, stdio));
         let mut output = Vec::new();
-        let result = run_collecting_output(read_all(&mut reader, &mut output), run).await;
+        let result = run_collecting_output(read_head(&mut reader, &mut output), run).await;
         let output = String::from_utf8_lossy(&output).into_owned();
         match result {
             Ok(Ok(ExecExit { timed_out: true, .. })) => {
@@ -221,7 +221,7 @@ async fn run_collecting_output<T>(read: impl Future<Output = ()>, run: impl Futu
 }
 
 /// Reads to the end, and keeps only the beginning, so that the writer never blocks.
-async fn read_all(reader: &mut pipe::Receiver, output: &mut Vec<u8>) {
+async fn read_head(reader: &mut pipe::Receiver, output: &mut Vec<u8>) {
     let mut buffer = [0; 4096];
     while let Ok(count @ 1..) = reader.read(&mut buffer).await {
         let remaining = OUTPUT_MAX - output.len();

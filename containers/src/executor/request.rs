@@ -198,7 +198,7 @@ pub struct Privileges {
     pub read_only_root: bool,
 }
 
-pub(super) fn check(request: &ContainerRequest) -> Result<(), Error> {
+pub(super) fn validate(request: &ContainerRequest) -> Result<(), Error> {
     let reject = |reason: String| Err(Error::Invalid { id: request.id.clone(), reason });
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     let is_id =
@@ -224,15 +224,15 @@ pub(super) fn check(request: &ContainerRequest) -> Result<(), Error> {
     if let Some(entry) = request.env.iter().find(|entry| entry.find('=').is_none_or(|at| at == 0)) {
         return reject(format!("environment entry {entry:?} is not NAME=value"));
     }
-    if !request.workdir.is_empty() && !is_target(&request.workdir) {
+    if !request.workdir.is_empty() && !is_valid_container_path(&request.workdir) {
         return reject(format!("workdir {:?} is not an absolute path", request.workdir));
     }
     for mount in &request.mounts {
         let target = mount.target();
-        if !is_target(target) || Path::new(target) == Path::new("/") {
+        if !is_valid_container_path(target) || Path::new(target) == Path::new("/") {
             return reject(format!("mount target {target:?} is not an absolute path below /"));
         }
-        if belongs_to_kernel(mount) {
+        if hides_proc_or_sys(mount) {
             return reject(format!("mount target {target:?} is reserved for the kernel"));
         }
         if let Mount::Bind { source, .. } = mount {
@@ -256,7 +256,8 @@ pub(super) fn check(request: &ContainerRequest) -> Result<(), Error> {
         .filter(|file| !file.has_overrides())
         .map(|file| (&file.target, "secret or config"));
     for (target, kind) in files.chain(request.api_socket_paths.iter().map(|target| (target, "socket"))) {
-        if !is_target(target) || target.ends_with('/') || Path::new(target).starts_with("/proc") {
+        if !is_valid_container_path(target) || target.ends_with('/') || Path::new(target).starts_with("/proc")
+        {
             return reject(format!("{target:?} is not a valid path for a {kind}"));
         }
     }
@@ -266,7 +267,7 @@ pub(super) fn check(request: &ContainerRequest) -> Result<(), Error> {
         ));
     }
     for device in &request.options.devices {
-        if !is_target(&device.target) || device.target.ends_with('/') {
+        if !is_valid_container_path(&device.target) || device.target.ends_with('/') {
             return reject(format!("device target {:?} is not an absolute path", device.target));
         }
         if let Err(error) = device_numbers(Path::new(&device.source)) {
@@ -302,7 +303,7 @@ const MOUNTABLE_PROC_FILES: [&str; 9] =
     ["cpuinfo", "diskstats", "loadavg", "meminfo", "net/dev", "slabinfo", "stat", "swaps", "uptime"];
 
 /// Whether the mount would hide the kernel's `/proc` or `/sys`. Monitoring agents may bind-mount the host's `/sys`.
-fn belongs_to_kernel(mount: &Mount) -> bool {
+fn hides_proc_or_sys(mount: &Mount) -> bool {
     let target = Path::new(mount.target());
     let is_replaced = || MOUNTABLE_PROC_FILES.iter().any(|name| target == Path::new("/proc").join(name));
     match mount {
@@ -313,6 +314,6 @@ fn belongs_to_kernel(mount: &Mount) -> bool {
     }
 }
 
-fn is_target(path: &str) -> bool {
+fn is_valid_container_path(path: &str) -> bool {
     path.starts_with('/') && !path.contains('\0') && !path.split('/').any(|name| name == "..")
 }

@@ -86,7 +86,7 @@ fn discard_last_run(entry: &ContainerEntry, trash: DeletionPath) -> io::Result<(
     }
     remove_directory(&entry.run_directory)?;
     let overlay = OVERLAY_DIRS.map(|name| entry.directory.join(name));
-    trash.take(&overlay[0])?;
+    trash.move_here(&overlay[0])?;
     drop(tokio::task::spawn_blocking(move || trash.clear()));
     remove_directory(&overlay[1])?;
     overlay.iter().try_for_each(fs::create_dir)?;

@@ -37,7 +37,7 @@ impl OciRuntime {
             return Err(unusable(format!("not an absolute path: {FIX_HINT}")));
         }
         let stdout = version(path).await.map_err(|reason| unusable(format!("{reason}: {FIX_HINT}")))?;
-        let (name, installed_version) = read_version(&stdout).ok_or_else(|| {
+        let (name, installed_version) = parse_version(&stdout).ok_or_else(|| {
             let line: String = stdout.lines().next().unwrap_or_default().chars().take(100).collect();
             unusable(format!("unsupported runtime (--version printed {line:?}): {FIX_HINT}"))
         })?;
@@ -109,7 +109,7 @@ async fn version(path: &Path) -> Result<String, String> {
 }
 
 /// Parses name and version from `runc version 1.1.5+ds1` and the like.
-fn read_version(stdout: &str) -> Option<(&'static str, [u32; 2])> {
+fn parse_version(stdout: &str) -> Option<(&'static str, [u32; 2])> {
     let mut tokens = stdout.split_whitespace();
     let name = tokens.next()?;
     let (runtime_name, _) = SUPPORTED_RUNTIMES.into_iter().find(|(runtime_name, _)| *runtime_name == name)?;
@@ -125,11 +125,11 @@ mod tests {
 
     #[test]
     fn runtimes_are_recognized_by_their_version_text() {
-        assert_eq!(read_version("runc version 1.1.5+ds1\ncommit: x\n"), Some(("runc", [1, 1])));
-        assert_eq!(read_version("crun version 1.8.1\n"), Some(("crun", [1, 8])));
-        assert_eq!(read_version("youki version: 0.5.7\n"), Some(("youki", [0, 5])));
+        assert_eq!(parse_version("runc version 1.1.5+ds1\ncommit: x\n"), Some(("runc", [1, 1])));
+        assert_eq!(parse_version("crun version 1.8.1\n"), Some(("crun", [1, 8])));
+        assert_eq!(parse_version("youki version: 0.5.7\n"), Some(("youki", [0, 5])));
         for other in ["", "runc", "busybox version 1.36", "runc version unknown"] {
-            assert_eq!(read_version(other), None, "{other}");
+            assert_eq!(parse_version(other), None, "{other}");
         }
     }
 }

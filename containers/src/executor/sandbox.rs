@@ -145,7 +145,7 @@ impl Executor {
                     let _ = umount2(&dir_entry.path(), MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW);
                 }
                 remove_directory(&memory_dir)?;
-                trash.take(&disk_dir)?;
+                trash.move_here(&disk_dir)?;
                 for parent in parent_directories(&inner.config) {
                     // This fails while there are other sandboxes.
                     let _ = fs::remove_dir(parent);
@@ -185,13 +185,13 @@ fn parent_directories(config: &Config) -> [PathBuf; 2] {
     [config.root_dir.join(SANDBOXES_DIR), config.run_dir.join(SANDBOXES_DIR)]
 }
 
-fn has_file_system(path: &Path) -> bool {
+fn is_mount_point(path: &Path) -> bool {
     let device = |path: &Path| fs::metadata(path).map(|metadata| metadata.dev()).ok();
     device(path).is_some_and(|path_device| Some(path_device) != path.parent().and_then(device))
 }
 
 fn mount_tmpfs(path: &Path, size_bytes: u64) -> io::Result<()> {
-    if has_file_system(path) {
+    if is_mount_point(path) {
         return Ok(());
     }
     fs::create_dir_all(path)?;

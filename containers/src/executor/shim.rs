@@ -28,14 +28,14 @@ pub(super) struct ShimBinary(OwnedFd);
 
 impl ShimBinary {
     pub(super) fn create_sealed() -> io::Result<Self> {
-        let sealed = (1..SEAL_ATTEMPTS).find_map(|_| match Self::copy() {
+        let sealed = (1..SEAL_ATTEMPTS).find_map(|_| match Self::copy_to_sealed_memfd() {
             Err(error) if error.kind() == io::ErrorKind::ResourceBusy => None,
             sealed => Some(sealed),
         });
-        sealed.unwrap_or_else(Self::copy)
+        sealed.unwrap_or_else(Self::copy_to_sealed_memfd)
     }
 
-    fn copy() -> io::Result<Self> {
+    fn copy_to_sealed_memfd() -> io::Result<Self> {
         let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
         // Before Linux 6.3, memfds were always executable, and the flag did not exist.
         let memory = rustix::fs::memfd_create("rswarm-shim", flags | MemfdFlags::EXEC)
@@ -129,7 +129,7 @@ impl ShimClient {
     }
 
     /// Sends a request together with descriptors, at most three.
-    pub(super) async fn send_with(&mut self, request: &Request, fds: &[OwnedFd]) -> io::Result<()> {
+    pub(super) async fn send_with_fds(&mut self, request: &Request, fds: &[OwnedFd]) -> io::Result<()> {
         use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
         let line = encode(request)?;
         let borrowed: Vec<_> = fds.iter().map(AsFd::as_fd).collect();

@@ -26,13 +26,13 @@ pub struct PackedLayer {
 /// Writes the parts of an image. No sweep removes them while this exists.
 pub struct ImageWriter {
     store: Store,
-    _adding: AddLock,
+    _add_lock: AddLock,
 }
 
 impl Store {
     /// Starts a new image.
     pub fn image_writer(&self) -> Result<ImageWriter> {
-        Ok(ImageWriter { store: self.clone(), _adding: self.acquire_add_lock()? })
+        Ok(ImageWriter { store: self.clone(), _add_lock: self.acquire_add_lock()? })
     }
 
     /// The image's configuration, with all of its keys.
@@ -123,7 +123,7 @@ impl ImageWriter {
         };
         let descriptors: Vec<Value> = layers.iter().map(describe).collect::<Result<_>>()?;
         let digest =
-            store.put_manifest((&store.put_document(&config)?, config.len() as u64), &descriptors)?;
+            store.put_manifest((&store.put_json_blob(&config)?, config.len() as u64), &descriptors)?;
         let manifest = Manifest::parse("the new image", &store.read_verified_blob(&digest)?)?;
         let (mut record, _) = store.build_record("the new image", &manifest)?;
         record.is_built = true;

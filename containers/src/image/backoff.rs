@@ -52,7 +52,7 @@ mod tests {
         let busy = |seconds: Option<u64>| RequestError::Status {
             status: 429,
             error_message: String::new(),
-            after: seconds.map(Duration::from_secs),
+            retry_after: seconds.map(Duration::from_secs),
         };
         let mut attempts = Backoff::default();
         assert_eq!(attempts.next_delay(&busy(None)), Some(INITIAL_BACKOFF));

@@ -51,7 +51,7 @@ impl Store {
                 reference.familiar_string()
             )));
         }
-        let _one = self.builtin_lock();
+        let _builtin_guard = self.builtin_lock();
         let adding = self.acquire_add_lock()?;
         if !self.layer_path(&LAYER_DIGEST_AND_SIZE.0).is_dir() {
             self.add_layer(|root| {
@@ -64,7 +64,7 @@ impl Store {
                 .io_context(|| "create the built-in image".into())
             })?;
         }
-        let images = TAGS.map(|(tag, version)| self.add_version(tag, version));
+        let images = TAGS.map(|(tag, version)| self.add_builtin_version(tag, version));
         let held = self.leases()?;
         self.update(|index| {
             let old: Vec<Reference> =
@@ -104,7 +104,7 @@ impl Store {
             && self.layer_path(builtin_digest).is_dir()
     }
 
-    fn add_version(&self, tag: &str, version: &str) -> Result<(Reference, Digest, ImageRecord)> {
+    fn add_builtin_version(&self, tag: &str, version: &str) -> Result<(Reference, Digest, ImageRecord)> {
         let (diff_id, layer_size) = &*LAYER_DIGEST_AND_SIZE;
         let config = json!({
             "architecture": rswarm_system::platform::architecture(),
@@ -120,7 +120,7 @@ impl Store {
             "rootfs": {"type": "layers", "diff_ids": [diff_id]},
         });
         let config = config.to_string().into_bytes();
-        let config_digest = self.put_document(&config)?;
+        let config_digest = self.put_json_blob(&config)?;
         let layer = json!({
             "mediaType": "application/vnd.oci.image.layer.v1.tar",
             "digest": diff_id,

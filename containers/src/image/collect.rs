@@ -73,11 +73,13 @@ impl Store {
                 |stored: &Reference, image: &Digest| *image == digest && (!is_name || matches_name(stored));
             let last =
                 index.references.iter().all(|(stored, image)| *image != digest || is_removed(stored, image));
-            let leases = if self.is_kept_elsewhere(&digest)? { BTreeMap::new() } else { self.leases()? };
+            let leases =
+                if self.is_held_outside_namespace(&digest)? { BTreeMap::new() } else { self.leases()? };
             let is_leased = leases.values().any(|image| *image == digest);
             let holders =
                 leases.iter().filter(|(_, image)| **image == digest).map(|(holder, _)| holder.clone());
-            let holders: Vec<String> = holders.chain(retained::services(index, &in_use, &digest)).collect();
+            let holders: Vec<String> =
+                holders.chain(retained::services_using_image(index, &in_use, &digest)).collect();
             if last && !holders.is_empty() && !force {
                 return Err(Error::InUse { image: name.into(), holders: holders.join(", ") });
             }
@@ -114,7 +116,7 @@ impl Store {
             let gone = |image: &Image| self.config(image).map_or(true, |config| unwanted(image, &config));
             let gone = free.into_iter().filter(gone);
             let services = |image: Image| {
-                let services = retained::services(index, &named_by_services, &image.digest);
+                let services = retained::services_using_image(index, &named_by_services, &image.digest);
                 (image, services)
             };
             let (gone, in_use): (Vec<_>, Vec<_>) =
@@ -137,7 +139,7 @@ impl Store {
     pub fn acquire_lease(&self, holder: &str, image: &Image) -> Result<()> {
         let path = self.lease_path(holder)?;
         let has_image = |part: &Index| part.images.contains_key(&image.digest);
-        self.in_namespace(None).update(|index| match index.parts().any(has_image) {
+        self.in_namespace(None).update(|index| match index.all_indexes().any(has_image) {
             true => self.write_atomically(&path, image.digest.as_str().as_bytes(), false),
             false => Err(Error::NotFound(
                 image.references.first().map_or(image.digest.to_string(), Reference::familiar_string),
@@ -149,7 +151,7 @@ impl Store {
     pub fn leased_image(&self, holder: &str) -> Option<Image> {
         let digest: Digest = fs::read_to_string(self.lease_path(holder).ok()?).ok()?.parse().ok()?;
         let index = self.load_whole_index().ok()?;
-        index.parts().find(|part| part.images.contains_key(&digest)).map(|part| part.image(&digest))
+        index.all_indexes().find(|part| part.images.contains_key(&digest)).map(|part| part.image(&digest))
     }
 
     /// Releases a lease. A missing lease is not an error.
@@ -162,7 +164,7 @@ impl Store {
             _ => {
                 if self
                     .load_whole_index()?
-                    .parts()
+                    .all_indexes()
                     .flat_map(|part| part.images.values())
                     .any(|record| record.condemned)
                 {
@@ -203,7 +205,7 @@ impl Store {
             Ok(index.clone())
         })?;
         let (mut blobs, mut layers) = (BTreeSet::new(), BTreeSet::new());
-        for (digest, record) in index.parts().flat_map(|part| &part.images) {
+        for (digest, record) in index.all_indexes().flat_map(|part| &part.images) {
             blobs.extend([digest.hex(), record.config.hex()]);
             // Keep the manifest list that references this image, because other nodes identify the image by the list's
             // digest.
@@ -226,11 +228,11 @@ impl Store {
             fs::rename(&path, self.tmp_path()).io_context(|| format!("remove {}", path.display()))?;
             swept.layers += 1;
         }
-        self.empty_tmp()?;
+        self.clear_tmp_dir()?;
         Ok(swept)
     }
 
-    fn empty_tmp(&self) -> Result<()> {
+    fn clear_tmp_dir(&self) -> Result<()> {
         let directory = self.inner.directory.join("tmp");
         for name in list_file_names(&directory)? {
             let path = directory.join(name);

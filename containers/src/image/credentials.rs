@@ -19,7 +19,7 @@ const HELPER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum size of a credential helper's output, in bytes.
 const HELPER_OUTPUT_MAX: u64 = 64 << 10;
 /// The maximum size of a configuration file, in bytes.
-const FILE_MAX: u64 = 4 << 20;
+const CONFIG_FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// Credentials for a registry.
 #[derive(Clone, PartialEq, Eq, Default)]
@@ -201,7 +201,8 @@ impl AuthEntry {
 impl DockerConfig {
     fn read(path: &Path) -> Self {
         let mut bytes = Vec::new();
-        let read = std::fs::File::open(path).and_then(|file| file.take(FILE_MAX).read_to_end(&mut bytes));
+        let read = std::fs::File::open(path)
+            .and_then(|file| file.take(CONFIG_FILE_BYTES_MAX).read_to_end(&mut bytes));
         if read.is_err() {
             return Self::default();
         }
@@ -252,7 +253,7 @@ fn query_helper(name: &str, server: &str) -> Option<Credentials> {
     }
     let (program, server) = (format!("docker-credential-{name}"), server.to_owned());
     // Spawn the helper from a dedicated thread, like all other subprocesses.
-    let thread = std::thread::spawn(move || run(&program, &server).map_err(|error| (program, error)));
+    let thread = std::thread::spawn(move || run_helper(&program, &server).map_err(|error| (program, error)));
     let response = match thread.join() {
         Ok(Ok(response)) => response?,
         Ok(Err((program, error))) => {
@@ -269,7 +270,7 @@ fn query_helper(name: &str, server: &str) -> Option<Credentials> {
 }
 
 /// The helper's output; `None` if it has no credentials for this registry.
-fn run(program: &str, server: &str) -> std::io::Result<Option<Vec<u8>>> {
+fn run_helper(program: &str, server: &str) -> std::io::Result<Option<Vec<u8>>> {
     let mut child = Command::new(program)
         .arg("get")
         .stdin(Stdio::piped())

@@ -28,7 +28,7 @@ pub struct IncomingBlob {
     /// The file with the bytes received so far. It stays readable whatever happens to the blob.
     pub file: File,
     /// The progress. If its sender is dropped before the blob is complete, the transfer has failed.
-    pub so_far: watch::Receiver<BlobProgress>,
+    pub progress: watch::Receiver<BlobProgress>,
 }
 
 /// The blobs that a store is receiving. Of two concurrent downloads of the same blob, only the first is listed.
@@ -41,14 +41,14 @@ pub(super) struct IncomingBlobs {
 
 struct Download {
     path: PathBuf,
-    so_far: watch::Receiver<BlobProgress>,
+    progress: watch::Receiver<BlobProgress>,
 }
 
 /// Publishes a blob's progress to readers until it is dropped.
 pub(super) struct ProgressPublisher {
     incoming_blobs: Arc<IncomingBlobs>,
     digest: Digest,
-    so_far: watch::Sender<BlobProgress>,
+    progress: watch::Sender<BlobProgress>,
 }
 
 impl IncomingBlobs {
@@ -63,17 +63,17 @@ impl IncomingBlobs {
         if downloads.contains_key(digest) {
             return None;
         }
-        let (sender, so_far) = watch::channel(BlobProgress { bytes, is_complete: false });
-        downloads.insert(digest.clone(), Download { path, so_far });
+        let (sender, progress) = watch::channel(BlobProgress { bytes, is_complete: false });
+        downloads.insert(digest.clone(), Download { path, progress });
         drop(downloads);
         self.blob_added.send_replace(());
-        Some(ProgressPublisher { incoming_blobs: self.clone(), digest: digest.clone(), so_far: sender })
+        Some(ProgressPublisher { incoming_blobs: self.clone(), digest: digest.clone(), progress: sender })
     }
 }
 
 impl ProgressPublisher {
     pub fn set_progress(&self, bytes: u64, is_complete: bool) {
-        self.so_far.send_replace(BlobProgress { bytes, is_complete });
+        self.progress.send_replace(BlobProgress { bytes, is_complete });
     }
 }
 
@@ -87,9 +87,9 @@ impl Store {
     /// The blob, if it is being received and not complete yet.
     pub fn incoming_blob(&self, digest: &Digest) -> Option<IncomingBlob> {
         let downloads = self.inner.incoming_blobs.downloads.lock().unwrap_or_else(PoisonError::into_inner);
-        let Download { path, so_far } = downloads.get(digest)?;
+        let Download { path, progress } = downloads.get(digest)?;
         // A blob that has just become complete has been moved, and the caller finds it in the store.
-        Some(IncomingBlob { file: File::open(path).ok()?, so_far: so_far.clone() })
+        Some(IncomingBlob { file: File::open(path).ok()?, progress: progress.clone() })
     }
 
     /// Waits until the store begins to receive the blob.
@@ -126,11 +126,11 @@ impl IncomingBlobReader {
     /// # Errors
     /// If the digest is wrong, or the transfer has failed.
     pub fn wait_complete(&mut self) -> io::Result<()> {
-        self.wait_until(|so_far| so_far.is_complete).map(drop)
+        self.wait_until(|progress| progress.is_complete).map(drop)
     }
 
     fn wait_until(&mut self, is_ready: impl FnMut(&BlobProgress) -> bool) -> io::Result<BlobProgress> {
-        let progress = self.runtime.block_on(self.blob.so_far.wait_for(is_ready));
+        let progress = self.runtime.block_on(self.blob.progress.wait_for(is_ready));
         let broken = |_| io::Error::new(io::ErrorKind::BrokenPipe, "the download was interrupted");
         progress.map(|progress| *progress).map_err(broken)
     }
@@ -139,7 +139,7 @@ impl IncomingBlobReader {
 impl Read for IncomingBlobReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let at = self.offset;
-        let progress = self.wait_until(|so_far| so_far.is_complete || so_far.bytes > at)?;
+        let progress = self.wait_until(|progress| progress.is_complete || progress.bytes > at)?;
         let length = buffer.len().min(usize::try_from(progress.bytes - at).unwrap_or(usize::MAX));
         let read = self.blob.file.read_at(&mut buffer[..length], at)?;
         self.offset += read as u64;
@@ -165,12 +165,12 @@ mod tests {
         let mut other = store.begin_blob(100).unwrap();
         other.publish(&digest);
         drop(other);
-        let IncomingBlob { mut file, so_far } = store.incoming_blob(&digest).unwrap();
-        assert_eq!(*so_far.borrow(), BlobProgress { bytes: 4, is_complete: false });
+        let IncomingBlob { mut file, progress } = store.incoming_blob(&digest).unwrap();
+        assert_eq!(*progress.borrow(), BlobProgress { bytes: 4, is_complete: false });
         ingest.write_all(b"two").unwrap();
-        assert_eq!(*so_far.borrow(), BlobProgress { bytes: 7, is_complete: false });
+        assert_eq!(*progress.borrow(), BlobProgress { bytes: 7, is_complete: false });
         ingest.commit(Some(&digest)).unwrap();
-        assert_eq!(*so_far.borrow(), BlobProgress { bytes: 7, is_complete: true });
+        assert_eq!(*progress.borrow(), BlobProgress { bytes: 7, is_complete: true });
         assert!(store.incoming_blob(&digest).is_none() && store.open_blob(&digest).is_ok());
         let mut text = String::new();
         file.read_to_string(&mut text).unwrap();
@@ -185,12 +185,12 @@ mod tests {
         let mut ingest = store.begin_blob(100).unwrap();
         ingest.publish(&digest);
         ingest.write_all(b"wr").unwrap();
-        let first = store.incoming_blob(&digest).unwrap().so_far;
+        let first = store.incoming_blob(&digest).unwrap().progress;
         ingest.restart().unwrap();
         assert!(first.has_changed().is_err() && !first.borrow().is_complete);
         ingest.publish(&digest);
         ingest.write_all(b"wrong").unwrap();
-        let second = store.incoming_blob(&digest).unwrap().so_far;
+        let second = store.incoming_blob(&digest).unwrap().progress;
         ingest.commit(Some(&digest)).unwrap_err();
         assert!(second.has_changed().is_err() && !second.borrow().is_complete);
         assert!(store.incoming_blob(&digest).is_none());

@@ -48,7 +48,7 @@ pub(super) struct LayerRecord {
 
 impl Index {
     /// This index, and those of the namespaces.
-    pub fn parts(&self) -> impl Iterator<Item = &Self> {
+    pub fn all_indexes(&self) -> impl Iterator<Item = &Self> {
         [self].into_iter().chain(self.namespaces.values())
     }
 
@@ -79,7 +79,7 @@ impl Index {
     }
 
     /// Gives an image this name, and removes the name from any other image.
-    pub fn name(&mut self, reference: Reference, image: Digest) {
+    pub fn assign_name(&mut self, reference: Reference, image: Digest) {
         if reference.is_tag_and_digest() {
             let name = reference.without_digest();
             self.references.retain(|other, _| !other.is_tag_and_digest() || other.without_digest() != name);

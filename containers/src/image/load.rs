@@ -172,41 +172,46 @@ impl Store {
             loaded.push((manifest, record, references));
         }
         // The images get their names only once all of them are complete.
-        let enter = |(manifest, record, references): (Digest, ImageRecord, Vec<Reference>)| {
+        let register = |(manifest, record, references): (Digest, ImageRecord, Vec<Reference>)| {
             Ok(LoadedImage { image: self.register_image(&manifest, record, &references, None)?, references })
         };
-        loaded.into_iter().map(enter).collect()
+        loaded.into_iter().map(register).collect()
     }
 
     /// Stores all files of the archive as blobs.
     fn ingest_archive(&self, archive: impl Read) -> Result<ArchiveContents> {
-        const WHAT: &str = "the archive";
+        const ERROR_SUBJECT: &str = "the archive";
         let mut archive = BufReader::with_capacity(1 << 17, archive);
-        let magic = archive.fill_buf().or_else(|error| rejected_error(WHAT, error.to_string()))?;
+        let magic = archive.fill_buf().or_else(|error| rejected_error(ERROR_SUBJECT, error.to_string()))?;
         if magic.is_empty() {
-            return rejected_error(WHAT, "it is empty");
+            return rejected_error(ERROR_SUBJECT, "it is empty");
         }
-        let archive = decompress(archive).or_else(|error| rejected_error(WHAT, describe_error(&error)))?;
+        let archive =
+            decompress(archive).or_else(|error| rejected_error(ERROR_SUBJECT, describe_error(&error)))?;
         let mut reader = Reader::new(archive.take(self.inner.limits.archive_bytes));
         let mut contents = ArchiveContents::default();
-        let read = |error: io::Error| Error::Refused { what: WHAT.into(), why: describe_error(&error) };
+        let read =
+            |error: io::Error| Error::Refused { what: ERROR_SUBJECT.into(), why: describe_error(&error) };
         while let Some(entry) = reader.next().map_err(read)? {
             if contents.files.len() + contents.links.len() >= FILES_MAX {
-                return rejected_error(WHAT, format!("too many files (maximum {FILES_MAX})"));
+                return rejected_error(ERROR_SUBJECT, format!("too many files (maximum {FILES_MAX})"));
             }
             let Some(path) = std::str::from_utf8(&entry.path).ok().and_then(|path| normalize_path("", path))
             else {
-                return rejected_error(WHAT, format!("entry `{}` points outside the archive", entry.name()));
+                return rejected_error(
+                    ERROR_SUBJECT,
+                    format!("entry `{}` points outside the archive", entry.name()),
+                );
             };
             match entry.kind {
                 Kind::File => {
                     let mut blob = self.begin_blob(self.inner.limits.blob_bytes)?;
                     copy(&mut reader, &mut blob, &path)?;
-                    let promised = path
+                    let expected_digest = path
                         .strip_prefix("blobs/sha256/")
                         .and_then(|hex| format!("sha256:{hex}").parse().ok());
                     let size = blob.size();
-                    contents.files.insert(path, (blob.commit(promised.as_ref())?, size));
+                    contents.files.insert(path, (blob.commit(expected_digest.as_ref())?, size));
                 }
                 Kind::Symlink | Kind::HardLink => {
                     let from = if entry.kind == Kind::Symlink {
@@ -297,7 +302,7 @@ impl Store {
             },
             "layers": layers,
         });
-        self.put_document(manifest.to_string().as_bytes())
+        self.put_json_blob(manifest.to_string().as_bytes())
     }
 
     /// The suffix of a layer's media type, detected from its magic bytes.
@@ -338,7 +343,7 @@ impl Store {
             if has_multiple && !self.is_image(entry)? {
                 continue;
             }
-            let reference = entry.annotations.as_ref().and_then(name);
+            let reference = entry.annotations.as_ref().and_then(image_name_from_annotations);
             let manifest = self.resolve_platform_manifest(entry)?;
             match images.iter_mut().find(|(digest, _)| *digest == manifest) {
                 Some((_, references)) => references.extend(reference),
@@ -436,7 +441,7 @@ impl Store {
 }
 
 /// The image name in an index entry's annotations. `ref.name` is often a bare tag, which is not a usable name.
-fn name(annotations: &BTreeMap<String, String>) -> Option<Reference> {
+fn image_name_from_annotations(annotations: &BTreeMap<String, String>) -> Option<Reference> {
     let full = annotations.get("io.containerd.image.name");
     let or_tag = annotations.get("org.opencontainers.image.ref.name");
     full.or(or_tag.filter(|name| name.contains([':', '/'])))?.parse().ok()

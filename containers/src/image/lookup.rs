@@ -135,7 +135,7 @@ impl Store {
                 is_confirmed_missing: false,
                 error_message: error.to_string(),
             })?;
-            match source.remote.digest(&source.name()).await {
+            match source.remote.digest(&source.tag_or_digest()).await {
                 Ok(digest) => Ok((source, digest)),
                 Err(request_error) => {
                     let is_not_found = matches!(request_error, RequestError::Status { status: 404, .. });

@@ -46,7 +46,7 @@ pub use load::LoadedImage;
 pub use lookup::{NotFound, ResolvedImage, UnresponsiveHosts};
 pub use pack::{PackOptions, Xattrs, is_image_xattr, read_xattrs};
 pub use peers::{BlobPeers, ChunkStream, DownloadPermit, NodeAddress};
-pub use platform::{NotAPlatform, Platform};
+pub use platform::{ParsePlatformError, Platform};
 pub use pull::PullProgress;
 pub use push::PushResult;
 pub use reference::{Reference, ReferenceError};
@@ -86,10 +86,10 @@ pub enum Error {
     #[error("{what}: {why}")]
     Refused { what: String, why: String },
     /// The registry could not be reached, or rejected the request.
-    #[error("cannot {act} {registry}: {why}")]
+    #[error("cannot {operation} {registry}: {why}")]
     Registry {
         /// The attempted operation, as a message fragment such as "pull `nginx` from".
-        act: String,
+        operation: String,
         registry: String,
         why: String,
     },

@@ -39,7 +39,7 @@ impl Store {
 
     /// Like [`Store::resolve`], but ignores the namespace's private images.
     pub fn resolve_shared(&self, name: &str) -> Result<Image> {
-        self.resolve_in(&self.shared_part(self.load_whole_index()?), name)
+        self.resolve_in(&self.visible_shared_index(self.load_whole_index()?), name)
     }
 
     /// Whether the image is visible here. If the reference has a digest, its name is ignored.
@@ -64,7 +64,7 @@ impl Store {
             .namespace()
             .and_then(|namespace| whole_index.namespaces.remove(namespace))
             .unwrap_or_default();
-        let mut visible = self.shared_part(whole_index);
+        let mut visible = self.visible_shared_index(whole_index);
         visible.references.extend(namespace_index.references);
         for (digest, mut record) in namespace_index.images {
             record
@@ -76,16 +76,16 @@ impl Store {
     }
 
     /// Whether this is a namespace's store, and another part of the index keeps the image's files too.
-    pub(super) fn is_kept_elsewhere(&self, digest: &Digest) -> Result<bool> {
+    pub(super) fn is_held_outside_namespace(&self, digest: &Digest) -> Result<bool> {
         let Some(namespace) = self.namespace() else { return Ok(false) };
         let mut whole_index = self.load_whole_index()?;
         whole_index.namespaces.remove(namespace);
-        Ok(whole_index.parts().any(|part| part.images.contains_key(digest)))
+        Ok(whole_index.all_indexes().any(|part| part.images.contains_key(digest)))
     }
 
     /// Only tagged images are shared with all. The others were fetched for services in `default`, possibly with
     /// credentials.
-    fn shared_part(&self, mut index: Index) -> Index {
+    fn visible_shared_index(&self, mut index: Index) -> Index {
         if self.namespace().is_some_and(|namespace| namespace != DEFAULT_NAMESPACE) {
             index.references.retain(|name, _| name.digest().is_none());
             index.images.retain(|digest, _| index.references.values().any(|referenced| referenced == digest));

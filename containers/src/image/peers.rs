@@ -14,13 +14,13 @@ use futures_util::stream::BoxStream;
 
 use super::pull::{BlockingWorkers, ProgressCallback, PullProgress};
 use super::scratch::is_disk_error;
-use super::store::DOCUMENT_MAX;
+use super::store::JSON_BLOB_BYTES_MAX;
 use super::{Digest, IoContext, Result, Store};
 
 /// How long a peer that sent corrupt data is avoided.
 const BAD_PEER_BACKOFF: Duration = Duration::from_secs(600);
 /// The maximum number of avoided nodes that are tracked.
-const AVOIDED_MAX: usize = 1000;
+const BAD_PEERS_MAX: usize = 1000;
 /// The base timeout for acquiring a download permit while other nodes fetch a blob. The time to download the blob at
 /// [`DOWNLOAD_RATE_MIN`] is added to it.
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -173,7 +173,7 @@ impl PeerFetcher {
         digest: &Digest,
         (size, report): (Option<u64>, Option<ProgressCallback<'_>>),
     ) -> Result<Result<(), PeerError>> {
-        let mut ingest = store.begin_blob(size.unwrap_or(DOCUMENT_MAX))?;
+        let mut ingest = store.begin_blob(size.unwrap_or(JSON_BLOB_BYTES_MAX))?;
         let opened = with_idle_timeout(self.peers.fetch(peer, digest)).await;
         let mut chunks = match opened {
             Ok(chunks) => chunks,
@@ -223,7 +223,7 @@ impl PeerFetcher {
 
     fn mark_bad_peer(&self, node: &str) {
         let mut avoided = self.bad_peers.lock().unwrap_or_else(PoisonError::into_inner);
-        if avoided.len() < AVOIDED_MAX {
+        if avoided.len() < BAD_PEERS_MAX {
             avoided.insert(node.to_owned(), Instant::now());
         }
     }
@@ -235,7 +235,7 @@ async fn with_permit_timeout(
     size: Option<u64>,
     permit: impl Future<Output = Option<DownloadPermit>>,
 ) -> Option<DownloadPermit> {
-    let transfer_secs = size.unwrap_or(DOCUMENT_MAX) / DOWNLOAD_RATE_MIN;
+    let transfer_secs = size.unwrap_or(JSON_BLOB_BYTES_MAX) / DOWNLOAD_RATE_MIN;
     tokio::time::timeout(PERMIT_TIMEOUT + Duration::from_secs(transfer_secs), permit).await.ok().flatten()
 }
 

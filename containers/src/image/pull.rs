@@ -22,7 +22,7 @@ use super::lookup::UnresponsiveHosts;
 use super::peers::{DownloadPermit, PeerFetch, PeerFetcher};
 use super::registry::{RepositoryClient, RequestError};
 use super::scratch::{AddLock, BlobWriter, is_disk_error};
-use super::store::DOCUMENT_MAX;
+use super::store::JSON_BLOB_BYTES_MAX;
 use super::{
     Digest, Error, Image, IoContext, Platform, Reference, RegistrySettings, Result, Store, credentials,
     rejected_error,
@@ -86,14 +86,14 @@ impl Store {
         registries: &RegistrySettings,
         report: impl Fn(PullProgress) + Send + Sync,
     ) -> Result<Image> {
-        self.pull_for(&Platform::host(), reference, registries, report).await
+        self.pull_for_platform(&Platform::host(), reference, registries, report).await
     }
 
     /// Like [`Store::pull`], but for another platform, if the name has images for several.
     ///
     /// # Errors
     /// As for [`Store::pull`].
-    pub async fn pull_for(
+    pub async fn pull_for_platform(
         &self,
         platform: &Platform,
         reference: &Reference,
@@ -103,11 +103,11 @@ impl Store {
         self.fetch(platform, reference, registries, false, &report).await
     }
 
-    /// Like [`Store::pull_for`], but copies the image from other nodes only.
+    /// Like [`Store::pull_for_platform`], but copies the image from other nodes only.
     ///
     /// # Errors
     /// As for [`Store::pull`]; [`Error::NotFound`] if no node sends it.
-    pub async fn copy(
+    pub async fn pull_from_peers(
         &self,
         platform: &Platform,
         reference: &Reference,
@@ -218,7 +218,7 @@ impl Store {
             layers: manifest.layers.iter().map(|layer| (layer.digest.clone(), layer.size)).collect(),
         });
 
-        source.fetch_blob(&config, DOCUMENT_MAX, None).await?;
+        source.fetch_blob(&config, JSON_BLOB_BYTES_MAX, None).await?;
         let config_digest = config.digest.clone();
         let store = self.clone();
         let diff_ids = workers
@@ -289,11 +289,11 @@ impl Store {
     ) -> Result<bool> {
         let (started, workers) = (AtomicBool::new(false), source.workers);
         let mut early = pin!(async {
-            let coming =
+            let incoming =
                 IncomingBlobReader::new(self.wait_for_incoming(&layer.digest).await, Handle::current());
             started.store(true, Ordering::Relaxed);
             let (store, blob, diff_id) = (self.clone(), layer.digest.clone(), diff_id.clone());
-            workers.run(move || store.unpack_streaming(coming, &blob, &diff_id)).await
+            workers.run(move || store.unpack_streaming(incoming, &blob, &diff_id)).await
         });
         let mut fetched = pin!(source.fetch_blob(layer, self.inner.limits.blob_bytes, Some(report)));
         let mut done = None;
@@ -411,7 +411,7 @@ impl<'a> PullSource<'a> {
     }
 
     /// The image's tag or digest within its repository.
-    pub fn name(&self) -> String {
+    pub fn tag_or_digest(&self) -> String {
         match self.reference.digest() {
             Some(digest) => digest.to_string(),
             None => self.reference.tag().unwrap_or("latest").to_owned(),
@@ -421,9 +421,9 @@ impl<'a> PullSource<'a> {
     /// Converts a request error for the user. A registry that was slow to fail is skipped for a while.
     pub fn handle_request_error(&self, request_error: &RequestError) -> Error {
         let error = Error::Registry {
-            act: format!("pull `{}` from", self.reference.familiar_string()),
+            operation: format!("pull `{}` from", self.reference.familiar_string()),
             registry: self.host.into(),
-            why: error_message(request_error, self.host),
+            why: format_request_error(request_error, self.host),
         };
         if matches!(request_error, RequestError::Unreachable { .. } | RequestError::Interrupted(_)) {
             self.unresponsive_hosts.record_failure(self.host, self.started_at.elapsed(), &error.to_string());
@@ -464,7 +464,7 @@ impl<'a> PullSource<'a> {
 
     /// Fetches and stores the manifest for the reference, or the one with the given digest.
     async fn fetch_manifest(&self, digest: Option<&Digest>) -> Result<(Digest, Manifest)> {
-        let name = digest.map_or_else(|| self.name(), ToString::to_string);
+        let name = digest.map_or_else(|| self.tag_or_digest(), ToString::to_string);
         let mut backoff = INITIAL_BACKOFF;
         let (bytes, permit) = loop {
             let permit = match digest.or(self.reference.digest()) {
@@ -493,7 +493,7 @@ impl<'a> PullSource<'a> {
                 }
             }
             drop(permit);
-            wait(&mut backoff).await;
+            sleep_and_double_backoff(&mut backoff).await;
         };
         let actual_digest = Digest::compute(&bytes);
         if let Some(expected) =
@@ -506,7 +506,7 @@ impl<'a> PullSource<'a> {
         }
         let manifest = Manifest::parse(&format!("manifest {actual_digest}"), &bytes)?;
         let store = self.store.clone();
-        self.workers.run(move || store.put_document(&bytes)).await?;
+        self.workers.run(move || store.put_json_blob(&bytes)).await?;
         if let Some(permit) = permit {
             permit.notify_fetched();
         }
@@ -548,7 +548,7 @@ impl<'a> PullSource<'a> {
         let listed: Vec<Platform> = match manifest.config {
             None => manifest.manifests.into_iter().filter_map(|entry| entry.platform).collect(),
             Some(config) => {
-                self.fetch_blob(&config, DOCUMENT_MAX, None).await?;
+                self.fetch_blob(&config, JSON_BLOB_BYTES_MAX, None).await?;
                 let store = self.store.clone();
                 let document = self.workers.run(move || store.read_verified_blob(&config.digest)).await?;
                 serde_json::from_slice(&document).into_iter().collect()
@@ -598,7 +598,7 @@ impl<'a> PullSource<'a> {
                     Ok(()) => return Ok(()),
                 }
             }
-            wait(&mut backoff).await;
+            sleep_and_double_backoff(&mut backoff).await;
         }
     }
 
@@ -660,7 +660,7 @@ impl<'a> PullSource<'a> {
             ingest.restart().io_context(|| "restart a blob".into())?;
         }
         loop {
-            let chunk = match self.remote.next(&mut stream).await {
+            let chunk = match self.remote.next_chunk(&mut stream).await {
                 Ok(Some(chunk)) => chunk,
                 Ok(None) => return Ok(Ok(())),
                 Err(request_error) => return Ok(Err(request_error)),
@@ -694,7 +694,7 @@ impl<'a> PullSource<'a> {
 }
 
 /// Formats a registry error, with a hint on how to fix it.
-pub(super) fn error_message(error: &RequestError, host: &str) -> String {
+pub(super) fn format_request_error(error: &RequestError, host: &str) -> String {
     match error {
         RequestError::Denied { .. } => format!("{error} (run `rswarm login {host}` on this node)"),
         other => other.to_string(),
@@ -702,7 +702,7 @@ pub(super) fn error_message(error: &RequestError, host: &str) -> String {
 }
 
 /// Sleeps for the backoff delay, and doubles it.
-async fn wait(backoff: &mut Duration) {
+async fn sleep_and_double_backoff(backoff: &mut Duration) {
     tokio::time::sleep(*backoff).await;
     *backoff = (*backoff * 2).min(BACKOFF_MAX);
 }

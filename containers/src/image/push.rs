@@ -7,7 +7,7 @@ use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 
 use super::backoff::Backoff;
 use super::load::{Descriptor, Manifest};
-use super::pull::{BlockingWorkers, MAX_CONCURRENT_DOWNLOADS, error_message};
+use super::pull::{BlockingWorkers, MAX_CONCURRENT_DOWNLOADS, format_request_error};
 use super::registry::{RepositoryClient, RequestError};
 use super::{
     Digest, Error, Image, PullProgress, Reference, RegistrySettings, Result, Store, credentials, is_builtin,
@@ -177,9 +177,9 @@ impl Pusher<'_> {
                 Err(error) if error.is_transient() && attempts.retry(&error).await => {}
                 Err(error) => {
                     return Err(Error::Registry {
-                        act: format!("push `{}` to", self.reference.familiar_string()),
+                        operation: format!("push `{}` to", self.reference.familiar_string()),
                         registry: self.reference.registry().into(),
-                        why: error_message(&error, self.reference.registry()),
+                        why: format_request_error(&error, self.reference.registry()),
                     });
                 }
             }

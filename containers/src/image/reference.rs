@@ -134,7 +134,7 @@ impl FromStr for Reference {
         if has_upper(path) {
             return Err(error("the name must be lower case"));
         }
-        if !path.split('/').all(is_component) {
+        if !path.split('/').all(is_valid_path_component) {
             return Err(error(
                 "each path component must be lowercase letters and digits, separated by `.`, `_`, `__` or dashes",
             ));
@@ -164,7 +164,7 @@ fn is_tag(tag: &str) -> bool {
 }
 
 /// Checks for runs of letters and digits, separated by one `.`, one or two `_`, or any number of dashes.
-fn is_component(component: &str) -> bool {
+fn is_valid_path_component(component: &str) -> bool {
     let alnum = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
     let separators = component.split(alnum).filter(|separator| !separator.is_empty());
     component.starts_with(alnum)

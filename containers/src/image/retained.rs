@@ -56,7 +56,7 @@ impl Store {
             self.update(|index| {
                 unnamed
                     .retain(|(_, digest)| index.images.get(digest).is_some_and(|record| !record.condemned));
-                unnamed.drain(..).for_each(|(reference, digest)| index.name(reference, digest));
+                unnamed.drain(..).for_each(|(reference, digest)| index.assign_name(reference, digest));
                 Ok(())
             })?;
         }
@@ -64,9 +64,9 @@ impl Store {
     }
 }
 
-pub(super) fn services(index: &Index, named: &[ServiceImage], digest: &Digest) -> Vec<String> {
-    let of_it = named.iter().filter(|named| resolves_to(index, &named.reference, digest));
-    let services: BTreeSet<&String> = of_it.flat_map(|named| &named.services).collect();
+pub(super) fn services_using_image(index: &Index, named: &[ServiceImage], digest: &Digest) -> Vec<String> {
+    let matching = named.iter().filter(|named| resolves_to(index, &named.reference, digest));
+    let services: BTreeSet<&String> = matching.flat_map(|named| &named.services).collect();
     services.into_iter().map(|service| format!("service {service}")).collect()
 }
 

@@ -13,7 +13,7 @@ use super::incoming::ProgressPublisher;
 use super::{Digest, IoContext, Result, Store, rejected_error};
 
 /// The maximum number of files in a tree that are synced individually.
-const SYNCED_ONE_BY_ONE_MAX: usize = 64;
+const INDIVIDUAL_SYNC_FILES_MAX: usize = 64;
 
 /// Held while something is added to the store, which prevents a sweep.
 pub(super) type AddLock = FileLock;
@@ -195,7 +195,7 @@ fn sync_small_tree(root: &Path) -> io::Result<bool> {
             } else if kind.is_file() {
                 files.push(entry.path());
             }
-            if files.len() + waiting.len() > SYNCED_ONE_BY_ONE_MAX {
+            if files.len() + waiting.len() > INDIVIDUAL_SYNC_FILES_MAX {
                 return Ok(false);
             }
         }

@@ -20,10 +20,10 @@ use super::unpack::{self, XattrNamespace};
 use super::{Digest, Error, ImageConfig, IoContext, Reference, Result, builtin, config, rejected_error};
 
 /// The largest configuration, manifest or index, in bytes.
-pub(super) const DOCUMENT_MAX: u64 = 4 << 20;
+pub(super) const JSON_BLOB_BYTES_MAX: u64 = 4 << 20;
 const FORMAT_VERSION: u32 = 1;
 /// The shortest ID prefix that a service can use as its image; shorter strings are names. Matches Docker's short IDs.
-const ID_MIN: usize = 12;
+const ID_PREFIX_LEN_MIN: usize = 12;
 
 /// Size limits for images. Disk space is usually the tighter limit; these reject archives that declare or unpack to
 /// an implausible size, such as decompression bombs.
@@ -126,14 +126,14 @@ impl Store {
     /// # Errors
     /// If the directory cannot be created or written, or its index has an unknown format.
     pub fn open(directory: impl AsRef<Path>) -> Result<Self> {
-        Self::open_with(directory, SizeLimits::default())
+        Self::open_with_limits(directory, SizeLimits::default())
     }
 
     /// Like [`Store::open`], with other limits.
     ///
     /// # Errors
     /// As for [`Store::open`].
-    pub fn open_with(directory: impl AsRef<Path>, limits: SizeLimits) -> Result<Self> {
+    pub fn open_with_limits(directory: impl AsRef<Path>, limits: SizeLimits) -> Result<Self> {
         let directory = directory.as_ref().to_path_buf();
         for part in ["blobs/sha256", "layers", "leases", "tmp", "empty"] {
             let path = directory.join(part);
@@ -212,7 +212,7 @@ impl Store {
         let index = self.load_visible_index().ok()?;
         let by_name = index.find(&reference);
         let by_service = by_name.is_some() && !index.references.contains_key(&reference);
-        let by_id = || index.find_by_id(name).ok().flatten().filter(|_| name.len() >= ID_MIN);
+        let by_id = || index.find_by_id(name).ok().flatten().filter(|_| name.len() >= ID_PREFIX_LEN_MIN);
         let image = index.image(&by_name.or_else(by_id)?);
         let pinned = image.repo_digests.iter().find(|pinned| pinned.name() == reference.name());
         let digest = pinned.and_then(|pinned| pinned.digest()).unwrap_or(&image.digest).clone();
@@ -252,7 +252,7 @@ impl Store {
             }
             // A name must never lead to a record that a sweep removes.
             index.images.entry(image.digest.clone()).and_modify(|record| record.condemned = false);
-            index.name(reference.clone(), image.digest.clone());
+            index.assign_name(reference.clone(), image.digest.clone());
             Ok(())
         })
     }
@@ -411,7 +411,7 @@ impl Store {
     pub(super) fn read_verified_blob(&self, digest: &Digest) -> Result<Vec<u8>> {
         let mut bytes = Vec::new();
         let path = self.blob_path(digest);
-        let read = File::open(&path).and_then(|file| file.take(DOCUMENT_MAX).read_to_end(&mut bytes));
+        let read = File::open(&path).and_then(|file| file.take(JSON_BLOB_BYTES_MAX).read_to_end(&mut bytes));
         read.io_context(|| format!("read {}", path.display()))?;
         match Digest::compute(&bytes) == *digest {
             true => Ok(bytes),
@@ -422,8 +422,8 @@ impl Store {
         }
     }
 
-    pub(super) fn put_document(&self, bytes: &[u8]) -> Result<Digest> {
-        let mut ingest = self.begin_blob(DOCUMENT_MAX)?;
+    pub(super) fn put_json_blob(&self, bytes: &[u8]) -> Result<Digest> {
+        let mut ingest = self.begin_blob(JSON_BLOB_BYTES_MAX)?;
         ingest.write_all(bytes).io_context(|| "write a blob".into())?;
         ingest.commit(None)
     }
@@ -519,7 +519,7 @@ impl Store {
             stored.is_superseded = false;
             stored.repo_digests.extend(repo_digest);
             for reference in references {
-                index.name(reference.clone(), manifest.clone());
+                index.assign_name(reference.clone(), manifest.clone());
             }
             Ok(index.image(manifest))
         })

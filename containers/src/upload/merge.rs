@@ -100,7 +100,9 @@ impl MergeTarget {
             return Ok(());
         }
         // Anything else of that name is a container's file.
-        let Some(Ok(base)) = read_record(&path)?.map(|bytes| parse(&bytes)) else { return Ok(()) };
+        let Some(Ok(base)) = read_record(&path)?.map(|bytes| parse_stored_manifest(&bytes)) else {
+            return Ok(());
+        };
         fs::create_dir_all(self.records_dir.join(STAGING_DIR))?;
         self.write(BASE_FILE, &base.encode())?;
         // Every upload counts as a rollback of this merge, and so takes its conflict policy.
@@ -199,7 +201,7 @@ impl MergeTarget {
 
     /// The merge base: the last upload, plus the changes that an interrupted merge has already applied.
     fn merge_base(&self, tree: &Tree) -> io::Result<Manifest> {
-        let manifest = |name| self.read(name)?.map(|bytes| parse(&bytes)).transpose();
+        let manifest = |name| self.read(name)?.map(|bytes| parse_stored_manifest(&bytes)).transpose();
         let mut base = manifest(BASE_FILE)?.unwrap_or_default();
         let Some(journal) = manifest(JOURNAL_FILE)? else { return Ok(base) };
         let paths: BTreeSet<String> = base.entries.keys().chain(journal.entries.keys()).cloned().collect();
@@ -249,7 +251,7 @@ fn read_record(path: &Path) -> io::Result<Option<Vec<u8>>> {
 }
 
 /// Reads a record. Unlike an upload, the result of a partial merge need not be a complete tree.
-fn parse(bytes: &[u8]) -> io::Result<Manifest> {
+fn parse_stored_manifest(bytes: &[u8]) -> io::Result<Manifest> {
     let mut manifest: Manifest = serde_json::from_slice(bytes)?;
     let is_inside =
         |path: &str| path.is_empty() || path.split('/').all(|name| !matches!(name, "" | "." | ".."));

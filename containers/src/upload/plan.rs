@@ -83,12 +83,14 @@ impl<'a> Planner<'a> {
     fn compare_database(&mut self, directory: &'a str) -> io::Result<()> {
         let contents =
             |manifest: &'a Manifest| manifest.subtree(directory).map(|(path, entry)| (path, &entry.content));
-        if self.is_kept(directory) || self.is_created(directory) || contents(self.base).eq(contents(self.new))
+        if self.is_under_kept_conflict(directory)
+            || self.is_cleared_by_plan(directory)
+            || contents(self.base).eq(contents(self.new))
         {
             return Ok(());
         }
         if self.has_diverged(&[directory.to_owned()])?
-            && self.wins_conflict(directory, format!("the whole database in ./{directory}"))
+            && self.resolve_conflict(directory, format!("the whole database in ./{directory}"))
         {
             let names = self.tree.list_names(directory)?.into_iter();
             let paths = names.map(|name| format!("{directory}/{name}").trim_start_matches('/').to_owned());
@@ -109,8 +111,8 @@ impl<'a> Planner<'a> {
         files.push(file.to_owned());
         if !has_journal
             || file.is_empty()
-            || self.is_kept(file)
-            || self.is_created(file)
+            || self.is_under_kept_conflict(file)
+            || self.is_cleared_by_plan(file)
             || !self.has_diverged(&files)?
         {
             return Ok(());
@@ -144,9 +146,9 @@ impl<'a> Planner<'a> {
     }
 
     fn compare(&mut self, path: &'a str) -> io::Result<()> {
-        let before = self.base.entries.get(path).filter(|_| !self.is_created(path));
+        let before = self.base.entries.get(path).filter(|_| !self.is_cleared_by_plan(path));
         let desired = self.new.entries.get(path);
-        if before == desired || self.is_kept(path) || self.kept_conflicts.contains(path) {
+        if before == desired || self.is_under_kept_conflict(path) || self.kept_conflicts.contains(path) {
             return Ok(());
         }
         let present = self.find(path, &[before, desired])?;
@@ -154,17 +156,18 @@ impl<'a> Planner<'a> {
         if entry_content(present) == entry_content(desired) {
             let is_adopted = before.is_none() && desired.is_some_and(|desired| !desired.is_directory());
             self.plan.preexisting_files.extend(is_adopted.then(|| path.to_owned()));
-            return present
-                .zip(desired)
-                .map_or(Ok(()), |(present, desired)| self.update(path, before, present, desired));
+            return present.zip(desired).map_or(Ok(()), |(present, desired)| {
+                self.plan_metadata_update(path, before, present, desired)
+            });
         }
         if entry_content(before) == entry_content(desired) {
             // Only the mode or the owner is new, and the container has changed the file.
             let files =
                 [before, present].iter().all(|it| matches!(entry_content(*it), Some(Content::File { .. })));
             let file_pair = present.zip(desired).filter(|_| files);
-            return file_pair
-                .map_or(Ok(()), |(present, desired)| self.update(path, before, present, desired));
+            return file_pair.map_or(Ok(()), |(present, desired)| {
+                self.plan_metadata_update(path, before, present, desired)
+            });
         }
         if desired.is_none() && before.is_some_and(Entry::is_directory) {
             self.plan.removals.push((path.to_owned(), false));
@@ -174,7 +177,7 @@ impl<'a> Planner<'a> {
         if !is_changed && present.is_some_and(Entry::is_directory) {
             self.tree.visit_changed_files(self.base, path, &mut |_| is_changed = true)?;
         }
-        if is_changed && !self.wins_conflict(path, path.to_owned()) {
+        if is_changed && !self.resolve_conflict(path, path.to_owned()) {
             return Ok(());
         }
         match desired {
@@ -187,7 +190,7 @@ impl<'a> Planner<'a> {
         Ok(())
     }
 
-    fn update(
+    fn plan_metadata_update(
         &mut self,
         path: &str,
         before: Option<&Entry>,
@@ -197,8 +200,11 @@ impl<'a> Planner<'a> {
         // The root of a new volume, or a mount point.
         let is_unused = before.is_none() && present.is_directory() && self.tree.list_names(path)?.is_empty();
         let entry = if is_unused { desired.clone() } else { merge_metadata(before, Some(present), desired) };
-        let is_other = (entry.mode, entry.owner) != (present.mode, present.owner);
-        if is_other && (before.is_some() || is_unused) && !matches!(entry.content, Content::Link { .. }) {
+        let metadata_differs = (entry.mode, entry.owner) != (present.mode, present.owner);
+        if metadata_differs
+            && (before.is_some() || is_unused)
+            && !matches!(entry.content, Content::Link { .. })
+        {
             self.plan.metadata_updates.push((path.to_owned(), entry));
         }
         Ok(())
@@ -213,7 +219,7 @@ impl<'a> Planner<'a> {
             let present = self.find(ancestor, &[])?;
             match (&present, self.new.entries.get(ancestor)) {
                 (Some(present), _) if present.is_directory() => {}
-                (Some(_), _) if !self.wins_conflict(ancestor, ancestor.to_owned()) => return Ok(false),
+                (Some(_), _) if !self.resolve_conflict(ancestor, ancestor.to_owned()) => return Ok(false),
                 (_, Some(wanted)) => self.write(ancestor, present.as_ref(), wanted.clone()),
                 (_, None) => return Ok(false),
             }
@@ -230,24 +236,24 @@ impl<'a> Planner<'a> {
         self.plan.writes.push((path.to_owned(), entry));
     }
 
-    fn wins_conflict(&mut self, path: &'a str, name: String) -> bool {
+    fn resolve_conflict(&mut self, path: &'a str, name: String) -> bool {
         self.plan.conflicts.push(name);
         self.kept_conflicts.extend((!self.replaces_conflicts).then_some(path));
         self.replaces_conflicts
     }
 
-    fn is_kept(&self, path: &str) -> bool {
+    fn is_under_kept_conflict(&self, path: &str) -> bool {
         ancestors(path).any(|ancestor| self.kept_conflicts.contains(ancestor))
     }
 
     /// Whether the path is cleared, or lies in a directory that the plan creates or empties.
-    fn is_created(&self, path: &str) -> bool {
+    fn is_cleared_by_plan(&self, path: &str) -> bool {
         self.removed_files.contains(path)
             || ancestors(path).any(|ancestor| self.created_dirs.contains(ancestor))
     }
 
     fn find(&self, path: &str, expected: &[Option<&Entry>]) -> io::Result<Option<Entry>> {
-        if self.is_created(path) { Ok(None) } else { self.tree.find(path, expected) }
+        if self.is_cleared_by_plan(path) { Ok(None) } else { self.tree.find(path, expected) }
     }
 }
 

@@ -74,7 +74,7 @@ impl Store {
         if manifest.entries.len() > 2 * FILES_MAX || manifest.bytes() > BYTES_MAX {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "the upload is too large"));
         }
-        let _roots = lock(&self.gc_lock);
+        let _gc_guard = lock(&self.gc_lock);
         let (staged, path) = (self.temp_path()?, self.path(MANIFESTS_DIR, &digest)?);
         let written = File::create_new(&staged).and_then(|mut file| {
             file.write_all(bytes)?;
@@ -161,7 +161,7 @@ impl Store {
         mounted: &BTreeSet<String>,
         grace: Duration,
     ) -> io::Result<()> {
-        let _roots = lock(&self.gc_lock);
+        let _gc_guard = lock(&self.gc_lock);
         let is_recent = |digest: &str| {
             let added =
                 self.directory.join(MANIFESTS_DIR).join(digest).metadata().and_then(|it| it.modified());

@@ -19,13 +19,13 @@ use crate::image::Digest;
 /// The number of leading digits in a name that identify the container; the rest identify the target.
 const CONTAINER_DIGITS: usize = 32;
 /// The maximum number of volumes that an image may declare.
-pub(super) const DECLARED_MAX: usize = 100;
+pub(super) const IMAGE_VOLUMES_MAX: usize = 100;
 
 fn volume_name_prefix(container: &str) -> String {
     Digest::compute(container.as_bytes()).hex()[..CONTAINER_DIGITS].to_owned()
 }
 
-fn name(container: &str, target: &str) -> String {
+fn anonymous_volume_name(container: &str, target: &str) -> String {
     slot_volume_name(&volume_name_prefix(container), target)
 }
 
@@ -38,11 +38,11 @@ pub fn slot_volume_name(prefix: &str, target: &str) -> String {
 /// are skipped, so that files stay where the user mounted them.
 ///
 /// # Errors
-/// [`Error::Declared`].
+/// [`Error::TooManyImageVolumes`].
 pub fn image_volume_paths<'a>(image: &'a [String], mounts: &[&str]) -> Result<Vec<&'a str>> {
     let paths = rswarm_control::model::image_volume_paths(image, mounts);
-    if paths.len() > DECLARED_MAX {
-        return Err(Error::Declared(paths.len()));
+    if paths.len() > IMAGE_VOLUMES_MAX {
+        return Err(Error::TooManyImageVolumes(paths.len()));
     }
     Ok(paths)
 }
@@ -60,7 +60,7 @@ impl VolumeStore {
         image: Option<&[PathBuf]>,
         now_ms: u64,
     ) -> Result<(String, PathBuf, VolumePin)> {
-        let name = qualify(namespace, &name(container, target));
+        let name = qualify(namespace, &anonymous_volume_name(container, target));
         let is_external = backing_file_system(&name, spec)?.is_some();
         let pin = {
             let _changing = self.lock_changes();

@@ -2,8 +2,8 @@
 //! copy is a complete volume directory, so a single rename changes its role.
 
 use super::{
-    DATA_DIR, Error, RECORD_FILE, Result, VolumeRecord, VolumeStore, check, io_context, list_file_names,
-    list_volume_names,
+    DATA_DIR, Error, RECORD_FILE, Result, VolumeRecord, VolumeStore, io_context, list_file_names,
+    list_volume_names, validate_name,
 };
 use crate::disk::write_atomically;
 use crate::host_path::MountTable;
@@ -32,7 +32,7 @@ impl VolumeStore {
             )?);
         }
         let (mut found, mounts) = (BTreeMap::new(), MountTable::read());
-        for name in names.into_iter().filter(|name| check(name).is_ok()) {
+        for name in names.into_iter().filter(|name| validate_name(name).is_ok()) {
             let mut copies = self.read_copies(&name, false)?;
             let data = self.path(&name).join(DATA_DIR);
             for copy in
@@ -50,7 +50,7 @@ impl VolumeStore {
 
     /// The copies of one volume, including one that was made for a container that never started.
     pub fn copies_of(&self, name: &str) -> Result<Vec<VolumeCopy>> {
-        check(name)?;
+        validate_name(name)?;
         let _changing = self.lock_changes();
         self.read_copies(name, true)
     }
@@ -92,9 +92,9 @@ impl VolumeStore {
         now_ms: u64,
         users: impl FnOnce() -> Vec<String>,
     ) -> Result<bool> {
-        check(name)?;
+        validate_name(name)?;
         let changing = self.lock_changes();
-        if step.needs_idle() && self.ensure_unused(name, users).is_err() {
+        if step.requires_unmounted() && self.ensure_unused(name, users).is_err() {
             return Ok(false);
         }
         let record = || self.record(name)?.ok_or_else(|| Error::NotFound(name.into()));
@@ -150,7 +150,7 @@ impl VolumeStore {
 
     /// The directory for an incoming copy. A new directory is seeded from the stale copy `base`, if that exists.
     pub fn begin_incoming(&self, name: &str, generation: u64, base: u64) -> Result<PathBuf> {
-        check(name)?;
+        validate_name(name)?;
         let _changing = self.lock_changes();
         let (path, base) = (
             self.copy_path(name, CopyLocation::Incoming, generation),
@@ -200,7 +200,7 @@ impl VolumeStore {
 
     /// The directory that receives an import. With `resumes`, files from an interrupted import are kept.
     pub fn begin_import(&self, name: &str, resumes: bool) -> Result<PathBuf> {
-        check(name)?;
+        validate_name(name)?;
         let path = self.directory.join(IMPORT_DIR).join(file_name_of(name)).join(DATA_DIR);
         if !resumes && path.exists() {
             io_context(name, "remove an earlier import", fs::remove_dir_all(&path))?;
@@ -232,7 +232,7 @@ impl VolumeStore {
         if !as_stale && self.path(name).exists() {
             return Err(Error::Exists(name.into()));
         }
-        let generation = if as_stale { self.free_generation(name, now_ms) } else { 0 };
+        let generation = if as_stale { self.next_unused_generation(name, now_ms) } else { 0 };
         let labels = existing.map(|record| record.labels).unwrap_or_default();
         let to = self.copy_path(
             name,
@@ -273,7 +273,7 @@ impl VolumeStore {
     fn mark_active_stale(&self, name: &str, now_ms: u64) -> Result<()> {
         let local_generation = self.record(name).ok().flatten().map_or(0, |record| record.generation);
         let generation =
-            self.free_generation(name, if local_generation == 0 { now_ms } else { local_generation });
+            self.next_unused_generation(name, if local_generation == 0 { now_ms } else { local_generation });
         io_context(
             name,
             "mark its copy as stale",
@@ -281,7 +281,7 @@ impl VolumeStore {
         )
     }
 
-    fn free_generation(&self, name: &str, first: u64) -> u64 {
+    fn next_unused_generation(&self, name: &str, first: u64) -> u64 {
         (first..u64::MAX).find(|it| !self.copy_path(name, CopyLocation::Stale, *it).exists()).unwrap_or(first)
     }
 

@@ -33,7 +33,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use rswarm_control::model::{FileSystem, VolumeSpec, is_volume_name};
-use rswarm_control::model::{file_name_of, is_generated_volume_name, name_of_file};
+use rswarm_control::model::{file_name_of, is_generated_volume_name, name_from_file_name};
 use rustix::fs::{Mode, OFlags, RenameFlags, ResolveFlags, openat2, renameat_with};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -67,8 +67,8 @@ pub enum Error {
         "no volume `{0}` on this node: list volumes with `rswarm volume ls`, and add --cluster for all nodes"
     )]
     NotFound(String),
-    #[error("volume `{volume}` has no snapshot `{snapshot}` (available: {has})")]
-    NoSnapshot { volume: String, snapshot: String, has: String },
+    #[error("volume `{volume}` has no snapshot `{snapshot}` (available: {available})")]
+    NoSnapshot { volume: String, snapshot: String, available: String },
     #[error("volume `{volume}` already has a snapshot `{snapshot}`: choose another name")]
     SnapshotExists { volume: String, snapshot: String },
     #[error("volume `{volume}` is used by {users}: remove them first")]
@@ -76,7 +76,7 @@ pub enum Error {
     #[error(
         "volume `{0}` already exists with different labels or options: remove it first, or choose another name"
     )]
-    Differs(String),
+    SpecMismatch(String),
     #[error("volume `{0}` already exists: add --replace to use the imported files instead")]
     Exists(String),
     #[error("volume `{0}` is being moved to another node")]
@@ -90,9 +90,9 @@ pub enum Error {
     #[error("volume `{volume}`: {why}")]
     Options { volume: String, why: String },
     #[error("volume `{volume}` is stored on {device}: take the snapshot there")]
-    Elsewhere { volume: String, device: String },
-    #[error("the image declares {0} volumes, and a container can have at most {max}", max = anonymous::DECLARED_MAX)]
-    Declared(usize),
+    ExternalStorage { volume: String, device: String },
+    #[error("the image declares {0} volumes, and a container can have at most {max}", max = anonymous::IMAGE_VOLUMES_MAX)]
+    TooManyImageVolumes(usize),
     #[error("volume `{volume}`: cannot {what}: {source}")]
     Io { volume: String, what: String, source: io::Error },
 }
@@ -193,7 +193,7 @@ impl Drop for VolumePin {
     }
 }
 
-fn check(name: &str) -> Result<()> {
+fn validate_name(name: &str) -> Result<()> {
     if is_volume_name(name) { Ok(()) } else { Err(Error::Name(name.chars().take(200).collect())) }
 }
 
@@ -251,13 +251,13 @@ impl VolumeStore {
     /// Creates a volume, or returns the existing one.
     ///
     /// # Errors
-    /// [`Error::Name`], [`Error::Options`]; [`Error::Differs`] if the volume exists with other labels or
+    /// [`Error::Name`], [`Error::Options`]; [`Error::SpecMismatch`] if the volume exists with other labels or
     /// options.
     pub fn create(&self, name: &str, spec: VolumeSpec, now_ms: u64) -> Result<Volume> {
-        check(name)?;
+        validate_name(name)?;
         let _changing = self.lock_changes();
         match self.record(name)? {
-            Some(record) if record.spec() != spec => return Err(Error::Differs(name.into())),
+            Some(record) if record.spec() != spec => return Err(Error::SpecMismatch(name.into())),
             Some(_) => {}
             None => drop(self.create_on_disk(name, spec, now_ms, false, 0)?),
         }
@@ -271,7 +271,7 @@ impl VolumeStore {
     /// [mounted](Self::mount) before the container starts. Having no local files, it takes on the options of `spec`.
     ///
     /// # Errors
-    /// [`Error::Name`], [`Error::Options`], [`Error::Differs`] if `spec` has options and the volume
+    /// [`Error::Name`], [`Error::Options`], [`Error::SpecMismatch`] if `spec` has options and the volume
     /// has files of its own, or an I/O error. If populating a volume fails, it is retried the next time.
     pub fn prepare_volume(
         self: &Arc<Self>,
@@ -281,12 +281,12 @@ impl VolumeStore {
         image: Option<&[PathBuf]>,
         (now_ms, generation): (u64, u64),
     ) -> Result<(PathBuf, VolumePin)> {
-        check(name)?;
+        validate_name(name)?;
         let _changing = self.lock_changes();
         let record = match self.record(name)? {
             Some(record) if !spec.options.is_empty() && record.options != spec.options => {
                 if record.options.is_empty() {
-                    return Err(Error::Differs(name.into()));
+                    return Err(Error::SpecMismatch(name.into()));
                 }
                 backing_file_system(name, spec)?;
                 let record = VolumeRecord { options: spec.options.clone(), ..record };
@@ -382,13 +382,13 @@ impl VolumeStore {
         };
         let entries = io_context("*", "list the volumes", list_volume_names(&self.directory))?;
         let named_volumes =
-            entries.into_iter().filter(|name| check(name).is_ok() && !is_generated_volume_name(name));
+            entries.into_iter().filter(|name| validate_name(name).is_ok() && !is_generated_volume_name(name));
         Ok(named_volumes.filter(is_kept).collect())
     }
 
     /// The directory of a local volume's files, which need not exist.
     pub fn data_path(&self, name: &str) -> Result<PathBuf> {
-        check(name).map(|()| self.path(name).join(DATA_DIR))
+        validate_name(name).map(|()| self.path(name).join(DATA_DIR))
     }
 
     /// Notifies when the result of [`Self::retained_names`] may have changed.
@@ -406,7 +406,7 @@ impl VolumeStore {
     /// All volumes, by name.
     pub fn list(&self) -> Result<Vec<Volume>> {
         let entries = io_context("*", "list the volumes", list_volume_names(&self.directory))?;
-        let volumes = entries.iter().filter(|name| check(name).is_ok());
+        let volumes = entries.iter().filter(|name| validate_name(name).is_ok());
         volumes.filter(|name| self.path(name).join(RECORD_FILE).exists()).map(|name| self.get(name)).collect()
     }
 
@@ -415,7 +415,7 @@ impl VolumeStore {
     /// # Errors
     /// [`Error::NotFound`].
     pub fn get(&self, name: &str) -> Result<Volume> {
-        check(name)?;
+        validate_name(name)?;
         let record = self.record(name)?.ok_or_else(|| Error::NotFound(name.into()))?;
         let mut snapshots = list_file_names(&self.path(name).join(SNAPSHOTS_DIR)).unwrap_or_default();
         snapshots.sort();
@@ -456,17 +456,17 @@ impl VolumeStore {
     /// Copies the current files of a volume, while containers may keep writing.
     ///
     /// # Errors
-    /// [`Error::NotFound`], [`Error::SnapshotExists`], [`Error::Elsewhere`], or an I/O error, after
+    /// [`Error::NotFound`], [`Error::SnapshotExists`], [`Error::ExternalStorage`], or an I/O error, after
     /// which no partial copy is left.
     pub fn snapshot(self: &Arc<Self>, name: &str, snapshot: &str) -> Result<()> {
-        check(&file_name_of(snapshot))?;
+        validate_name(&file_name_of(snapshot))?;
         // Pin the volume and release the lock, so that the copy does not block operations on other volumes.
         let (volume, _hold) = {
             let _changing = self.lock_changes();
             (self.get_unsealed(name)?, self.pin_volume(name))
         };
         if let Some(device) = volume.spec.options.get("device") {
-            return Err(Error::Elsewhere { volume: name.into(), device: device.clone() });
+            return Err(Error::ExternalStorage { volume: name.into(), device: device.clone() });
         }
         if volume.snapshots.iter().any(|existing| existing == snapshot) {
             return Err(Error::SnapshotExists { volume: name.into(), snapshot: snapshot.into() });
@@ -487,11 +487,11 @@ impl VolumeStore {
     }
 
     fn snapshot_path(&self, name: &str, snapshot: &str) -> Result<PathBuf> {
-        check(&file_name_of(snapshot))?;
+        validate_name(&file_name_of(snapshot))?;
         let snapshots = self.get_unsealed(name)?.snapshots;
         if !snapshots.iter().any(|existing| existing == snapshot) {
-            let has = if snapshots.is_empty() { "none".into() } else { snapshots.join(", ") };
-            return Err(Error::NoSnapshot { volume: name.into(), snapshot: snapshot.into(), has });
+            let available = if snapshots.is_empty() { "none".into() } else { snapshots.join(", ") };
+            return Err(Error::NoSnapshot { volume: name.into(), snapshot: snapshot.into(), available });
         }
         Ok(self.path(name).join(SNAPSHOTS_DIR).join(snapshot))
     }
@@ -650,7 +650,8 @@ impl VolumeStore {
 
 /// The volume names that the entries of a directory stand for, sorted.
 fn list_volume_names(directory: &Path) -> io::Result<Vec<String>> {
-    let mut names: Vec<String> = list_file_names(directory)?.iter().map(|file| name_of_file(file)).collect();
+    let mut names: Vec<String> =
+        list_file_names(directory)?.iter().map(|file| name_from_file_name(file)).collect();
     names.sort();
     Ok(names)
 }
@@ -727,7 +728,7 @@ mod tests {
             volumes.prepare_volume("srv", &bound(Path::new("/")), ("c3", "/"), None, (0, 0)).map(drop);
         assert!(differs.is_ok(), "it has no files of its own, so it takes other options");
         volumes.unmount("c3");
-        assert!(matches!(volumes.snapshot("srv", "one"), Err(Error::Elsewhere { .. })));
+        assert!(matches!(volumes.snapshot("srv", "one"), Err(Error::ExternalStorage { .. })));
         volumes.remove("srv", nobody).unwrap();
         assert_eq!(fs::read_to_string(files.join("file")).unwrap(), "theirs");
 
@@ -745,7 +746,7 @@ mod tests {
         let labelled = VolumeSpec { labels, ..VolumeSpec::default() };
         let created = volumes.create("data", labelled.clone(), 7).unwrap();
         assert_eq!(volumes.create("data", labelled, 9).unwrap(), created);
-        assert!(matches!(volumes.create("data", plain(), 9), Err(Error::Differs(_))));
+        assert!(matches!(volumes.create("data", plain(), 9), Err(Error::SpecMismatch(_))));
         let (path, hold) = volumes.prepare_volume("data", &plain(), ("c1", "/x"), None, (9, 0)).unwrap();
         assert_eq!(path, created.path);
         let error = volumes.remove("data", nobody).unwrap_err().to_string();

@@ -35,7 +35,7 @@ pub fn mount_file_system(files: &FileSystem<'_>, at: &Path) -> io::Result<()> {
         }
     }
     if let Some(server) = files.server() {
-        data.push(format!("addr={}", address(server)?));
+        data.push(format!("addr={}", resolve_server_address(server)?));
     }
     let none = None::<&str>;
     if !files.is_directory() {
@@ -71,7 +71,7 @@ pub fn unmount_and_remove(at: &Path) -> io::Result<()> {
 }
 
 /// Resolves the server's name, since the kernel does not.
-fn address(server: &str) -> io::Result<IpAddr> {
+fn resolve_server_address(server: &str) -> io::Result<IpAddr> {
     if let Ok(address) = server.parse() {
         return Ok(address);
     }

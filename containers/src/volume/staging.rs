@@ -1,7 +1,7 @@
 //! Temporary copies of volumes, from which backups are uploaded and into which they are downloaded.
 
 use super::sync::{Change, Scanner, Writer, measure_tree};
-use super::{DATA_DIR, Result, UPLOAD_DIR, VolumeStore, check, io_context};
+use super::{DATA_DIR, Result, UPLOAD_DIR, VolumeStore, io_context, validate_name};
 use crate::upload::MergeTarget;
 use std::fs::{self, File};
 use std::io;
@@ -40,7 +40,7 @@ impl VolumeStore {
 
     /// Turns restored files, which are on disk, into a stale copy of a volume. Returns its generation.
     pub fn keep_as_stale(&self, name: &str, copy: TemporaryCopy, now_ms: u64) -> Result<u64> {
-        check(name)?;
+        validate_name(name)?;
         let target =
             MergeTarget { data: copy.data(), records_dir: copy.0.join(UPLOAD_DIR), is_restored: true };
         io_context(name, "restore its merge base", target.import_base())?;

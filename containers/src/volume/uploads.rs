@@ -1,6 +1,6 @@
 //! Merges the files of a project into a volume.
 
-use super::{DATA_DIR, Error, Result, UPLOAD_DIR, VolumeStore, check, io_context};
+use super::{DATA_DIR, Error, Result, UPLOAD_DIR, VolumeStore, io_context, validate_name};
 use crate::upload::{MergeTarget, Store};
 use rswarm_control::model::{OnConflict, Upload};
 use std::io;
@@ -10,7 +10,7 @@ use std::sync::{Arc, PoisonError};
 impl VolumeStore {
     /// The merge target for a volume's uploads. A volume that was imported from a directory has none.
     pub fn upload_target(&self, name: &str) -> Result<Option<MergeTarget>> {
-        check(name)?;
+        validate_name(name)?;
         let record = self.record(name)?.filter(|record| !record.imported && record.options.is_empty());
         let (data, records) = (self.path(name).join(DATA_DIR), self.path(name).join(UPLOAD_DIR));
         Ok(record.map(|record| MergeTarget { data, records_dir: records, is_restored: record.unpacked }))

@@ -174,7 +174,7 @@ fn an_exec_process_gets_a_terminal_inside_the_container(bench: &mut Bench) {
             user,
             ..ExecOptions::default()
         };
-        let mut execution = bench.wait(bench.executor.begin(&id, exec, Vec::new())).unwrap();
+        let mut execution = bench.wait(bench.executor.start_exec(&id, exec, Vec::new())).unwrap();
         let mut terminal = File::from(execution.take_terminal().unwrap());
         let mut output = String::new();
         let mut wait_for_output = |message: &str, terminal: &mut File| {
@@ -202,7 +202,7 @@ fn an_exec_process_can_be_signaled_and_listed(bench: &mut Bench) {
     let (mut reader, writer) = std::io::pipe().unwrap();
     let null = OwnedFd::from(File::open("/dev/null").unwrap());
     let exec = ExecOptions { args: inside_command(&["obey"]), ..ExecOptions::default() };
-    let begun = bench.executor.begin(&id, exec, vec![null, OwnedFd::from(writer)]);
+    let begun = bench.executor.start_exec(&id, exec, vec![null, OwnedFd::from(writer)]);
     let mut execution = bench.wait(begun).unwrap();
     let mut output = [0; 6];
     reader.read_exact(&mut output).unwrap();
@@ -232,7 +232,7 @@ fn a_blocked_exec_does_not_delay_other_calls(bench: &mut Bench) {
         };
         bench.wait(async {
             let beginning = async {
-                match bench.executor.begin(&id, exec, Vec::new()).await {
+                match bench.executor.start_exec(&id, exec, Vec::new()).await {
                     Ok(mut begun) => assert!(begun.wait().await.unwrap().timed_out),
                     Err(error) => assert!(error.to_string().contains("timed out starting"), "{error}"),
                 }
@@ -264,7 +264,7 @@ fn a_paused_container_stands_still_and_can_be_stopped(bench: &mut Bench) {
     std::thread::sleep(Duration::from_millis(100));
     assert_eq!(used(), before);
     let exec = ExecOptions { args: inside_command(&["exit", "0"]), ..ExecOptions::default() };
-    let rejected = bench.wait(bench.executor.begin(&burning, exec, Vec::new())).err().unwrap();
+    let rejected = bench.wait(bench.executor.start_exec(&burning, exec, Vec::new())).err().unwrap();
     assert!(rejected.to_string().contains("is paused"), "{rejected}");
     pause(&burning).unwrap();
     bench.wait(bench.executor.unpause(&burning)).unwrap();

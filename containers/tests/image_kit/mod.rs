@@ -199,7 +199,7 @@ impl Fixture {
     pub fn with(limits: SizeLimits) -> Self {
         let directory = tempfile::tempdir().unwrap();
         fs::write(directory.path().join("canary"), "untouched").unwrap();
-        let store = Store::open_with(directory.path().join("store"), limits).unwrap();
+        let store = Store::open_with_limits(directory.path().join("store"), limits).unwrap();
         Self { directory, store }
     }
 

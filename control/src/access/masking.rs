@@ -40,8 +40,8 @@ pub(super) fn replacements(state: &State, caller: &Caller) -> Vec<Replacement> {
         Some(Masking::for_caller(caller, namespace, strict_env)).filter(|it| *it != Masking::None)
     };
     let mut all = Vec::new();
-    all.extend(state.services().filter_map(|it| Some(service(it, masking(&it.spec.name)?))));
-    all.extend(state.cron_jobs().filter_map(|it| Some(cron_job(it, masking(&it.name)?))));
+    all.extend(state.services().filter_map(|it| Some(masked_service(it, masking(&it.spec.name)?))));
+    all.extend(state.cron_jobs().filter_map(|it| Some(masked_cron_job(it, masking(&it.name)?))));
     for release in state.releases().filter(|it| !it.set.source.0.is_empty()) {
         if masking(&release.set.owner).is_none()
             && !caller.can(Action::WriteStack, namespace_of(&release.set.owner))
@@ -51,9 +51,11 @@ pub(super) fn replacements(state: &State, caller: &Caller) -> Vec<Replacement> {
             all.push(Replacement::Release(Arc::new(release)));
         }
     }
-    all.extend(state.releases().filter_map(|it| Some(release(it, masking(&it.set.owner)?))));
-    all.extend(state.backup_policies().filter_map(|it| masking(&it.volume).map(|_| backup_policy(it))));
-    all.extend(state.syncs().map(|it| sync(it, masking(&it.name).is_some())));
+    all.extend(state.releases().filter_map(|it| Some(masked_release(it, masking(&it.set.owner)?))));
+    all.extend(
+        state.backup_policies().filter_map(|it| masking(&it.volume).map(|_| masked_backup_policy(it))),
+    );
+    all.extend(state.syncs().map(|it| masked_git_sync(it, masking(&it.name).is_some())));
     for manifest in state.manifests() {
         let namespace = if manifest.namespace.is_empty() { ALL_NAMESPACES } else { &manifest.namespace };
         if !caller.can(Action::WriteContent, namespace) {
@@ -71,7 +73,7 @@ pub(super) fn replacements(state: &State, caller: &Caller) -> Vec<Replacement> {
             let masked = masking(&task.service_name)?.mask_task(&task.spec, visible);
             (!Arc::ptr_eq(&masked, &task.spec)).then_some(masked)
         });
-        let has_output = quotes_probe(task) && masking(&task.service_name).is_some();
+        let has_output = contains_probe_output(task) && masking(&task.service_name).is_some();
         if masked.is_some() || has_output {
             let mut task =
                 Task { spec: masked.clone().unwrap_or_else(|| task.spec.clone()), ..Task::clone(task) };
@@ -92,7 +94,7 @@ pub(super) fn replacements(state: &State, caller: &Caller) -> Vec<Replacement> {
     all
 }
 
-fn service(service: &Service, masking: Masking) -> Replacement {
+fn masked_service(service: &Service, masking: Masking) -> Replacement {
     let mut service = service.clone();
     let previous = service.previous.iter_mut().map(|revision| &mut revision.spec);
     let pending = service.pending.iter_mut().map(|pending| &mut pending.spec);
@@ -101,14 +103,14 @@ fn service(service: &Service, masking: Masking) -> Replacement {
     Replacement::Service(Arc::new(service))
 }
 
-fn cron_job(job: &CronJob, masking: Masking) -> Replacement {
+fn masked_cron_job(job: &CronJob, masking: Masking) -> Replacement {
     let mut job = job.clone();
     masking.mask_service(&mut job.job);
     job.history.iter_mut().for_each(|run| mask_probe_output(&mut run.message));
     Replacement::CronJob(Arc::new(job))
 }
 
-fn release(release: &Release, masking: Masking) -> Replacement {
+fn masked_release(release: &Release, masking: Masking) -> Replacement {
     let mut release = release.clone();
     release.set.services.iter_mut().for_each(|service| masking.mask_service(&mut service.spec));
     mask_probe_output(&mut release.reason);
@@ -119,7 +121,7 @@ fn release(release: &Release, masking: Masking) -> Replacement {
 }
 
 /// After their first line, errors may quote the repository's files or the output of a build.
-fn sync(sync: &GitSync, is_masked: bool) -> Replacement {
+fn masked_git_sync(sync: &GitSync, is_masked: bool) -> Replacement {
     let mut sync = sync.without_secrets();
     let messages = sync.stacks.values_mut().map(|stack| &mut stack.message).chain(sync.rejected.values_mut());
     messages.filter(|_| is_masked).for_each(|text| text.truncate(text.find('\n').unwrap_or(text.len())));
@@ -129,7 +131,7 @@ fn sync(sync: &GitSync, is_masked: bool) -> Replacement {
 }
 
 /// Hooks may contain a password, and errors may quote their output.
-fn backup_policy(policy: &BackupPolicy) -> Replacement {
+fn masked_backup_policy(policy: &BackupPolicy) -> Replacement {
     let mut policy = policy.clone();
     mask_hooks(&mut policy.spec);
     let errors = policy.last.iter_mut().chain(&mut policy.last_stored).map(|result| &mut result.error);
@@ -161,7 +163,7 @@ fn mask_probe_output(text: &mut String) {
     }
 }
 
-fn quotes_probe(task: &Task) -> bool {
+fn contains_probe_output(task: &Task) -> bool {
     let exits = task.status.containers.iter().map(|it| &*it.last_exit);
     let mut texts = task
         .history

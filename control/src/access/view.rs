@@ -37,18 +37,22 @@ pub fn view(state: &Arc<State>, caller: &Caller) -> Arc<State> {
 
 /// The objects that a caller may see, with all their values.
 pub fn unmasked_view(state: &State, caller: &Caller) -> State {
-    let mut view = if caller.sees_everything() { state.without_accounts() } else { select(state, caller) };
+    let mut view = if caller.sees_everything() {
+        state.without_accounts()
+    } else {
+        select_visible_objects(state, caller)
+    };
     if let Some(cluster) = state.cluster().filter(|_| !caller.is_cluster_admin()) {
         view.replace(Replacement::Cluster(Arc::new(without_keys(Cluster::clone(cluster)))));
     }
     view
 }
 
-fn select(state: &State, caller: &Caller) -> State {
+fn select_visible_objects(state: &State, caller: &Caller) -> State {
     let is_global = caller.role_in(ALL_NAMESPACES).is_some();
     // The cluster's backup policy has the empty name.
     let can_see = |name: &str| if name.is_empty() { is_global } else { caller.sees(name) };
-    let mut objects = state.named_objects(&can_see);
+    let mut objects = state.filter_by_name(&can_see);
     objects.namespaces =
         state.namespaces().filter(|it| caller.role_in(&it.name).is_some()).cloned().collect();
     objects.networks.extend(state.networks().filter_map(|network| shared_network(network, caller)));
@@ -59,7 +63,7 @@ fn select(state: &State, caller: &Caller) -> State {
         });
         objects.nodes.iter_mut().for_each(remove_object_names);
     }
-    let mut view = state.with_only(objects);
+    let mut view = state.with_only_objects(objects);
     if state.certificates().next().is_some() {
         let routes = routed_services(&view).into_iter().flat_map(|routed| routed.routes);
         let webhooks = crate::http::webhooks::hosts(&view).map(|(_, host)| host.to_owned());

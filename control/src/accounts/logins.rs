@@ -72,7 +72,8 @@ pub(super) fn log_in(state: &State, action: &AccountAction, login: &Login) -> Ch
     let existing = find(state, User, name).ok();
     // A retry gets another certificate for the same key and session, which is of no use to anyone else.
     let mut sessions = existing.iter().flat_map(|user| &user.sessions);
-    if sessions.any(|it| it.csr_hash == login.csr_hash && is_recent(it, &login.credential, now)) {
+    if sessions.any(|it| it.csr_hash == login.csr_hash && is_within_retry_period(it, &login.credential, now))
+    {
         return Ok(Vec::new());
     }
     let (mut user, groups) = authenticate(state, action, name, &login.credential)?;
@@ -88,7 +89,7 @@ pub(super) fn log_in(state: &State, action: &AccountAction, login: &Login) -> Ch
     };
     check_roles(state, &user, &session)?;
     if session.home_namespace.is_empty() {
-        session.home_namespace = default_home(state, &user, &session);
+        session.home_namespace = choose_default_namespace(state, &user, &session);
     }
     user.sessions.retain(|it| it.csr_hash != session.csr_hash);
     Ok(add_session(state, user, session, now))
@@ -104,7 +105,7 @@ pub(super) fn authenticate(
     let (existing, now) = (find(state, User, name).ok(), action.now);
     let (user, groups) = match credential {
         LoginCredential::OneTimeToken { secret_hash, ca_hash } => {
-            (redeem(existing, secret_hash, ca_hash, now)?, Vec::new())
+            (redeem_one_time_token(existing, secret_hash, ca_hash, now)?, Vec::new())
         }
         LoginCredential::Oidc { issuer, display_name, groups } => {
             let user = existing.map_or_else(|| new_oidc_user(state, action, name), Ok)?;
@@ -195,13 +196,13 @@ fn session_lifetime(credential: &LoginCredential, ttl: Duration) -> Duration {
 }
 
 /// Whether the login can still be retried. A late retry would replace a certificate that is no longer valid.
-fn is_recent(session: &LoginSession, credential: &LoginCredential, now: WallTime) -> bool {
+fn is_within_retry_period(session: &LoginSession, credential: &LoginCredential, now: WallTime) -> bool {
     session_lifetime(credential, session.ttl).saturating_sub(session.expires_at.since(now))
         < session.ttl.min(RETRY_PERIOD)
 }
 
 /// Uses up a one-time token. The error does not reveal whether the user exists.
-fn redeem(
+fn redeem_one_time_token(
     user: Option<Account>,
     secret_hash: &str,
     ca_hash: &str,
@@ -228,7 +229,7 @@ fn select_groups(state: &State, claimed: &[String]) -> Vec<String> {
 }
 
 /// Where a session's commands act. It is stored, because any namespace's admin can change the user's grants.
-fn default_home(state: &State, user: &Account, session: &LoginSession) -> String {
+fn choose_default_namespace(state: &State, user: &Account, session: &LoginSession) -> String {
     let grants = session_grants(state, user, session);
     let previous = user.sessions.iter().rfind(|it| !it.is_browser()).map(|it| &it.home_namespace);
     match (previous, only_namespace(&grants)) {

@@ -22,7 +22,7 @@ pub(super) fn validate(spec: &ServiceSpec) -> Result<(), Rejection> {
 }
 
 /// Checks that each address is assignable in its network, and that no other service requests it.
-pub(super) fn check(state: &State, spec: &ServiceSpec) -> Result<(), Rejection> {
+pub(super) fn check_static_addresses(state: &State, spec: &ServiceSpec) -> Result<(), Rejection> {
     for (id, address) in &spec.task.addresses {
         let Some(network) = state.network(*id).filter(|_| spec.task.networks.contains(id)) else {
             return invalid(format!("address {address}: the service is not attached to that network"));

@@ -1,7 +1,7 @@
 //! Admits the commands that manage the receivers and silences of alerts.
 
 use super::validate::{self, invalid};
-use super::{AdmissionResult, Rejection, RequestResult, has_level, objects_by_owner};
+use super::{AdmissionResult, Rejection, RequestResult, objects_by_owner, require_feature_level};
 use crate::access::{Action, Caller};
 use crate::level;
 use crate::lookup::name_hint;
@@ -79,8 +79,8 @@ pub fn find_receiver(state: &State, name: &str) -> Result<Arc<AlertReceiver>, Re
     })
 }
 
-pub(super) fn change(state: &State, action: &AlertAction, now: Timestamp) -> AdmissionResult {
-    has_level(state, level::ALERTS)?;
+pub(super) fn apply_action(state: &State, action: &AlertAction, now: Timestamp) -> AdmissionResult {
+    require_feature_level(state, level::ALERTS)?;
     let changes = match action {
         AlertAction::Add { name, id, spec, replace } => {
             Vec::from_iter(add(state, name, *id, spec, *replace)?.into_change(state))

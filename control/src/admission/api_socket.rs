@@ -125,7 +125,7 @@ fn select_socket(
     let replaces_any = match role {
         // The daemon's directory is configurable, so any `docker.sock` could be the daemon's socket.
         Some(ApiSocket::Viewer | ApiSocket::Operator | ApiSocket::Editor) => {
-            mounts.iter().any(|it| it.is_any_socket() && !it.is_docker_socket())
+            mounts.iter().any(|it| it.is_named_docker_sock() && !it.is_docker_socket())
         }
         Some(ApiSocket::Admin) => has_rswarm && (is_read_only || is_upgraded),
         Some(ApiSocket::Node) | None => is_read_only && is_restricted,

@@ -4,7 +4,7 @@
 //! that a single-service request cannot express by network name: aliases, static addresses and networks to leave.
 
 use super::Rejection;
-use super::references::scoped;
+use super::references::with_namespace_prefix;
 use super::validate::invalid;
 use crate::ids::NetworkId;
 use crate::lookup::find_network_id;
@@ -65,7 +65,7 @@ impl NetworkRef {
     /// These do not apply to the host network; see [`Self::check_aliases`].
     pub fn attach(self, spec: &mut ServiceSpec, options: &Joined) {
         let task = Arc::make_mut(&mut spec.task);
-        let Self::Overlay(id) = self else { return task.set_on_host(true) };
+        let Self::Overlay(id) = self else { return task.set_host_network(true) };
         if !task.networks.contains(&id) {
             task.networks.push(id);
         }
@@ -79,7 +79,7 @@ impl NetworkRef {
     /// service is attached again first.
     pub fn detach(self, spec: &mut ServiceSpec) {
         let task = Arc::make_mut(&mut spec.task);
-        let Self::Overlay(id) = self else { return task.set_on_host(false) };
+        let Self::Overlay(id) = self else { return task.set_host_network(false) };
         task.networks.retain(|attached| *attached != id);
         spec.endpoint.aliases.remove(&id);
     }
@@ -87,7 +87,7 @@ impl NetworkRef {
     /// Whether a service is attached to the network.
     pub fn is_attached(self, spec: &ServiceSpec) -> bool {
         match self {
-            Self::Host => spec.task.is_on_host(),
+            Self::Host => spec.task.uses_host_network(),
             Self::Overlay(id) => spec.task.networks.contains(&id),
         }
     }
@@ -131,7 +131,7 @@ pub(super) fn attach_declared(
 
 fn find(state: &State, namespace: &str, name: &str) -> Result<NetworkRef, Rejection> {
     let usable = state.networks().map(|network| &**network).filter(|network| network.is_usable_by(namespace));
-    NetworkRef::find(usable, &scoped(namespace, name))
+    NetworkRef::find(usable, &with_namespace_prefix(namespace, name))
 }
 
 #[cfg(test)]

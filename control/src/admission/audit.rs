@@ -14,17 +14,17 @@ pub fn record_write(state: &State, caller: &Caller, request: &Request, changes: 
     if changes.is_empty() || state.feature_level() < crate::audit::LEVEL {
         return None;
     }
-    let record = Describer { state, caller, changes }.describe(request)?;
+    let record = AuditRecordBuilder { state, caller, changes }.describe(request)?;
     Some(Change::Audit(Box::new(record.sanitized())))
 }
 
-struct Describer<'a> {
+struct AuditRecordBuilder<'a> {
     state: &'a State,
     caller: &'a Caller,
     changes: &'a [Change],
 }
 
-impl Describer<'_> {
+impl AuditRecordBuilder<'_> {
     /// `None` for the steps that the cluster takes by itself, and for the upload that precedes a new secret.
     fn describe(&self, request: &Request) -> Option<AuditRecord> {
         Some(match request {
@@ -37,89 +37,111 @@ impl Describer<'_> {
                     Change::CreateService(service) => Some(&service.spec),
                     _ => None,
                 });
-                self.object("service.create", &created.unwrap_or(spec).name, image(spec))
+                self.object_record("service.create", &created.unwrap_or(spec).name, image_summary(spec))
             }
-            Request::UpdateService { service, .. } => self.service("service.update", service, self.update()),
+            Request::UpdateService { service, .. } => {
+                self.service_record("service.update", service, self.update_summary())
+            }
             Request::SetAutoscale { service, policy, .. } => {
                 let range = policy.as_ref().map(|it| format!("min={} max={}", it.min, it.max));
-                self.service("service.autoscale", service, range.unwrap_or_else(|| "disabled".into()))
+                self.service_record("service.autoscale", service, range.unwrap_or_else(|| "disabled".into()))
             }
             Request::ScaleService { service, replicas } => {
-                self.service("service.scale", service, format!("replicas={replicas}"))
+                self.service_record("service.scale", service, format!("replicas={replicas}"))
             }
             Request::RollbackService { service, .. } => {
-                self.service("service.rollback", service, self.update())
+                self.service_record("service.rollback", service, self.update_summary())
             }
-            Request::PromoteCanary { service } => self.service("service.promote", service, ""),
-            Request::PauseUpdate { service, pause: true } => self.service("service.pause", service, ""),
-            Request::PauseUpdate { service, pause: false } => self.service("service.resume", service, ""),
+            Request::PromoteCanary { service } => self.service_record("service.promote", service, ""),
+            Request::PauseUpdate { service, pause: true } => {
+                self.service_record("service.pause", service, "")
+            }
+            Request::PauseUpdate { service, pause: false } => {
+                self.service_record("service.resume", service, "")
+            }
             Request::RemoveService { service } | Request::RemoveServiceWithin { service, .. } => {
-                self.service("service.remove", service, "")
+                self.service_record("service.remove", service, "")
             }
-            Request::EvictTask { service, task, .. } => self.service("task.evict", service, task.to_string()),
+            Request::EvictTask { service, task, .. } => {
+                self.service_record("task.evict", service, task.to_string())
+            }
             Request::Rebalance { services } => match &services[..] {
-                [service] => self.service("service.rebalance", service, ""),
-                _ => self.cluster("service.rebalance", &services.join(","), ""),
+                [service] => self.service_record("service.rebalance", service, ""),
+                _ => self.cluster_record("service.rebalance", &services.join(","), ""),
             },
             // Its steps have their own records.
             Request::Batch(_) => return None,
             Request::WriteManifests { namespace, put, remove } => {
                 let names = join(put.iter().chain(remove).map(|it| Some(format!("{}/{}", it.kind, it.name))));
                 let action = if remove.is_empty() { "manifest.write" } else { "manifest.remove" };
-                AuditRecord { namespace: namespace.clone(), ..self.cluster(action, "", names) }
+                AuditRecord { namespace: namespace.clone(), ..self.cluster_record(action, "", names) }
             }
-            Request::ApplySet(set) => self.object("stack.deploy", &set.owner, self.release()),
-            Request::RollbackSet { owner, .. } => self.object("stack.rollback", owner, self.release()),
-            Request::RemoveSet { owner } => self.object("stack.remove", owner, ""),
-            Request::ChangeVolume { name, action } => self.object(volume_action(action), name, ""),
+            Request::ApplySet(set) => self.object_record("stack.deploy", &set.owner, self.release_summary()),
+            Request::RollbackSet { owner, .. } => {
+                self.object_record("stack.rollback", owner, self.release_summary())
+            }
+            Request::RemoveSet { owner } => self.object_record("stack.remove", owner, ""),
+            Request::ChangeVolume { name, action } => self.object_record(volume_action(action), name, ""),
             Request::ChangeBackup { volume, action, .. } if volume.is_empty() => {
-                self.cluster(backup_action(action)?, "", "")
+                self.cluster_record(backup_action(action)?, "", "")
             }
-            Request::ChangeBackup { volume, action, .. } => self.object(backup_action(action)?, volume, ""),
-            Request::ChangeCronJob { name, action, .. } => self.object(cron_action(action), name, ""),
-            Request::CreateNetwork(spec) => self.object("network.create", &spec.name, ""),
+            Request::ChangeBackup { volume, action, .. } => {
+                self.object_record(backup_action(action)?, volume, "")
+            }
+            Request::ChangeCronJob { name, action, .. } => self.object_record(cron_action(action), name, ""),
+            Request::CreateNetwork(spec) => self.object_record("network.create", &spec.name, ""),
             Request::UpdateNetwork { network, .. } | Request::ReplaceDefaultNetwork { network, .. } => {
-                self.network("network.update", network, "")
+                self.network_record("network.update", network, "")
             }
             Request::ShareNetwork { network, namespace, action } => {
-                self.network(&format!("network.{action}"), network, &format!("namespace={namespace}"))
+                self.network_record(&format!("network.{action}"), network, &format!("namespace={namespace}"))
             }
-            Request::RemoveNetwork { network } => self.network("network.remove", network, ""),
+            Request::RemoveNetwork { network } => self.network_record("network.remove", network, ""),
             Request::CreateContent(spec) => {
-                self.object(&format!("{}.create", spec.kind.word()), &spec.name, "")
+                self.object_record(&format!("{}.create", spec.kind.word()), &spec.name, "")
             }
-            Request::UpdateContent { kind, content, .. } => self.content(*kind, "update", content),
-            Request::RemoveContent { kind, content } => self.content(*kind, "remove", content),
-            Request::UpdateNode(update) => self.node("node.update", &update.node, node_update(update)),
-            Request::RemoveNode { node, .. } => self.node("node.remove", node, ""),
-            Request::Leave { node, .. } => self.node("node.leave", &node.to_string(), ""),
-            Request::RotateToken { role, .. } => self.cluster("join-token.rotate", &lowercase(role), ""),
-            Request::RotateRoot(_) => self.cluster("ca.rotate", "", ""),
-            Request::EndRotation => self.cluster("ca.finish-rotation", "", ""),
-            Request::RenewCertificates { hosts } => self.cluster("certificate.renew", &hosts.join(","), ""),
-            Request::UpdateSettings { settings, .. } => self.cluster(
+            Request::UpdateContent { kind, content, .. } => self.content_record(*kind, "update", content),
+            Request::RemoveContent { kind, content } => self.content_record(*kind, "remove", content),
+            Request::UpdateNode(update) => self.node_record("node.update", &update.node, node_update(update)),
+            Request::RemoveNode { node, .. } => self.node_record("node.remove", node, ""),
+            Request::Leave { node, .. } => self.node_record("node.leave", &node.to_string(), ""),
+            Request::RotateToken { role, .. } => {
+                self.cluster_record("join-token.rotate", &lowercase(role), "")
+            }
+            Request::RotateRoot(_) => self.cluster_record("ca.rotate", "", ""),
+            Request::EndRotation => self.cluster_record("ca.finish-rotation", "", ""),
+            Request::RenewCertificates { hosts } => {
+                self.cluster_record("certificate.renew", &hosts.join(","), "")
+            }
+            Request::UpdateSettings { settings, .. } => self.cluster_record(
                 "cluster.update",
                 "",
                 changed_settings(&self.state.cluster()?.settings, settings),
             ),
-            Request::ChangeAutolock(AutolockAction::Enable(..)) => self.cluster("autolock.enable", "", ""),
-            Request::ChangeAutolock(AutolockAction::Rotate(..)) => self.cluster("autolock.rotate", "", ""),
-            Request::ChangeAutolock(AutolockAction::Disable) => self.cluster("autolock.disable", "", ""),
+            Request::ChangeAutolock(AutolockAction::Enable(..)) => {
+                self.cluster_record("autolock.enable", "", "")
+            }
+            Request::ChangeAutolock(AutolockAction::Rotate(..)) => {
+                self.cluster_record("autolock.rotate", "", "")
+            }
+            Request::ChangeAutolock(AutolockAction::Disable) => {
+                self.cluster_record("autolock.disable", "", "")
+            }
             Request::ChangeAccounts(action) => {
                 let (action, namespace, object, detail) = action.describe();
-                AuditRecord { namespace, ..self.cluster(action, &object, detail) }
+                AuditRecord { namespace, ..self.cluster_record(action, &object, detail) }
             }
             Request::ChangeAlerts(action) => {
                 let (action, namespace, object, detail) = action.describe(self.state);
-                AuditRecord { namespace, ..self.cluster(action, object, detail) }
+                AuditRecord { namespace, ..self.cluster_record(action, object, detail) }
             }
             Request::ChangeSync { name, action } => {
                 let (action, detail) = action.describe();
-                self.object(action, name, detail)
+                self.object_record(action, name, detail)
             }
             Request::ChangeNamespace { name, action } => {
                 let (action, detail) = action.describe();
-                AuditRecord { namespace: name.clone(), ..self.cluster(action, name, detail) }
+                AuditRecord { namespace: name.clone(), ..self.cluster_record(action, name, detail) }
             }
             Request::AddPayload(_) | Request::Join(_) | Request::OpenSession(_) | Request::Reseat { .. } => {
                 return None;
@@ -127,40 +149,59 @@ impl Describer<'_> {
         })
     }
 
-    fn cluster(&self, action: &str, object: &str, detail: impl Into<String>) -> AuditRecord {
+    fn cluster_record(&self, action: &str, object: &str, detail: impl Into<String>) -> AuditRecord {
         AuditRecord { detail: detail.into(), ..AuditRecord::new(&self.caller.identity, action, "", object) }
     }
 
-    fn object(&self, action: &str, name: &str, detail: impl Into<String>) -> AuditRecord {
+    fn object_record(&self, action: &str, name: &str, detail: impl Into<String>) -> AuditRecord {
         let name = qualify(DEFAULT_NAMESPACE, name);
-        AuditRecord { namespace: namespace_of(&name).to_owned(), ..self.cluster(action, &name, detail) }
+        AuditRecord {
+            namespace: namespace_of(&name).to_owned(),
+            ..self.cluster_record(action, &name, detail)
+        }
     }
 
-    fn service(&self, action: &str, text: &str, detail: impl Into<String>) -> AuditRecord {
-        self.object(action, find_service(self.state, text).as_ref().map_or(text, |it| &it.spec.name), detail)
+    fn service_record(&self, action: &str, text: &str, detail: impl Into<String>) -> AuditRecord {
+        self.object_record(
+            action,
+            find_service(self.state, text).as_ref().map_or(text, |it| &it.spec.name),
+            detail,
+        )
     }
 
-    fn network(&self, action: &str, text: &str, detail: &str) -> AuditRecord {
-        self.object(action, find_network(self.state, text).as_ref().map_or(text, |it| &it.name), detail)
+    fn network_record(&self, action: &str, text: &str, detail: &str) -> AuditRecord {
+        self.object_record(
+            action,
+            find_network(self.state, text).as_ref().map_or(text, |it| &it.name),
+            detail,
+        )
     }
 
-    fn content(&self, kind: ContentKind, verb: &str, text: &str) -> AuditRecord {
+    fn content_record(&self, kind: ContentKind, verb: &str, text: &str) -> AuditRecord {
         let content = find_content(self.state, kind, text);
-        self.object(&format!("{}.{verb}", kind.word()), content.as_ref().map_or(text, |it| &it.name), "")
+        self.object_record(
+            &format!("{}.{verb}", kind.word()),
+            content.as_ref().map_or(text, |it| &it.name),
+            "",
+        )
     }
 
-    fn node(&self, action: &str, text: &str, detail: impl Into<String>) -> AuditRecord {
-        self.cluster(action, find_node(self.state, text).as_ref().map_or(text, |it| &it.hostname), detail)
+    fn node_record(&self, action: &str, text: &str, detail: impl Into<String>) -> AuditRecord {
+        self.cluster_record(
+            action,
+            find_node(self.state, text).as_ref().map_or(text, |it| &it.hostname),
+            detail,
+        )
     }
 
     /// The main differences of an updated service. Its history has the rest.
-    fn update(&self) -> String {
+    fn update_summary(&self) -> String {
         let description = self.changes.iter().find_map(|change| {
             let Change::UpdateService { service, spec, .. } = change else { return None };
             let before = &self.state.service(*service)?.spec;
             let replicas = spec.mode.replicas().filter(|_| spec.mode != before.mode);
             Some(join([
-                (image(spec) != image(before)).then(|| image(spec)),
+                (image_summary(spec) != image_summary(before)).then(|| image_summary(spec)),
                 replicas.map(|replicas| format!("replicas={replicas}")),
                 (spec.task.force != before.task.force).then(|| "restart".into()),
             ]))
@@ -168,7 +209,7 @@ impl Describer<'_> {
         description.unwrap_or_default()
     }
 
-    fn release(&self) -> String {
+    fn release_summary(&self) -> String {
         join(self.changes.iter().map(|change| match change {
             Change::AddRelease(release) => Some(format!("release={}", release.number)),
             _ => None,
@@ -184,7 +225,7 @@ fn lowercase(value: &dyn std::fmt::Debug) -> String {
     format!("{value:?}").to_lowercase()
 }
 
-fn image(spec: &ServiceSpec) -> String {
+fn image_summary(spec: &ServiceSpec) -> String {
     join(spec.task.containers.iter().map(|container| Some(format!("image={}", container.image))))
 }
 

@@ -14,13 +14,13 @@ pub fn is_verified_author(author: &str) -> bool {
 }
 
 /// The stored form of a name that a client claims.
-pub(super) fn claimed(name: &str) -> String {
+pub(super) fn sanitize_claimed_name(name: &str) -> String {
     let clean: String = name.chars().filter(|c| !c.is_control()).take(CLAIMED_CHARS_MAX).collect();
     clean.replace(VERIFIED_SUFFIX, "(unverified)")
 }
 
 /// The stored form of a caller's name, unless the caller may claim any.
-pub(super) fn verified(caller: &Caller) -> Option<String> {
+pub(super) fn verified_name(caller: &Caller) -> Option<String> {
     let identity = &caller.identity;
     match identity.kind {
         IdentityKind::Socket | IdentityKind::Anonymous => None,
@@ -32,7 +32,7 @@ pub(super) fn verified(caller: &Caller) -> Option<String> {
     }
 }
 
-pub(super) fn set(changes: &mut [Change], name: &str) {
+pub(super) fn set_author(changes: &mut [Change], name: &str) {
     for change in changes {
         name.clone_into(match change {
             Change::CreateService(service) => &mut service.author,

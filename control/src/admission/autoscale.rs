@@ -23,7 +23,7 @@ pub(super) fn set_policy(
     let mut changes = Vec::new();
     if policy.is_none() && service.autoscale.is_some() {
         let mut spec = service.spec.clone();
-        copy_count(&service, &mut spec);
+        copy_replica_count(&service, &mut spec);
         (changes, _) = pending::update_pending_specs(state, service::update_spec(state, &service, spec)?);
     }
     let is_declared = service.autoscale.as_ref().is_some_and(|it| it.is_declared);
@@ -32,7 +32,7 @@ pub(super) fn set_policy(
 }
 
 /// Sets the count of an autoscaled service for a user. `earlier_changes` precedes the change in its proposal.
-pub(super) fn manual_count(service: &Service, earlier_changes: &[Change], replicas: u32) -> Change {
+pub(super) fn manual_scale_change(service: &Service, earlier_changes: &[Change], replicas: u32) -> Change {
     let version = earlier_changes.is_empty().then_some(service.meta.version);
     let (reason, author) = ("scaled manually".into(), Some(String::new()));
     Change::SetReplicas { service: service.id, version, replicas, reason, author }
@@ -56,13 +56,13 @@ pub(super) fn update(
     }
     let (mut changes, response) = service::update(state, text, version, &spec, networks)?;
     if !is_ignored {
-        changes.push(manual_count(&service, &changes, replicas));
+        changes.push(manual_scale_change(&service, &changes, replicas));
     }
     Ok((changes, response))
 }
 
 /// Keeps the current count of a service whose stack removes its policy and declares no count.
-pub(super) fn keep_count(
+pub(super) fn keep_replica_count(
     set: &DeclaredSet,
     fields: &BTreeSet<String>,
     service: &Service,
@@ -70,12 +70,12 @@ pub(super) fn keep_count(
 ) {
     let was_declared = service.autoscale.as_ref().is_some_and(|it| it.is_declared);
     if was_declared && !set.autoscale.contains_key(&spec.name) && !fields.contains("replicas") {
-        copy_count(service, spec);
+        copy_replica_count(service, spec);
     }
 }
 
 /// Adds a set's policies to its other `changes`, which lead from `before` to `after`. Returns the resulting state.
-pub(super) fn declare(
+pub(super) fn apply_declared_policies(
     before: &State,
     after: State,
     set: &DeclaredSet,
@@ -105,7 +105,11 @@ pub(super) fn declare(
 }
 
 /// Rejects changes after which a policy does not suit its service.
-pub(super) fn check(state: &State, changes: &[Change], now: Timestamp) -> Result<(), Rejection> {
+pub(super) fn check_policy_conflicts(
+    state: &State,
+    changes: &[Change],
+    now: Timestamp,
+) -> Result<(), Rejection> {
     let affected = changes.iter().filter_map(|change| match change {
         Change::SetAutoscale { service, policy: Some(_), .. } => Some((*service, true)),
         Change::UpdateService { service, .. } | Change::SetPending { service, .. } => {
@@ -166,6 +170,6 @@ fn policy_change(
 }
 
 /// An idle service gets one replica, because no request would wake it any more.
-fn copy_count(service: &Service, spec: &mut ServiceSpec) {
+fn copy_replica_count(service: &Service, spec: &mut ServiceSpec) {
     spec.mode.resize(service.effective_mode().replicas().unwrap_or(0).max(service.is_idle().into()));
 }

@@ -53,12 +53,17 @@ pub enum BackupAction {
     RecordLoss(String),
 }
 
-pub(super) fn change(state: &State, volume: &str, action: &BackupAction, now: WallTime) -> AdmissionResult {
+pub(super) fn apply_action(
+    state: &State,
+    volume: &str,
+    action: &BackupAction,
+    now: WallTime,
+) -> AdmissionResult {
     use BackupAction::*;
     let volume = QualifiedName::normalize(volume);
-    support::has_level(state, level::VOLUME_OBJECTS)?;
+    support::require_feature_level(state, level::VOLUME_OBJECTS)?;
     let mut policy = match (action, find(state, volume)) {
-        (Set(spec), _) => with_spec(state, volume, spec, None, now)?,
+        (Set(spec), _) => policy_with_spec(state, volume, spec, None, now)?,
         (
             StopWriters { .. } | Finish(_) | RecordVerification(_) | RecordDamage(_) | RecordLoss(_),
             Err(_),
@@ -130,8 +135,8 @@ pub(super) fn set(
     spec: &BackupSpec,
     declaration: Option<&Declaration>,
 ) -> AdmissionResult {
-    support::has_level(state, level::VOLUME_OBJECTS)?;
-    store(state, with_spec(state, volume, spec, declaration, WallTime(state.cluster_time().0))?)
+    support::require_feature_level(state, level::VOLUME_OBJECTS)?;
+    store(state, policy_with_spec(state, volume, spec, declaration, WallTime(state.cluster_time().0))?)
 }
 
 pub(super) fn remove(state: &State, volume: &str) -> AdmissionResult {
@@ -157,7 +162,7 @@ fn find(state: &State, volume: &str) -> Result<BackupPolicy, Rejection> {
 }
 
 /// Validates a spec, and returns the policy with it.
-fn with_spec(
+fn policy_with_spec(
     state: &State,
     volume: &str,
     spec: &BackupSpec,
@@ -258,12 +263,12 @@ fn check_volume(state: &State, name: &str, spec: &BackupSpec, is_declared: bool)
             "no such volume: {name}{hint}\nhelp: `rswarm volume ls --cluster` lists the volumes"
         )));
     }
-    let is_checked = match spec.service.as_str() {
+    let checks_hook_service = match spec.service.as_str() {
         "" => spec.has_hooks(),
         // The service may be in an inactive profile, or its new spec may be waiting for dependencies.
         service => !is_declared || state.service_by_name(service).is_some_and(|it| it.pending.is_none()),
     };
-    if is_checked
+    if checks_hook_service
         && backups::hook_service(state, name, spec).map_err(Rejection::FailedPrecondition)?.is_none()
         && !is_declared
     {

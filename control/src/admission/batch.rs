@@ -45,7 +45,7 @@ pub fn preview_batch(
     steps: &[BatchStep],
     now: Timestamp,
 ) -> Result<State, Rejection> {
-    run(state, caller, steps, now).map(|(_, after)| after)
+    admit_steps(state, caller, steps, now).map(|(_, after)| after)
 }
 
 pub(super) fn admit(
@@ -59,7 +59,7 @@ pub(super) fn admit(
     if id.is_some_and(|id| state.stored_response(id).is_some()) {
         return Ok((Vec::new(), answer));
     }
-    let (mut changes, _) = run(state, caller, steps, now)?;
+    let (mut changes, _) = admit_steps(state, caller, steps, now)?;
     if let Some(request) = id.filter(|_| !changes.is_empty()) {
         changes.insert(0, Change::Once { request, answer });
     }
@@ -67,7 +67,7 @@ pub(super) fn admit(
 }
 
 /// A step may need what a later one creates or releases, so failed steps are retried after the others.
-fn run(
+fn admit_steps(
     state: &State,
     caller: &Caller,
     steps: &[BatchStep],
@@ -110,7 +110,7 @@ fn run(
             if let Some((_, error)) = failed.into_iter().find(|(step, _)| !step.is_optional) {
                 return Err(error);
             }
-            all_changes.extend(cluster_ips::keep(state, &mut transaction)?);
+            all_changes.extend(cluster_ips::preserve(state, &mut transaction)?);
             return Ok((all_changes, transaction.state));
         }
         steps = failed.into_iter().map(|(step, _)| step).collect();

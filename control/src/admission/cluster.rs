@@ -111,7 +111,7 @@ fn default_network_subnet(init: &ClusterInit) -> Result<Subnet, Rejection> {
     if init.settings.address_pools != address_pools::default_pools() {
         check_routes(&init.settings, &occupied.routes)?;
     }
-    occupied.for_default_network(&init.settings).ok_or_else(|| {
+    occupied.subnet_for_default_network(&init.settings).ok_or_else(|| {
         let addr = &init.addr;
         Rejection::Invalid(format!(
             "every subnet of the address pools contains this node's advertise address {addr}"
@@ -171,7 +171,7 @@ pub(super) fn update_settings(
         ));
     }
     if let Some(acme) = settings.acme.as_ref().filter(|acme| cluster.settings.acme.as_ref() != Some(*acme)) {
-        certificates::check(state, acme)?;
+        certificates::check_acme_settings(state, acme)?;
     }
     if settings.gateways != GatewaySettings::default() && state.feature_level() < level::HTTP_ROUTES {
         return Err(Rejection::FailedPrecondition(

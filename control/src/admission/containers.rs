@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 const NAME_LEN_MAX: usize = 63;
 
 /// Returns the reason why the containers cannot form a task.
-pub(super) fn check(task: &TaskSpec) -> Result<(), String> {
+pub(super) fn check_compatible(task: &TaskSpec) -> Result<(), String> {
     let [first, others @ ..] = &task.containers[..] else {
         return Err("a service needs a container image".into());
     };
@@ -38,11 +38,11 @@ pub(super) fn check(task: &TaskSpec) -> Result<(), String> {
         }
     }
     others.iter().try_for_each(|it| {
-        check_other(first, it).map_err(|reason| format!("container {}: {reason}", it.name))
+        check_additional_container(first, it).map_err(|reason| format!("container {}: {reason}", it.name))
     })
 }
 
-fn check_other(first: &ContainerSpec, other: &ContainerSpec) -> Result<(), String> {
+fn check_additional_container(first: &ContainerSpec, other: &ContainerSpec) -> Result<(), String> {
     fn overrides<T: Default + PartialEq>(own: &T, shared: &T) -> bool {
         *own != T::default() && own != shared
     }

@@ -22,11 +22,11 @@ const NAME_CHARS_MAX: usize = 64;
 const HOST_CHARS_MAX: usize = 260;
 
 pub(super) fn add_payload(state: &State, bytes: &RedactedBytes, now: Timestamp) -> AdmissionResult {
-    add_payload_of(state, String::new(), bytes, now)
+    add_payload_for_uploader(state, String::new(), bytes, now)
 }
 
 /// Adds a payload, unless the same uploader has added an identical one.
-pub(super) fn add_payload_of(
+pub(super) fn add_payload_for_uploader(
     state: &State,
     uploader: String,
     bytes: &RedactedBytes,
@@ -99,7 +99,8 @@ pub(super) fn update(
     let (number, current) = content.current_version();
     // Workloads without a canary may still have the data that another service's canary has rejected, and stable tasks
     // may lack the data that arrived during a failed canary.
-    let is_behind = |it: &Arc<Service>| state.data_lost_with_canary(it).any(|it| it.content == content.id);
+    let is_behind =
+        |it: &Arc<Service>| state.files_outdated_by_canary_rollback(it).any(|it| it.content == content.id);
     let restores =
         payload.is_some() && (has_users_of_rejected_data(state, &content) || state.services().any(is_behind));
     let payload = payload.filter(|payload| !state.has_same_data(*payload, current.payload));
@@ -160,7 +161,7 @@ pub(super) fn reuse_versions(state: &State, service: &Service, spec: &mut Servic
     let running = [Some(&service.spec), service.stable_revision().map(|it| &it.spec)];
     let containers = &mut Arc::make_mut(&mut spec.task).containers;
     for (_, file) in containers.iter_mut().flat_map(|container| container.options.content_files_mut()) {
-        let mut counterparts = running.iter().flatten().filter_map(|it| it.task.counterpart_of(file));
+        let mut counterparts = running.iter().flatten().filter_map(|it| it.task.matching_content_file(file));
         if let Some(matching) = counterparts.find(|it| state.has_same_data(it.payload, file.payload)) {
             (file.version, file.payload) = (matching.version, matching.payload);
         }
@@ -227,7 +228,7 @@ fn resolve_file(
     let content = match existing {
         Some(content) => content,
         None if file.name.is_empty() => find_content(state, kind, &file.content.to_string())?,
-        None => find_content(state, kind, &references::scoped(namespace, &file.name))?,
+        None => find_content(state, kind, &references::with_namespace_prefix(namespace, &file.name))?,
     };
     let (current, _) = content.current_version();
     let number = if file.version == 0 { current } else { file.version };

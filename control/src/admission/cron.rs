@@ -2,7 +2,8 @@
 
 use super::validate::{self, invalid};
 use super::{
-    AdmissionResult, Rejection, RequestResult, dependencies, has_level, names, out_of_sequence, service,
+    AdmissionResult, Rejection, RequestResult, dependencies, names, out_of_sequence, require_feature_level,
+    service,
 };
 use crate::lookup::find_cron_job;
 use crate::model::{
@@ -18,7 +19,7 @@ use std::time::Duration;
 /// Leaves enough of a service name for the date, the time and a letter.
 const NAME_CHARS_MAX: usize = 48;
 const SERVICE_NAME_CHARS_MAX: usize = 63;
-const KEEP_MAX: u32 = 100;
+const RETAINED_RUNS_MAX: u32 = 100;
 /// Bounds the runs that pile up with `--overlap allow` while none of them ends.
 const ACTIVE_RUNS_MAX: usize = 100;
 const SPREAD_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -56,12 +57,12 @@ pub fn apply_cron_defaults(spec: &mut ServiceSpec) {
     }
 }
 
-pub(super) fn change(state: &State, name: &str, action: &CronAction, now: WallTime) -> AdmissionResult {
+pub(super) fn apply_action(state: &State, name: &str, action: &CronAction, now: WallTime) -> AdmissionResult {
     let name = QualifiedName::normalize(name);
     let existing = find_cron_job(state, name);
     // The control loop would schedule it too, but only after the client has its response.
     let schedule_from_now = |job: CronJob| {
-        let anchor = job.anchor(now);
+        let anchor = job.interval_start(now);
         let next = schedule::next_after(&job.spec.schedule, anchor, now);
         CronJob { next: None, ..job }.advance(anchor, next, 0)
     };
@@ -118,7 +119,7 @@ pub(super) fn put(
     networks: &[String],
     declaration: Option<Declaration>,
 ) -> AdmissionResult {
-    has_level(state, level::CRON_JOBS)?;
+    require_feature_level(state, level::CRON_JOBS)?;
     let mut job = ServiceSpec { name: QualifiedName::normalize(&job.name).to_owned(), ..job.clone() };
     if !job.mode.is_job() {
         apply_cron_defaults(&mut job);
@@ -132,8 +133,8 @@ pub(super) fn put(
     let old = state.cron_job(&job.name);
     let before = old.map(|old| &old.job);
     let job = service::complete_spec(state, &job, networks, before)?;
-    names::check(state, &job, before)?;
-    dependencies::check(state, &job, before)?;
+    names::check_dns_names(state, &job, before)?;
+    dependencies::check_added(state, &job, before)?;
     if old.is_some_and(|old| (&old.spec, &old.job, &old.declaration) == (spec, &job, &declaration)) {
         return Ok((Vec::new(), RequestResult::Done));
     }
@@ -186,10 +187,10 @@ pub(crate) fn queue_run(
 
 /// Checks that no other service has taken the names of a queued run.
 pub(crate) fn check_run(state: &State, job: &CronJob, run: &CronRun) -> Result<(), Rejection> {
-    if is_taken(state, &run.name) {
+    if is_name_taken(state, &run.name) {
         return Err(Rejection::AlreadyExists(format!("the name {} is taken", run.name)));
     }
-    names::check(state, &job.run_spec(run), None)
+    names::check_dns_names(state, &job.run_spec(run), None)
 }
 
 pub(super) fn name_taken(name: &str) -> Rejection {
@@ -209,10 +210,10 @@ fn run_name(state: &State, job: &CronJob, at: WallTime, manual: bool) -> Option<
     let base = precise.unwrap_or_else(|| format_name("%Y%m%d-%H%M"));
     let mut candidates =
         std::iter::once(base.clone()).chain(('b'..='z').map(|letter| format!("{base}{letter}")));
-    candidates.find(|name| !is_taken(state, name) && job.history.iter().all(|run| run.name != *name))
+    candidates.find(|name| !is_name_taken(state, name) && job.history.iter().all(|run| run.name != *name))
 }
 
-fn is_taken(state: &State, name: &str) -> bool {
+fn is_name_taken(state: &State, name: &str) -> bool {
     state.service_by_name(name).is_some() || state.cron_job(name).is_some()
 }
 
@@ -222,8 +223,8 @@ fn check_spec(spec: &CronSpec, now: WallTime) -> Result<(), Rejection> {
     }
     schedule::validate(&spec.schedule, now).map_err(|error| Rejection::Invalid(error.to_string()))?;
     for (option, count) in [("keep-successful", spec.keep_successful), ("keep-failed", spec.keep_failed)] {
-        if count > KEEP_MAX {
-            return invalid(format!("{option}: {count} exceeds the maximum of {KEEP_MAX}"));
+        if count > RETAINED_RUNS_MAX {
+            return invalid(format!("{option}: {count} exceeds the maximum of {RETAINED_RUNS_MAX}"));
         }
     }
     if spec.spread > SPREAD_MAX {

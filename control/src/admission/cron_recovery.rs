@@ -15,7 +15,7 @@ pub(super) fn after_restore(state: &State, now: WallTime) -> Vec<Change> {
         for run in job.active_runs() {
             changes.extend(job.end_run(state, run, (CronRunState::Failed, reason.into()), now));
         }
-        changes.extend(skip_due_times(job, now));
+        changes.extend(record_missed_runs(job, now));
     }
     changes
 }
@@ -30,7 +30,7 @@ pub fn after_quorum_loss(state: &State, now: WallTime) -> Vec<Change> {
         for run in job.active_runs().filter(|run| !has_started_all_tasks(state, run)) {
             changes.extend(job.end_run(state, run, (CronRunState::Failed, reason.into()), now));
         }
-        changes.extend(skip_due_times(job, now));
+        changes.extend(record_missed_runs(job, now));
     }
     changes
 }
@@ -39,11 +39,11 @@ pub fn after_quorum_loss(state: &State, now: WallTime) -> Vec<Change> {
 pub fn missed_since_backup(backup: &State, now: WallTime) -> Vec<String> {
     let describe = |job: &Arc<CronJob>| {
         let (due, first) = (job.due(now)?, job.next?);
-        let action = match catches_up(job, due.latest, now) {
+        let action = match should_catch_up(job, due.latest, now) {
             true => "it runs now, because the latest time is within its catch-up window",
             false => "it waits for its next time",
         };
-        Some(format!("cron job {} {}; {action}", job.name, describe_times(job, due.earlier + 1, first)))
+        Some(format!("cron job {} {}; {action}", job.name, describe_missed_runs(job, due.earlier + 1, first)))
     };
     backup.cron_jobs().filter_map(describe).collect()
 }
@@ -55,24 +55,24 @@ fn has_started_all_tasks(state: &State, run: &CronRun) -> bool {
     })
 }
 
-fn catches_up(job: &CronJob, at: WallTime, now: WallTime) -> bool {
+fn should_catch_up(job: &CronJob, at: WallTime, now: WallTime) -> bool {
     !job.spec.at_most_once && job.may_start(at, now)
 }
 
 /// Records the due times as missed, except one that the control loop may still start.
-fn skip_due_times(job: &CronJob, now: WallTime) -> Vec<Change> {
+fn record_missed_runs(job: &CronJob, now: WallTime) -> Vec<Change> {
     let Some((due, first)) = job.due(now).zip(job.next) else { return Vec::new() };
-    let (count, next) = match catches_up(job, due.latest, now) {
+    let (count, next) = match should_catch_up(job, due.latest, now) {
         true if due.earlier == 0 => return Vec::new(),
         true => (due.earlier, Some(due.latest)),
         false => (due.earlier + 1, due.next),
     };
-    let message = describe_times(job, count, first);
+    let message = describe_missed_runs(job, count, first);
     let entry = CronRun { message, finished_at: Some(now), ..CronRun::new(first, CronRunState::Missed) };
     vec![job.advance(job.created_at, next, count), job.record(None, entry)]
 }
 
-fn describe_times(job: &CronJob, count: u64, first: WallTime) -> String {
+fn describe_missed_runs(job: &CronJob, count: u64, first: WallTime) -> String {
     let times = if count == 1 { "at".to_owned() } else { format!("{count} times since") };
     let first = format_in_zone(&job.spec.schedule, first, "%Y-%m-%d %H:%M:%S %Z");
     format!("was due {times} {first}, and may have run before the cluster was recovered")

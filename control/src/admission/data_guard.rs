@@ -25,7 +25,7 @@ pub enum DataPolicy {
 }
 
 /// Returns the additional changes needed to apply the data policy to `changes`.
-pub(super) fn check(
+pub(super) fn apply_data_policy(
     state: &State,
     changes: &[Change],
     policy: DataPolicy,
@@ -83,7 +83,7 @@ fn check_node_removal(state: &State, id: NodeId, policy: DataPolicy) -> Result<V
         )));
     }
     let index = VolumeIndex::new(state);
-    let node_volumes = state.cluster_volumes().filter(|volume| volume.single_home() == Some(id));
+    let node_volumes = state.cluster_volumes().filter(|volume| volume.single_scope_home_node() == Some(id));
     let changes = node_volumes.map(|volume| {
         let (volume, mut users) = (Volume::clone(volume), index.users(&volume.name).peekable());
         let is_used = users.peek().is_some();
@@ -121,8 +121,9 @@ fn check_services(
     for unit in index.slots.iter().filter(|unit| services.contains(&unit.service.id) && unit.is_active()) {
         let previous =
             previous_index.slots.iter().find(|it| (it.service.id, it.slot) == (unit.service.id, unit.slot));
-        if let Some(reason) = displaced_claim(after, &index, unit)
-            && previous.is_none_or(|previous| displaced_claim(before, &previous_index, previous).is_none())
+        if let Some(reason) = volume_claim_conflict(after, &index, unit)
+            && previous
+                .is_none_or(|previous| volume_claim_conflict(before, &previous_index, previous).is_none())
         {
             return Err(Rejection::FailedPrecondition(reason));
         }
@@ -160,12 +161,12 @@ fn check_services(
 
 /// Why a slot from a Kubernetes manifest would move a volume away from another service. In Kubernetes, a pod follows
 /// its claims, so its author does not expect it to interrupt their other users.
-fn displaced_claim(state: &State, index: &VolumeIndex, unit: &VolumeSlot) -> Option<String> {
+fn volume_claim_conflict(state: &State, index: &VolumeIndex, unit: &VolumeSlot) -> Option<String> {
     unit.service.declaration.as_ref().filter(|it| it.origin.starts_with(Manifest::ORIGIN_PREFIX))?;
     let homes = unit.volume_uses.iter().filter(|used| used.in_placement_group && used.kind.is_managed());
-    let homes = Vec::from_iter(
-        homes.filter_map(|used| Some((&used.name, state.node(state.volume(&used.name)?.single_home()?)?))),
-    );
+    let homes = Vec::from_iter(homes.filter_map(|used| {
+        Some((&used.name, state.node(state.volume(&used.name)?.single_scope_home_node()?)?))
+    }));
     homes.iter().find_map(|(volume, home)| {
         let reason = match homes.iter().find(|(_, other)| other.id != home.id) {
             Some((second, other)) => format!("also needs volume {second} on {}", other.hostname),

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 const FIELD_NAME: &str = "depends-on";
 
 /// Checks the dependencies that `spec` adds compared with the previous spec, `before`.
-pub(super) fn check(
+pub(super) fn check_added(
     state: &State,
     spec: &ServiceSpec,
     before: Option<&ServiceSpec>,
@@ -31,9 +31,12 @@ pub(super) fn check(
         false => state.service_by_name(name).map(|service| &service.spec.depends_on),
     };
     // A new service can be part of a cycle only if an existing service already depends on its name.
-    let is_named = || state.services().any(|other| other.spec.depends_on.contains_key(&spec.name));
-    let cycle =
-        if added.is_empty() || !is_named() { None } else { find_cycle_through(&spec.name, dependencies_of) };
+    let has_dependents = || state.services().any(|other| other.spec.depends_on.contains_key(&spec.name));
+    let cycle = if added.is_empty() || !has_dependents() {
+        None
+    } else {
+        find_cycle_through(&spec.name, dependencies_of)
+    };
     cycle.map_or(Ok(()), reject_cycle)
 }
 

@@ -11,7 +11,7 @@ const FILES_MAX: usize = 256;
 /// All permission bits.
 const MODE_MAX: u32 = 0o7777;
 
-pub(super) fn check(spec: &ContainerSpec) -> Result<(), Rejection> {
+pub(super) fn check_mounted_files(spec: &ContainerSpec) -> Result<(), Rejection> {
     for (what, count) in [("secrets", spec.options.secrets.len()), ("configs", spec.options.configs.len())] {
         if count > FILES_MAX {
             return invalid(format!("too many {what} in a container (maximum {FILES_MAX})"));
@@ -19,7 +19,7 @@ pub(super) fn check(spec: &ContainerSpec) -> Result<(), Rejection> {
     }
     let mut used_targets: BTreeSet<String> =
         spec.mounts.iter().map(|mount| normalize_path(mount.target())).collect();
-    for target in spec.options.extra_targets() {
+    for target in spec.options.extra_mount_targets() {
         let (path, target_text) = (normalize_path(target), sanitize_for_display(target));
         if !is_path(target) || path.is_empty() {
             return invalid(format!("mount: target `{target_text}` is not an absolute path below /"));
@@ -77,7 +77,7 @@ mod tests {
     fn message(change: impl FnOnce(&mut ContainerSpec)) -> String {
         let mut spec = ContainerSpec::new("demo");
         change(&mut spec);
-        check(&spec).map_or_else(|rejected| rejected.to_string(), |()| "done".into())
+        check_mounted_files(&spec).map_or_else(|rejected| rejected.to_string(), |()| "done".into())
     }
 
     #[test]

@@ -24,7 +24,7 @@ const OPTION_BYTES_MAX: usize = 4_096;
 const PAGE_BYTES_MAX: usize = 256 << 10;
 
 /// Checks the routes that a service claims with `spec`, which replaces `before`.
-pub(super) fn check(
+pub(super) fn check_service_routes(
     state: &State,
     spec: &ServiceSpec,
     before: Option<&ServiceSpec>,
@@ -88,7 +88,7 @@ pub(super) fn check_settings(state: &State, settings: &Settings, before: &Settin
     if settings.http == before.http {
         return Ok(());
     }
-    support::http_options(state)?;
+    support::check_http_options(state)?;
     if [settings.http.response_timeout, settings.http.idle_timeout].into_iter().flatten().any(is_out_of_range)
     {
         return invalid("a timeout must be between 1ms and 8760h");

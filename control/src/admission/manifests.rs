@@ -1,6 +1,6 @@
 //! Stores Kubernetes objects, and keeps them in step with the releases of their stacks.
 
-use super::{AdmissionResult, Rejection, RequestResult, has_level, validate};
+use super::{AdmissionResult, Rejection, RequestResult, require_feature_level, validate};
 use crate::access::{Action, Caller};
 use crate::model::{ALL_NAMESPACES, DeclaredSet, Manifest, TemplateRevision, namespace_of};
 use crate::state::{Change, State};
@@ -15,7 +15,7 @@ pub(super) fn write(
     upserts: &[Manifest],
     remove: &[Manifest],
 ) -> AdmissionResult {
-    has_level(state, level::NAMESPACES)?;
+    require_feature_level(state, level::NAMESPACES)?;
     if !namespace.is_empty() {
         namespaces::find_namespace(state, namespace)?;
     }
@@ -23,7 +23,7 @@ pub(super) fn write(
         manifests.fold([0, 0], |[count, bytes], it| [count + 1, bytes + size(state, it)])
     };
     let used = usage(&mut state.manifests_in(namespace).map(|it| &**it));
-    let freed = usage(&mut upserts.iter().chain(remove).filter_map(|it| current(state, it)));
+    let freed = usage(&mut upserts.iter().chain(remove).filter_map(|it| stored_manifest(state, it)));
     let added = usage(&mut upserts.iter());
     let exceeds = |at: usize, max| added[at] > freed[at] && used[at] + added[at] - freed[at] > max;
     if exceeds(0, OBJECTS_MAX) || exceeds(1, NAMESPACE_BYTES_MAX) {
@@ -49,10 +49,10 @@ pub(super) fn removal(it: &Manifest) -> Change {
 pub(super) fn authorize(state: &State, caller: &Caller, manifest: &Manifest) -> Result<(), Rejection> {
     // Whoever may create a claim may bind a free PersistentVolume to it.
     let is_unbound_form = |old: &Manifest| *old == Manifest { claim: String::new(), ..manifest.clone() };
-    if !manifest.claim.is_empty() && current(state, manifest).is_some_and(is_unbound_form) {
+    if !manifest.claim.is_empty() && stored_manifest(state, manifest).is_some_and(is_unbound_form) {
         return caller.require(Action::WriteStack, namespace_of(&manifest.claim));
     }
-    current(state, manifest).into_iter().chain([manifest]).try_for_each(|it| {
+    stored_manifest(state, manifest).into_iter().chain([manifest]).try_for_each(|it| {
         if it.namespace.is_empty() || ["ResourceQuota", "LimitRange"].contains(&it.kind.as_str()) {
             return caller.require(Action::ManageNamespaces, ALL_NAMESPACES);
         }
@@ -61,7 +61,7 @@ pub(super) fn authorize(state: &State, caller: &Caller, manifest: &Manifest) -> 
 }
 
 /// Whether a stack's objects differ from those of its last release.
-pub(super) fn are_unreleased(state: &State, set: &DeclaredSet) -> bool {
+pub(super) fn has_unreleased_changes(state: &State, set: &DeclaredSet) -> bool {
     let released = state.releases_of(&set.owner).pop().into_iter().flat_map(|it| &it.manifests);
     released
         .map(|it| (&it.json, &it.values))
@@ -76,7 +76,7 @@ pub(super) fn restore(state: &State, owner: &str, released: &[Manifest]) -> Resu
         Vec::from_iter(state.manifests_of(owner).filter(|it| !is_released(it)).map(|it| removal(it)));
     for previous in released {
         let mut new = Manifest { version: 0, deleted_at: None, ..previous.clone() };
-        if let Some(old) = current(state, previous) {
+        if let Some(old) = stored_manifest(state, previous) {
             if old.owner != owner {
                 return Err(Rejection::FailedPrecondition(format!(
                     "{}/{} no longer belongs to {owner}; delete it first",
@@ -103,7 +103,7 @@ pub(super) fn restore(state: &State, owner: &str, released: &[Manifest]) -> Resu
     Ok(changes)
 }
 
-fn current<'a>(state: &'a State, it: &Manifest) -> Option<&'a Manifest> {
+fn stored_manifest<'a>(state: &'a State, it: &Manifest) -> Option<&'a Manifest> {
     state.manifest(&it.namespace, &it.kind, &it.name).map(|it| &**it)
 }
 

@@ -55,7 +55,7 @@ pub use crate::model::{ContentSpec, DeclaredService, DeclaredSet, Joined, Networ
 pub use crate::rejection::Rejection;
 pub(crate) use crate::rejection::no_cluster_error;
 pub use crate::state::RequestResult;
-pub use crate::support::has_level;
+pub use crate::support::require_feature_level;
 pub use alerts::{AlertAction, find_receiver};
 pub use attachment::NetworkRef;
 pub use audit::record_write;
@@ -73,17 +73,17 @@ pub(crate) use network_sharing::{create_default_network, remove_namespace_networ
 pub use node::{JoinRequest, NodeUpdate, SessionRequest};
 pub use offline::EmptyCluster;
 pub(crate) use pending::activate_pending_spec;
-pub use profile::{LOG_BYTES_MIN, LOG_FILES_MAX, log_bytes, log_options};
+pub use profile::{LOG_BYTES_MIN, LOG_FILES_MAX, log_options, parse_log_size};
 pub use restore::{BootstrapNode, RESTORE_INDEX_OFFSET, RestoredCluster, restore, restore_number_offset};
 pub use set::synced::qualified_set;
-pub(crate) use set::synced::{drifted_objects, matches_release, record_unchanged};
+pub(crate) use set::synced::{drifted_objects, matches_release, unchanged_release};
 pub use sync::{SyncAction, find_sync, sync_rollback_targets};
-pub use uploads::introduced as introduced_uploads;
+pub use uploads::new_uploads as introduced_uploads;
 pub use volume::VolumeAction;
 
 pub use set::{
     Done, ObjectOutcome, OwnedObjects, check_older_client, field_names, find_release, limit_created_paths,
-    object_outcomes, objects_by_owner, rollback_warnings, set_warnings,
+    object_outcomes, objects_by_owner, rollback_warnings, stack_warnings,
 };
 
 use crate::ids::{NodeId, PayloadId, RaftId};
@@ -219,10 +219,10 @@ pub fn admit(state: &State, request: &Request, now: Timestamp) -> AdmissionResul
         return batch::admit(state, &crate::access::Caller::root(), None, steps, now);
     }
     let (mut changes, response) = dispatch_request(state, request, request.data_policy(), now)?;
-    changes.extend(strategy::check(state, &changes, now)?);
-    autoscale::check(state, &changes, now)?;
-    let for_data = data_guard::check(state, &changes, request.data_policy(), now)?;
-    changes.extend(for_data);
+    changes.extend(strategy::check_updates(state, &changes, now)?);
+    autoscale::check_policy_conflicts(state, &changes, now)?;
+    let volume_changes = data_guard::apply_data_policy(state, &changes, request.data_policy(), now)?;
+    changes.extend(volume_changes);
     changes.extend(crate::namespaces::check(state, &changes)?);
     changes.extend(sync::record_manual_changes(state, request, &changes, now));
     Ok((changes, response))
@@ -249,11 +249,11 @@ fn dispatch_request(state: &State, request: &Request, policy: DataPolicy, now: T
     match request {
         Request::WithData { request, .. } => dispatch_request(state, request, policy, now),
         Request::ChangeVolume { name, action } => volume::apply_action(state, name, action, now),
-        Request::ChangeBackup { volume, action, now } => backup::change(state, volume, action, *now),
-        Request::ChangeNamespace { name, action } => namespace::change(state, name, action, now),
-        Request::ChangeAlerts(action) => alerts::change(state, action, now),
-        Request::ChangeSync { name, action } => sync::change(state, name, action, now),
-        Request::ChangeCronJob { name, action, now } => cron::change(state, name, action, *now),
+        Request::ChangeBackup { volume, action, now } => backup::apply_action(state, volume, action, *now),
+        Request::ChangeNamespace { name, action } => namespace::apply_action(state, name, action, now),
+        Request::ChangeAlerts(action) => alerts::apply_action(state, action, now),
+        Request::ChangeSync { name, action } => sync::apply_action(state, name, action, now),
+        Request::ChangeCronJob { name, action, now } => cron::apply_action(state, name, action, *now),
         Request::CreateService { spec, networks } => service::create(state, spec, networks, now),
         Request::UpdateService { service, version, spec, networks } => {
             strategy::check_no_canary(&*find_service(state, service)?, spec)?;
@@ -275,7 +275,7 @@ fn dispatch_request(state: &State, request: &Request, policy: DataPolicy, now: T
         Request::Rebalance { services } => rebalance::admit(state, services, now),
         Request::By { author, request } => {
             let (mut changes, response) = dispatch_request(state, request, policy, now)?;
-            author::set(&mut changes, &author::claimed(author));
+            author::set_author(&mut changes, &author::sanitize_claimed_name(author));
             Ok((changes, response))
         }
         Request::RemoveService { service } => service::remove(state, service),
@@ -292,7 +292,7 @@ fn dispatch_request(state: &State, request: &Request, policy: DataPolicy, now: T
         }
         Request::RemoveNetwork { network } => network::remove(state, network),
         Request::ShareNetwork { network, namespace, action } => {
-            network_sharing::change(state, network, namespace, *action)
+            network_sharing::apply_action(state, network, namespace, *action)
         }
         Request::ChangeAccounts(action) => crate::accounts::admit(state, action),
         Request::AddPayload(bytes) => content::add_payload(state, bytes, now),

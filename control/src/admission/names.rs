@@ -26,7 +26,7 @@ struct DiscoveryName<'a> {
 }
 
 /// Checks the names that a service claims with `spec`, which replaces `before`.
-pub(super) fn check(
+pub(super) fn check_dns_names(
     state: &State,
     spec: &ServiceSpec,
     before: Option<&ServiceSpec>,
@@ -71,7 +71,7 @@ pub(super) fn check(
 
 const SRV_RECORDS_MAX: usize = 256;
 
-fn check_pools(spec: &ServiceSpec) -> Result<(), Rejection> {
+fn check_endpoint_pools(spec: &ServiceSpec) -> Result<(), Rejection> {
     let named_endpoints = &spec.endpoint.named;
     for endpoint in named_endpoints.iter().filter(|it| it.role().is_some()) {
         let reason = if matches!(endpoint.kind(), EndpointKind::Cname(_)) {
@@ -102,7 +102,7 @@ fn check_named_endpoints(spec: &ServiceSpec) -> Result<(), Rejection> {
     if named_endpoints.iter().filter_map(|it| it.ports()).flatten().count() > MAPPED_PORTS_MAX {
         return invalid(format!("endpoint: too many mapped ports (maximum {MAPPED_PORTS_MAX} per service)"));
     }
-    check_pools(spec)?;
+    check_endpoint_pools(spec)?;
     let subsets = spec.endpoint.subsets.iter().map(|it| &it.named);
     for endpoints in subsets.chain([named_endpoints]) {
         if endpoints.iter().flat_map(|it| it.srv()).count() > SRV_RECORDS_MAX {

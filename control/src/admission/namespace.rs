@@ -2,8 +2,8 @@
 
 use super::validate::{self, invalid};
 use super::{
-    AdmissionResult, Rejection, RequestResult, create_default_network, has_level, out_of_sequence,
-    remove_namespace_networks,
+    AdmissionResult, Rejection, RequestResult, create_default_network, out_of_sequence,
+    remove_namespace_networks, require_feature_level,
 };
 use crate::host_access::HostAccess;
 use crate::model::{
@@ -22,10 +22,15 @@ const NAMESPACES_MAX: usize = 1_000;
 const HOSTS_MAX: usize = 1_000;
 const PRIORITY_MAX: u32 = 1_000;
 /// The number of objects that an error names.
-const LISTED_MAX: usize = 5;
+const LISTED_OBJECTS_MAX: usize = 5;
 
-pub(super) fn change(state: &State, name: &str, action: &NamespaceAction, now: Timestamp) -> AdmissionResult {
-    has_level(state, level::NAMESPACES)?;
+pub(super) fn apply_action(
+    state: &State,
+    name: &str,
+    action: &NamespaceAction,
+    now: Timestamp,
+) -> AdmissionResult {
+    require_feature_level(state, level::NAMESPACES)?;
     let changes = match action {
         NamespaceAction::Create(settings) => {
             check_new_name(state, name)?;
@@ -153,10 +158,10 @@ fn check_empty(state: &State, name: &str, verb: &str) -> Result<(), Rejection> {
     );
     let suffix = match objects.len() {
         0 => return Ok(()),
-        1..=LISTED_MAX => String::new(),
-        count => format!(" and {} more", count - LISTED_MAX),
+        1..=LISTED_OBJECTS_MAX => String::new(),
+        count => format!(" and {} more", count - LISTED_OBJECTS_MAX),
     };
-    let object_list = Vec::from_iter(objects.into_iter().take(LISTED_MAX)).join(", ");
+    let object_list = Vec::from_iter(objects.into_iter().take(LISTED_OBJECTS_MAX)).join(", ");
     Err(Rejection::FailedPrecondition(format!(
         "namespace {name} {verb} {object_list}{suffix}; remove them first"
     )))

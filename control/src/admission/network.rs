@@ -32,7 +32,7 @@ pub(super) fn allocate(state: &State, spec: &NetworkSpec, now: Timestamp) -> Adm
         support::check_network_policies(state)?;
     }
     if spec.ip_range.is_some() {
-        support::has_level(state, level::COMPOSE)?;
+        support::require_feature_level(state, level::COMPOSE)?;
     }
     if let Some(other) = state.network_by_name(&spec.name) {
         let (name, id) = (&spec.name, other.id);
@@ -156,7 +156,7 @@ pub(super) fn replace_default(
             "only the default network's subnet can be changed; for {name}, {hint}"
         ));
     }
-    support::has_level(state, level::ADDRESS_POOLS)?;
+    support::require_feature_level(state, level::ADDRESS_POOLS)?;
     let subnet = match subnet {
         Some(subnet) => check_subnet(state, subnet, name)?,
         None => free_default_subnet(OccupiedRanges::from_state(state), &cluster.settings, &network)?,
@@ -194,7 +194,7 @@ pub(super) fn move_default_into_pools(
     {
         return Ok(None);
     }
-    support::has_level(state, level::ADDRESS_POOLS)?;
+    support::require_feature_level(state, level::ADDRESS_POOLS)?;
     let subnet = free_default_subnet(OccupiedRanges::from_state(state), settings, network)?;
     Ok(Some(Change::ReplaceDefaultNetwork(Box::new(replacement_network(state, network, subnet, now)?))))
 }
@@ -230,8 +230,8 @@ fn free_default_subnet(
     occupied.taken.retain(|used| *used != current.subnet);
     let is_routed = |subnet: &Subnet| occupied.routes.iter().any(|route| route.overlaps(*subnet));
     let subnet = match current.name == address_pools::DEFAULT_NETWORK {
-        true => occupied.for_default_network(settings),
-        false => occupied.for_namespace(settings),
+        true => occupied.subnet_for_default_network(settings),
+        false => occupied.subnet_for_namespace(settings),
     };
     subnet.filter(|subnet| !is_routed(subnet)).ok_or_else(|| {
         Rejection::FailedPrecondition(

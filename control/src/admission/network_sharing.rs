@@ -35,7 +35,7 @@ impl ShareAction {
     ///
     /// # Errors
     /// If the caller knows no such network.
-    pub fn consent_of(
+    pub fn permitted_for(
         state: &State,
         caller: &Caller,
         network: &str,
@@ -68,7 +68,12 @@ impl ShareAction {
     }
 }
 
-pub(super) fn change(state: &State, text: &str, namespace: &str, action: ShareAction) -> AdmissionResult {
+pub(super) fn apply_action(
+    state: &State,
+    text: &str,
+    namespace: &str,
+    action: ShareAction,
+) -> AdmissionResult {
     let before = find_network(state, text)?;
     let (name, owner) = (&before.name, namespace_of(&before.name));
     if !state.has_namespace(namespace) {
@@ -77,7 +82,7 @@ pub(super) fn change(state: &State, text: &str, namespace: &str, action: ShareAc
     if owner == namespace {
         return invalid(format!("network {name} belongs to namespace {namespace}; name another namespace"));
     }
-    let mut network = without(&before, namespace);
+    let mut network = unshared_from(&before, namespace);
     match action {
         ShareAction::Unshare if state.is_network_used_by(before.id, namespace) => {
             return Err(Rejection::FailedPrecondition(format!(
@@ -86,7 +91,7 @@ pub(super) fn change(state: &State, text: &str, namespace: &str, action: ShareAc
             )));
         }
         ShareAction::Unshare => {}
-        ShareAction::Accept if !is_offered(&before, namespace) => {
+        ShareAction::Accept if !is_offered_or_shared(&before, namespace) => {
             return Err(Rejection::FailedPrecondition(format!(
                 "network {name} is not offered to namespace {namespace}; an admin of namespace {owner} must run \
                  `rswarm network share {owner}/{} {namespace}` first",
@@ -114,7 +119,7 @@ pub(crate) fn create_default_network(
     now: Timestamp,
 ) -> Result<Vec<Change>, Rejection> {
     let cluster = state.cluster().ok_or_else(no_cluster_error)?;
-    let subnet = OccupiedRanges::from_state(state).for_namespace(&cluster.settings);
+    let subnet = OccupiedRanges::from_state(state).subnet_for_namespace(&cluster.settings);
     let spec =
         NetworkSpec { attachable: true, subnet, ..NetworkSpec::new(qualify(namespace, DEFAULT_NETWORK)) };
     Ok(network::allocate(state, &spec, now)?.0)
@@ -122,10 +127,10 @@ pub(crate) fn create_default_network(
 
 /// The changes that remove a namespace's default network, and its access to the networks of others.
 pub(crate) fn remove_namespace_networks(state: &State, namespace: &str) -> Result<Vec<Change>, Rejection> {
-    let offered = state.networks().filter(|network| is_offered(network, namespace));
+    let offered = state.networks().filter(|network| is_offered_or_shared(network, namespace));
     let mut changes = Vec::new();
     for network in offered {
-        changes.extend(change(state, &network.name, namespace, ShareAction::Unshare)?.0);
+        changes.extend(apply_action(state, &network.name, namespace, ShareAction::Unshare)?.0);
     }
     if let Some(network) = state.network_by_name(&qualify(namespace, DEFAULT_NETWORK)) {
         changes.push(network::remove_unused(state, network)?);
@@ -137,7 +142,7 @@ pub(crate) fn remove_namespace_networks(state: &State, namespace: &str) -> Resul
 fn find_owner(state: &State, caller: &Caller, text: &str, guest: &str) -> Result<String, Rejection> {
     let is_known = |network: &&Network| {
         caller.role_in(namespace_of(&network.name)).is_some()
-            || is_offered(network, guest) && caller.role_in(guest).is_some()
+            || is_offered_or_shared(network, guest) && caller.role_in(guest).is_some()
     };
     let id = find_network_id(&Vec::from_iter(state.networks().map(AsRef::as_ref).filter(is_known)), text)?;
     // The request applies to the network that `text` names among all.
@@ -147,11 +152,11 @@ fn find_owner(state: &State, caller: &Caller, text: &str, guest: &str) -> Result
     }
 }
 
-fn is_offered(network: &Network, namespace: &str) -> bool {
+fn is_offered_or_shared(network: &Network, namespace: &str) -> bool {
     network.offered_to.contains(namespace) || network.shared_with.contains(namespace)
 }
 
-fn without(network: &Network, namespace: &str) -> Network {
+fn unshared_from(network: &Network, namespace: &str) -> Network {
     let mut network = network.clone();
     network.offered_to.remove(namespace);
     network.shared_with.remove(namespace);

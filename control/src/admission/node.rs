@@ -70,12 +70,12 @@ const TAINTS_MAX: usize = 64;
 pub(super) fn join(state: &State, join: &JoinRequest, now: Timestamp) -> AdmissionResult {
     let role = verify_join_token(state, join)?;
     if role == Role::Manager {
-        support::check(state, &join.hostname, &join.description)?;
+        support::check_manager_version(state, &join.hostname, &join.description)?;
     }
-    root_ca::check(state, &join.hostname, &join.description)?;
+    root_ca::check_joining_node(state, &join.hostname, &join.description)?;
     let moved = network::relocate_default_network(state, &join.addr, &join.description, now);
     let replaced = moved.as_ref().and(state.cluster()).map(|cluster| cluster.default_network);
-    check_outside_networks(state, &join.addr, replaced)?;
+    check_addr_outside_networks(state, &join.addr, replaced)?;
     let number = state.next_number() + u64::from(moved.is_some());
     let id = NodeId::mint(state.id_seed(), number);
     let node = build(id, number, role, join, now)?;
@@ -140,10 +140,10 @@ pub(super) fn open_session(state: &State, session: &SessionRequest) -> Admission
     check_addr(&session.addr)?;
     // Check only a changed address: a node can keep its existing address even if it is inside a container network.
     if node.addr != session.addr {
-        check_outside_networks(state, &session.addr, None)?;
+        check_addr_outside_networks(state, &session.addr, None)?;
     }
     if node.role == Role::Manager {
-        support::check(state, &session.hostname, &session.description)?;
+        support::check_manager_version(state, &session.hostname, &session.description)?;
     }
     let epoch = node.session + 1;
     let (hostname, addr) = (session.hostname.clone(), session.addr.clone());
@@ -189,7 +189,7 @@ pub(super) fn update(state: &State, update: &NodeUpdate) -> AdmissionResult {
     let role = update.role.unwrap_or(node.role);
     let availability = update.availability.unwrap_or(node.availability);
     if role == Role::Worker {
-        check_managers(state, &node, "demote")?;
+        check_not_last_manager(state, &node, "demote")?;
     }
     if role == Role::Manager && node.role == Role::Worker && node.status == NodeStatus::Left {
         let name = &node.hostname;
@@ -198,7 +198,7 @@ pub(super) fn update(state: &State, update: &NodeUpdate) -> AdmissionResult {
         )));
     }
     if role == Role::Manager && node.role == Role::Worker {
-        support::check(state, &node.hostname, &node.description)?;
+        support::check_manager_version(state, &node.hostname, &node.description)?;
     }
     let response = RequestResult::Node(node.id);
     if role == node.role
@@ -234,7 +234,7 @@ pub(super) fn remove(state: &State, text: &str, force: bool) -> AdmissionResult 
     let node = find_node(state, text)?;
     let name = &node.hostname;
     if node.role == Role::Manager {
-        check_managers(state, &node, "remove")?;
+        check_not_last_manager(state, &node, "remove")?;
         if !force {
             return Err(Rejection::FailedPrecondition(format!(
                 "node {name} is a manager; demote it first with `rswarm node demote {name}`, or use --force"
@@ -262,7 +262,7 @@ pub(super) fn leave(state: &State, id: NodeId, force: bool) -> AdmissionResult {
     let Some(node) = state.node(id) else { return Ok((Vec::new(), RequestResult::Done)) };
     let mut changes = Vec::new();
     if node.role == Role::Manager {
-        check_managers(state, node, "remove")?;
+        check_not_last_manager(state, node, "remove")?;
         if !force {
             return Err(Rejection::FailedPrecondition(format!(
                 "this node is one of {} managers, which store the cluster's state; demote it first with \
@@ -300,7 +300,7 @@ pub(super) fn reassign_raft_id(state: &State, id: NodeId, lost: Option<RaftId>) 
 }
 
 /// Rejects removing or demoting the last manager, since the cluster's state would be lost.
-fn check_managers(state: &State, node: &Node, what: &str) -> Result<(), Rejection> {
+fn check_not_last_manager(state: &State, node: &Node, what: &str) -> Result<(), Rejection> {
     if node.raft.is_some() && state.manager_count() == 1 {
         let name = &node.hostname;
         return Err(Rejection::FailedPrecondition(format!(
@@ -335,7 +335,11 @@ fn check_addr(addr: &str) -> Result<(), Rejection> {
 }
 
 /// Rejects a node address inside a container network, because node and container traffic would be misrouted.
-fn check_outside_networks(state: &State, addr: &str, replaced: Option<NetworkId>) -> Result<(), Rejection> {
+fn check_addr_outside_networks(
+    state: &State,
+    addr: &str,
+    replaced: Option<NetworkId>,
+) -> Result<(), Rejection> {
     let Some(host) = allocator::host_subnet(addr) else { return Ok(()) };
     let mut networks = state.networks().filter(|network| Some(network.id) != replaced);
     let Some(network) = networks.find(|network| network.subnet.overlaps(host)) else { return Ok(()) };

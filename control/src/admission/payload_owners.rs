@@ -10,23 +10,27 @@ use crate::time::Timestamp;
 
 /// Adds a payload for a caller that is not a cluster admin. Repeating this adds nothing.
 pub(super) fn add(state: &State, caller: &Caller, bytes: &RedactedBytes, now: Timestamp) -> AdmissionResult {
-    content::add_payload_of(state, uploader(caller), bytes, now)
+    content::add_payload_for_uploader(state, uploader(caller), bytes, now)
 }
 
 /// Checks the payloads that a request stores in secrets, configs and credentials.
-pub(super) fn check(state: &State, caller: &Caller, request: &Request) -> Result<(), Rejection> {
+pub(super) fn check_uploaded_by_caller(
+    state: &State,
+    caller: &Caller,
+    request: &Request,
+) -> Result<(), Rejection> {
     let is_own =
         |id: PayloadId| state.payload(id).is_some_and(|payload| payload.uploader == uploader(caller));
-    let are_own = match request {
+    let owns_all_payloads = match request {
         Request::By { request, .. } | Request::WithData { request, .. } => {
-            return check(state, caller, request);
+            return check_uploaded_by_caller(state, caller, request);
         }
         Request::CreateContent(spec) => is_own(spec.payload),
         Request::UpdateContent { payload, .. } => payload.is_none_or(is_own),
         Request::ApplySet(set) => set.contents.iter().all(|spec| is_own(spec.payload)),
         _ => true,
     };
-    match are_own || caller.is_cluster_admin() {
+    match owns_all_payloads || caller.is_cluster_admin() {
         true => Ok(()),
         false => Err(Rejection::Conflict(
             "the uploaded data has expired, or is another client's; upload it again".into(),

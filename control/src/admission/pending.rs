@@ -20,17 +20,17 @@ pub(crate) fn activate_pending_spec(
     pending: &PendingSpec,
     now: Timestamp,
 ) -> Result<Vec<Change>, Rejection> {
-    addresses::check(state, &pending.spec)?;
+    addresses::check_static_addresses(state, &pending.spec)?;
     let (mut changes, _) = service::update_spec(state, service, pending.spec.clone())?;
     for change in &mut changes {
         if let Change::UpdateService { author, .. } = change {
             author.clone_from(&pending.author);
         }
     }
-    changes.extend(super::strategy::check(state, &changes, now)?);
+    changes.extend(super::strategy::check_updates(state, &changes, now)?);
     changes.push(set_pending_change(service, &changes, None));
     let policy = if pending.abandons_data { DataPolicy::Abandon } else { DataPolicy::Protect };
-    changes.extend(data_guard::check(state, &changes, policy, now)?);
+    changes.extend(data_guard::apply_data_policy(state, &changes, policy, now)?);
     Ok(changes)
 }
 
@@ -45,9 +45,9 @@ pub(super) fn update_pending_specs(
     {
         // Cancel dependents that wait for this service (a migration) if it is stopped, or replaced after a rollback.
         let is_stopped = spec.mode.replicas() == Some(0);
-        let is_lost =
+        let should_cancel =
             |waiting: &Service| is_stopped || was_rolled_back(old, waiting) && spec.task != old.spec.task;
-        changes.extend(cancel_dependents(state, [old.spec.name.as_str()].into(), is_lost));
+        changes.extend(cancel_dependents(state, [old.spec.name.as_str()].into(), should_cancel));
     }
     let Some(Change::UpdateService { service, spec, .. }) = changes.first() else {
         return (changes, response);

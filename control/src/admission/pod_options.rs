@@ -12,9 +12,9 @@ const HEADER_BYTES_MAX: usize = 4096;
 /// A hook's command must fit in one request to the shim, even if JSON escapes every byte.
 const HOOK_BYTES_MAX: usize = 10 << 10;
 const FIELD_FILE_BYTES_MAX: usize = 256 << 10;
-const GROUP_MAX: u32 = i32::MAX.unsigned_abs();
+const GID_MAX: u32 = i32::MAX.unsigned_abs();
 
-pub(super) fn check(task: &TaskSpec) -> Result<(), Rejection> {
+pub(super) fn check_task_options(task: &TaskSpec) -> Result<(), Rejection> {
     task.containers.iter().try_for_each(check_container)?;
     let mut volumes = BTreeMap::new();
     for mount in task.containers.iter().flat_map(|container| &container.options.scratch) {
@@ -53,7 +53,7 @@ pub(super) fn check_headers(what: &str, headers: &[String]) -> Result<(), Reject
 fn check_container(spec: &ContainerSpec) -> Result<(), Rejection> {
     let options = &spec.options;
     for (field_name, count) in [
-        ("scratch volumes, content directories and field files", options.extra_targets().count()),
+        ("scratch volumes, content directories and field files", options.extra_mount_targets().count()),
         ("created bind sources", options.created_sources.len()),
         ("subpaths", options.subpaths.len()),
         ("field variables", options.field_env.len()),
@@ -82,8 +82,8 @@ fn check_container(spec: &ContainerSpec) -> Result<(), Rejection> {
     if options.ready_delay > *PROBE_DURATION_RANGE.end() {
         return invalid("readiness delay: must not exceed 24 h");
     }
-    if options.fs_group.max(options.run_as_group) > Some(GROUP_MAX) {
-        return invalid(format!("group IDs must not exceed {GROUP_MAX}"));
+    if options.fs_group.max(options.run_as_group) > Some(GID_MAX) {
+        return invalid(format!("group IDs must not exceed {GID_MAX}"));
     }
     let user = spec.user.as_deref().and_then(|user| user.split(':').next());
     if options.run_as_non_root && matches!(user, Some("0" | "root")) {
@@ -202,7 +202,8 @@ mod tests {
         for (edit, expected) in cases {
             let mut task = TaskSpec { containers: vec![ContainerSpec::new("x")], ..TaskSpec::default() };
             edit(&mut task.containers[0].options);
-            let message = check(&task).map_or_else(|error| error.to_string(), |()| "valid.".into());
+            let message =
+                check_task_options(&task).map_or_else(|error| error.to_string(), |()| "valid.".into());
             assert!(message.contains(expected), "{message}");
             assert_eq!(crate::level::required_by_task(&task), 7, "{expected}");
         }

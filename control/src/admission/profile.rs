@@ -17,7 +17,7 @@ const SHM_BYTES_MIN: u64 = 4096;
 /// Maximum length of a domain name in the kernel, in bytes.
 const DOMAINNAME_MAX: usize = 64;
 
-pub(super) fn check(profile: &RuntimeOptions) -> Result<(), Rejection> {
+pub(super) fn check_container_options(profile: &RuntimeOptions) -> Result<(), Rejection> {
     let RuntimeOptions { groups, hosts, dns, cap_add, cap_drop, sysctls, ulimits, devices, .. } = profile;
     for (field_name, count) in [
         ("groups", groups.len()),
@@ -146,7 +146,7 @@ fn validate_log_driver(log: &LogDriver) -> Result<(), Rejection> {
             ));
         }
         let is_valid = match option.as_str() {
-            "max-size" => log_bytes(value).is_some_and(|bytes| bytes >= LOG_BYTES_MIN),
+            "max-size" => parse_log_size(value).is_some_and(|bytes| bytes >= LOG_BYTES_MIN),
             "max-file" => value.parse::<u32>().is_ok_and(|count| (1..=LOG_FILES_MAX).contains(&count)),
             "compress" => ["true", "false"].contains(&value.as_str()),
             _ => is_token(value),
@@ -178,7 +178,7 @@ pub const LOG_BYTES_MIN: u64 = 64 << 10;
 pub const LOG_FILES_MAX: u32 = 100;
 
 /// Parses `10m`, `100kb`, `1GiB` or a number of bytes.
-pub fn log_bytes(text: &str) -> Option<u64> {
+pub fn parse_log_size(text: &str) -> Option<u64> {
     let lower = text.to_ascii_lowercase();
     let lower = lower.strip_suffix("ib").or(lower.strip_suffix('b')).unwrap_or(&lower);
     let (digits, shift) = match lower.strip_suffix(['k', 'm', 'g']) {
@@ -241,7 +241,7 @@ mod tests {
     fn rejected(change: impl FnOnce(&mut RuntimeOptions)) -> String {
         let mut profile = RuntimeOptions::default();
         change(&mut profile);
-        check(&profile).expect_err("it makes no sense").to_string()
+        check_container_options(&profile).expect_err("it makes no sense").to_string()
     }
 
     #[test]
@@ -280,7 +280,7 @@ mod tests {
             );
         }
         let log = log("local", pair("max-size", "1m"));
-        check(&RuntimeOptions {
+        check_container_options(&RuntimeOptions {
             log,
             devices: vec![device("rwm"), Device::from_cdi_name("nvidia.com/gpu=0")],
             ..RuntimeOptions::default()
@@ -329,11 +329,11 @@ mod tests {
 
     #[test]
     fn sizes_of_logs_have_units() {
-        assert_eq!(log_bytes("10m"), Some(10 << 20));
-        assert_eq!(log_bytes("4K"), Some(4096));
-        assert_eq!(log_bytes("17"), Some(17));
+        assert_eq!(parse_log_size("10m"), Some(10 << 20));
+        assert_eq!(parse_log_size("4K"), Some(4096));
+        assert_eq!(parse_log_size("17"), Some(17));
         for text in ["", "m", "-1", "1t", "99999999999999999999g", "18446744073709551615g"] {
-            assert_eq!(log_bytes(text), None, "{text}");
+            assert_eq!(parse_log_size(text), None, "{text}");
         }
     }
 }

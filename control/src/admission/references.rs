@@ -28,7 +28,7 @@ pub(super) fn no_such_namespace(namespace: &str) -> Rejection {
 }
 
 /// Prefixes a name or ID even in `default`, so that a lookup does not match the IDs of other namespaces.
-pub(super) fn scoped(namespace: &str, reference: &str) -> String {
+pub(super) fn with_namespace_prefix(namespace: &str, reference: &str) -> String {
     let QualifiedName { namespace, local } = QualifiedName::resolve(namespace, reference);
     format!("{namespace}/{local}")
 }
@@ -37,30 +37,30 @@ pub(super) fn scoped(namespace: &str, reference: &str) -> String {
 pub(super) fn qualify_spec(state: &State, spec: &mut ServiceSpec) -> Result<(), Rejection> {
     spec.name = stored_name(state, &spec.name)?;
     let namespace = namespace_of(&spec.name);
-    spec.depends_on = confine_keys(namespace, "service", take(&mut spec.depends_on))?;
-    spec.optional_dependencies = confine_services(namespace, &spec.optional_dependencies)?;
+    spec.depends_on = resolve_map_keys(namespace, "service", take(&mut spec.depends_on))?;
+    spec.optional_dependencies = resolve_service_names(namespace, &spec.optional_dependencies)?;
     // An allow list may name the clients on a shared network.
     for entry in spec.endpoint.allow_lists_mut().flatten() {
         // Elsewhere, `default/web` keeps its prefix, or qualifying it again would name another service.
         entry.from = match namespace {
             DEFAULT_NAMESPACE => resolve(namespace, &entry.from),
-            _ => scoped(namespace, &entry.from),
+            _ => with_namespace_prefix(namespace, &entry.from),
         };
     }
     let task = Arc::make_mut(&mut spec.task);
     for rule in &mut task.placement.affinities {
-        rule.service = local_name(&confine(namespace, "service", &rule.service)?).to_owned();
+        rule.service = local_name(&resolve_in_namespace(namespace, "service", &rule.service)?).to_owned();
     }
     let mut own_payloads = None;
     for container in &mut task.containers {
         for mount in &mut container.mounts {
             if let Mount::Volume { source, .. } = mount {
-                *source = confine(namespace, "volume", source)?;
+                *source = resolve_in_namespace(namespace, "volume", source)?;
             }
         }
         // IDs can be guessed. Those of other namespaces are treated like those of removed objects.
         for (kind, file) in container.options.content_files_mut() {
-            file.name = confine(namespace, kind.word(), &file.name)?;
+            file.name = resolve_in_namespace(namespace, kind.word(), &file.name)?;
             if state.content(file.content).is_some_and(|content| namespace_of(&content.name) != namespace) {
                 let id: ContentId = take(&mut file.content);
                 if file.name.is_empty() {
@@ -91,8 +91,12 @@ pub(super) fn check_networks(state: &State, spec: &ServiceSpec) -> Result<(), Re
 /// Qualifies the references of a volume's backup policy.
 pub(super) fn qualify_backup(volume: &str, spec: &BackupSpec) -> Result<BackupSpec, Rejection> {
     let namespace = namespace_of(volume);
-    let credentials = confine(namespace, "secret", &spec.credentials)?;
-    Ok(BackupSpec { credentials, service: confine(namespace, "service", &spec.service)?, ..spec.clone() })
+    let credentials = resolve_in_namespace(namespace, "secret", &spec.credentials)?;
+    Ok(BackupSpec {
+        credentials,
+        service: resolve_in_namespace(namespace, "service", &spec.service)?,
+        ..spec.clone()
+    })
 }
 
 /// Puts all objects of a set into the namespace of its owner.
@@ -100,21 +104,21 @@ pub(super) fn qualify_set(state: &State, set: &DeclaredSet) -> Result<DeclaredSe
     let namespace = namespace_of(&set.owner);
     let mut set = DeclaredSet { owner: stored_name(state, &set.owner)?, ..set.clone() };
     for network in &mut set.networks {
-        network.name = confine(namespace, "network", &network.name)?;
+        network.name = resolve_in_namespace(namespace, "network", &network.name)?;
     }
     for content in &mut set.contents {
-        content.name = confine(namespace, content.kind.word(), &content.name)?;
+        content.name = resolve_in_namespace(namespace, content.kind.word(), &content.name)?;
     }
     for service in &mut set.services {
-        service.spec.name = confine(namespace, "service", &service.spec.name)?;
+        service.spec.name = resolve_in_namespace(namespace, "service", &service.spec.name)?;
         let object = format!("service {}", sanitize_for_display(&service.spec.name));
         qualify_spec(state, &mut service.spec).map_err(|error| error.with_object_prefix(&object))?;
     }
-    set.keep = confine_services(namespace, &set.keep)?;
-    set.recreates = confine_services(namespace, &set.recreates)?;
-    set.cron_jobs = confine_keys(namespace, "cron job", set.cron_jobs)?;
-    set.autoscale = confine_keys(namespace, "service", set.autoscale)?;
-    set.backups = confine_keys(namespace, "volume", set.backups)?;
+    set.keep = resolve_service_names(namespace, &set.keep)?;
+    set.recreates = resolve_service_names(namespace, &set.recreates)?;
+    set.cron_jobs = resolve_map_keys(namespace, "cron job", set.cron_jobs)?;
+    set.autoscale = resolve_map_keys(namespace, "service", set.autoscale)?;
+    set.backups = resolve_map_keys(namespace, "volume", set.backups)?;
     for (volume, spec) in &mut set.backups {
         *spec = qualify_backup(volume, spec)?;
     }
@@ -125,11 +129,11 @@ pub(super) fn qualify_set(state: &State, set: &DeclaredSet) -> Result<DeclaredSe
 fn resolve(namespace: &str, reference: &str) -> String {
     match reference.is_empty() || namespace == DEFAULT_NAMESPACE {
         true => QualifiedName::normalize(reference).to_owned(),
-        false => QualifiedName::normalize(&scoped(namespace, reference)).to_owned(),
+        false => QualifiedName::normalize(&with_namespace_prefix(namespace, reference)).to_owned(),
     }
 }
 
-fn confine(namespace: &str, kind: &str, reference: &str) -> Result<String, Rejection> {
+fn resolve_in_namespace(namespace: &str, kind: &str, reference: &str) -> Result<String, Rejection> {
     if QualifiedName::resolve(namespace, reference).namespace == namespace {
         return Ok(resolve(namespace, reference));
     }
@@ -139,25 +143,26 @@ fn confine(namespace: &str, kind: &str, reference: &str) -> Result<String, Rejec
     ))
 }
 
-fn confine_services(namespace: &str, names: &BTreeSet<String>) -> Result<BTreeSet<String>, Rejection> {
-    names.iter().map(|name| confine(namespace, "service", name)).collect()
+fn resolve_service_names(namespace: &str, names: &BTreeSet<String>) -> Result<BTreeSet<String>, Rejection> {
+    names.iter().map(|name| resolve_in_namespace(namespace, "service", name)).collect()
 }
 
-fn confine_keys<T>(
+fn resolve_map_keys<T>(
     namespace: &str,
     kind: &str,
     map: BTreeMap<String, T>,
 ) -> Result<BTreeMap<String, T>, Rejection> {
-    map.into_iter().map(|(name, value)| Ok((confine(namespace, kind, &name)?, value))).collect()
+    map.into_iter().map(|(name, value)| Ok((resolve_in_namespace(namespace, kind, &name)?, value))).collect()
 }
 
 /// The payloads that a namespace's workloads mount, or would after a rollback.
 fn mounted_payloads(state: &State, namespace: &str) -> BTreeSet<PayloadId> {
-    let of_services = state.services().flat_map(|service| {
+    let service_specs = state.services().flat_map(|service| {
         service.previous.iter().map(|revision| &revision.spec).chain([&service.spec, service.desired_spec()])
     });
-    let of_releases = state.releases().flat_map(|release| &release.set.services).map(|service| &service.spec);
-    let specs = of_services.chain(of_releases).chain(state.cron_jobs().map(|cron| &cron.job));
+    let release_specs =
+        state.releases().flat_map(|release| &release.set.services).map(|service| &service.spec);
+    let specs = service_specs.chain(release_specs).chain(state.cron_jobs().map(|cron| &cron.job));
     let tasks = state.tasks().filter(|task| task.is_live()).map(|task| (&task.service_name, &task.spec));
     let task_specs = specs.map(|spec| (&spec.name, &spec.task)).chain(tasks);
     task_specs

@@ -31,9 +31,9 @@ pub(super) fn create(
     if state.cron_job(&spec.name).is_some() {
         return Err(cron::name_taken(&spec.name));
     }
-    names::check(state, &spec, None)?;
-    http::check(state, &spec, None)?;
-    dependencies::check(state, &spec, None)?;
+    names::check_dns_names(state, &spec, None)?;
+    http::check_service_routes(state, &spec, None)?;
+    dependencies::check_added(state, &spec, None)?;
     let number = state.next_number();
     let id = ServiceId::mint(state.id_seed(), number);
     let endpoint = allocate_endpoint(state, id, number, &spec, &Endpoint::default())?;
@@ -91,7 +91,7 @@ pub(super) fn update(
         ));
     }
     let spec = complete_spec(state, spec, networks, Some(&service.spec))?;
-    dependencies::check(state, &spec, Some(&service.spec))?;
+    dependencies::check_added(state, &spec, Some(&service.spec))?;
     update_spec(state, &service, spec)
 }
 
@@ -109,7 +109,7 @@ pub(super) fn scale(state: &State, text: &str, replicas: u32) -> AdmissionResult
     validate::check_service(&spec)?;
     addresses::validate(&spec)?;
     if service.autoscale.is_some() {
-        let change = super::autoscale::manual_count(&service, &[], replicas);
+        let change = super::autoscale::manual_scale_change(&service, &[], replicas);
         return Ok((vec![change], RequestResult::Service(service.id)));
     }
     update_spec(state, &service, spec)
@@ -168,13 +168,13 @@ pub(super) fn pause(state: &State, text: &str, pause: bool) -> AdmissionResult {
     };
     let Some(status) = service.update_status.clone() else { return rejected("being updated") };
     let (now, message) = match (status.state, pause) {
-        _ if service.active_canary().is_some() => return super::strategy::undecided(&service),
+        _ if service.active_canary().is_some() => return super::strategy::reject_during_canary(&service),
         (UpdateState::Updating, true) => (UpdateState::Paused, "update paused by request"),
         (UpdateState::RollbackStarted, true) => (UpdateState::RollbackPaused, "rollback paused by request"),
         (UpdateState::Paused, false) => (UpdateState::Updating, "update in progress"),
         (UpdateState::RollbackPaused, false) => (UpdateState::RollbackStarted, "rollback in progress"),
         (state, true) if state.is_paused() => return Ok((Vec::new(), response)),
-        (state, false) if state.is_moving() => return Ok((Vec::new(), response)),
+        (state, false) if state.is_in_progress() => return Ok((Vec::new(), response)),
         (_, true) => return rejected("being updated"),
         (_, false) => return rejected("in a paused update"),
     };
@@ -195,8 +195,8 @@ pub(super) fn update_spec(state: &State, service: &Service, spec: ServiceSpec) -
         )));
     }
     let response = RequestResult::Service(service.id);
-    names::check(state, &spec, Some(&service.spec))?;
-    http::check(state, &spec, Some(&service.spec))?;
+    names::check_dns_names(state, &spec, Some(&service.spec))?;
+    http::check_service_routes(state, &spec, Some(&service.spec))?;
     let endpoint = allocate_endpoint(state, service.id, service.meta.number, &spec, &service.endpoint)?;
     if spec == service.spec && endpoint == service.endpoint {
         return Ok((Vec::new(), response));
@@ -228,7 +228,7 @@ pub(super) fn complete_spec(
     }
     attachment::attach_named(state, networks, &mut spec)?;
     let task = Arc::make_mut(&mut spec.task);
-    if task.networks.is_empty() && !task.is_on_host() {
+    if task.networks.is_empty() && !task.uses_host_network() {
         let name = sibling(&spec.name, super::DEFAULT_NETWORK);
         let missing = || Rejection::NotFound(format!("no such network: {name}"));
         task.networks.push(state.network_by_name(&name).ok_or_else(missing)?.id);
@@ -238,12 +238,12 @@ pub(super) fn complete_spec(
     content::resolve_files(state, &mut spec)?;
     api_socket::assign_api_sockets(state, &mut spec, before)?;
     crate::namespaces::apply_defaults(state, &mut spec, before);
-    super::strategy::complete(state, &mut spec, before)?;
+    super::strategy::validate_with_defaults(state, &mut spec, before)?;
     validate::check_service(&spec)?;
     addresses::validate(&spec)?;
     support::check_spec_supported(state, &spec, before)?;
     references::check_networks(state, &spec)?;
-    addresses::check(state, &spec)?;
+    addresses::check_static_addresses(state, &spec)?;
     let is_standalone = spec.task.containers.iter().any(|container| container.options.standalone);
     for network in spec.task.networks.iter().filter_map(|id| state.network(*id)) {
         if is_standalone && !network.attachable {

@@ -25,7 +25,7 @@ const FRESH_SLOTS_MAX: usize = 100;
 const SLOT_HOSTNAME: &str = "{{.Service.Name}}-{{.Task.Slot}}";
 
 /// Validates a spec's strategy, and fills in its defaults. `before` is the spec that it replaces.
-pub(super) fn complete(
+pub(super) fn validate_with_defaults(
     state: &State,
     spec: &mut ServiceSpec,
     before: Option<&ServiceSpec>,
@@ -50,7 +50,7 @@ pub(super) fn complete(
     }
     for config in strategy.canary.into_iter().chain(strategy.once.canary) {
         check_config(config)?;
-        check_eligible(spec)?;
+        check_canary_eligible(spec)?;
     }
     if let Some(ordering) = strategy.ordering {
         check_ordering(spec, ordering)?;
@@ -67,7 +67,11 @@ pub(super) fn complete(
 }
 
 /// Checks the service updates among `changes`. Returns the changes that their options add.
-pub(super) fn check(state: &State, changes: &[Change], now: Timestamp) -> Result<Vec<Change>, Rejection> {
+pub(super) fn check_updates(
+    state: &State,
+    changes: &[Change],
+    now: Timestamp,
+) -> Result<Vec<Change>, Rejection> {
     let mut added = Vec::new();
     for change in changes {
         let (id, spec, is_rollback) = match change {
@@ -106,7 +110,7 @@ pub(super) fn skip_canaries(state: &State, changes: &mut [Change], except: &BTre
 /// Rejects `--no-canary` while a canary runs. The new spec builds on the canary's, which would get all traffic untested.
 pub(super) fn check_no_canary(service: &Service, spec: &ServiceSpec) -> Result<(), Rejection> {
     match service.active_canary().is_some() && spec.strategy.is_some_and(|it| it.once.skips_canary) {
-        true => undecided(service),
+        true => reject_during_canary(service),
         false => Ok(()),
     }
 }
@@ -174,7 +178,7 @@ pub(super) fn check_rollback(service: &Service) -> Result<(), Rejection> {
 }
 
 /// The rejection of a request that must wait until the service's canary is decided.
-pub(super) fn undecided<T>(service: &Service) -> Result<T, Rejection> {
+pub(super) fn reject_during_canary<T>(service: &Service) -> Result<T, Rejection> {
     reject(format!(
         "service {0} has a canary\nhelp: end it with `rswarm service promote {0}` or `rswarm service rollback {0}`",
         service.spec.name
@@ -194,12 +198,12 @@ fn check_config(config: CanaryConfig) -> Result<(), Rejection> {
 }
 
 /// Checks that two tasks with this spec can share a slot, and that their traffic can be weighted.
-fn check_eligible(spec: &ServiceSpec) -> Result<(), Rejection> {
+fn check_canary_eligible(spec: &ServiceSpec) -> Result<(), Rejection> {
     let (task, endpoint) = (&spec.task, &spec.endpoint);
     let obstacles = [
         (spec.ordering().is_some(), "it is ordered; use --update-from-slot instead"),
         (task.is_fenced(), "its tasks are fenced, and never run twice"),
-        (task.is_on_host(), "traffic on the host network cannot be weighted"),
+        (task.uses_host_network(), "traffic on the host network cannot be weighted"),
         (!task.addresses.is_empty(), "two tasks cannot share its static address"),
         (endpoint.mode == EndpointMode::Dnsrr, "traffic in the endpoint mode dnsrr cannot be weighted"),
         (
@@ -208,9 +212,12 @@ fn check_eligible(spec: &ServiceSpec) -> Result<(), Rejection> {
         ),
     ];
     if let Some(volume) = writers::persistent_volume(task) {
-        return ineligible(spec, &format!("it writes to volume {volume}, which two revisions cannot share"));
+        return reject_canary(
+            spec,
+            &format!("it writes to volume {volume}, which two revisions cannot share"),
+        );
     }
-    obstacles.iter().find(|(applies, _)| *applies).map_or(Ok(()), |(_, why)| ineligible(spec, why))
+    obstacles.iter().find(|(applies, _)| *applies).map_or(Ok(()), |(_, why)| reject_canary(spec, why))
 }
 
 fn check_ordering(spec: &ServiceSpec, ordering: SlotOrdering) -> Result<(), Rejection> {
@@ -244,14 +251,14 @@ fn check_update(
     if service.next_canary(spec, is_rollback).is_none() {
         return one_time_options
             .canary
-            .map_or(Ok(()), |_| ineligible(spec, "this update has no new task spec to try"));
+            .map_or(Ok(()), |_| reject_canary(spec, "this update has no new task spec to try"));
     }
     if one_time_options.skips_canary {
-        return undecided(service);
+        return reject_during_canary(service);
     }
-    check_eligible(spec).and_then(|()| check_eligible(stable))?;
-    if state.tasks_of(service.id).any(|task| volume_use::has_anonymous(state, task)) {
-        return ineligible(spec, "it writes to an anonymous volume, which two revisions cannot share");
+    check_canary_eligible(spec).and_then(|()| check_canary_eligible(stable))?;
+    if state.tasks_of(service.id).any(|task| volume_use::has_anonymous_volumes(state, task)) {
+        return reject_canary(spec, "it writes to an anonymous volume, which two revisions cannot share");
     }
     let routes = |spec: &ServiceSpec| {
         HttpSource::from_service(
@@ -309,7 +316,7 @@ fn reset_volumes(
     }
     let index = VolumeIndex::new(state);
     let volume_uses =
-        |number| volume_use::slot_uses(state, service, &service.spec.task, Slot::Replica(number));
+        |number| volume_use::slot_volume_uses(state, service, &service.spec.task, Slot::Replica(number));
     let (shared, mut changes) = (volume_uses(added.end), Vec::new());
     for used in added.flat_map(volume_uses).filter(|it| it.is_writable && it.kind.is_managed()) {
         let name = &used.name;
@@ -326,7 +333,7 @@ fn reset_volumes(
     Ok(changes)
 }
 
-fn ineligible(spec: &ServiceSpec, reason: &str) -> Result<(), Rejection> {
+fn reject_canary(spec: &ServiceSpec, reason: &str) -> Result<(), Rejection> {
     reject(format!("service {} cannot have a canary: {reason}", spec.name))
 }
 

@@ -27,7 +27,7 @@ pub(super) fn assign_uploads(state: &State, set: &DeclaredSet, spec: &mut Servic
 }
 
 /// The spec for a rollback, with the conflict policy of the deployment that it undoes.
-fn for_rollback(state: &State, mut spec: ServiceSpec) -> ServiceSpec {
+fn spec_for_rollback(state: &State, mut spec: ServiceSpec) -> ServiceSpec {
     for (volume, upload) in uploads_mut(&mut spec) {
         let undone = newest_upload(state, volume)
             .filter(|newest| !volume.is_empty() && newest.digest != upload.digest);
@@ -50,7 +50,7 @@ pub(super) fn keep_container_files(state: &State, spec: &mut ServiceSpec) {
 /// The apply set for a rollback.
 pub(super) fn rollback_set(state: &State, mut set: DeclaredSet) -> DeclaredSet {
     for service in &mut set.services {
-        service.spec = for_rollback(state, service.spec.clone());
+        service.spec = spec_for_rollback(state, service.spec.clone());
         let template = state.cron_job(&service.spec.name).map(|it| &it.job);
         let present = state.service_by_name(&service.spec.name).map(|it| &it.spec).or(template);
         let present = present.into_iter().flat_map(|spec| spec.task.mounts());
@@ -100,14 +100,16 @@ fn uploads_mut(spec: &mut ServiceSpec) -> impl Iterator<Item = (&str, &mut Uploa
 }
 
 /// The uploads that a request introduces (no service mounts them yet), each with its volume.
-pub fn introduced(state: &State, request: &Request) -> Vec<(String, Upload)> {
-    let of_service = |spec: &ServiceSpec| {
+pub fn new_uploads(state: &State, request: &Request) -> Vec<(String, Upload)> {
+    let new_uploads_in_spec = |spec: &ServiceSpec| {
         let new = spec_uploads(&spec.task).filter(|own| !mounted_uploads(state).any(|other| other == *own));
         new.map(|(volume, upload)| (volume.to_owned(), upload.clone())).collect()
     };
     match request {
-        Request::By { request, .. } | Request::WithData { request, .. } => introduced(state, request),
-        Request::CreateService { spec, .. } | Request::UpdateService { spec, .. } => of_service(spec),
+        Request::By { request, .. } | Request::WithData { request, .. } => new_uploads(state, request),
+        Request::CreateService { spec, .. } | Request::UpdateService { spec, .. } => {
+            new_uploads_in_spec(spec)
+        }
         Request::ApplySet(set) => new_uploads_in_set(state, set),
         Request::RollbackSet { owner, to } => find_release(state, owner, *to)
             .map(|release| new_uploads_in_set(state, &rollback_set(state, release.set.clone())))
@@ -117,7 +119,7 @@ pub fn introduced(state: &State, request: &Request) -> Vec<(String, Upload)> {
             let mut revisions = service.into_iter().flat_map(|service| &service.previous).rev();
             let revision = revisions.find(|revision| to.is_none_or(|to| revision.number == to));
             revision
-                .map(|revision| of_service(&for_rollback(state, revision.spec.clone())))
+                .map(|revision| new_uploads_in_spec(&spec_for_rollback(state, revision.spec.clone())))
                 .unwrap_or_default()
         }
         _ => Vec::new(),
@@ -197,7 +199,7 @@ mod tests {
         assert_eq!((followed(&testbed), retained_digests(&testbed.state).len()), ("3".to_owned(), 3));
 
         let rollback = Request::RollbackSet { owner: "shop".into(), to: None };
-        assert_eq!(introduced(&testbed.state, &rollback).len(), 1);
+        assert_eq!(new_uploads(&testbed.state, &rollback).len(), 1);
         testbed.submit(&rollback).expect("it is admitted");
         assert_eq!(followed(&testbed), "2");
         deploy(&mut testbed, &["worker"], "1");

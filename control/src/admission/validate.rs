@@ -26,7 +26,7 @@ const MEMORY_BYTES_MIN: u64 = 4 << 20;
 const RULES_MAX: usize = 32;
 /// Maximum number of entries in an allow list.
 const SUBSETS_MAX: usize = 128;
-const ALLOW_MAX: usize = Allow::LIST_MAX;
+const ALLOW_ENTRIES_MAX: usize = Allow::LIST_MAX;
 /// Maximum number of aliases of a service on one network.
 const ALIASES_MAX: usize = 32;
 /// Maximum length of a string in a spec, in bytes.
@@ -148,16 +148,18 @@ pub(super) fn labels<'a>(keys: impl Iterator<Item = &'a String>) -> Result<(), R
 }
 
 fn check_task(spec: &TaskSpec) -> Result<(), Rejection> {
-    super::containers::check(spec).map_err(Rejection::Invalid)?;
+    super::containers::check_compatible(spec).map_err(Rejection::Invalid)?;
     for (index, container) in spec.containers.iter().enumerate() {
-        match check_container(container).and_then(|()| check_amounts(spec.container_resources(index))) {
+        match check_container(container)
+            .and_then(|()| check_limits_and_reservations(spec.container_resources(index)))
+        {
             Err(Rejection::Invalid(why)) if index > 0 => {
                 return invalid(format!("container {}: {why}", container.name));
             }
             checked => checked?,
         }
     }
-    super::pod_options::check(spec)?;
+    super::pod_options::check_task_options(spec)?;
     profile::validate_limits(&spec.resources.bounds)?;
     if spec.resources.generic.len() > RULES_MAX {
         return invalid(format!("generic resources: too many kinds (maximum {RULES_MAX})"));
@@ -172,7 +174,7 @@ fn check_task(spec: &TaskSpec) -> Result<(), Rejection> {
     }
 }
 
-fn check_amounts((limits, reserved): (Resources, Resources)) -> Result<(), Rejection> {
+fn check_limits_and_reservations((limits, reserved): (Resources, Resources)) -> Result<(), Rejection> {
     check_resources("limit", limits)?;
     check_resources("reservation", reserved)?;
     let exceeds = |reserved: u64, limit: u64| limit != 0 && reserved > limit;
@@ -280,9 +282,9 @@ fn check_container(spec: &ContainerSpec) -> Result<(), Rejection> {
         ));
     }
     check_health(spec)?;
-    profile::check(&spec.options)?;
+    profile::check_container_options(&spec.options)?;
     check_mounts(&spec.mounts)?;
-    files::check(spec)
+    files::check_mounted_files(spec)
 }
 
 /// Whether this is a valid Docker volume name, or a template, which the node validates after expanding it.
@@ -414,8 +416,8 @@ pub(super) fn probe(probe_name: &str, probe: &Probe) -> Result<(), Rejection> {
 }
 
 fn check_endpoint(spec: &EndpointSpec) -> Result<(), Rejection> {
-    let is_spread = |port: &PortSpec| port.mode == PortMode::Ingress;
-    if spec.mode == EndpointMode::Dnsrr && spec.ports.iter().any(is_spread) {
+    let is_ingress = |port: &PortSpec| port.mode == PortMode::Ingress;
+    if spec.mode == EndpointMode::Dnsrr && spec.ports.iter().any(is_ingress) {
         return invalid(
             "endpoint mode: a port published with mode ingress cannot be used with dnsrr; publish it with mode=host",
         );
@@ -475,8 +477,8 @@ fn check_subsets(spec: &EndpointSpec) -> Result<(), Rejection> {
 }
 
 fn check_allow_list(entries: &[Allow]) -> Result<(), Rejection> {
-    if entries.len() > ALLOW_MAX {
-        return invalid(format!("allow from: too many entries (maximum {ALLOW_MAX})"));
+    if entries.len() > ALLOW_ENTRIES_MAX {
+        return invalid(format!("allow from: too many entries (maximum {ALLOW_ENTRIES_MAX})"));
     }
     let mut seen = BTreeSet::new();
     for entry in entries {

@@ -52,7 +52,7 @@ pub(super) fn apply_action(
     action: &VolumeAction,
     now: Timestamp,
 ) -> AdmissionResult {
-    support::has_level(state, level::VOLUME_OBJECTS)?;
+    support::require_feature_level(state, level::VOLUME_OBJECTS)?;
     let name = QualifiedName::normalize(name);
     let listing = find(state, name)?;
     let volume = listing.volume.as_deref().cloned().unwrap_or_else(|| Volume::new(name, VolumeKind::Named));
@@ -81,7 +81,8 @@ pub(super) fn apply_action(
             vec![Volume { scope, generation, notice, ..volume.into_abandoned(state) }.into_change(true)]
         }
         VolumeAction::Dismiss => {
-            let forgotten = listing.copies.iter().filter(|(node, copy)| listing.is_forgotten(*node, copy));
+            let forgotten =
+                listing.copies.iter().filter(|(node, copy)| listing.is_orphaned_copy(*node, copy));
             let stale =
                 volume.stale.iter().cloned().chain(forgotten.map(|copy| stale_copy(copy, false))).collect();
             vec![Volume { stale, notice: String::new(), failure: String::new(), ..volume }.into_change(false)]
@@ -114,8 +115,9 @@ fn begin_move(
         changes.push(volume.clone().into_change(false));
         transaction.apply(&changes[0]).map_err(|stale| Rejection::Conflict(stale.to_string()))?;
     }
-    let is_there = target.as_ref().is_some_and(|target| volume.single_home() == Some(target.id));
-    if let Some(reason) = moves::immovable_reason(state, &volume).filter(|_| !is_there) {
+    let is_on_target =
+        target.as_ref().is_some_and(|target| volume.single_scope_home_node() == Some(target.id));
+    if let Some(reason) = moves::immovable_reason(state, &volume).filter(|_| !is_on_target) {
         return Err(Rejection::FailedPrecondition(reason));
     }
     let planned = moves::plan_move(&transaction.state, index, &name, target.as_ref(), downtime_max, now);
@@ -150,13 +152,13 @@ fn adopt_copy(
         let volume = Volume { origin: VolumeOrigin::Stored, ..volume };
         return Ok(vec![volume.with_new_home(node.id, copies, now).into_change(true)]);
     }
-    let is_offered = |(on, copy): &&(NodeId, VolumeCopy)| {
+    let is_adoptable = |(on, copy): &&(NodeId, VolumeCopy)| {
         let is_named = generation.is_none_or(|generation| generation == copy.generation);
         *on == node.id && is_named && matches!(copy.location, CopyLocation::Active | CopyLocation::Stale)
     };
-    let offered: Vec<&VolumeCopy> = copies.iter().filter(is_offered).map(|(_, copy)| copy).collect();
+    let offered: Vec<&VolumeCopy> = copies.iter().filter(is_adoptable).map(|(_, copy)| copy).collect();
     let is_current = |copy: &VolumeCopy| {
-        volume.single_home() == Some(node.id)
+        volume.single_scope_home_node() == Some(node.id)
             && copy.generation == volume.generation
             && copy.location == CopyLocation::Active
     };

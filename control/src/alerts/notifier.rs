@@ -1,7 +1,7 @@
 //! Starts, escalates and resolves the alerts of one receiver.
 
 use super::hash;
-use super::observation::{Observation, family, is_wanted, may_recur};
+use super::observation::{Observation, grouping_kind, may_recur, should_notify};
 use super::retry::{Backoff, DeliveryError};
 use crate::model::{AlertEvent, AlertOutbox, AlertReceiver};
 use crate::problems::Kind;
@@ -51,7 +51,7 @@ impl Notifier {
             *self = Self::default();
             return;
         }
-        let changes = differences(state, receiver, observed, now);
+        let changes = alert_transitions(state, receiver, observed, now);
         let outbox = &mut receiver.outbox;
         self.delivered =
             outbox.queue.iter().map(AlertEvent::id).filter(|id| self.delivered.contains(id)).collect();
@@ -114,7 +114,7 @@ fn delay(event: Option<&AlertEvent>) -> Duration {
 }
 
 /// The alerts to start or escalate, worst first, followed by those to resolve, which have no event.
-fn differences(
+fn alert_transitions(
     state: &State,
     receiver: &AlertReceiver,
     observed: &Observation,
@@ -125,18 +125,19 @@ fn differences(
         firing.get(key).is_none_or(|old| new.severity < old.severity || new.count > old.count)
     };
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    firing.values().for_each(|it| *counts.entry(family(&it.kind)).or_default() += 1);
+    firing.values().for_each(|it| *counts.entry(grouping_kind(&it.kind)).or_default() += 1);
     let mut candidates = Vec::from_iter(observed.candidates.iter().filter(|(key, it)| is_worse(key, it)));
     candidates.sort_by_key(|(_, it)| (it.severity, Kind::of(&it.kind)));
 
     let (mut changes, mut total) = (Vec::new(), firing.len());
     let mut overflow: BTreeMap<String, Vec<&AlertEvent>> = BTreeMap::new();
     for (key, event) in candidates {
-        let (kind, is_new) = (family(&event.kind), !firing.contains_key(key));
-        let (count, is_wanted) = (counts.entry(kind).or_default(), is_wanted(state, receiver, event, now));
+        let (kind, is_new) = (grouping_kind(&event.kind), !firing.contains_key(key));
+        let (count, should_notify) =
+            (counts.entry(kind).or_default(), should_notify(state, receiver, event, now));
         if is_new && (*count >= FIRING_PER_KIND_MAX || total >= FIRING_MAX) {
-            overflow.entry(kind.to_owned()).or_default().extend(is_wanted.then_some(event));
-        } else if is_wanted {
+            overflow.entry(kind.to_owned()).or_default().extend(should_notify.then_some(event));
+        } else if should_notify {
             *count += usize::from(is_new);
             total += usize::from(is_new);
             changes.push((key.clone(), Some(event.clone())));

@@ -23,7 +23,7 @@ impl Observation {
         let mut candidates = BTreeMap::new();
         for Problem { severity, kind, subject, since, message, command } in problems {
             let (object_type, object) = subject.object();
-            let key = format!("{} {object_type} {object} {}", family(kind.word()), subject.id());
+            let key = format!("{} {object_type} {object} {}", grouping_kind(kind.word()), subject.id());
             let event = candidates.entry(key).or_insert_with(|| AlertEvent {
                 kind: kind.word().into(),
                 severity,
@@ -56,7 +56,7 @@ fn one_line(text: &str, bytes_max: usize) -> String {
 }
 
 /// An unresponsive node that is marked down escalates its alert, instead of resolving it and starting another.
-pub(super) fn family(kind: &str) -> &str {
+pub(super) fn grouping_kind(kind: &str) -> &str {
     if kind == Kind::NodeSilent.word() { Kind::NodeLost.word() } else { kind }
 }
 
@@ -69,7 +69,12 @@ pub(super) fn may_recur(state: &State, key: &str, event: &AlertEvent, now: Times
 }
 
 /// Whether an alert may start or escalate.
-pub(super) fn is_wanted(state: &State, receiver: &AlertReceiver, event: &AlertEvent, now: Timestamp) -> bool {
+pub(super) fn should_notify(
+    state: &State,
+    receiver: &AlertReceiver,
+    event: &AlertEvent,
+    now: Timestamp,
+) -> bool {
     let is_own_failure = event.object_type == ObjectType::Receiver.word() && event.object == receiver.name;
     event.severity <= receiver.spec.min_severity
         && !is_own_failure
@@ -79,5 +84,5 @@ pub(super) fn is_wanted(state: &State, receiver: &AlertReceiver, event: &AlertEv
 fn matches(silence: &AlertSilence, event: &AlertEvent) -> bool {
     ["", &event.namespace].contains(&silence.namespace.as_str())
         && ["", &event.object].contains(&silence.object.as_str())
-        && ["", &event.kind, family(&event.kind)].contains(&silence.kind.as_str())
+        && ["", &event.kind, grouping_kind(&event.kind)].contains(&silence.kind.as_str())
 }

@@ -35,9 +35,9 @@ pub fn cluster_ip_holder<'a>(state: &'a State, namespace: &str, name: &str) -> O
 }
 
 /// Completes a transaction on `before` so that it changes no cluster IP, and returns the additional changes.
-pub(crate) fn keep(before: &State, transaction: &mut Transaction) -> Result<Vec<Change>, Rejection> {
+pub(crate) fn preserve(before: &State, transaction: &mut Transaction) -> Result<Vec<Change>, Rejection> {
     let (index, mut all_changes) = (before.applied_index() + 1, Vec::new());
-    for cluster_ip in affected(before, &transaction.state) {
+    for cluster_ip in affected_cluster_ips(before, &transaction.state) {
         for change in cluster_ip.restore(&transaction.state).unwrap_or_default() {
             apply(transaction, &change)?;
             all_changes.push(change.with_expected_version(index, Change::THIS_ENTRY).unwrap_or(change));
@@ -46,12 +46,16 @@ pub(crate) fn keep(before: &State, transaction: &mut Transaction) -> Result<Vec<
     Ok(all_changes)
 }
 
-/// Like [`keep`], for changes that have not been applied.
-pub(crate) fn keep_after(state: &State, changes: &mut Vec<Change>, now: Timestamp) -> Result<(), Rejection> {
+/// Like [`preserve`], for changes that have not been applied.
+pub(crate) fn preserve_in_changes(
+    state: &State,
+    changes: &mut Vec<Change>,
+    now: Timestamp,
+) -> Result<(), Rejection> {
     if state.manifests().any(|it| it.kind == "Service") {
         let mut transaction = Transaction::new(state.clone(), state.applied_index() + 1, now);
         changes.iter().try_for_each(|change| apply(&mut transaction, change))?;
-        changes.extend(keep(state, &mut transaction)?);
+        changes.extend(preserve(state, &mut transaction)?);
     }
     Ok(())
 }
@@ -61,7 +65,7 @@ fn apply(transaction: &mut Transaction, change: &Change) -> Result<(), Rejection
 }
 
 /// The cluster IPs in `before` whose names belong to a service that has changed since.
-fn affected<'a>(before: &'a State, after: &State) -> Vec<ClusterIp<'a>> {
+fn affected_cluster_ips<'a>(before: &'a State, after: &State) -> Vec<ClusterIp<'a>> {
     let changed = before.service_map().diff(after.service_map()).map(before_and_after);
     let names =
         BTreeSet::from_iter(changed.flat_map(|(old, new)| old.into_iter().chain(new)).flat_map(|it| {

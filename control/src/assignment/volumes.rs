@@ -33,7 +33,7 @@ impl TaskStorage {
         storage.superseded_uploads = crate::uploads::superseded_volumes(state, task);
         let compose = service.declaration.as_ref().and_then(|declaration| declaration.compose.as_ref());
         for used in
-            volume_use::task_uses(state, task).into_iter().filter(volume_use::VolumeUse::needs_current)
+            volume_use::task_volume_uses(state, task).into_iter().filter(volume_use::VolumeUse::needs_current)
         {
             let is_new = state.volume(&used.name).is_some_and(|volume| {
                 // Create a directory only the first time. If it is missing later, its disk may just be unmounted.
@@ -79,12 +79,12 @@ pub(super) fn assigned_volumes(
     let of_tasks = state
         .tasks_on(node)
         .filter(|task| task.is_live())
-        .flat_map(|task| volume_use::task_uses(state, task));
+        .flat_map(|task| volume_use::task_volume_uses(state, task));
     let volume_names: BTreeSet<String> =
         state.copies_on(node).map(|copy| copy.name).chain(of_tasks.map(|it| it.name)).collect();
     let is_target =
         |volume: &Volume| volume.transfer.as_ref().is_some_and(|transfer| transfer.target == node);
-    let concerns = |volume: &&Arc<Volume>| {
+    let involves_node = |volume: &&Arc<Volume>| {
         volume.kind.is_managed()
             && (volume.home == Some(node) || is_target(volume) || volume_names.contains(&volume.name))
     };
@@ -129,7 +129,7 @@ pub(super) fn assigned_volumes(
             },
         )
     };
-    state.cluster_volumes().filter(concerns).map(assigned).collect()
+    state.cluster_volumes().filter(involves_node).map(assigned).collect()
 }
 
 fn images(

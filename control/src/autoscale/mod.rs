@@ -90,7 +90,7 @@ impl Autoscaler {
         self.wakes.retain(|_, at| (*at..at.after(WAKE_RETRY)).contains(&now));
         let service = state.service(service).filter(|it| it.is_idle() && !self.wakes.contains_key(&it.id))?;
         self.wakes.insert(service.id, now);
-        Some(scale(service, tracker::woken_by(client)))
+        Some(scale(service, tracker::wake_recommendation(client)))
     }
 
     /// A service's latest load, and what limits its count.

@@ -98,7 +98,7 @@ pub(crate) fn route_conflict(state: &State, policy: &AutoscalePolicy, spec: &Ser
             !labels.is_empty() && rswarm_routes::labels::is_enabled(&labels) != Some(false)
         })
     };
-    let has_route = || !spec.task.is_on_host() && (!spec.endpoint.http.is_empty() || has_labels());
+    let has_route = || !spec.task.uses_host_network() && (!spec.endpoint.http.is_empty() || has_labels());
     let reason = if policy.min == 0 && !has_route() {
         "a minimum of 0 requires an HTTP route, because only requests wake a service; add a route, or raise the minimum"
     } else if policy.min == 0 && !spec.endpoint.ports.is_empty() {

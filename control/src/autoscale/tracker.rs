@@ -18,9 +18,9 @@ const STEP_REPLICAS: u32 = 4;
 /// The rise of the error rate, in percentage points, that counts against a step.
 const ERROR_RISE: u32 = 2;
 /// How long a step's error rate is remembered. Growth then resumes, in case overload is the cause of the errors.
-const ERROR_MEMORY: Duration = Duration::from_secs(300);
+const ERROR_HISTORY_TTL: Duration = Duration::from_secs(300);
 /// After a longer time without an evaluation, the history is incomplete.
-const GAP_MAX: Duration = Duration::from_secs(30);
+const EVALUATION_GAP_MAX: Duration = Duration::from_secs(30);
 
 /// What a decision is based on.
 pub(super) struct Inputs<'a> {
@@ -39,7 +39,7 @@ impl<'a> Inputs<'a> {
     }
 
     /// The highest minimum among the active schedules.
-    fn scheduled(&self) -> Option<Recommendation> {
+    fn scheduled_minimum(&self) -> Option<Recommendation> {
         let active = self.autoscale.policy.schedules.iter().filter_map(|text| {
             let (window, min) = parse_schedule(text).ok()?;
             window.contains(self.wall).then_some((min, text))
@@ -68,14 +68,17 @@ impl Tracker {
     pub(super) fn decide(&mut self, inputs: &Inputs<'_>) -> Recommendation {
         let Inputs { state, service, autoscale, now, .. } = *inputs;
         let current = autoscale.replicas;
-        if self.peaks.is_empty() || now.since(self.evaluated_at).max(self.evaluated_at.since(now)) > GAP_MAX {
+        if self.peaks.is_empty()
+            || now.since(self.evaluated_at).max(self.evaluated_at.since(now)) > EVALUATION_GAP_MAX
+        {
             *self = Self { since: now, peaks: [(now, current)].into(), ..Self::default() };
         }
         if let Some(reason) = conflict(state, service) {
             return Recommendation { replicas: current.max(1), reason };
         }
         self.evaluated_at = now;
-        let desired = if current == 0 { while_idle(inputs) } else { self.follow_load(inputs) };
+        let desired =
+            if current == 0 { recommend_while_idle(inputs) } else { self.recommend_from_load(inputs) };
         let manual = autoscale.decisions.last().filter(|it| it.author.is_some());
         if let Some(until) =
             manual.map(|it| it.at.after(autoscale.policy.scale_down_delay)).filter(|it| *it > now)
@@ -83,10 +86,10 @@ impl Tracker {
             let reason = format!("the manual count stays for another {} s", until.since(now).as_secs());
             return Recommendation { replicas: current, reason };
         }
-        inputs.scheduled().filter(|it| it.replicas > desired.replicas).unwrap_or(desired)
+        inputs.scheduled_minimum().filter(|it| it.replicas > desired.replicas).unwrap_or(desired)
     }
 
-    fn follow_load(&mut self, inputs: &Inputs<'_>) -> Recommendation {
+    fn recommend_from_load(&mut self, inputs: &Inputs<'_>) -> Recommendation {
         let Inputs { state, service, autoscale, reports, now, .. } = *inputs;
         let (policy, current) = (&autoscale.policy, autoscale.replicas);
         let tasks =
@@ -159,7 +162,7 @@ impl Tracker {
     /// Whether the last two steps have each raised the error rate, as when tasks overload their database. If not,
     /// records the rate for the step that follows.
     fn growth_raises_errors(&mut self, inputs: &Inputs<'_>, ready: usize) -> bool {
-        self.steps.retain(|(at, _)| inputs.now.since(*at) < ERROR_MEMORY);
+        self.steps.retain(|(at, _)| inputs.now.since(*at) < ERROR_HISTORY_TTL);
         let Some(errors) = metrics::error_percent(inputs.gateways()) else { return false };
         if matches!(self.steps[..], [.., (_, first), (_, second)] if first + ERROR_RISE <= second && second + ERROR_RISE <= errors)
         {
@@ -178,15 +181,15 @@ impl Tracker {
 }
 
 /// The decision to start an idle service.
-pub(super) fn woken_by(client: &str) -> Recommendation {
+pub(super) fn wake_recommendation(client: &str) -> Recommendation {
     let client = if client.is_empty() { "an unknown client".into() } else { sanitize_for_display(client) };
     Recommendation { replicas: 1, reason: format!("woken by a request from {client}") }
 }
 
 /// Reports of open requests also wake a service, in case a gateway's call is lost.
-fn while_idle(inputs: &Inputs<'_>) -> Recommendation {
+fn recommend_while_idle(inputs: &Inputs<'_>) -> Recommendation {
     match inputs.gateways().current.iter().find(|(_, load)| load.open > 0) {
-        Some((_, load)) => woken_by(&load.last_client),
+        Some((_, load)) => wake_recommendation(&load.last_client),
         None => Recommendation { replicas: 0, reason: "no requests".into() },
     }
 }

@@ -100,7 +100,7 @@ pub fn warnings(state: &State, volume: &str, spec: &BackupSpec) -> Vec<String> {
     for text in &spec.destinations {
         let Ok(Destination::Node(name)) = text.parse() else { continue };
         let Ok(node) = destination_node(state, &name) else { continue };
-        if let Err(warning) = check_leaves_node(state, volume, &node) {
+        if let Err(warning) = check_backup_is_off_node(state, volume, &node) {
             warnings.push(warning);
         } else if !volume.is_empty() && !spec.credentials.is_empty() {
             warnings.push(format!(
@@ -125,7 +125,7 @@ pub fn warnings(state: &State, volume: &str, spec: &BackupSpec) -> Vec<String> {
 ///
 /// # Errors
 /// If that node has the volume, or for the cluster, if it is the only manager.
-pub fn check_leaves_node(state: &State, volume: &str, destination: &Node) -> Result<(), String> {
+pub fn check_backup_is_off_node(state: &State, volume: &str, destination: &Node) -> Result<(), String> {
     let host = &destination.hostname;
     let reason = match volume {
         "" if destination.role == Role::Manager && state.manager_count() == 1 => {

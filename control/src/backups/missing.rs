@@ -8,7 +8,7 @@ use crate::volume_use::list;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of snapshots that an error lists.
-const LISTED_MAX: usize = 50;
+const LISTED_SNAPSHOTS_MAX: usize = 50;
 
 /// The snapshot of a cluster whose ID starts with `requested`, or the latest if that is empty or `latest`.
 ///
@@ -40,7 +40,7 @@ pub fn choose_cluster_snapshot<'a>(
         [] => ("no snapshot has that ID", sorted),
         _ => (ambiguity, candidates),
     };
-    let lines = listed.iter().rev().take(LISTED_MAX).map(|snapshot| {
+    let lines = listed.iter().rev().take(LISTED_SNAPSHOTS_MAX).map(|snapshot| {
         format!(
             "{:.8} ({}, cluster {})",
             snapshot.id,
@@ -62,7 +62,7 @@ pub fn missing_volumes(backup: &State) -> Vec<String> {
     for volume in backup.cluster_volumes() {
         if volume.scope == VolumeScope::Shared {
             holders.remove(&volume.name);
-        } else if let Some(home) = volume.single_home().and_then(|home| backup.node(home)) {
+        } else if let Some(home) = volume.single_scope_home_node().and_then(|home| backup.node(home)) {
             holders.insert(&volume.name, vec![&home.hostname]);
         }
     }

@@ -12,7 +12,7 @@ pub(crate) mod source;
 pub mod verify;
 
 pub use credentials::{Credentials, credentials_file};
-pub use destination::{Destination, S3Location, check_leaves_node, destination_node, warnings};
+pub use destination::{Destination, S3Location, check_backup_is_off_node, destination_node, warnings};
 pub use repositories::removal_warning;
 pub use retention::{SnapshotInfo, expired};
 pub use runs::overdue_since;

@@ -8,7 +8,7 @@ use crate::state::State;
 use crate::time::WallTime;
 use crate::volume_use::list;
 
-const VANISHED: &str = "all earlier snapshots have vanished; find out what removed them";
+const SNAPSHOTS_MISSING_MESSAGE: &str = "all earlier snapshots have vanished; find out what removed them";
 
 /// The warning for the removal of a node that holds backups.
 pub fn removal_warning(state: &State, node: NodeId) -> Option<String> {
@@ -35,20 +35,20 @@ pub(super) fn record_snapshot(
     (repository.has_snapshots, repository.is_lost) = (true, false);
     repository.suspected_at.take_if(|at| *at < started_at);
     repository.damage = match (has_vanished, stored.corrupt_packs) {
-        (true, _) => VANISHED.into(),
+        (true, _) => SNAPSHOTS_MISSING_MESSAGE.into(),
         (false, 0) => return None,
         (false, _) => "a backup replaced corrupt data, so earlier snapshots may be incomplete".into(),
     };
     repository.damaged_at = started_at;
     policy.verified.take_if(|it| it.destination == stored.destination && it.error.is_empty());
-    has_vanished.then(|| format!("{}: {VANISHED}", stored.destination))
+    has_vanished.then(|| format!("{}: {SNAPSHOTS_MISSING_MESSAGE}", stored.destination))
 }
 
 /// A pass leaves the repository suspected, because another snapshot may use other packs.
 pub(crate) fn record_verification(policy: &mut BackupPolicy, mut result: BackupVerification) {
     let has_failed = !result.error.is_empty();
     if has_failed {
-        suspect(policy, &result.destination, result.at);
+        mark_possibly_corrupt(policy, &result.destination, result.at);
     }
     if let Some(repository) = entry(policy, &result.destination) {
         result.destination.clone_from(&repository.destination);
@@ -63,7 +63,7 @@ pub(crate) fn record_verification(policy: &mut BackupPolicy, mut result: BackupV
 
 /// Records that a download has found missing or corrupt data.
 pub(crate) fn record_damage(policy: &mut BackupPolicy, destination: &str, now: WallTime) {
-    suspect(policy, destination, now);
+    mark_possibly_corrupt(policy, destination, now);
     if let Some(repository) = entry(policy, destination) {
         (repository.damage, repository.damaged_at) = ("a snapshot had missing or corrupt data".into(), now);
     }
@@ -90,7 +90,7 @@ pub(super) fn record_removed_nodes(state: &State, policy: &mut BackupPolicy) {
 }
 
 /// A destination that the policy does not name may be another name for any of them.
-fn suspect(policy: &mut BackupPolicy, destination: &str, now: WallTime) {
+fn mark_possibly_corrupt(policy: &mut BackupPolicy, destination: &str, now: WallTime) {
     let names = match entry(policy, destination) {
         Some(_) => vec![destination.to_owned()],
         None => policy.spec.destinations.clone(),
@@ -181,6 +181,6 @@ mod tests {
         verify(&mut policy, "node:a", "");
         assert!(store(&mut policy, true, 2).is_some() && policy.verification().is_none());
         assert_eq!(store(&mut policy, false, 3), None);
-        assert_eq!(policy.repositories[0].damage, VANISHED);
+        assert_eq!(policy.repositories[0].damage, SNAPSHOTS_MISSING_MESSAGE);
     }
 }

@@ -166,7 +166,7 @@ pub fn choose_node(state: &State, names: &[String], to: &str) -> Result<(Arc<Nod
 }
 
 /// Whether a reachable node still runs a task on a previous copy of a volume.
-pub fn has_displaced_tasks(state: &State, name: &str) -> bool {
+pub fn has_tasks_on_stale_copy(state: &State, name: &str) -> bool {
     let index = VolumeIndex::new(state);
     let mut tasks = index.users(name).flat_map(|(unit, _)| &unit.tasks);
     tasks.any(|task| {
@@ -176,7 +176,7 @@ pub fn has_displaced_tasks(state: &State, name: &str) -> bool {
 
 /// The nodes that can download a snapshot.
 pub(super) fn capable_nodes(state: &State) -> impl Iterator<Item = &Arc<Node>> {
-    state.nodes().filter(|node| incapability(node).is_none())
+    state.nodes().filter(|node| restore_blocker(node).is_none())
 }
 
 /// The node that `text` names, which must be able to download a snapshot. A lost node may have the same hostname.
@@ -184,13 +184,13 @@ pub(super) fn find_target(state: &State, text: &str) -> Result<Arc<Node>, Reject
     let matching_nodes: Vec<_> =
         state.nodes().filter(|node| node.hostname == text && node.status == NodeStatus::Ready).collect();
     let node = if let [only] = matching_nodes[..] { only.clone() } else { find_node(state, text)? };
-    match incapability(&node) {
+    match restore_blocker(&node) {
         Some(why) => Err(Rejection::FailedPrecondition(format!("node {} {why}", node.hostname))),
         None => Ok(node),
     }
 }
 
-fn incapability(node: &Node) -> Option<&'static str> {
+fn restore_blocker(node: &Node) -> Option<&'static str> {
     if node.status != NodeStatus::Ready {
         return Some("is not ready");
     }
@@ -216,7 +216,7 @@ fn node_with_data<'a>(state: &'a State, index: &VolumeIndex, name: &str) -> Opti
         index.copies(name).iter().filter(|(_, copy)| copy.location == CopyLocation::Active && !copy.empty);
     let mut holders = active.filter_map(|(node, _)| reachable(*node));
     let Some(volume) = state.volume(name) else { return holders.next() };
-    match volume.single_home() {
+    match volume.single_scope_home_node() {
         _ if !volume.notice.is_empty() || volume.state == VolumeState::Lost => None,
         Some(home) if volume.origin == VolumeOrigin::Stored && volume.kind.is_managed() => {
             holders.find(|node| node.id == home)

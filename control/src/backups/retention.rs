@@ -46,7 +46,7 @@ pub fn expired(spec: &BackupSpec, cluster: &str, snapshots: &[SnapshotInfo], now
         (yearly, "%Y", 366 * 24),
     ];
     let mut retained: BTreeSet<usize> = (0..own.len()).take(last.max(1) as usize).collect();
-    let mut reach_hours = GENERATION_HOURS_MIN;
+    let mut retention_hours = GENERATION_HOURS_MIN;
     for (count, format, hours) in periods {
         let mut seen = BTreeSet::new();
         // Like restic, keep the oldest snapshot while a rule has periods to spare.
@@ -55,10 +55,10 @@ pub fn expired(spec: &BackupSpec, cluster: &str, snapshots: &[SnapshotInfo], now
                 || at + 1 == own.len()
         });
         retained.extend(newest.take(count as usize));
-        reach_hours = reach_hours.max(u64::from(count) * hours);
+        retention_hours = retention_hours.max(u64::from(count) * hours);
     }
     // A volume that was emptied has a new generation, whose snapshots must not displace the last one with the data.
-    let (oldest, reach) = (retained.last().copied(), Duration::from_secs(reach_hours * 3600));
+    let (oldest, reach) = (retained.last().copied(), Duration::from_secs(retention_hours * 3600));
     let mut seen = BTreeSet::new();
     let newest = (0..own.len()).filter(|at| seen.insert(own[*at].generation)).take(1 + GENERATIONS_MAX);
     retained.extend(newest.filter(|at| Some(*at) <= oldest || now.since(own[*at].time) <= reach));

@@ -62,7 +62,8 @@ impl Evidence {
 
     /// Judges the canary. Failing does not require a report from every gateway, but passing does.
     pub fn verdict(&self) -> Verdict {
-        let (total, recent) = (worst_excess(&self.total), worst_excess(&self.recent));
+        let (total, recent) =
+            (most_significant_regression(&self.total), most_significant_regression(&self.recent));
         let requests = attempts(&self.total.canary);
         let failed = errors(&self.total.canary);
         match (total, recent) {
@@ -126,7 +127,7 @@ impl std::fmt::Display for Share {
 }
 
 /// The most significant way in which the canary exceeds a limit: its p-value and its description.
-fn worst_excess(Comparison { stable, canary }: &Comparison) -> Option<(f64, String)> {
+fn most_significant_regression(Comparison { stable, canary }: &Comparison) -> Option<(f64, String)> {
     let check = |canary: Share, stable: Share, limit: f64, description: &str| {
         (canary.rate() > limit.max(2.0 * stable.rate())).then(|| {
             let p = match stable.total {
@@ -151,7 +152,7 @@ fn worst_excess(Comparison { stable, canary }: &Comparison) -> Option<(f64, Stri
     let failing = check(errors(canary), errors(stable), ERROR_RATE_MAX, "failed");
     let lagging = threshold_bucket(stable).and_then(|bucket| {
         let description = format!("took longer than {} ms", LATENCY_BOUNDS_MS[bucket]);
-        check(slow(canary, bucket), slow(stable, bucket), SLOW_RATE_MAX, &description)
+        check(slow_share(canary, bucket), slow_share(stable, bucket), SLOW_RATE_MAX, &description)
     });
     failing.into_iter().chain(lagging).min_by(|one, other| one.0.total_cmp(&other.0))
 }
@@ -166,7 +167,7 @@ fn errors(outcomes: &Outcomes) -> Share {
 }
 
 /// The requests beyond a bucket. An earlier abort says nothing about the task.
-fn slow(outcomes: &Outcomes, bucket: usize) -> Share {
+fn slow_share(outcomes: &Outcomes, bucket: usize) -> Share {
     let late_aborts = sum(&outcomes.aborts[bucket + 1..]);
     Share {
         count: sum(&outcomes.responses[bucket + 1..]).saturating_add(late_aborts),

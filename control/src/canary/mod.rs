@@ -68,12 +68,12 @@ pub(crate) fn warnings(state: &State, service: &Service) -> Vec<String> {
 fn decide(state: &State, reports: &LoadReports, service: &Service, now: Timestamp) -> Option<Change> {
     let canary = service.active_canary()?;
     let evidence = evidence(state, reports, service, canary, now);
-    let with_numbers = |reason: String| {
+    let with_statistics = |reason: String| {
         evidence.iter().flat_map(Evidence::describe).fold(reason, |text, line| format!("{text}; {line}"))
     };
     let (ready, desired) = ready_count(state, service, canary);
     let reason = match evidence.as_ref().map(Evidence::verdict) {
-        Some(Verdict::Failed(reason)) => return rollback(service, &with_numbers(reason), None),
+        Some(Verdict::Failed(reason)) => return rollback(service, &with_statistics(reason), None),
         _ if now < canary.due_at()? => return None,
         Some(Verdict::Inconclusive(reason)) => reason,
         _ if ready < desired || ready == 0 => format!("{ready} of its {desired} tasks are ready"),
@@ -84,7 +84,7 @@ fn decide(state: &State, reports: &LoadReports, service: &Service, now: Timestam
     if canary.phase == CanaryPhase::Inconclusive || now < canary.due_at()?.after(grace) {
         return None;
     }
-    let message = format!("canary at {}% is inconclusive: {}", canary.config.weight, with_numbers(reason));
+    let message = format!("canary at {}% is inconclusive: {}", canary.config.weight, with_statistics(reason));
     phase_change(service, CanaryPhase::Inconclusive, message, now)
 }
 

@@ -7,7 +7,7 @@ use crate::state::State;
 use std::cmp::Reverse;
 
 /// The label that marks a solver. Its value is a command on a service, and a provider's name on a secret.
-pub const WRITER_LABEL: &str = "rswarm.dns";
+pub const SOLVER_LABEL: &str = "rswarm.dns";
 /// The label with a solver's comma-separated domains. Without it, the solver handles all domains.
 pub const DOMAINS_LABEL: &str = "rswarm.dns.domains";
 /// The label of a secret that overrides the URL of the provider's API.
@@ -39,14 +39,14 @@ pub fn find_solver(state: &State, host: &str) -> Option<DnsSolver> {
     let host = host.strip_prefix("*.").unwrap_or(host);
     let commands = state.services().filter_map(|service| {
         let labels = &service.spec.labels;
-        let args: Vec<String> = labels.get(WRITER_LABEL)?.split_whitespace().map(str::to_owned).collect();
+        let args: Vec<String> = labels.get(SOLVER_LABEL)?.split_whitespace().map(str::to_owned).collect();
         let match_length = match_length(labels, host).filter(|_| !args.is_empty())?;
         Some((match_length, DnsSolver::Command { service: service.id, words: args }))
     });
     let secrets = state.contents().filter(|content| content.kind == ContentKind::Secret);
     let providers = secrets.filter_map(|secret| {
         let (name, match_length) =
-            (secret.labels.get(WRITER_LABEL)?.clone(), match_length(&secret.labels, host)?);
+            (secret.labels.get(SOLVER_LABEL)?.clone(), match_length(&secret.labels, host)?);
         let (token, server) = (secret.current_version().1.payload, secret.labels.get(SERVER_LABEL).cloned());
         Some((match_length, DnsSolver::Provider { name, token, server }))
     });

@@ -16,7 +16,7 @@ pub use issuer::{
     select_issuer,
 };
 pub use progress::{OrderError, renewal_time};
-pub use renew::{request_renewal, to_renew};
+pub use renew::{hosts_to_renew, request_renewal};
 
 use crate::http;
 use crate::level;
@@ -125,9 +125,7 @@ fn tls_hosts(state: &State, covered: &BTreeSet<String>) -> BTreeSet<String> {
             let is_valid = domain
                 .parse::<Rule>()
                 .is_ok_and(|rule| rule.to_string() == **domain && !domain.contains('/'));
-            is_valid
-                && cluster_reads_domains(state)
-                && (name.is_none() || domain.starts_with(WILDCARD_PREFIX))
+            is_valid && has_label_settings(state) && (name.is_none() || domain.starts_with(WILDCARD_PREFIX))
         };
         domains.filter(is_wanted).cloned().chain(name.clone()).collect::<Vec<_>>()
     });
@@ -170,7 +168,7 @@ fn is_published_with_tls(route: &Route) -> bool {
     route.entry_points.accept(true) && route.router.as_ref().is_none_or(|router| !router.is_held)
 }
 
-fn cluster_reads_domains(state: &State) -> bool {
+fn has_label_settings(state: &State) -> bool {
     state.cluster().is_some_and(|cluster| cluster.settings.http.labels.is_some())
 }
 
@@ -190,10 +188,10 @@ fn is_current(state: &State, record: &HostCertificate) -> bool {
 /// The rate limit, if any, that delays a host's order even though that host has not failed.
 pub fn blocking_rate_limit(state: &State, host: &str, now: Timestamp) -> Option<String> {
     let failures = state.certificates().filter_map(|record| record.failure.as_ref());
-    let closing = failures.filter(|it| it.for_all && it.retry_at > now).max_by_key(|it| it.retry_at);
+    let account_limit = failures.filter(|it| it.for_all && it.retry_at > now).max_by_key(|it| it.retry_at);
     let host_allowed_at =
         state.certificate(host).map(|record| next_allowed_at(&record.ordered, HOST_ORDERS_MAX, DAY));
-    match closing {
+    match account_limit {
         _ if issuer_for_host(state, host) == Some(Issuer::Internal) => None,
         Some(failure) => Some(format!("the CA has paused all orders: {}", failure.message)),
         None if next_order_at(state) > now => {
@@ -312,7 +310,7 @@ fn next_order_at(state: &State) -> Timestamp {
 }
 
 /// Whether the CA is currently rate-limiting all requests.
-pub fn is_closed(state: &State, now: Timestamp) -> bool {
+pub fn is_rate_limited(state: &State, now: Timestamp) -> bool {
     rate_limited_until(state) > now
 }
 
@@ -364,7 +362,7 @@ fn removable_at(record: &HostCertificate) -> Timestamp {
 ///
 /// # Errors
 /// If the directory URL or the email address is invalid, or a manager is too old.
-pub(crate) fn check(state: &State, acme: &Acme) -> Result<(), Rejection> {
+pub(crate) fn check_acme_settings(state: &State, acme: &Acme) -> Result<(), Rejection> {
     if state.feature_level() < level::ACME_CERTIFICATES {
         return Err(Rejection::FailedPrecondition(
             "ACME certificates require all managers to run this version; upgrade the others first".into(),
@@ -377,7 +375,7 @@ pub(crate) fn check(state: &State, acme: &Acme) -> Result<(), Rejection> {
     if !is_address || !is_plain(&acme.email) {
         return Err(Rejection::Invalid(format!("`{}` is not an email address", acme.email)));
     }
-    if !is_url(&acme.server) || !is_plain(&acme.server) {
+    if !is_secure_url(&acme.server) || !is_plain(&acme.server) {
         return Err(Rejection::Invalid(format!(
             "`{}` is not an ACME directory: specify a URL that begins with https://",
             acme.server
@@ -387,7 +385,7 @@ pub(crate) fn check(state: &State, acme: &Acme) -> Result<(), Rejection> {
         return Err(Rejection::Invalid("external account binding needs a key id and a secret".into()));
     }
     if !acme.eab_kid.is_empty() {
-        crate::support::has_level(state, level::HTTP_OPTIONS)?;
+        crate::support::require_feature_level(state, level::HTTP_OPTIONS)?;
         let missing = || Rejection::NotFound(format!("no such secret: {}", acme.eab_secret));
         state.content_by_name(ContentKind::Secret, &acme.eab_secret).ok_or_else(missing)?;
     }
@@ -395,13 +393,13 @@ pub(crate) fn check(state: &State, acme: &Acme) -> Result<(), Rejection> {
 }
 
 /// Whether a URL is secure: HTTPS, or HTTP on the loopback interface.
-pub fn is_url(text: &str) -> bool {
+pub fn is_secure_url(text: &str) -> bool {
     let Some((scheme, rest)) = text.split_once("://") else { return false };
     let authority = rest.split('/').next().unwrap_or_default();
     // The userinfo (name and password) may precede the host, and look like one.
     let authority = authority.rsplit('@').next().unwrap_or_default();
     let host = authority.split_once(':').map_or(authority, |(host, _)| host);
-    let is_here =
+    let is_loopback =
         || host == "localhost" || host.parse::<Ipv4Addr>().is_ok_and(|address| address.is_loopback());
-    !host.is_empty() && (scheme == "https" || scheme == "http" && is_here())
+    !host.is_empty() && (scheme == "https" || scheme == "http" && is_loopback())
 }

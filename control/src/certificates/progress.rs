@@ -23,7 +23,7 @@ const COOLDOWN_MIN: Duration = Duration::from_secs(600);
 /// The longest cooldown. Let's Encrypt allows one more duplicate certificate every 34 hours.
 const COOLDOWN_MAX: Duration = Duration::from_secs(34 * 3600);
 /// Maximum length of a failure message, in characters.
-const REASON_MAX: usize = 1_000;
+const MESSAGE_CHARS_MAX: usize = 1_000;
 /// Certificates with a shorter lifetime are renewed at half of it, as Let's Encrypt recommends.
 const SHORT_LIFETIME: Duration = Duration::from_secs(10 * 24 * 3600);
 
@@ -92,7 +92,7 @@ impl HostCertificate {
                 .message
                 .chars()
                 .map(|c| if c.is_control() { ' ' } else { c })
-                .take(REASON_MAX)
+                .take(MESSAGE_CHARS_MAX)
                 .collect(),
             // This host's exponential backoff must not delay other hosts.
             retry_at: now.after(if for_all {

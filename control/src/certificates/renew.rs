@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 ///
 /// # Errors
 /// If the cluster does not manage the certificate of the host.
-pub fn to_renew(
+pub fn hosts_to_renew(
     state: &State,
     covered: &BTreeSet<String>,
     host: Option<&str>,
@@ -51,7 +51,7 @@ pub fn to_renew(
 /// # Errors
 /// If that would exceed a rate limit.
 pub fn request_renewal(state: &State, host: &str, now: Timestamp) -> Result<Change, Rejection> {
-    support::has_level(state, level::HTTP_OPTIONS)?;
+    support::require_feature_level(state, level::HTTP_OPTIONS)?;
     let record =
         state.certificate(host).map_or_else(|| HostCertificate::new(host), |it| HostCertificate::clone(it));
     let limit = record.failure.as_ref().filter(|failure| failure.is_rate_limit);

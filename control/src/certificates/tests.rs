@@ -99,9 +99,9 @@ fn every_leader_honors_the_cas_retry_after() {
     };
     record(&mut testbed, "a.test", |known| known.begin(PayloadId(1), now).with_failure(&busy(10), now));
     assert_eq!(poll_due_work(&testbed), DueWork { next: Some(now.after(10 * MINUTE)), ..DueWork::default() });
-    assert!(is_closed(&testbed.state, testbed.now), "advice about renewals has to wait, too");
+    assert!(is_rate_limited(&testbed.state, testbed.now), "advice about renewals has to wait, too");
     testbed.pass(10 * MINUTE);
-    assert!(!is_closed(&testbed.state, testbed.now));
+    assert!(!is_rate_limited(&testbed.state, testbed.now));
     assert_eq!(
         poll_due_work(&testbed).hosts_to_order,
         ["b.test", "a.test"],
@@ -378,7 +378,7 @@ fn the_acme_directory_must_have_a_secure_url() {
 /// A service whose command writes DNS records for these domains.
 fn dns_service(name: &str, domains: &str) -> crate::model::ServiceSpec {
     let mut service = spec(name, 1);
-    let labels = [(dns::WRITER_LABEL, "/hook  now"), (dns::DOMAINS_LABEL, domains)];
+    let labels = [(dns::SOLVER_LABEL, "/hook  now"), (dns::DOMAINS_LABEL, domains)];
     service.labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
     service
 }
@@ -488,7 +488,7 @@ fn a_domains_certificate_that_was_imported_is_renewed_for_its_hosts() {
 #[test]
 fn a_secret_with_a_token_writes_records_by_its_providers_api() {
     let mut testbed = cluster(&["a.test"]);
-    let labels = [(dns::WRITER_LABEL.to_owned(), "cloudflare".to_owned())].into();
+    let labels = [(dns::SOLVER_LABEL.to_owned(), "cloudflare".to_owned())].into();
     let (_, token) = secret(&mut testbed, labels);
     let expected = dns::DnsSolver::Provider { name: "cloudflare".into(), token, server: None };
     assert_eq!(dns::find_solver(&testbed.state, "a.test"), Some(expected));

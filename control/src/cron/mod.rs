@@ -40,7 +40,7 @@ pub(crate) fn format_time(job: &CronJob, at: WallTime) -> String {
 /// for the pass that this one's changes cause.
 pub(crate) fn reconcile(builder: &mut PlanBuilder, starts_left: &mut usize) -> Vec<ServiceId> {
     let mut jobs: Vec<Arc<CronJob>> = builder.state().cron_jobs().cloned().collect();
-    jobs.iter().for_each(|job| runs::update_waiting(builder, job));
+    jobs.iter().for_each(|job| runs::update_blocked_runs(builder, job));
     let Some(now) = builder.wall_now else { return Vec::new() };
     jobs.sort_by_cached_key(|job| job.next.map(|next| next.after(job.offset())));
     times::forget_removed(builder);
@@ -54,9 +54,9 @@ pub(crate) fn reconcile(builder: &mut PlanBuilder, starts_left: &mut usize) -> V
         step(&mut |builder, job| runs::record_results(builder, job, now));
         // A run that has waited starts first, so that it does not block a time that is due now.
         step(&mut |builder, job| runs::start_queued(builder, job, now, starts_left));
-        step(&mut |builder, job| times::correct_next(builder, job, now));
+        step(&mut |builder, job| times::correct_next_run_time(builder, job, now));
         if *starts_left > 0 {
-            step(&mut |builder, job| times::fire(builder, job, now));
+            step(&mut |builder, job| times::queue_due_run(builder, job, now));
             step(&mut |builder, job| runs::start_queued(builder, job, now, starts_left));
         }
         step(&mut |builder, job| runs::prune(builder, job, now));

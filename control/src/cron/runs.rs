@@ -13,7 +13,7 @@ const MANUAL_RETENTION: Duration = Duration::from_secs(10);
 
 /// Gives the current template to runs that still wait for their dependencies. Otherwise, the dependencies of one
 /// release would start the job of another.
-pub(super) fn update_waiting(builder: &mut PlanBuilder, job: &CronJob) {
+pub(super) fn update_blocked_runs(builder: &mut PlanBuilder, job: &CronJob) {
     for run in job.active_runs() {
         let service = run.service.and_then(|id| builder.state().service(id));
         let Some(service) = service.filter(|it| it.held).cloned() else { continue };

@@ -24,7 +24,7 @@ pub(super) fn forget_removed(builder: &mut PlanBuilder) {
 
 /// Computes the next time if there is none, if this leader's zone data disagrees with it, or if it comes from a clock
 /// that was far ahead.
-pub(super) fn correct_next(builder: &mut PlanBuilder, job: &CronJob, now: WallTime) {
+pub(super) fn correct_next_run_time(builder: &mut PlanBuilder, job: &CronJob, now: WallTime) {
     let (schedule, times) = (&job.spec.schedule, [job.created_at, job.next.unwrap_or_default()]);
     let checked = &mut builder.caches.get_or_default::<CheckedSchedules>().0;
     if job.suspended
@@ -32,7 +32,7 @@ pub(super) fn correct_next(builder: &mut PlanBuilder, job: &CronJob, now: WallTi
     {
         return;
     }
-    let anchor = job.anchor(now);
+    let anchor = job.interval_start(now);
     let after = |time| schedule::next_after(schedule, anchor, time);
     let is_plausible = |next: &WallTime| {
         anchor == job.created_at
@@ -55,7 +55,7 @@ pub(super) fn correct_next(builder: &mut PlanBuilder, job: &CronJob, now: WallTi
 }
 
 /// Handles the times that are due, and requests a pass for the next one.
-pub(super) fn fire(builder: &mut PlanBuilder, job: &CronJob, now: WallTime) {
+pub(super) fn queue_due_run(builder: &mut PlanBuilder, job: &CronJob, now: WallTime) {
     let Some(first) = job.next else { return };
     let Some(due) = job.due(now) else { return builder.wake_at_wall(first.after(job.offset())) };
     due.next.into_iter().for_each(|next| builder.wake_at_wall(next.after(job.offset())));

@@ -28,7 +28,7 @@ pub(super) fn differences(before: &State, requested: &State) -> Vec<Difference> 
 }
 
 /// Adds a service's count, and the values of its policy that are not defaults, to the entries of its spec.
-pub(super) fn with_entries(mut entries: Vec<SettingEntry>, service: &Service) -> Vec<SettingEntry> {
+pub(super) fn with_autoscale_entries(mut entries: Vec<SettingEntry>, service: &Service) -> Vec<SettingEntry> {
     let Some(autoscale) = &service.autoscale else { return entries };
     let defaults = policy_entries(&AutoscalePolicy { min: u32::MAX, max: 0, ..AutoscalePolicy::default() });
     entries.extend(policy_entries(&autoscale.policy).into_iter().filter(|it| !defaults.contains(it)));

@@ -1,6 +1,6 @@
 //! The human-readable diff of a dry run: by object, under Compose's keys, and without defaults or secret values.
 
-use super::autoscale::with_entries;
+use super::autoscale::with_autoscale_entries;
 use super::compose_keys::{self, SettingEntry};
 use super::difference::Difference;
 use crate::model::{ContainerSpec, CronSpec, Declaration, Network, RestartCondition, ServiceSpec};
@@ -86,13 +86,16 @@ fn service_changes(before: &State, after: &State, name: &str) -> (ChangeKind, Op
     let entries = |state, spec: &ServiceSpec| compose_keys::service_entries(state, spec, owner, &secrets);
     let Some(old) = old else {
         let defaults = entries(after, &default_spec(name, new.declaration.as_ref()));
-        return (ChangeKind::Add, Some(additions(&defaults, &with_entries(entries(after, &new.spec), new))));
+        return (
+            ChangeKind::Add,
+            Some(additions(&defaults, &with_autoscale_entries(entries(after, &new.spec), new))),
+        );
     };
     (
         ChangeKind::Change,
         Some(compare(
-            &with_entries(entries(before, old.desired_spec()), old),
-            &with_entries(entries(after, new.desired_spec()), new),
+            &with_autoscale_entries(entries(before, old.desired_spec()), old),
+            &with_autoscale_entries(entries(after, new.desired_spec()), new),
         )),
     )
 }

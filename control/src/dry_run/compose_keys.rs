@@ -102,8 +102,8 @@ pub(super) fn service_entries(
             Some(ordering.update_from_slot).filter(|slot| *slot != 0),
         );
     }
-    out.update("deploy.update_config", update);
-    out.update("deploy.rollback_config", rollback);
+    out.add_update_config("deploy.update_config", update);
+    out.add_update_config("deploy.rollback_config", rollback);
     for (other, condition) in depends_on {
         out.set(&format!("depends_on.{}", short(other)), condition);
         if optional_dependencies.contains(other) {
@@ -203,8 +203,8 @@ pub(super) fn backup_entries(spec: &BackupSpec, secrets: &[&str]) -> Vec<Setting
     out.add_optional("credentials", Some(credentials).filter(|it| !it.is_empty()));
     out.set("consistency", consistency);
     out.add_duration("max_freeze", Some(*freeze_max).filter(|it| !it.is_zero()));
-    out.command("before", before);
-    out.command("after", after);
+    out.add_command("before", before);
+    out.add_command("after", after);
     out.add_duration("hook_timeout", Some(*hook_timeout).filter(|it| !it.is_zero()));
     out.add_optional("service", Some(service).filter(|it| !it.is_empty()));
     let Retention { last, hourly, daily, weekly, monthly, yearly } = retention.unwrap_or_default();
@@ -258,13 +258,13 @@ impl EntryBuilder<'_> {
         }
     }
 
-    fn command(&mut self, key: &str, args: &[String]) {
+    fn add_command(&mut self, key: &str, args: &[String]) {
         if !args.is_empty() {
             self.add_redacted(key, &redact_passwords(&args.join(" ")), &format!("{args:?}"));
         }
     }
 
-    fn update(&mut self, key: &str, config: &UpdateConfig) {
+    fn add_update_config(&mut self, key: &str, config: &UpdateConfig) {
         let UpdateConfig {
             parallelism,
             delay,
@@ -387,8 +387,8 @@ impl EntryBuilder<'_> {
             ..SettingEntry::new("image", image)
         });
         self.add_variables("labels", labels(container_labels));
-        self.command("entrypoint", command);
-        self.command("command", args);
+        self.add_command("entrypoint", command);
+        self.add_command("command", args);
         self.add_variables("environment", env.iter().map(|it| (&it.name, &it.value)));
         let texts =
             [("hostname", hostname), ("working_dir", workdir), ("user", user), ("stop_signal", stop_signal)];
@@ -402,7 +402,7 @@ impl EntryBuilder<'_> {
         match test {
             HealthTest::Image => {}
             HealthTest::None => self.set("healthcheck.disable", true),
-            HealthTest::Probe(Probe::Command(message)) => self.command("healthcheck.test", message),
+            HealthTest::Probe(Probe::Command(message)) => self.add_command("healthcheck.test", message),
             HealthTest::Probe(probe) => {
                 let text = redact_passwords(&probe.to_string());
                 self.add_redacted("healthcheck.test", &text, &format!("{probe:?}"));

@@ -41,6 +41,6 @@ pub(super) fn content_differences(before: &State, requested: &State) -> Vec<Diff
 
 /// Whether a field path in a service's spec is a payload ID. Plans omit these: the version field tells users as much,
 /// and the same data can get a different ID by the time the plan is applied.
-pub(super) fn is_payload(path: &str) -> bool {
+pub(super) fn is_payload_path(path: &str) -> bool {
     path.starts_with("task.containers[") && path.ends_with("].payload")
 }

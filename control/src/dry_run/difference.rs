@@ -40,10 +40,10 @@ pub fn diff_values<T: fmt::Debug>(of: &str, before: Option<&T>, after: Option<&T
         new.iter().map(|(path, value)| (path.as_str(), value.as_str())).collect();
     let mut differences = Vec::new();
     let mut add = |path: &str| {
-        let of_map =
+        let value_in =
             |map: &BTreeMap<&str, &str>| map.get(path).map_or(String::new(), |value| (*value).to_owned());
         let (of, path) = (of.to_owned(), path.to_owned());
-        let (before, after) = (of_map(&old_values), of_map(&new_values));
+        let (before, after) = (value_in(&old_values), value_in(&new_values));
         // Empty fields of new or removed objects are left out.
         if before != after
             && !matches!(
@@ -88,7 +88,7 @@ fn parse_debug_leaves(text: &str) -> Vec<(String, String)> {
             open.pop();
             continue;
         }
-        let (key, value) = split(line);
+        let (key, value) = split_key_value(line);
         let path = match (open.last_mut(), key) {
             (None, None) => String::new(),
             (None, Some(key)) => key.to_owned(),
@@ -114,7 +114,7 @@ fn parse_debug_leaves(text: &str) -> Vec<(String, String)> {
 }
 
 /// The key of a line, if it has one, and its value.
-fn split(line: &str) -> (Option<&str>, &str) {
+fn split_key_value(line: &str) -> (Option<&str>, &str) {
     let key_ends = if line.starts_with('"') {
         let mut escaped = false;
         let end = line.char_indices().skip(1).find(|(_, c)| {

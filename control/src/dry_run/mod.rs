@@ -123,7 +123,7 @@ pub fn simulate_as(
     if !affected.is_empty() {
         baseline.run_to_completion();
     }
-    let states = slots::States { before: state, requested: &requested, end, without: baseline.state() };
+    let states = slots::States { before: state, requested: &requested, end, baseline: baseline.state() };
     let mut placements = Vec::new();
     affected.retain(|id| {
         let slots = states.placements(*id);
@@ -132,7 +132,7 @@ pub fn simulate_as(
         placements.extend(slots.into_iter().filter(|_| is_affected));
         is_affected
     });
-    let settled = finished && affected.iter().all(|service| is_settled(end, *service));
+    let settled = finished && affected.iter().all(|service| has_converged(end, *service));
     let differences =
         new_names::replace_ids_with_names(state, &requested, spec_differences(state, &requested));
     let outcome = DryRunOutcome {
@@ -217,7 +217,7 @@ fn is_new_field(plan: &[Difference], difference: &Difference) -> bool {
 
 /// Whether a service has converged. For a job it is enough that it has started, since its completion is not
 /// simulated.
-fn is_settled(state: &State, id: ServiceId) -> bool {
+fn has_converged(state: &State, id: ServiceId) -> bool {
     let Some(service) = state.service(id) else { return true };
     match service.spec.mode {
         _ if service.pending.is_some() => false,
@@ -239,7 +239,7 @@ fn comparable_spec(state: &State, id: ServiceId) -> Option<ServiceSpec> {
 }
 
 /// Plans omit the runs of cron jobs, which come and go before a plan is applied.
-fn is_run(state: &State, id: ServiceId) -> bool {
+fn is_cron_run(state: &State, id: ServiceId) -> bool {
     state.service(id).is_some_and(|service| service.run_of.is_some())
 }
 
@@ -252,7 +252,7 @@ fn affected_services(
 ) -> Vec<ServiceId> {
     let mut ids: BTreeSet<ServiceId> = before.service_ids();
     ids.extend(after.service_ids());
-    ids.retain(|id| !is_run(before, *id) && !is_run(after, *id));
+    ids.retain(|id| !is_cron_run(before, *id) && !is_cron_run(after, *id));
     let changed = |id: &ServiceId| comparable_spec(before, *id) != comparable_spec(requested, *id);
     let mut ids: Vec<ServiceId> = ids.into_iter().filter(|id| changed(id) || moved.contains(id)).collect();
     let name = |id: &ServiceId| {
@@ -268,7 +268,7 @@ fn spec_differences(before: &State, requested: &State) -> Vec<Difference> {
     let mut differences = Vec::new();
     let mut services = before.service_ids();
     services.extend(requested.service_ids());
-    services.retain(|id| !is_run(before, *id));
+    services.retain(|id| !is_cron_run(before, *id));
     for id in services {
         let (old, new) = (comparable_spec(before, id), comparable_spec(requested, id));
         if old != new {
@@ -277,7 +277,9 @@ fn spec_differences(before: &State, requested: &State) -> Vec<Difference> {
             let service_differences =
                 difference::diff_values(&format!("service {name}"), old.as_ref(), new.as_ref());
             differences.extend(
-                service_differences.into_iter().filter(|difference| !contents::is_payload(&difference.path)),
+                service_differences
+                    .into_iter()
+                    .filter(|difference| !contents::is_payload_path(&difference.path)),
             );
         }
     }

@@ -1,7 +1,7 @@
 //! Differences in cron jobs and backup policies. Only their settings are compared, so that a run does not make a plan
 //! out of date.
 
-use super::contents::is_payload;
+use super::contents::is_payload_path;
 use super::difference::{Difference, diff_values};
 use crate::model::ServiceSpec;
 use crate::state::State;
@@ -18,7 +18,9 @@ pub(super) fn differences(before: &State, requested: &State) -> Vec<Difference> 
         differences.extend(diff_values(&subject, jobs[0].map(|it| &it.spec), jobs[1].map(|it| &it.spec)));
         let [old, new] = jobs.map(|job| job.map(|it| ServiceSpec { spelling: None, ..it.job.clone() }));
         differences.extend(
-            diff_values(&subject, old.as_ref(), new.as_ref()).into_iter().filter(|it| !is_payload(&it.path)),
+            diff_values(&subject, old.as_ref(), new.as_ref())
+                .into_iter()
+                .filter(|it| !is_payload_path(&it.path)),
         );
     }
     let policies = states.iter().flat_map(|state| state.backup_policies());

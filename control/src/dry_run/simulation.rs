@@ -83,9 +83,9 @@ impl Simulation {
     pub(super) fn commit(&mut self, mut changes: Vec<Change>) -> Result<(), StaleProposal> {
         // Drop release records: tracking their outcome would slow down every pass, and a dry run does not show it.
         changes.retain(|change| !matches!(change, Change::AddRelease(_)));
-        let opens =
+        let unblocks_service =
             |change: &Change| matches!(change, Change::StartService { .. } | Change::SetPending { .. });
-        self.dependency_rounds += usize::from(changes.iter().any(opens));
+        self.dependency_rounds += usize::from(changes.iter().any(unblocks_service));
         for change in &changes {
             let task = match change {
                 Change::CreateTask(new) => Some(new.service),
@@ -186,8 +186,11 @@ impl Simulation {
 
     /// Unblocks services that are waiting for dependencies. Returns whether there were any.
     fn unblock_services(&mut self, may_proceed: fn(&State, &Service) -> bool) -> bool {
-        let gated = self.state.services().filter(|it| it.is_gated() && may_proceed(&self.state, it));
-        let (gated, waves, mut has_opened): (Vec<Arc<Service>>, _, _) =
+        let gated = self
+            .state
+            .services()
+            .filter(|it| it.is_waiting_for_dependencies() && may_proceed(&self.state, it));
+        let (gated, waves, mut has_unblocked): (Vec<Arc<Service>>, _, _) =
             (gated.cloned().collect(), self.dependency_rounds, false);
         for service in gated {
             let changes = match &service.pending {
@@ -196,10 +199,10 @@ impl Simulation {
                 }
                 None => Some(vec![Change::StartService { service: service.id }]),
             };
-            has_opened |= changes.is_some_and(|changes| self.commit(changes).is_ok());
+            has_unblocked |= changes.is_some_and(|changes| self.commit(changes).is_ok());
         }
-        self.dependency_rounds = waves + usize::from(has_opened);
-        has_opened
+        self.dependency_rounds = waves + usize::from(has_unblocked);
+        has_unblocked
     }
 
     /// The reports of simulated nodes, whose tasks reach their desired state at once.

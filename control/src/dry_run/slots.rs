@@ -15,7 +15,7 @@ pub(super) struct States<'a> {
     /// Once the cluster has converged.
     pub(super) end: &'a State,
     /// Once it would have converged without the request.
-    pub(super) without: &'a State,
+    pub(super) baseline: &'a State,
 }
 
 /// Tasks by their slot and by whether they are canaries, which share a slot with a stable task.
@@ -24,7 +24,7 @@ type SlotTasks<'a> = BTreeMap<(Slot, bool), &'a Task>;
 impl States<'_> {
     /// The node of each of a service's slots, before and after the request.
     pub(super) fn placements(&self, service: ServiceId) -> Vec<SlotPlacement> {
-        let [old, new, baseline] = [self.before, self.end, self.without].map(|it| slot_tasks(it, service));
+        let [old, new, baseline] = [self.before, self.end, self.baseline].map(|it| slot_tasks(it, service));
         let slots: BTreeSet<_> = old.keys().chain(new.keys()).collect();
         let placement = |key: &(Slot, bool)| {
             let [old_task, new_task, would_be] = [&old, &new, &baseline].map(|tasks| tasks.get(key).copied());

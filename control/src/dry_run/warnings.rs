@@ -1,9 +1,9 @@
 //! The warnings that would come with the response to a request.
 
 use super::simulation::Simulation;
-use crate::admission::{Request, admit, find_release, find_service, rollback_warnings, set_warnings};
+use crate::admission::{Request, admit, find_release, find_service, rollback_warnings, stack_warnings};
 use crate::model::{Availability, Task};
-use crate::orchestrator::is_held_by_budget;
+use crate::orchestrator::is_blocked_by_disruption_budget;
 use crate::service_warnings;
 use crate::state::{Proposal, State};
 use crate::time::Timestamp;
@@ -45,7 +45,7 @@ fn drain_warnings(before: &State, requested: &State, now: Timestamp) -> Vec<Stri
     let Some(node) = node else { return Vec::new() };
     let is_active = |task: &Task| task.is_live() && task.is_wanted();
     let runs = Vec::from_iter(
-        requested.tasks_on(node.id).filter(|it| is_active(it) && super::is_run(requested, it.service)),
+        requested.tasks_on(node.id).filter(|it| is_active(it) && super::is_cron_run(requested, it.service)),
     );
     if !has_budget && runs.is_empty() {
         return Vec::new();
@@ -53,7 +53,8 @@ fn drain_warnings(before: &State, requested: &State, now: Timestamp) -> Vec<Stri
     let mut simulation = Simulation::new(requested, now);
     simulation.run_to_completion();
     let (end, host) = (simulation.state(), &node.hostname);
-    let blocked_tasks = end.tasks_on(node.id).filter(|task| is_active(task) && is_held_by_budget(end, task));
+    let blocked_tasks =
+        end.tasks_on(node.id).filter(|task| is_active(task) && is_blocked_by_disruption_budget(end, task));
     let interrupted = runs.into_iter().filter(|task| !end.task(task.id).is_some_and(|it| is_active(it)));
     blocked_tasks
         .map(|task| format!("{} stays on {host} until --max-disrupted allows it to stop", task.name()))
@@ -68,7 +69,7 @@ fn deployment_warnings(before: &State, requested: &State, request: &Request) -> 
         Request::By { request, .. } | Request::WithData { request, .. } => {
             return deployment_warnings(before, requested, request);
         }
-        Request::ApplySet(set) => (set, set_warnings(requested, set)),
+        Request::ApplySet(set) => (set, stack_warnings(requested, set)),
         Request::RollbackSet { owner, to } => {
             let Ok(release) = find_release(before, owner, *to) else { return Vec::new() };
             (&release.set, rollback_warnings(before, requested, &release.set))

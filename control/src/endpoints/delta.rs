@@ -89,7 +89,7 @@ impl EndpointDirectory {
     }
 
     /// Removes a part from the directory.
-    pub fn leave(&mut self, part: DirectoryPart) {
+    pub fn remove_part(&mut self, part: DirectoryPart) {
         self.sections.remove(&part);
     }
 }
@@ -137,7 +137,7 @@ pub fn required_parts(
 
 /// Whether any port is published, or gateways have a route, a webhook or the web UI to serve.
 pub fn is_published(state: &State) -> bool {
-    state.services().any(|service| has_clients(state, service))
+    state.services().any(|service| is_externally_reachable(state, service))
         || http::webhooks::hosts(state).next().is_some()
         || http::ui::host(state).is_some()
 }
@@ -157,10 +157,10 @@ fn needs_exposed_ports(state: &State, service: &Service) -> bool {
 }
 
 /// Whether a service may be reachable from outside the cluster's networks, or has routing labels.
-fn has_clients(state: &State, service: &Service) -> bool {
+fn is_externally_reachable(state: &State, service: &Service) -> bool {
     !service.endpoint.ports.is_empty()
         || is_routed(state, service)
-        || service.spec.endpoint.pooled(PoolRole::Backend).next().is_some()
+        || service.spec.endpoint.with_pool_role(PoolRole::Backend).next().is_some()
 }
 
 /// Whether gateways need the service in their routing tables.
@@ -239,7 +239,9 @@ pub fn deltas_between(before: &State, after: &State) -> BTreeMap<DirectoryPart, 
     }
     for (old, new) in services {
         let publishes = |state, service: Option<&Arc<Service>>| {
-            service.map_or((false, false), |it| (has_clients(state, it), needs_exposed_ports(state, it)))
+            service.map_or((false, false), |it| {
+                (is_externally_reachable(state, it), needs_exposed_ports(state, it))
+            })
         };
         let Some(id) = old.or(new).map(|service| service.id) else { continue };
         if publishes(before, old) != publishes(after, new) {
@@ -354,14 +356,14 @@ impl SectionDeltas {
     fn diff_challenge_responses(
         &mut self,
         old: &BTreeMap<&str, &ChallengeResponse>,
-        is: &BTreeMap<&str, &ChallengeResponse>,
+        current: &BTreeMap<&str, &ChallengeResponse>,
     ) {
-        if old != is {
+        if old != current {
             let section = self.delta_mut(DirectoryPart::Published);
-            let new = is.iter().filter(|(token, response)| old.get(*token) != Some(*response));
+            let new = current.iter().filter(|(token, response)| old.get(*token) != Some(*response));
             section.challenge_responses =
                 new.map(|(_, response)| ChallengeResponse::clone(response)).collect();
-            let removed_tokens = old.keys().filter(|token| !is.contains_key(*token));
+            let removed_tokens = old.keys().filter(|token| !current.contains_key(*token));
             section.answers_gone = removed_tokens.map(|token| (*token).to_owned()).collect();
         }
     }
@@ -440,7 +442,7 @@ fn address_owner(state: &State, network: NetworkId, address: Ipv4Addr) -> Option
         exposed_port: 0,
     };
     let service = state.service(task.service);
-    let publishes = service.is_some_and(|service| has_clients(state, service));
+    let publishes = service.is_some_and(|service| is_externally_reachable(state, service));
     let exposed_port =
         if service.is_some_and(|it| needs_exposed_ports(state, it)) { task.status.exposed_port } else { 0 };
     Some(AddressOwner {
@@ -489,7 +491,7 @@ fn node_entry(node: &Node) -> NodeEntry {
 
 fn service_access(state: &State, service: &Service, part: DirectoryPart) -> Option<ServiceAccess> {
     let (endpoint, spec) = (&service.endpoint, &service.spec.endpoint);
-    let reached = ServiceAccess {
+    let base = ServiceAccess {
         name: service.spec.name.clone(),
         aliases: BTreeSet::new(),
         vip: None,
@@ -516,7 +518,7 @@ fn service_access(state: &State, service: &Service, part: DirectoryPart) -> Opti
     };
     match part {
         DirectoryPart::Nodes => None,
-        DirectoryPart::Published => has_clients(state, service).then(|| {
+        DirectoryPart::Published => is_externally_reachable(state, service).then(|| {
             let http_source =
                 state.cluster().and_then(|it| HttpSource::from_service(state, &it.settings, service));
             // Older nodes would let all namespaces share their middlewares.
@@ -524,7 +526,7 @@ fn service_access(state: &State, service: &Service, part: DirectoryPart) -> Opti
                 it.labels.is_empty() || namespace_of(&service.spec.name) == DEFAULT_NAMESPACE
             };
             let (http, http_labels) =
-                http_source.as_ref().filter(is_safe).map(HttpSource::for_released).unwrap_or_default();
+                http_source.as_ref().filter(is_safe).map(HttpSource::to_legacy).unwrap_or_default();
             let pooled = spec.named.iter().filter(|it| it.role().is_some());
             ServiceAccess {
                 named: pooled.map(|it| NamedEntry { endpoint: it.clone(), vip: None }).collect(),
@@ -535,8 +537,8 @@ fn service_access(state: &State, service: &Service, part: DirectoryPart) -> Opti
                 http_source,
                 is_autoscaled: service.autoscale.is_some(),
                 wake_timeout: service.wake_timeout(),
-                subsets: super::subsets::for_published(service),
-                ..reached
+                subsets: super::subsets::subsets_for_published_ports(service),
+                ..base
             }
         }),
         DirectoryPart::Network(network) => {
@@ -552,7 +554,7 @@ fn service_access(state: &State, service: &Service, part: DirectoryPart) -> Opti
                 allow_list: spec.allow.clone(),
                 subsets: spec.subsets.clone(),
                 named: names::named_entries(service, network),
-                ..reached
+                ..base
             })
         }
     }

@@ -182,25 +182,25 @@ pub struct DeltaMismatch;
 impl EndpointDirectory {
     /// The table that node `local_node` derives from the directory.
     pub fn table_for_node(&self, local_node: NodeId) -> EndpointTable {
-        let home = |row: &TaskEntry| self.nodes.get(&row.node);
+        let node_of = |row: &TaskEntry| self.nodes.get(&row.node);
         let networks: BTreeMap<NetworkId, NetworkTable> = self
             .sections
             .values()
             .filter_map(|section| Some((section.network.clone()?, section)))
             .map(|(network, section)| {
-                let is_here =
-                    |row: &TaskEntry| home(row).is_some_and(|node_entry| node_entry.id == local_node);
+                let is_local =
+                    |row: &TaskEntry| node_of(row).is_some_and(|node_entry| node_entry.id == local_node);
                 let has_tasks =
-                    section.tasks.values().any(|row| row.service != GATEWAY_SERVICE_ID && is_here(row));
+                    section.tasks.values().any(|row| row.service != GATEWAY_SERVICE_ID && is_local(row));
                 // Gateways do not connect to one another, so nodes without a task need no route to other gateways.
                 let is_needed =
-                    |row: &TaskEntry| has_tasks || row.service != GATEWAY_SERVICE_ID || is_here(row);
+                    |row: &TaskEntry| has_tasks || row.service != GATEWAY_SERVICE_ID || is_local(row);
                 let route = |((_, address), row): (&NetworkAddress, &TaskEntry)| {
-                    let node = home(row).filter(|_| is_needed(row))?.id;
+                    let node = node_of(row).filter(|_| is_needed(row))?.id;
                     Some((*address, Route { node, service: Some(row.service), dns_names: Vec::new() }))
                 };
                 let mut routes = section.tasks.iter().filter_map(route).collect();
-                names::add(&self.nodes, section, local_node, &mut routes);
+                names::add_dns_names(&self.nodes, section, local_node, &mut routes);
                 (network.id, NetworkTable { routes, services: self.services(section, local_node), network })
             })
             .collect();

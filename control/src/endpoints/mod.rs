@@ -190,7 +190,7 @@ pub struct RoutedService {
 
 /// The routes of each of these services, in the same order.
 pub fn compile_routes(services: &[RoutedService]) -> Vec<Vec<rswarm_routes::Route>> {
-    let released = |it: &RoutedService| HttpSource::from_released(&it.legacy_http_routes, &it.labels);
+    let released = |it: &RoutedService| HttpSource::from_legacy(&it.legacy_http_routes, &it.labels);
     let sources: Vec<Cow<'_, HttpSource>> = services
         .iter()
         .map(|it| it.source.as_ref().map_or_else(|| Cow::Owned(released(it)), Cow::Borrowed))

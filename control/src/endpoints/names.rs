@@ -75,22 +75,24 @@ pub(super) fn id(task: &Task) -> TaskId {
 }
 
 /// Adds the names of a network's tasks to their routes, as node `local_node` sees them.
-pub(super) fn add(
+pub(super) fn add_dns_names(
     nodes: &BTreeMap<u64, NodeEntry>,
     section: &Section,
     local_node: NodeId,
     routes: &mut BTreeMap<Ipv4Addr, Route>,
 ) {
-    let home =
+    let node_of =
         |row: &TaskEntry| nodes.get(&row.node).filter(|node| node.id == local_node || !node.status.is_lost());
-    let is_serving = |row: &TaskEntry| row.traffic_state == TrafficState::Serving && home(row).is_some();
+    let is_serving = |row: &TaskEntry| row.traffic_state == TrafficState::Serving && node_of(row).is_some();
     // While a task is being replaced, the slot's names resolve to whichever task is serving.
     let failing_startup: BTreeSet<_> =
         section.tasks.values().filter(|it| it.fails_startup_probe).map(|it| (it.service, it.slot)).collect();
     let served = section.tasks.values().filter(|row| is_serving(row)).map(|row| (row.service, row.slot));
     let served: BTreeSet<_> = served.filter(|slot| failing_startup.contains(slot)).collect();
     for ((_, address), row) in &section.tasks {
-        let (Some(service), Some(node)) = (section.services.get(&row.service), home(row)) else { continue };
+        let (Some(service), Some(node)) = (section.services.get(&row.service), node_of(row)) else {
+            continue;
+        };
         let Some(route) = routes.get_mut(address) else { continue };
         // The slot of an ordered service has one address, whatever the state of its task.
         let is_ordered = service.discovery.is_ordered;

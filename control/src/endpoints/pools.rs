@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-type Rows = Vec<(NetworkAddress, TaskEntry)>;
+type TaskEntries = Vec<(NetworkAddress, TaskEntry)>;
 
 /// The endpoint that makes a service the frontend of a pool.
 pub fn find_frontend(entries: &[NamedEntry]) -> Option<&NamedEntry> {
@@ -35,9 +35,9 @@ pub(super) fn share_virtual_ips(services: &mut [ServiceEntry]) {
 /// service is no frontend.
 pub(super) fn backend_tasks<'a>(
     section: &Section,
-    rows: &BTreeMap<ServiceId, Rows>,
+    rows: &BTreeMap<ServiceId, TaskEntries>,
     access: &ServiceAccess,
-) -> Option<(Rows, BTreeMap<Ipv4Addr, Cow<'a, TaskSubset>>)> {
+) -> Option<(TaskEntries, BTreeMap<Ipv4Addr, Cow<'a, TaskSubset>>)> {
     let frontend = &find_frontend(&access.named)?.endpoint;
     let is_member = |it: &&NamedEndpoint| it.name() == frontend.name();
     let (mut tasks, mut subsets) = (Vec::new(), BTreeMap::new());

@@ -78,7 +78,7 @@ pub(super) fn by_address<'a>(
 }
 
 /// A service's subsets for the part of the published ports, which lists the ports with a host IP last.
-pub(super) fn for_published(service: &Service) -> Vec<TaskSubset> {
+pub(super) fn subsets_for_published_ports(service: &Service) -> Vec<TaskSubset> {
     let reorder = |subset: &TaskSubset| {
         let mut targets = Vec::from_iter(service.endpoint.ports.iter().zip(&subset.port_targets));
         targets.sort_by_key(|(port, _)| port.host_ip.is_some());

@@ -4,9 +4,9 @@ use super::{Explanation, HistoryEntry};
 use crate::autoscale::suspension;
 use crate::model::Service;
 
-pub(super) fn add(service: &Service, explanation: &mut Explanation) {
+pub(super) fn add_autoscaling_details(service: &Service, explanation: &mut Explanation) {
     let Some(autoscale) = &service.autoscale else { return };
-    if service.is_idle() && !service.is_gated() {
+    if service.is_idle() && !service.is_waiting_for_dependencies() {
         explanation.summary = "is idle, and starts with its next HTTP request".into();
     }
     explanation

@@ -97,7 +97,7 @@ pub fn explain(
         ObjectRef::Task(task) => state.task(task).map(|task| explainer.explain_task(task)),
         ObjectRef::Service(service) => state
             .service(service)
-            .map(|service| sync::with_sync(state, service, now, explainer.explain_service(service))),
+            .map(|service| sync::with_sync_status(state, service, now, explainer.explain_service(service))),
         ObjectRef::Node(node) => state.node(node).map(|node| explainer.explain_node(node, state)),
     }
 }
@@ -167,7 +167,7 @@ fn describe_wait_reason(reason: WaitReason) -> &'static str {
         WaitReason::MonitorPeriod => "the monitor period of the new tasks",
         WaitReason::HealthyTime => "the new task to stay up for the configured healthy time",
         WaitReason::SlotOrder => "the previous slot to be healthy, or to stop (--order slots)",
-        WaitReason::Turn => "other slots of the service to be replaced first",
+        WaitReason::ParallelismLimit => "other slots of the service to be replaced first",
         WaitReason::DisruptionBudget => "other tasks of the service to become available (--max-disrupted)",
         WaitReason::Deadline => "progress: the update fails if no new task starts",
         WaitReason::HeartbeatTimeout => "a heartbeat, or its tasks will be rescheduled",

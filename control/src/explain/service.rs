@@ -3,7 +3,7 @@
 use super::{Explainer, Explanation, HistoryEntry, Wait, describe_wait_reason, truncate_waits};
 use crate::convergence;
 use crate::model::{Service, UpdateStatus};
-use crate::orchestrator::{describe_unmet, open_slots};
+use crate::orchestrator::{describe_unmet_dependencies, open_slots};
 use crate::plan::{WaitReason, WaitSubject};
 use crate::rollout;
 use crate::unschedulable;
@@ -47,7 +47,7 @@ impl Explainer<'_> {
         let author = if service.author.is_empty() { "somebody" } else { &service.author };
         explanation.facts.push(("Revision", format!("{} by {author}", service.revision)));
         if let Some(status) = &service.update_status {
-            explanation.facts.push(("Update", update(status)));
+            explanation.facts.push(("Update", format_update_status(status)));
         }
         if service.is_update_suspended() {
             explanation.facts.push(("Paused", "changes wait for `kubectl rollout resume`".into()));
@@ -76,14 +76,14 @@ impl Explainer<'_> {
             let notes = [&manifest.blocked].into_iter().chain(&manifest.warnings);
             explanation.facts.extend(notes.filter(|it| !it.is_empty()).map(|it| ("Manifest", it.clone())));
         }
-        super::autoscale::add(service, &mut explanation);
+        super::autoscale::add_autoscaling_details(service, &mut explanation);
         explanation
     }
 
     fn service_waits(&self, service: &Arc<Service>) -> Vec<Wait> {
         let mut waits = Vec::new();
         let until = rollout::deadline(service).filter(|until| *until > self.now);
-        for waiting_for in describe_unmet(self.state, service) {
+        for waiting_for in describe_unmet_dependencies(self.state, service) {
             let (subject, since) = match service.held {
                 true => (service.spec.name.clone(), Some(service.meta.created_at)),
                 false => ("the update".into(), Some(service.rollout.at)),
@@ -179,6 +179,6 @@ impl Explainer<'_> {
     }
 }
 
-fn update(status: &UpdateStatus) -> String {
+fn format_update_status(status: &UpdateStatus) -> String {
     format!("{}: {}", status.state, status.message)
 }

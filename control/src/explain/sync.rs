@@ -68,7 +68,7 @@ fn history(state: &State, name: &str) -> Vec<HistoryEntry> {
 }
 
 /// Adds a service's sync to its explanation.
-pub(super) fn with_sync(
+pub(super) fn with_sync_status(
     state: &State,
     service: &Service,
     now: Timestamp,

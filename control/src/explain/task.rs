@@ -109,7 +109,7 @@ impl Explainer<'_> {
 
     fn volumes(&self, task: &Task) -> String {
         let written =
-            volume_use::task_uses(self.state, task).into_iter().filter(|used| used.in_placement_group);
+            volume_use::task_volume_uses(self.state, task).into_iter().filter(|used| used.in_placement_group);
         let names: Vec<_> =
             written.map(|used| if used.source.is_empty() { used.name } else { used.source }).collect();
         if names.is_empty() { task.spec.volumes().collect::<Vec<_>>().join(", ") } else { names.join(", ") }
@@ -130,7 +130,7 @@ impl Explainer<'_> {
         match task.observed {
             _ if self.is_replaced(task) => format!("was lost with node {node} and has been replaced"),
             _ if lost => format!("was last reported {} on {node}, which is down", task.observed),
-            Observed::New if crate::quota::is_held(task) => "is waiting for quota".into(),
+            Observed::New if crate::quota::is_blocked_by_quota(task) => "is waiting for quota".into(),
             Observed::New => "is waiting for IP addresses".into(),
             Observed::Pending => "is waiting for a node".into(),
             Observed::Running if task.is_wanted() => format!("is running on {node}"),
@@ -187,7 +187,7 @@ impl Explainer<'_> {
             Observed::New | Observed::Pending => {
                 let waiting_for = match task.note.as_str() {
                     "" => "a node".to_owned(),
-                    note if crate::quota::is_held(task) => format!("quota: {note}"),
+                    note if crate::quota::is_blocked_by_quota(task) => format!("quota: {note}"),
                     note if task.observed == Observed::New => format!("IP addresses: {note}"),
                     note => note
                         .strip_prefix("no ")
@@ -237,7 +237,7 @@ impl Explainer<'_> {
                 let update =
                     self.state.service(task.service).and_then(|service| service.update_status.as_ref());
                 let requested_at = update
-                    .filter(|_| recorded.reason == WaitReason::Turn)
+                    .filter(|_| recorded.reason == WaitReason::ParallelismLimit)
                     .map_or(since, |status| status.since);
                 waits.push(wait(describe_wait_reason(recorded.reason).into(), requested_at, recorded.until));
             }

@@ -73,7 +73,7 @@ impl Guard<'_> {
             .filter(|spec| {
                 super::volumes::names(&spec.task).any(|name| super::volumes::may_be_equal(name, volume))
             })
-            .try_for_each(|spec| self.check_control(&spec.name, &spec.task, Some(&spec.labels)))
+            .try_for_each(|spec| self.check_no_escalation(&spec.name, &spec.task, Some(&spec.labels)))
     }
 }
 

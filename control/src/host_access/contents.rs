@@ -2,7 +2,7 @@
 
 use super::Guard;
 use crate::certificates::INTERNAL_CA_SECRET;
-use crate::certificates::dns::WRITER_LABEL;
+use crate::certificates::dns::SOLVER_LABEL;
 use crate::ids::PayloadId;
 use crate::model::{
     ACME_LABEL, Content, ContentKind, HttpReference, Labels, ServiceSpec, namespace_of, qualify,
@@ -81,5 +81,5 @@ impl Guard<'_> {
 }
 
 fn cluster_label(labels: &Labels) -> Option<&String> {
-    labels.keys().find(|key| key.starts_with(WRITER_LABEL) || key.starts_with(ACME_LABEL))
+    labels.keys().find(|key| key.starts_with(SOLVER_LABEL) || key.starts_with(ACME_LABEL))
 }

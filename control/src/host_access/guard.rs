@@ -18,11 +18,11 @@ use std::sync::Arc;
 pub(crate) struct Guard<'a> {
     pub(crate) state: &'a State,
     pub(crate) caller: &'a Caller,
-    protected: OnceCell<Vec<Protected<'a>>>,
+    privileged_specs: OnceCell<Vec<PrivilegedSpec<'a>>>,
 }
 
 /// A current, pending or still running spec that can do more than the caller may.
-struct Protected<'a> {
+struct PrivilegedSpec<'a> {
     name: &'a str,
     task: &'a TaskSpec,
     denial: Rejection,
@@ -30,7 +30,7 @@ struct Protected<'a> {
 
 impl<'a> Guard<'a> {
     pub(crate) fn new(state: &'a State, caller: &'a Caller) -> Self {
-        Self { state, caller, protected: OnceCell::new() }
+        Self { state, caller, privileged_specs: OnceCell::new() }
     }
 
     /// Limits the fields that depend on the deployer, in a spec that replaces `before`.
@@ -48,7 +48,7 @@ impl<'a> Guard<'a> {
                 container.options.api_namespaces = vec![namespace.to_owned()];
             }
             container.options.restricts_volumes = !self.allows(namespace, HostAccess::HostVolume)
-                && container.mounts.iter().any(|mount| volumes::named(mount).is_some());
+                && container.mounts.iter().any(|mount| volumes::as_named_volume(mount).is_some());
         }
     }
 
@@ -61,9 +61,10 @@ impl<'a> Guard<'a> {
         self.check_settings(spec, before)?;
         self.check_route_files(spec)?;
         for setting in spec.task.containers.iter().filter_map(|it| volumes::find_undeclared(self.state, it)) {
-            self.check_setting(namespace_of(&spec.name), &setting).map_err(|it| about(&spec.name, it))?;
+            self.check_setting(namespace_of(&spec.name), &setting)
+                .map_err(|it| with_service_context(&spec.name, it))?;
         }
-        self.check_control(&spec.name, &spec.task, Some(&spec.labels))
+        self.check_no_escalation(&spec.name, &spec.task, Some(&spec.labels))
     }
 
     /// The part of [`Self::check_spec`] that needs no resolved references.
@@ -72,18 +73,19 @@ impl<'a> Guard<'a> {
         spec: &ServiceSpec,
         before: Option<&ServiceSpec>,
     ) -> Result<(), Rejection> {
-        let existing = before.map(|before| settings::of_service(self.state, before)).unwrap_or_default();
-        settings::of_service(self.state, spec)
+        let existing =
+            before.map(|before| settings::service_host_access(self.state, before)).unwrap_or_default();
+        settings::service_host_access(self.state, spec)
             .iter()
             .filter(|it| it.kind.is_usable_from_container() || !existing.contains(it))
             .try_for_each(|setting| self.check_setting(namespace_of(&spec.name), setting))
             .and_then(|()| self.check_sockets(&spec.name, &spec.task))
             .and_then(|()| self.check_labels(&spec.labels))
-            .map_err(|denial| about(&spec.name, denial))
+            .map_err(|denial| with_service_context(&spec.name, denial))
     }
 
     /// Checks that the caller gains nothing by running code in a service's containers.
-    pub(crate) fn check_control(
+    pub(crate) fn check_no_escalation(
         &self,
         name: &str,
         task: &TaskSpec,
@@ -92,7 +94,7 @@ impl<'a> Guard<'a> {
         if self.caller.is_cluster_admin() {
             return Ok(());
         }
-        self.check_privileges(name, task, labels).map_err(|denial| about(name, denial))?;
+        self.check_privileges(name, task, labels).map_err(|denial| with_service_context(name, denial))?;
         volumes::names(task).try_for_each(|volume| self.check_volume_users(volume))
     }
 
@@ -114,8 +116,9 @@ impl<'a> Guard<'a> {
         if self.caller.is_cluster_admin() {
             return Ok(());
         }
-        let mut protected = self.protected.get_or_init(|| self.find_protected()).iter();
-        let Some(user) = protected.find(|it| namespace_of(it.name) == namespace_of(name) && is_user(it.task))
+        let mut privileged_specs = self.privileged_specs.get_or_init(|| self.find_privileged_specs()).iter();
+        let Some(user) =
+            privileged_specs.find(|it| namespace_of(it.name) == namespace_of(name) && is_user(it.task))
         else {
             return Ok(());
         };
@@ -150,7 +153,8 @@ impl<'a> Guard<'a> {
     ) -> Result<(), Rejection> {
         let unrestricted = task.containers.iter().filter(|it| !it.options.restricts_volumes);
         let undeclared = unrestricted.filter_map(|it| volumes::find_undeclared(self.state, it));
-        let declared = settings::of_task(task).into_iter().filter(|it| it.kind.is_usable_from_container());
+        let declared =
+            settings::task_host_access(task).into_iter().filter(|it| it.kind.is_usable_from_container());
         declared
             .chain(undeclared)
             .try_for_each(|setting| self.check_setting(namespace_of(name), &setting))?;
@@ -185,7 +189,7 @@ impl<'a> Guard<'a> {
         Ok(())
     }
 
-    fn find_protected(&self) -> Vec<Protected<'a>> {
+    fn find_privileged_specs(&self) -> Vec<PrivilegedSpec<'a>> {
         let state = self.state;
         let services =
             state.services().filter(|it| !it.is_finished_run()).flat_map(|it| [&it.spec, it.desired_spec()]);
@@ -198,12 +202,12 @@ impl<'a> Guard<'a> {
             .chain(tasks.map(|it| (it.service_name.as_str(), &it.spec, None)))
             .filter(|(name, ..)| self.caller.role_in(namespace_of(name)).is_some())
             .filter_map(|(name, task, labels)| {
-                Some(Protected { name, task, denial: self.check_privileges(name, task, labels).err()? })
+                Some(PrivilegedSpec { name, task, denial: self.check_privileges(name, task, labels).err()? })
             })
             .collect()
     }
 }
 
-fn about(service: &str, denial: Rejection) -> Rejection {
+fn with_service_context(service: &str, denial: Rejection) -> Rejection {
     denial.with_object_prefix(&format!("service {service}"))
 }

@@ -78,15 +78,15 @@ pub fn check_kind(
 }
 
 /// Checks that a caller may enter a task's container: run commands, copy files, attach or forward ports.
-pub fn check_entry(state: &State, caller: &Caller, task: &Task) -> Result<(), Rejection> {
+pub fn check_exec_access(state: &State, caller: &Caller, task: &Task) -> Result<(), Rejection> {
     caller.require(Action::Exec, namespace_of(&task.service_name))?;
     let labels = state.service(task.service).map(|service| &service.spec.labels);
-    Guard::new(state, caller).check_control(&task.service_name, &task.spec, labels)
+    Guard::new(state, caller).check_no_escalation(&task.service_name, &task.spec, labels)
 }
 
 /// Checks that a caller may choose the code that a service with this stored spec runs.
 pub fn check_spec(state: &State, caller: &Caller, spec: &ServiceSpec) -> Result<(), Rejection> {
-    Guard::new(state, caller).check_control(&spec.name, &spec.task, Some(&spec.labels))
+    Guard::new(state, caller).check_no_escalation(&spec.name, &spec.task, Some(&spec.labels))
 }
 
 /// Checks that a caller may create a volume with these options.

@@ -65,27 +65,27 @@ pub fn raises_priority(ulimit: &str) -> bool {
     matches!(ulimit, "nice" | "rtprio")
 }
 
-pub(super) fn of_service(state: &State, spec: &ServiceSpec) -> Vec<Setting> {
+pub(super) fn service_host_access(state: &State, spec: &ServiceSpec) -> Vec<Setting> {
     let ports = spec.endpoint.ports.iter().filter_map(|port| port.published);
     let reserved = ports.filter(|port| is_reserved_port(state, *port));
-    let mut settings = of_task(&spec.task);
+    let mut settings = task_host_access(&spec.task);
     settings.extend(reserved.map(|port| Setting::new(HostAccess::HostPort, "the published port", port)));
     settings
 }
 
-pub(super) fn of_task(task: &TaskSpec) -> Vec<Setting> {
+pub(super) fn task_host_access(task: &TaskSpec) -> Vec<Setting> {
     let mut settings = Vec::new();
     for container in &task.containers {
-        settings.extend(container.mounts.iter().filter_map(|mount| of_mount(container, mount)));
-        settings.extend(of_options(&container.options));
-        settings.extend(of_container(container));
+        settings.extend(container.mounts.iter().filter_map(|mount| mount_host_access(container, mount)));
+        settings.extend(options_host_access(&container.options));
+        settings.extend(container_host_access(container));
     }
     let tolerations = task.placement.tolerations.iter();
     settings.extend(tolerations.map(|it| Setting::new(HostAccess::Toleration, "the toleration", it)));
     settings
 }
 
-fn of_mount(container: &ContainerSpec, mount: &Mount) -> Option<Setting> {
+fn mount_host_access(container: &ContainerSpec, mount: &Mount) -> Option<Setting> {
     match mount {
         Mount::Bind { source, target, read_only, propagation, scope: _ } => {
             let is_socket = mount.is_docker_socket() || mount.is_rswarm_socket();
@@ -105,7 +105,7 @@ fn of_mount(container: &ContainerSpec, mount: &Mount) -> Option<Setting> {
     }
 }
 
-fn of_options(options: &RuntimeOptions) -> impl Iterator<Item = Setting> {
+fn options_host_access(options: &RuntimeOptions) -> impl Iterator<Item = Setting> {
     use HostAccess::*;
     let switches = [
         (options.privileged, Privileged, "privileged"),
@@ -136,12 +136,13 @@ fn of_options(options: &RuntimeOptions) -> impl Iterator<Item = Setting> {
         .chain(dns_servers.map(|address| Setting::new(HostAddress, "the DNS server", address)))
 }
 
-fn of_container(container: &ContainerSpec) -> impl Iterator<Item = Setting> {
+fn container_host_access(container: &ContainerSpec) -> impl Iterator<Item = Setting> {
     let is_annotation = |key: &&String| RUNTIME_ANNOTATIONS.iter().any(|prefix| key.starts_with(prefix));
     let files = container.options.content_files().map(|(kind, file)| file.path(kind));
     let targets = container.mounts.iter().map(|mount| mount.target().to_owned());
     let hooks = container.options.post_start.iter().chain(&container.options.pre_stop);
-    let extra = container.options.extra_targets().chain(hooks.clone().map(|hook| &hook.workdir)).cloned();
+    let extra =
+        container.options.extra_mount_targets().chain(hooks.clone().map(|hook| &hook.workdir)).cloned();
     let paths = targets.chain(extra).chain(files).chain(container.workdir.clone()).filter(|path| {
         let path = Path::new(path);
         path == Path::new("/dev") || RUNTIME_PATHS.iter().any(|prefix| path.starts_with(prefix))
@@ -156,10 +157,10 @@ fn of_container(container: &ContainerSpec) -> impl Iterator<Item = Setting> {
     labels
         .map(|key| Setting::new(HostAccess::SecurityOption, "the container label", key))
         .chain(paths.map(|path| Setting::new(HostAccess::SecurityOption, "the container path", path)))
-        .chain(probes.filter_map(of_probe))
+        .chain(probes.filter_map(probe_host_access))
 }
 
-fn of_probe(probe: &Probe) -> Option<Setting> {
+fn probe_host_access(probe: &Probe) -> Option<Setting> {
     match probe {
         // These run in the container, or connect to its loopback device.
         Probe::Command(_) | Probe::Shell(_) | Probe::Http(_) | Probe::Tcp(_) | Probe::Grpc(_) => None,

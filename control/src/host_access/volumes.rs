@@ -41,13 +41,13 @@ pub(super) fn classify(name: &str, spec: &VolumeSpec) -> Option<Setting> {
 
 /// The names, possibly templates, of the volumes that a task mounts.
 pub(super) fn names(task: &TaskSpec) -> impl Iterator<Item = &str> {
-    task.mounts().filter_map(named).map(|(name, _)| name)
+    task.mounts().filter_map(as_named_volume).map(|(name, _)| name)
 }
 
 /// A volume that a container mounts by name alone, and that has driver options on some node.
 pub(super) fn find_undeclared(state: &State, container: &ContainerSpec) -> Option<Setting> {
     let mut plain_volumes =
-        container.mounts.iter().filter_map(named).filter(|(_, spec)| spec.options.is_empty());
+        container.mounts.iter().filter_map(as_named_volume).filter(|(_, spec)| spec.options.is_empty());
     let copy = plain_volumes.find_map(|(name, _)| {
         let mut copies = state.volume_reports().flat_map(|report| &report.copies);
         copies.find(|copy| copy.has_options && may_be_equal(name, &copy.name))
@@ -62,14 +62,14 @@ pub(super) fn find_undeclared(state: &State, container: &ContainerSpec) -> Optio
 /// Whether two volume names are equal for some values of their placeholders.
 pub(super) fn may_be_equal(one: &str, other: &str) -> bool {
     /// The text before the first placeholder and after the last.
-    fn ends(name: &str) -> Option<(&str, &str)> {
+    fn prefix_and_suffix(name: &str) -> Option<(&str, &str)> {
         Some((name.split_once("{{")?.0, name.rsplit_once("}}")?.1))
     }
     let (one, other) = (QualifiedName::parse(one), QualifiedName::parse(other));
     let matches_pattern =
         |name: &str, (start, end): (&str, &str)| name.starts_with(start) && name.ends_with(end);
     one.namespace == other.namespace
-        && match (ends(one.local), ends(other.local)) {
+        && match (prefix_and_suffix(one.local), prefix_and_suffix(other.local)) {
             (None, None) => one == other,
             (Some(pattern), None) => matches_pattern(other.local, pattern),
             (None, Some(pattern)) => matches_pattern(one.local, pattern),
@@ -79,7 +79,7 @@ pub(super) fn may_be_equal(one: &str, other: &str) -> bool {
         }
 }
 
-pub(super) fn named(mount: &Mount) -> Option<(&str, &VolumeSpec)> {
+pub(super) fn as_named_volume(mount: &Mount) -> Option<(&str, &VolumeSpec)> {
     let Mount::Volume { source, spec, .. } = mount else { return None };
     (!source.is_empty()).then_some((source.as_str(), spec))
 }

@@ -36,32 +36,32 @@ pub fn compile_routes(candidates: &[RouteCandidate<'_>]) -> Vec<LabelRoutes> {
         .map(|it| labels::select_middlewares(&it.default_middlewares, &shared[DEFAULT_NAMESPACE]))
         .unwrap_or_default();
     shared.values_mut().for_each(|definitions| definitions.extend(defaults.clone()));
-    let mut readings: Vec<LabelRoutes> =
-        candidates.iter().map(|it| read(it, &shared[namespace_of(it.name)])).collect();
-    let steps = |label_routes: &LabelRoutes| {
+    let mut compiled: Vec<LabelRoutes> =
+        candidates.iter().map(|it| compile_service_routes(it, &shared[namespace_of(it.name)])).collect();
+    let uses_forward_auth = |label_routes: &LabelRoutes| {
         label_routes.routes.iter().flat_map(|route| &route.middlewares).any(is_forward_auth)
     };
-    if !readings.iter().any(steps) {
-        return readings;
+    if !compiled.iter().any(uses_forward_auth) {
+        return compiled;
     }
-    let routes = candidates.iter().zip(&readings).flat_map(|(service, label_routes)| {
+    let routes = candidates.iter().zip(&compiled).flat_map(|(service, label_routes)| {
         let usable = label_routes.routes.iter().filter(|route| forwards_unchanged(route));
         usable.map(|route| (route, (service.name, route.target)))
     });
     let public = Router::new(routes);
-    for (user, label_routes) in candidates.iter().zip(&mut readings) {
+    for (user, label_routes) in candidates.iter().zip(&mut compiled) {
         for middleware in label_routes.routes.iter_mut().flat_map(|route| &mut route.middlewares) {
             let Middleware::ForwardAuth(auth) = middleware else { continue };
-            let is_default = defaults.values().any(|it| it.authorizes_at(&auth.address));
+            let is_default = defaults.values().any(|it| it.has_forward_auth_url(&auth.address));
             let namespace = if is_default { DEFAULT_NAMESPACE } else { namespace_of(user.name) };
             let user = Some(user).filter(|user| namespace_of(user.name) == namespace);
-            match resolve(auth, user, &members[namespace], &public) {
+            match resolve_forward_auth(auth, user, &members[namespace], &public) {
                 Ok((name, target)) => auth.upstream = Some((name.to_owned(), target)),
                 Err(reason) => *middleware = Middleware::Blocked(format!("forward auth: {reason}")),
             }
         }
     }
-    readings
+    compiled
 }
 
 /// The container ports to which gateways connect, by the name of their service.
@@ -86,7 +86,7 @@ pub fn target_ports<'a>(
     ports
 }
 
-fn read(candidate: &RouteCandidate<'_>, shared: &Definitions) -> LabelRoutes {
+fn compile_service_routes(candidate: &RouteCandidate<'_>, shared: &Definitions) -> LabelRoutes {
     let HttpSource { routes, labels, settings, port, .. } = candidate.source;
     let known_ports = [*port, candidate.exposed_port].into_iter().filter(|port| *port != 0);
     let default_port = known_ports.min_by_key(|port| (*port != 80, *port)).unwrap_or_default();
@@ -122,7 +122,7 @@ fn forwards_unchanged(route: &Route) -> bool {
 /// Resolves a forward auth URL to a service. `user` is the service that uses the middleware. The URL's host can be:
 /// a service in the stack of `user` or among `candidates`; a DNS name on a network of `user` or of the service that defines
 /// the middleware; or the host of a route.
-fn resolve<'a>(
+fn resolve_forward_auth<'a>(
     auth: &ForwardAuth,
     user: Option<&RouteCandidate<'a>>,
     candidates: &[RouteCandidate<'a>],

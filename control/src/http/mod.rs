@@ -58,8 +58,8 @@ pub fn routed_services_with<'a>(state: &'a State, settings: &Settings) -> Vec<Se
         let exposed_port = newest.map_or(0, |task| task.status.exposed_port);
         RouteCandidate { name: &service.spec.name, source, exposed_port }
     });
-    let readings = compile_routes(&candidates.collect::<Vec<_>>());
-    let routed = sources.iter().zip(readings);
+    let compiled = compile_routes(&candidates.collect::<Vec<_>>());
+    let routed = sources.iter().zip(compiled);
     routed
         .map(|((service, _), LabelRoutes { routes, warnings })| ServiceRoutes { service, routes, warnings })
         .collect()

@@ -51,13 +51,13 @@ impl HttpSource {
     }
 
     /// Builds the source from the routes and labels that a leader running release b9d63a4a sends.
-    pub fn from_released(routes: &[HttpRoute], labels: &Labels) -> Self {
+    pub fn from_legacy(routes: &[HttpRoute], labels: &Labels) -> Self {
         Self { routes: routes.to_vec(), labels: labels.clone(), ..Self::default() }
     }
 
     /// The routes and labels that are safe to send to a node running release b9d63a4a. The rest are omitted, because
     /// such a node would serve them without their protection.
-    pub fn for_released(&self) -> (Vec<HttpRoute>, Labels) {
+    pub fn to_legacy(&self) -> (Vec<HttpRoute>, Labels) {
         match self.routes.iter().all(|route| route.options.is_empty()) {
             true if self.settings.labels.is_none() => (self.routes.clone(), self.labels.clone()),
             true if self.labels.is_empty() => (self.routes.clone(), Labels::new()),
@@ -82,9 +82,10 @@ pub fn is_routed(state: &State, settings: &Settings, service: &Service) -> bool 
 
 /// Whether a service has labels for Traefik in a place where the cluster reads them.
 pub fn has_traefik_labels(settings: &Settings, spec: &ServiceSpec) -> bool {
-    let on_container = || spec.task.containers.first().is_some_and(|it| labels::has_any(&it.labels));
+    let on_container =
+        || spec.task.containers.first().is_some_and(|it| labels::has_any_traefik_label(&it.labels));
     settings.http_labels
-        && (labels::has_any(&spec.labels) || settings.http.labels.is_some() && on_container())
+        && (labels::has_any_traefik_label(&spec.labels) || settings.http.labels.is_some() && on_container())
 }
 
 /// All labels of a service and of its container, or none if the settings do not expose the service.

@@ -35,7 +35,7 @@ pub(crate) fn check_host(state: &State, host: &str) -> Result<(), Rejection> {
             "invalid --ui-host {host:?}: use a full hostname without a scheme, port or path, such as ui.example.com"
         )));
     }
-    support::http_options(state)?;
+    support::check_http_options(state)?;
     let holder =
         state.services().find_map(|it| Some((&it.spec.name, conflicts(state, &it.spec, host).pop()?)));
     holder.map_or(Ok(()), |(name, what)| {

@@ -18,18 +18,18 @@ pub fn hosts(state: &State) -> impl Iterator<Item = (&str, &str)> {
 }
 
 /// Whether two states have different webhooks.
-pub fn differ(before: &State, after: &State) -> bool {
+pub fn have_changed(before: &State, after: &State) -> bool {
     !before.sync_map().ptr_eq(after.sync_map()) && !hosts(before).eq(hosts(after))
 }
 
 /// Checks that a sync can have its webhook on `host`.
-pub fn check(state: &State, sync: &str, host: &str) -> Result<(), Rejection> {
+pub fn check_host(state: &State, sync: &str, host: &str) -> Result<(), Rejection> {
     if !host.parse::<Rule>().is_ok_and(|rule| rule.host == HostRule::Name(host.into())) {
         return Err(Rejection::Invalid(format!(
             "invalid webhook host {host:?}: use a hostname without a scheme, port or path, such as hooks.example.com"
         )));
     }
-    support::http_options(state)?;
+    support::check_http_options(state)?;
     let Some(cluster) = state.cluster() else { return Ok(()) };
     let holder =
         state.services().find(|it| collides(&exclusive_routes(&cluster.settings, &it.spec), sync, host));

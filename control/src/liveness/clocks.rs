@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 /// Older readings are ignored. This also discards those from before a jump of cluster time.
 const READING_AGE_MAX_MS: u64 = 2_500;
 /// The leader's clock counts as unchanged while it is this close to the remembered time.
-const STEP_MIN_MS: u64 = 1_000;
+const CLOCK_JUMP_MIN_MS: u64 = 1_000;
 
 /// What the leader knows about the time without the other managers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +44,7 @@ impl ManagerClocks {
         let error = |time: &WallTime| Some(time.0.abs_diff(extrapolate(leader.remembered?, at, now).0));
         let mut times: Vec<WallTime> = readings.iter().copied().flatten().collect();
         if times.len() <= readings.len() / 2 {
-            return (error(&leader_time)? < STEP_MIN_MS).then_some(leader_time);
+            return (error(&leader_time)? < CLOCK_JUMP_MIN_MS).then_some(leader_time);
         }
         times.sort();
         // An even number of clocks has two medians. With nothing remembered the earlier one is used, because a late

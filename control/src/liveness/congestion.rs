@@ -8,7 +8,7 @@ use std::time::Duration;
 /// Smaller clusters cannot overload their leader, and a few slow nodes would be mistaken for congestion.
 pub(super) const NODES_MIN: usize = 100;
 /// This many late heartbeats within [`WINDOW`] are congestion.
-const SAMPLES: usize = 16;
+const LATE_HEARTBEATS_MIN: usize = 16;
 const WINDOW: Duration = Duration::from_secs(10);
 
 /// The latest late heartbeats of any node: when each arrived, and the gap before it.
@@ -22,15 +22,15 @@ impl Congestion {
     /// Records a heartbeat, with the gap before it if it was late.
     pub(super) fn record(&mut self, at: Timestamp, late_gap: Option<Duration>) {
         self.late.extend(late_gap.map(|gap| (at, gap)));
-        while self.late.len() > SAMPLES
+        while self.late.len() > LATE_HEARTBEATS_MIN
             || self.late.front().is_some_and(|(it, _)| at.since(*it) > WINDOW || it.is_ahead_of(at))
         {
             self.late.pop_front();
         }
-        if self.late.len() < SAMPLES {
+        if self.late.len() < LATE_HEARTBEATS_MIN {
             self.gap = Duration::ZERO;
         } else if late_gap.is_some() {
-            self.gap = self.late.iter().map(|(_, gap)| *gap).sum::<Duration>() / SAMPLES as u32;
+            self.gap = self.late.iter().map(|(_, gap)| *gap).sum::<Duration>() / LATE_HEARTBEATS_MIN as u32;
         }
     }
 

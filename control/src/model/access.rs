@@ -38,7 +38,7 @@ impl Allow {
         [Self::NAMESPACE, Self::EVERYONE, Self::NOBODY].contains(&local_name(&self.from))
     }
 
-    /// The stored name of the client, or one of its [groups](Self::groups_of).
+    /// The stored name of the client, or one of its [groups](Self::patterns_matching).
     pub fn client(&self) -> &str {
         if local_name(&self.from) == Self::EVERYONE {
             Self::EVERYONE
@@ -48,13 +48,13 @@ impl Allow {
     }
 
     /// The patterns that match a service.
-    pub fn groups_of(service: &str) -> [String; 2] {
+    pub fn patterns_matching(service: &str) -> [String; 2] {
         [sibling(service, Self::NAMESPACE), Self::EVERYONE.to_owned()]
     }
 
     /// Whether the entry matches the service or cron job with this name.
     pub fn allows_client(&self, name: &str) -> bool {
-        self.client() == name || Self::groups_of(name).iter().any(|group| group == self.client())
+        self.client() == name || Self::patterns_matching(name).iter().any(|group| group == self.client())
     }
 
     /// Whether the entry allows connections to this port.

@@ -98,7 +98,7 @@ impl Mount {
     }
 
     /// Whether this mounts a file named `docker.sock`.
-    pub fn is_any_socket(&self) -> bool {
+    pub fn is_named_docker_sock(&self) -> bool {
         self.host_path_components().is_some_and(|path| path.last() == Some(&SOCKET_NAME))
     }
 
@@ -128,7 +128,7 @@ impl ContainerSpec {
     /// Whether the container gets a socket of its own in place of this mount.
     pub fn replaces_socket_mount(&self, mount: &Mount) -> bool {
         self.options.api != ApiSocket::Node
-            && (mount.is_docker_socket() || self.options.replaces_any_socket && mount.is_any_socket())
+            && (mount.is_docker_socket() || self.options.replaces_any_socket && mount.is_named_docker_sock())
     }
 
     /// Whether the container mounts a Docker API socket read-only, and so expects read-only access.

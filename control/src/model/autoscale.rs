@@ -117,12 +117,12 @@ declare! {
 impl Service {
     /// The mode with the replica count that applies now.
     pub fn effective_mode(&self) -> Mode {
-        self.mode_with(|it| it.replicas)
+        self.mode_with_replicas(|it| it.replicas)
     }
 
     /// The mode with the highest count that the service can reach without a user's action.
     pub fn peak_mode(&self) -> Mode {
-        self.mode_with(|it| if it.is_suspended { it.replicas } else { it.policy.max })
+        self.mode_with_replicas(|it| if it.is_suspended { it.replicas } else { it.policy.max })
     }
 
     /// How long a request that finds no task waits for one; `None` if it fails at once.
@@ -148,7 +148,7 @@ impl Service {
             .is_some_and(|it| it.replicas == replicas || self.spec.mode.replicas() == Some(replicas))
     }
 
-    fn mode_with(&self, count: fn(&Autoscale) -> u32) -> Mode {
+    fn mode_with_replicas(&self, count: fn(&Autoscale) -> u32) -> Mode {
         match (&self.spec.mode, &self.autoscale) {
             (Mode::Replicated { .. }, Some(autoscale)) => Mode::Replicated { replicas: count(autoscale) },
             (mode, _) => mode.clone(),

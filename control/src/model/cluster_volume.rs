@@ -76,7 +76,7 @@ impl Volume {
     }
 
     /// The node with the only current copy.
-    pub fn single_home(&self) -> Option<NodeId> {
+    pub fn single_scope_home_node(&self) -> Option<NodeId> {
         self.home.filter(|_| self.scope == VolumeScope::Single)
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 declare! {
     /// The spec of a task. A running task is out of date when any of this changes.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
-    pub struct TaskSpec [level 1, and Self::level_of_containers] [wire TaskSpec] [json "TaskSpec"] {
+    pub struct TaskSpec [level 1, and Self::feature_level_for_containers] [wire TaskSpec] [json "TaskSpec"] {
         /// The containers. The first is a main container; see [`TaskSpec::start_stages`] for their order.
         pub containers: Vec<ContainerSpec>
             [json always "ContainerSpec" by main_container, "Sidecars" by render_sidecars],
@@ -20,7 +20,7 @@ declare! {
         /// The nodes that may run the task.
         pub placement: Placement [json "Placement"],
         /// The networks that the task joins. Admission adds the default network if the user specified none, unless the
-        /// task [uses host networking](TaskSpec::is_on_host).
+        /// task [uses host networking](TaskSpec::uses_host_network).
         pub networks: Vec<NetworkId> [json "Networks" from networks],
         /// A counter that is incremented to replace all tasks although nothing else has changed.
         pub force: u64 [json always "ForceUpdate"],
@@ -99,12 +99,12 @@ impl TaskSpec {
     }
 
     /// Whether the task uses host networking instead of cluster networks.
-    pub fn is_on_host(&self) -> bool {
+    pub fn uses_host_network(&self) -> bool {
         self.containers.iter().any(|container| container.options.host_network)
     }
 
     /// Turns host networking on or off.
-    pub fn set_on_host(&mut self, is_on_host: bool) {
+    pub fn set_host_network(&mut self, is_on_host: bool) {
         for container in &mut self.containers {
             container.options.host_network = is_on_host;
         }
@@ -222,7 +222,7 @@ declare! {
     /// A mount in a container, at the absolute path `target`.
     #[derive(Clone, Debug, PartialEq, Eq)]
     #[allow(missing_docs, reason = "the names and types are self-explanatory")]
-    pub enum Mount [level 1, and Self::level_of_source] [wire Mount, kind: mount::Kind] {
+    pub enum Mount [level 1, and Self::feature_level_for_source] [wire Mount, kind: mount::Kind] {
         /// A directory or file of the node.
         Bind {
             /// Absolute path on the node.
@@ -361,7 +361,7 @@ impl Mount {
     }
 
     /// Anonymous volumes require a higher feature level than named ones.
-    fn level_of_source(&self) -> u32 {
+    fn feature_level_for_source(&self) -> u32 {
         if matches!(self, Self::Volume { source, .. } if source.is_empty()) { 6 } else { 0 }
     }
 }

@@ -171,7 +171,7 @@ impl TaskSpec {
     }
 
     /// Older daemons can decode several containers, but cannot run them.
-    pub(super) fn level_of_containers(&self) -> u32 {
+    pub(super) fn feature_level_for_containers(&self) -> u32 {
         if self.containers.len() > 1 { 7 } else { 0 }
     }
 }

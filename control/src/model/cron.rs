@@ -88,7 +88,7 @@ impl CronJob {
     }
 
     /// The time from which `@every` counts: the creation, unless that is not recorded yet or its clock was far ahead.
-    pub(crate) fn anchor(&self, now: WallTime) -> WallTime {
+    pub(crate) fn interval_start(&self, now: WallTime) -> WallTime {
         let is_valid =
             self.created_at != WallTime::default() && self.created_at <= now.after(Self::CLOCK_STEP_MAX);
         if is_valid { self.created_at } else { WallTime(now.0 - now.0 % 1000) }

@@ -128,17 +128,17 @@ impl EndpointSpec {
     }
 
     /// The named endpoints that have this role in a pool.
-    pub fn pooled(&self, role: PoolRole) -> impl Iterator<Item = &NamedEndpoint> {
+    pub fn with_pool_role(&self, role: PoolRole) -> impl Iterator<Item = &NamedEndpoint> {
         self.named.iter().filter(move |it| it.role() == Some(role))
     }
 
     /// The endpoint that makes the service the frontend of a pool.
     pub fn frontend(&self) -> Option<&NamedEndpoint> {
-        self.pooled(PoolRole::Frontend).next()
+        self.with_pool_role(PoolRole::Frontend).next()
     }
 
     /// Whether clients outside of the cluster reach the service.
-    pub fn has_clients(&self) -> bool {
+    pub fn is_exposed_externally(&self) -> bool {
         !self.ports.is_empty() || !self.http.is_empty()
     }
 }

@@ -41,9 +41,9 @@ pub enum ParseGenericResourceError {
     #[error("invalid generic resource `{0}`: expected KIND=NUMBER, for example gpu=2, or KIND=NAME")]
     Malformed(String),
     #[error("generic resource `{0}` cannot be both counted and named")]
-    Mixed(String),
+    CountedAndNamed(String),
     #[error("generic resource `{0}` is counted twice")]
-    Twice(String),
+    DuplicateCount(String),
     #[error("`{0}`: a task cannot request a generic resource by name; use KIND=NUMBER, for example gpu=1")]
     Named(String),
 }
@@ -51,7 +51,7 @@ pub enum ParseGenericResourceError {
 /// Maximum number of kinds, and of names of a kind.
 const KINDS_MAX: usize = 1_000;
 
-fn split(text: &str) -> Result<(String, &str), ParseGenericResourceError> {
+fn split_kind_and_value(text: &str) -> Result<(String, &str), ParseGenericResourceError> {
     let malformed = || ParseGenericResourceError::Malformed(text.chars().take(80).collect());
     let (kind, value) = text.split_once('=').ok_or_else(malformed)?;
     let (kind, value) = (kind.trim(), value.trim());
@@ -69,7 +69,7 @@ pub fn parse_node_resources<T: AsRef<str>>(
 ) -> Result<GenericResources, ParseGenericResourceError> {
     let mut inventory = GenericResources::new();
     for text in texts {
-        let (kind, value) = split(text.as_ref())?;
+        let (kind, value) = split_kind_and_value(text.as_ref())?;
         let count = value.parse::<u64>().ok();
         match (inventory.get_mut(&kind), count) {
             (None, Some(count)) => drop(inventory.insert(kind, GenericResource::Count(count))),
@@ -79,8 +79,10 @@ pub fn parse_node_resources<T: AsRef<str>>(
             (Some(GenericResource::Named(names)), None) if names.len() < KINDS_MAX => {
                 names.insert(value.into());
             }
-            (Some(GenericResource::Count(_)), Some(_)) => return Err(ParseGenericResourceError::Twice(kind)),
-            (Some(_), _) => return Err(ParseGenericResourceError::Mixed(kind)),
+            (Some(GenericResource::Count(_)), Some(_)) => {
+                return Err(ParseGenericResourceError::DuplicateCount(kind));
+            }
+            (Some(_), _) => return Err(ParseGenericResourceError::CountedAndNamed(kind)),
         }
         if inventory.len() > KINDS_MAX {
             return Err(ParseGenericResourceError::Malformed(format!("more than {KINDS_MAX} kinds")));
@@ -111,7 +113,7 @@ impl std::str::FromStr for GenericResourceRequest {
     type Err = ParseGenericResourceError;
 
     fn from_str(text: &str) -> Result<Self, ParseGenericResourceError> {
-        let (kind, value) = split(text)?;
+        let (kind, value) = split_kind_and_value(text)?;
         match value.parse::<u64>() {
             Ok(0) => Err(ParseGenericResourceError::Malformed(text.into())),
             Ok(count) => Ok(Self { kind, count }),

@@ -13,8 +13,8 @@ pub fn image_volume_paths<'a>(image: &'a [String], mounts: &[&str]) -> Vec<&'a s
             || mounts.iter().any(|mount| path.starts_with(mount))
     };
     let is_usable = |path: &Path| {
-        let climbs = path.components().any(|part| part == std::path::Component::ParentDir);
-        path.is_absolute() && path.parent().is_some() && !climbs
+        let has_parent_component = path.components().any(|part| part == std::path::Component::ParentDir);
+        path.is_absolute() && path.parent().is_some() && !has_parent_component
     };
     let written = image.iter().map(|path| path.trim_end_matches('/'));
     let paths: BTreeSet<&Path> = written.map(Path::new).filter(|path| is_usable(path)).collect();

@@ -31,15 +31,15 @@ pub fn node_attribute<'a>(key: &ConstraintKey, node: &'a Node) -> Cow<'a, str> {
 }
 
 /// Whether the service's images were built for the node's platform.
-pub fn is_built_for(placement: &Placement, node: &Node) -> bool {
+pub fn supports_node_platform(placement: &Placement, node: &Node) -> bool {
     let (os, arch) = (&node.description.os, &node.description.arch);
     placement.platforms.is_empty() || placement.platforms.iter().any(|platform| platform.runs_on(os, arch))
 }
 
 /// Whether a task with these rules may stay on a node, judged by the node's labels and taints.
 pub fn may_stay_on_node(placement: &Placement, node: &Node) -> bool {
-    let expelled = untolerated_taints(placement, node).any(|taint| taint.effect == Effect::NoExecute);
-    !expelled && placement.constraints.iter().all(|constraint| meets_constraint(constraint, node))
+    let is_evicted = untolerated_taints(placement, node).any(|taint| taint.effect == Effect::NoExecute);
+    !is_evicted && placement.constraints.iter().all(|constraint| meets_constraint(constraint, node))
 }
 
 /// The taints of a node that a task with these rules does not tolerate.

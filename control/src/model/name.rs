@@ -93,7 +93,7 @@ pub fn file_name_of(name: &str) -> String {
 }
 
 /// The inverse of [`file_name_of`].
-pub fn name_of_file(file_name: &str) -> String {
+pub fn name_from_file_name(file_name: &str) -> String {
     file_name.replace('~', "/")
 }
 

@@ -73,7 +73,7 @@ impl Node {
 
     /// Whether the node serves HTTP for the services of the cluster.
     pub fn serves_http(&self) -> bool {
-        self.labels.get(HTTP_LABEL).is_none_or(|response| response != "false")
+        self.labels.get(HTTP_LABEL).is_none_or(|value| value != "false")
     }
 }
 

@@ -52,8 +52,8 @@ declare! {
 impl Platform {
     /// Whether an image built for this platform runs on a machine with this description.
     pub fn runs_on(&self, os: &str, arch: &str) -> bool {
-        let any_arch = self.arch.is_empty() || canonical_arch(&self.arch) == canonical_arch(arch);
-        any_arch && (self.os.is_empty() || self.os.eq_ignore_ascii_case(os))
+        let arch_matches = self.arch.is_empty() || canonical_arch(&self.arch) == canonical_arch(arch);
+        arch_matches && (self.os.is_empty() || self.os.eq_ignore_ascii_case(os))
     }
 }
 

@@ -14,7 +14,7 @@ pub const HOST_GATEWAY_ADDR: IpAddr = IpAddr::V4(Ipv4Addr::BROADCAST);
 declare! {
     /// The options of a container other than its image and command; none by default.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
-    pub struct RuntimeOptions [level 3, and Self::level_of_hosts] [wire RuntimeOptions, unless default] [json "Profile"] {
+    pub struct RuntimeOptions [level 3, and Self::feature_level_for_hosts] [wire RuntimeOptions, unless default] [json "Profile"] {
         /// Supplementary groups of the container's process, by name or number.
         pub groups: Vec<String> [json "Groups"],
         /// Whether standard input stays open, for clients that attach.
@@ -129,7 +129,7 @@ impl RuntimeOptions {
     }
 
     /// The targets of the scratch volumes, content directories and field files.
-    pub fn extra_targets(&self) -> impl Iterator<Item = &String> {
+    pub fn extra_mount_targets(&self) -> impl Iterator<Item = &String> {
         let scratch = self.scratch.iter().map(|mount| &mount.target);
         scratch.chain(&self.content_directories).chain(self.field_files.iter().map(|file| &file.target))
     }
@@ -152,7 +152,7 @@ impl RuntimeOptions {
     }
 
     /// `host-gateway` entries require a higher feature level than other entries of `/etc/hosts`.
-    fn level_of_hosts(&self) -> u32 {
+    fn feature_level_for_hosts(&self) -> u32 {
         if self.hosts.iter().any(|(_, at)| *at == HOST_GATEWAY_ADDR) { 6 } else { 0 }
     }
 }

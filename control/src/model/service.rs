@@ -96,7 +96,7 @@ impl Service {
     }
 
     /// Whether the first tasks of the service, or its pending spec, wait for other services.
-    pub fn is_gated(&self) -> bool {
+    pub fn is_waiting_for_dependencies(&self) -> bool {
         self.held || self.pending.is_some()
     }
 
@@ -241,7 +241,7 @@ impl ServiceSpec {
     }
 
     /// Whether two specs differ in their [spelling](Self::spelling) and in nothing else.
-    pub fn is_respelling_of(&self, other: &Self) -> bool {
+    pub fn differs_only_in_submitted_form(&self, other: &Self) -> bool {
         self.spelling != other.spelling && Self { spelling: other.spelling.clone(), ..self.clone() } == *other
     }
 

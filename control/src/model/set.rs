@@ -178,10 +178,10 @@ impl Release {
 
     /// The payloads that a rollback to or from this release needs.
     pub fn payload_ids(&self) -> impl Iterator<Item = PayloadId> {
-        let of_services = self.set.services.iter().flat_map(|service| service.spec.task.payload_ids());
-        let of_manifests = self.manifests.iter().flat_map(|it| it.values.values().copied());
+        let service_payloads = self.set.services.iter().flat_map(|service| service.spec.task.payload_ids());
+        let manifest_payloads = self.manifests.iter().flat_map(|it| it.values.values().copied());
         let contents =
             self.set.contents.iter().chain(&self.adopted_contents).chain(&self.overwritten_contents);
-        of_services.chain(of_manifests).chain(contents.map(|content| content.payload))
+        service_payloads.chain(manifest_payloads).chain(contents.map(|content| content.payload))
     }
 }

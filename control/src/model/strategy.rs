@@ -186,7 +186,7 @@ impl Service {
     }
 
     /// Whether old tasks are replaced from the stable revision until an update reaches their slots.
-    pub(crate) fn has_fallback(&self) -> bool {
+    pub(crate) fn falls_back_to_stable_revision(&self) -> bool {
         let update = &self.spec.update;
         self.spec.task.restart.in_place
             && !update.on_delete
@@ -231,7 +231,7 @@ impl Service {
     }
 
     /// Whether `--update-from-slot` keeps this slot on an earlier revision.
-    pub fn holds_back(&self, slot: Slot) -> bool {
+    pub fn keeps_slot_on_old_revision(&self, slot: Slot) -> bool {
         self.ordering().is_some_and(|it| slot < Slot::Replica(it.update_from_slot)) && self.stable().is_some()
     }
 }

@@ -23,9 +23,9 @@ impl Service {
         let inherited = running.filter(|_| !is_reconfigured);
         let config = strategy.once.canary.or(inherited).or(strategy.canary.filter(|_| default_applies()))?;
         let mut stable = self.stable().into_iter().chain([self.next_stable()]);
-        let returns =
+        let reverts_to_stable =
             stable.any(|it| self.earlier_revision(it.revision).is_some_and(|it| it.spec.task == spec.task));
-        (!(is_rollback || returns || strategy.once.skips_canary || self.held)).then_some(config)
+        (!(is_rollback || reverts_to_stable || strategy.once.skips_canary || self.held)).then_some(config)
     }
 
     /// The stable revision of an update that begins now.
@@ -71,7 +71,7 @@ impl TaskSpec {
     }
 
     /// This spec's version of another revision's file.
-    pub(crate) fn counterpart_of(&self, file: &ContentFile) -> Option<&ContentFile> {
+    pub(crate) fn matching_content_file(&self, file: &ContentFile) -> Option<&ContentFile> {
         let matching_files = || self.content_files().filter(|it| it.content == file.content);
         matching_files().find(|it| it.target == file.target).or_else(|| matching_files().next())
     }

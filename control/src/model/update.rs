@@ -129,7 +129,7 @@ declare! {
 
 impl UpdateState {
     /// Whether slots are being replaced.
-    pub fn is_moving(self) -> bool {
+    pub fn is_in_progress(self) -> bool {
         matches!(self, Self::Updating | Self::RollbackStarted)
     }
 

@@ -4,9 +4,9 @@ use super::{DEFAULT_NAMESPACE, Labels, QualifiedName};
 use std::collections::BTreeMap;
 
 /// The maximum length of the mount options, in bytes. The kernel accepts at most one page.
-const OPTIONS_MAX: usize = 4095;
+const OPTIONS_BYTES_MAX: usize = 4095;
 /// `PATH_MAX` of Linux.
-const DEVICE_MAX: usize = 4095;
+const DEVICE_BYTES_MAX: usize = 4095;
 
 /// The longest name of a volume, in bytes.
 const NAME_MAX: usize = 128;
@@ -70,7 +70,7 @@ impl VolumeSpec {
                     .into(),
             );
         }
-        if device.len() > DEVICE_MAX || options.len() > OPTIONS_MAX {
+        if device.len() > DEVICE_BYTES_MAX || options.len() > OPTIONS_BYTES_MAX {
             return Err("the device and the options of a volume must not exceed 4095 bytes".into());
         }
         if [kind, device, options].iter().any(|text| text.contains('\0')) {
@@ -123,11 +123,11 @@ impl FileSystem<'_> {
             return None;
         }
         let option_value = self.options.iter().find_map(|option| option.strip_prefix("addr="));
-        let of_device = || match self.kind {
+        let server_from_device = || match self.kind {
             "nfs" | "nfs4" => self.device.split_once(":/").map(|(server, _)| server),
             _ => self.device.strip_prefix("//")?.split('/').next(),
         };
-        let server = option_value.or_else(of_device)?.trim_start_matches('[').trim_end_matches(']');
+        let server = option_value.or_else(server_from_device)?.trim_start_matches('[').trim_end_matches(']');
         Some(server).filter(|server| !server.is_empty())
     }
 }

@@ -89,7 +89,7 @@ pub(crate) fn volume_names(state: &State, namespace: &str) -> BTreeSet<String> {
 }
 
 /// Rejects growth beyond a quota. Returns whether anything grows in a namespace that has quotas.
-pub(super) fn check(before: &State, after: &State, namespace: &Namespace) -> Result<bool, Rejection> {
+pub(super) fn check_quotas(before: &State, after: &State, namespace: &Namespace) -> Result<bool, Rejection> {
     if namespace.quota.is_empty() {
         return Ok(false);
     }
@@ -174,7 +174,7 @@ fn add_mounted_volumes(service: &Service, names: &mut BTreeSet<String>) {
     for mount in service.spec.task.mounts() {
         let Mount::Volume { source, .. } = mount else { continue };
         let slots = match service.effective_mode().replicas() {
-            _ if source.is_empty() || is_uncountable(source, service.spec.mode.is_global()) => 0,
+            _ if source.is_empty() || has_unbounded_volume_count(source, service.spec.mode.is_global()) => 0,
             Some(replicas) if source.contains(".Task.Slot") => replicas.max(service.is_idle().into()),
             _ => 1,
         };
@@ -184,7 +184,7 @@ fn add_mounted_volumes(service: &Service, names: &mut BTreeSet<String>) {
 }
 
 /// Whether a mount's source stands for a number of volumes that is not known in advance.
-pub(super) fn is_uncountable(source: &str, is_global: bool) -> bool {
+pub(super) fn has_unbounded_volume_count(source: &str, is_global: bool) -> bool {
     let varies = [".Node.", ".Task.ID", ".Task.Name"].iter().any(|it| source.contains(it));
     source.contains("{{") && (varies || is_global && source.contains(".Task.Slot"))
 }

@@ -18,13 +18,13 @@ type CertificateNames<'a> = &'a dyn Fn(&[u8]) -> Vec<String>;
 const ALL_HOSTS: &str = "*";
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Claim {
+struct HostClaim {
     host: HostRule,
-    source: Source,
+    source: ClaimSource,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Source {
+enum ClaimSource {
     /// A route that never outranks one for a more specific host.
     Route,
     /// A Traefik router for many hosts, with a fingerprint of the settings that decide which requests it wins.
@@ -50,12 +50,12 @@ pub fn check_certificates(
     let after = state_after(state, changes)?;
     let mut affected = affected_namespaces(state, changes).into_iter();
     affected.try_for_each(|name| {
-        check(state, &after, changes, &after.namespace_or_default(name), names).map(drop)
+        check_new_claims(state, &after, changes, &after.namespace_or_default(name), names).map(drop)
     })
 }
 
 /// Checks the claims that the changes add to a namespace. Returns whether there are any.
-pub(super) fn check(
+pub(super) fn check_new_claims(
     before: &State,
     after: &State,
     changes: &[Change],
@@ -79,12 +79,15 @@ pub(super) fn check(
     let private =
         certificate_claims(after, &|name| !is_own(name) && namespace_of(name) != DEFAULT_NAMESPACE, names);
     for claim in &new {
-        let mut other_claims =
-            routes.iter().chain(if claim.source == Source::Certificate { &certificates } else { &private });
-        let why = match outside_quota(namespace, claim) {
+        let mut other_claims = routes.iter().chain(if claim.source == ClaimSource::Certificate {
+            &certificates
+        } else {
+            &private
+        });
+        let why = match hosts_quota_violation(namespace, claim) {
             Some(why) => why,
             None if own_claims.contains(claim)
-                || !other_claims.any(|other| takes_over(namespace, claim, other)) =>
+                || !other_claims.any(|other| captures_requests_of(namespace, claim, other)) =>
             {
                 continue;
             }
@@ -103,11 +106,12 @@ pub(super) fn check(
 /// Describes a host of an existing spec that its namespace could no longer claim.
 pub(super) fn violation(state: &State, spec: &ServiceSpec) -> Option<String> {
     let namespace = state.namespace(namespace_of(&spec.name)).filter(|it| !it.hosts.is_empty())?;
-    let claim = spec_claims(spec).into_iter().find(|claim| outside_quota(namespace, claim).is_some())?;
+    let claim =
+        spec_claims(spec).into_iter().find(|claim| hosts_quota_violation(namespace, claim).is_some())?;
     Some(format!("violates the hosts quota of namespace {}: it claims {}", namespace.name, claim.describe()))
 }
 
-fn outside_quota(namespace: &Namespace, claim: &Claim) -> Option<String> {
+fn hosts_quota_violation(namespace: &Namespace, claim: &HostClaim) -> Option<String> {
     let hosts = &namespace.hosts;
     if hosts.contains(ALL_HOSTS) || hosts.is_empty() && namespace.name == DEFAULT_NAMESPACE {
         return None;
@@ -123,7 +127,7 @@ fn outside_quota(namespace: &Namespace, claim: &Claim) -> Option<String> {
 }
 
 /// Whether `claim`, which is within the namespace's quota, could get requests that `other` is meant to get.
-fn takes_over(namespace: &Namespace, claim: &Claim, other: &Claim) -> bool {
+fn captures_requests_of(namespace: &Namespace, claim: &HostClaim, other: &HostClaim) -> bool {
     use HostRule::{Any, Name, Pattern as Regexp, Wildcard};
     // With a quota, a cluster admin has assigned the host, so that it may be carved out of a broader claim.
     let is_assigned = !namespace.hosts.is_empty();
@@ -142,13 +146,13 @@ fn takes_over(namespace: &Namespace, claim: &Claim, other: &Claim) -> bool {
                 && !matches(held, "unclaimed.invalid")
         }
         (Regexp(pattern), Name(held)) => matches(pattern, held),
-        (Any, held) if claim.source == Source::Route => *held == Any,
+        (Any, held) if claim.source == ClaimSource::Route => *held == Any,
         (Any | Regexp(_), _) => true,
     }
 }
 
 /// The claims of the selected services, cron jobs and syncs, including specs that can become current without a request.
-fn route_claims(state: &State, selects: &dyn Fn(&str) -> bool) -> BTreeSet<Claim> {
+fn route_claims(state: &State, selects: &dyn Fn(&str) -> bool) -> BTreeSet<HostClaim> {
     let specs = state.services().flat_map(|service| {
         let rollback = if service.is_settled() { None } else { service.last_good_revision() };
         [Some(&service.spec), service.pending.as_ref().map(|it| &it.spec), rollback.map(|it| &it.spec)]
@@ -160,30 +164,36 @@ fn route_claims(state: &State, selects: &dyn Fn(&str) -> bool) -> BTreeSet<Claim
         .filter(|spec| selects(&spec.name))
         .flat_map(spec_claims)
         .chain(webhook_claims(state, selects))
-        .chain(ui.map(|host| Claim { host: HostRule::Name(host.into()), source: Source::Route }))
+        .chain(ui.map(|host| HostClaim { host: HostRule::Name(host.into()), source: ClaimSource::Route }))
         .collect()
 }
 
-fn webhook_claims(state: &State, selects: &dyn Fn(&str) -> bool) -> BTreeSet<Claim> {
+fn webhook_claims(state: &State, selects: &dyn Fn(&str) -> bool) -> BTreeSet<HostClaim> {
     let selected = webhooks::hosts(state).filter(|(sync, _)| selects(sync));
-    selected.map(|(_, host)| Claim { host: HostRule::Name(host.into()), source: Source::Route }).collect()
+    selected
+        .map(|(_, host)| HostClaim { host: HostRule::Name(host.into()), source: ClaimSource::Route })
+        .collect()
 }
 
-fn spec_claims(spec: &ServiceSpec) -> BTreeSet<Claim> {
+fn spec_claims(spec: &ServiceSpec) -> BTreeSet<HostClaim> {
     let native = spec.endpoint.http.iter().filter_map(|route| route.route_or_blocked());
     let mut claims: BTreeSet<_> =
-        native.map(|it| Claim { host: it.rule.host, source: Source::Route }).collect();
+        native.map(|it| HostClaim { host: it.rule.host, source: ClaimSource::Route }).collect();
     let all_labels = spec.task.containers.iter().flat_map(|it| &it.labels).chain(&spec.labels);
     claims.extend(labels::claimed_hosts(all_labels).into_iter().map(|(host, settings)| {
-        let source = if matches!(host, HostRule::Name(_)) { Source::Route } else { Source::Router(settings) };
-        Claim { host, source }
+        let source = if matches!(host, HostRule::Name(_)) {
+            ClaimSource::Route
+        } else {
+            ClaimSource::Router(settings)
+        };
+        HostClaim { host, source }
     }));
     let ports =
         spec.endpoint.ports.iter().filter(|it| it.protocol == Protocol::Tcp).filter_map(|it| it.published);
     claims.extend(
         ports
             .filter(|it| GATEWAY_PORTS.contains(it))
-            .map(|it| Claim { host: HostRule::Any, source: Source::Port(it) }),
+            .map(|it| HostClaim { host: HostRule::Any, source: ClaimSource::Port(it) }),
     );
     claims
 }
@@ -193,7 +203,7 @@ fn certificate_claims(
     state: &State,
     selects: &dyn Fn(&str) -> bool,
     names: CertificateNames<'_>,
-) -> BTreeSet<Claim> {
+) -> BTreeSet<HostClaim> {
     let secrets = state.contents().filter(|it| it.is_certificate() && selects(&it.name));
     secrets
         .filter(|it| !it.labels.contains_key(ACME_LABEL) || namespace_of(&it.name) != DEFAULT_NAMESPACE)
@@ -201,7 +211,7 @@ fn certificate_claims(
         .flat_map(|payload| names(&payload.bytes.0))
         .map(|name| {
             let host = name.parse::<Rule>().map_or(HostRule::Name(name), |rule| rule.host);
-            Claim { host, source: Source::Certificate }
+            HostClaim { host, source: ClaimSource::Certificate }
         })
         .collect()
 }
@@ -210,13 +220,13 @@ fn host_text(host: &HostRule) -> String {
     Rule { host: host.clone(), path: PathRule::default() }.to_string()
 }
 
-impl Claim {
+impl HostClaim {
     fn describe(&self) -> String {
         let host = sanitize_for_display(&host_text(&self.host));
         match (&self.source, &self.host) {
-            (Source::Port(port), _) => format!("port {port}, which gets the requests for all hosts"),
-            (Source::Certificate, _) => format!("a certificate for {host}"),
-            (Source::Router(_), HostRule::Any) => {
+            (ClaimSource::Port(port), _) => format!("port {port}, which gets the requests for all hosts"),
+            (ClaimSource::Certificate, _) => format!("a certificate for {host}"),
+            (ClaimSource::Router(_), HostRule::Any) => {
                 "all hosts, with a Traefik rule that is invalid or not limited to a host".into()
             }
             _ => format!("the host {host}"),

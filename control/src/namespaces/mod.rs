@@ -16,7 +16,7 @@ pub(crate) use demand::{exhausted_quotas, volume_names};
 pub use hosts::check_certificates;
 pub use policy::check_image;
 pub(crate) use policy::validate_policy;
-pub use removal::{lasting_objects, remaining_objects};
+pub use removal::{describe_removal_blockers, remaining_objects};
 
 use crate::model::{
     AdmissionPolicy, DEFAULT_NAMESPACE, Namespace, Service, ServiceSpec, UpdateOrder, namespace_of,
@@ -65,7 +65,7 @@ pub(crate) fn check(state: &State, changes: &[Change]) -> Result<Vec<Change>, Re
     let is_rotation = changes.iter().any(|it| matches!(it, Change::UpdateContent { .. }))
         && !changes.iter().any(|it| matches!(it, Change::AddRelease(_)));
     for (spec, before) in changes.iter().filter(|_| !is_rotation).filter_map(|it| submitted_spec(state, it)) {
-        if !before.is_some_and(|before| runs_nothing_new(state, before, spec)) {
+        if !before.is_some_and(|before| adds_or_changes_no_tasks(state, before, spec)) {
             policy::check_spec(state, spec)?;
         }
     }
@@ -97,13 +97,13 @@ pub(crate) fn check(state: &State, changes: &[Change]) -> Result<Vec<Change>, Re
     };
     for name in affected {
         let namespace = find_namespace(&after, name)?;
-        let grows =
-            demand::check(state, &after, &namespace).map_err(|it| mention_defaults(state, changes, it))?;
+        let grows = demand::check_quotas(state, &after, &namespace)
+            .map_err(|it| add_defaults_hint(state, changes, it))?;
         if grows || name != DEFAULT_NAMESPACE && changes.iter().any(is_creation) {
             touched.insert(name);
         }
         // Hostnames are cluster-wide, so all claims are ordered by the one namespace that always exists.
-        if hosts::check(state, &after, changes, &namespace, &|_| Vec::new())?
+        if hosts::check_new_claims(state, &after, changes, &namespace, &|_| Vec::new())?
             || changes.iter().any(is_certificate)
         {
             touched.extend([name, DEFAULT_NAMESPACE]);
@@ -139,8 +139,12 @@ pub(crate) fn warnings(state: &State, service: &Service) -> Vec<String> {
     }
     if spec.update.order == UpdateOrder::StartFirst
         && let Some(namespace) = state.namespace(namespace_of(name)).filter(|it| !it.quota.is_empty())
-        && let Some((resource, _)) =
-            quota::exceeded(namespace, demand(state, &namespace.name), Amounts::of_task(&spec.task), true)
+        && let Some((resource, _)) = quota::first_exceeded_limit(
+            namespace,
+            demand(state, &namespace.name),
+            Amounts::of_task(&spec.task),
+            true,
+        )
     {
         warnings.push(format!(
             "{name} is updated stop-first, because one more task would exceed the {resource} quota of namespace {} by over 25%",
@@ -151,7 +155,7 @@ pub(crate) fn warnings(state: &State, service: &Service) -> Vec<String> {
 }
 
 /// Adds to a quota error that the request also applies changed defaults.
-fn mention_defaults(state: &State, changes: &[Change], error: Rejection) -> Rejection {
+fn add_defaults_hint(state: &State, changes: &[Change], error: Rejection) -> Rejection {
     let cost = |spec: &ServiceSpec| Amounts::of_task(&spec.task);
     let changed = changes.iter().filter_map(|it| submitted_spec(state, it)).find(|(spec, before)| {
         before.is_some_and(|it| {
@@ -166,7 +170,7 @@ fn mention_defaults(state: &State, changes: &[Change], error: Rejection) -> Reje
 }
 
 /// Whether `spec` at most restarts the tasks of `before`, and adds none.
-fn runs_nothing_new(state: &State, before: &ServiceSpec, spec: &ServiceSpec) -> bool {
+fn adds_or_changes_no_tasks(state: &State, before: &ServiceSpec, spec: &ServiceSpec) -> bool {
     let mut task = normalize(spec).task;
     Arc::make_mut(&mut task).force = before.task.force;
     task == normalize(before).task

@@ -1,6 +1,6 @@
 //! The rules that a single spec must satisfy: admission policies, and its namespace's bounds on containers.
 
-use super::demand::is_uncountable;
+use super::demand::has_unbounded_volume_count;
 use crate::images::{DOCKER_HUB, registry_host};
 use crate::model::{
     AdmissionPolicy, Mount, Namespace, QuotaResource, Resources, ServiceSpec, is_generated_volume_name,
@@ -14,8 +14,8 @@ use crate::state::State;
 const REGISTRIES_MAX: usize = 100;
 const PREFIX_BYTES_MAX: usize = 255;
 
-type Amount = fn(Resources) -> u64;
-const RESOURCES: [(QuotaResource, Amount); 2] =
+type ResourceGetter = fn(Resources) -> u64;
+const RESOURCES: [(QuotaResource, ResourceGetter); 2] =
     [(QuotaResource::Cpu, |it| it.nano_cpus), (QuotaResource::Memory, |it| it.memory_bytes)];
 
 /// A rule that a spec breaks.
@@ -104,9 +104,9 @@ fn policy_violations(
     namespace: &str,
     check: impl Fn(&AdmissionPolicy) -> Vec<(&'static str, String)>,
 ) -> Vec<Violation> {
-    let of_cluster = state.cluster().map(|it| (&it.settings.policy, "the", "cluster"));
-    let of_namespace = state.namespace(namespace).map(|it| (&it.policy, "namespace", namespace));
-    let violations = of_cluster.into_iter().chain(of_namespace).flat_map(|(policy, kind, owner)| {
+    let cluster_policy = state.cluster().map(|it| (&it.settings.policy, "the", "cluster"));
+    let namespace_policy = state.namespace(namespace).map(|it| (&it.policy, "namespace", namespace));
+    let violations = cluster_policy.into_iter().chain(namespace_policy).flat_map(|(policy, kind, owner)| {
         check(policy).into_iter().map(move |(rule, why)| Violation {
             message: format!("violates the policy {rule} of {kind} {owner}: {why}"),
             is_enforced: !policy.only_warns,
@@ -172,11 +172,11 @@ fn check_bounds(namespace: &Namespace, spec: &ServiceSpec) -> Vec<(String, Strin
                 format!("{location}set --limit-{resource} to at most {}", resource.format(max)),
             ));
         }
-        let of_limits =
+        let limits_quota =
             if resource.is_cpu() { QuotaResource::CpuLimits } else { QuotaResource::MemoryLimits };
-        if limit == 0 && namespace.limit(of_limits).is_some() {
+        if limit == 0 && namespace.limit(limits_quota).is_some() {
             violations.push((
-                format!("the {of_limits} quota"),
+                format!("the {limits_quota} quota"),
                 format!("{location}it has no {resource} limit; set --limit-{resource}"),
             ));
         }
@@ -194,7 +194,7 @@ fn check_bounds(namespace: &Namespace, spec: &ServiceSpec) -> Vec<(String, Strin
     }
     // The runs of a cron job would wait forever.
     if let Some((resource, limit)) =
-        quota::exceeded(namespace, Amounts::default(), cost, false).filter(|_| spec.mode.is_job())
+        quota::first_exceeded_limit(namespace, Amounts::default(), cost, false).filter(|_| spec.mode.is_job())
     {
         let reason =
             format!("one task needs {} of {}", resource.format(cost[resource]), resource.format(limit));
@@ -203,7 +203,8 @@ fn check_bounds(namespace: &Namespace, spec: &ServiceSpec) -> Vec<(String, Strin
     let counts_volumes = namespace.limit(QuotaResource::Volumes).is_some();
     for mount in spec.task.mounts().filter(|_| counts_volumes) {
         if let Mount::Volume { source, .. } = mount
-            && (is_uncountable(source, spec.mode.is_global()) || is_generated_volume_name(local_name(source)))
+            && (has_unbounded_volume_count(source, spec.mode.is_global())
+                || is_generated_volume_name(local_name(source)))
         {
             let reason = format!(
                 "mount {} cannot be counted; use an ordinary, fixed name",

@@ -5,7 +5,7 @@ use crate::state::State;
 use crate::volumes::list_volumes;
 use std::collections::BTreeSet;
 
-const STOPPING: &str = "stopping tasks of";
+const STOPPING_TASKS_KIND: &str = "stopping tasks of";
 const VOLUME: &str = "volume";
 
 /// The kinds and names of the objects that a namespace must lose before it can be removed.
@@ -13,7 +13,7 @@ pub fn remaining_objects(state: &State, name: &str) -> BTreeSet<(&'static str, S
     let volumes = super::volume_names(state, name);
     let stopping = state.tasks().filter(|it| state.service(it.service).is_none());
     (state.services().map(|it| ("service", &it.spec.name)))
-        .chain(stopping.map(|it| (STOPPING, &it.service_name)))
+        .chain(stopping.map(|it| (STOPPING_TASKS_KIND, &it.service_name)))
         .chain(state.syncs().map(|it| ("sync", &it.name)))
         .chain(state.cron_jobs().map(|it| ("cron job", &it.name)))
         .chain(state.networks().filter(|it| !it.is_default()).map(|it| ("network", &it.name)))
@@ -26,12 +26,15 @@ pub fn remaining_objects(state: &State, name: &str) -> BTreeSet<(&'static str, S
 }
 
 /// Describes the [remaining objects](remaining_objects) that do not go away by themselves; empty if there are none.
-pub fn lasting_objects(state: &State, name: &str) -> String {
+pub fn describe_removal_blockers(state: &State, name: &str) -> String {
     let mut objects = remaining_objects(state, name);
     for volume in list_volumes(state).into_iter().filter(|it| it.is_deleted()) {
         objects.remove(&(VOLUME, volume.name));
     }
     crate::volume_use::list(
-        objects.iter().filter(|it| it.0 != STOPPING).map(|(kind, object)| format!("{kind} {object}")),
+        objects
+            .iter()
+            .filter(|it| it.0 != STOPPING_TASKS_KIND)
+            .map(|(kind, object)| format!("{kind} {object}")),
     )
 }

@@ -40,7 +40,7 @@ pub(super) fn last_volume_move_at(state: &State, service: &Service, task: &Task)
 
 /// Whether a task and its successor with the spec `next` may write to the same files.
 pub(super) fn has_write_conflict(state: &State, task: &Task, next: &TaskSpec) -> bool {
-    writers::may_share_volume(&task.spec, next) || volume_use::has_anonymous(state, task)
+    writers::may_share_volume(&task.spec, next) || volume_use::has_anonymous_volumes(state, task)
 }
 
 /// The volumes that determine where the next task in this task's slot is placed.
@@ -48,7 +48,7 @@ fn placement_volumes<'a>(state: &'a State, service: &Service, task: &Task) -> Ve
     if state.volume_map().is_empty() {
         return Vec::new();
     }
-    let volume_uses = volume_use::slot_uses(state, service, &service.spec.task, task.slot);
+    let volume_uses = volume_use::slot_volume_uses(state, service, &service.spec.task, task.slot);
     let volumes =
         volume_uses.iter().filter(|used| used.in_placement_group).filter_map(|used| state.volume(&used.name));
     volumes.filter(|volume| volume.scope == VolumeScope::Single).collect()

@@ -4,7 +4,7 @@
 
 use super::global;
 use super::slots::{has_finished, open_slots};
-use super::update::is_settled_on;
+use super::update::is_current_or_unreplaceable;
 use crate::ids::ServiceId;
 use crate::model::{Condition, FailureAction, NodeStatus, Observed, Service, ServiceSpec, Task};
 use crate::plan::PlanBuilder;
@@ -25,7 +25,7 @@ pub(crate) fn start(builder: &mut PlanBuilder) -> Vec<ServiceId> {
 }
 
 /// Describes the conditions for which a gated service still waits: `db to be healthy`.
-pub(crate) fn describe_unmet(state: &State, service: &Service) -> Vec<String> {
+pub(crate) fn describe_unmet_dependencies(state: &State, service: &Service) -> Vec<String> {
     let describe = |(name, condition): (&str, Condition)| match condition {
         _ if state.service_by_name(name).is_none() => format!("{name}, which was removed"),
         Condition::Started => format!("{name} to start"),
@@ -60,7 +60,7 @@ pub(crate) fn was_rolled_back(dependency: &Service, waiting: &Service) -> bool {
 /// Whether a gated service is waiting only for tasks to complete successfully.
 pub(crate) fn waits_only_for_jobs(state: &State, service: &Service) -> bool {
     let has_begun =
-        |name| state.service_by_name(name).is_some_and(|it| is_met(state, it, Condition::Started));
+        |name| state.service_by_name(name).is_some_and(|it| meets_condition(state, it, Condition::Started));
     unmet_dependencies(state, service)
         .all(|(name, condition)| condition == Condition::Completed && has_begun(name))
 }
@@ -70,7 +70,11 @@ pub(crate) fn unmet_dependencies<'a>(
     state: &'a State,
     service: &'a Service,
 ) -> impl Iterator<Item = (&'a str, Condition)> {
-    service.is_gated().then(|| unmet_for_spec(state, service, service.desired_spec())).into_iter().flatten()
+    service
+        .is_waiting_for_dependencies()
+        .then(|| unmet_for_spec(state, service, service.desired_spec()))
+        .into_iter()
+        .flatten()
 }
 
 /// Whether the dependencies of a service's current spec are met.
@@ -86,7 +90,7 @@ fn unmet_for_spec<'a>(
     spec: &'a ServiceSpec,
 ) -> Vec<(&'a str, Condition)> {
     let is_satisfied = |dependent: &ServiceSpec, name: &str, condition| match state.service_by_name(name) {
-        Some(other) if !was_rolled_back(other, service) && is_met(state, other, condition) => true,
+        Some(other) if !was_rolled_back(other, service) && meets_condition(state, other, condition) => true,
         other => {
             dependent.optional_dependencies.contains(name)
                 && other.is_none_or(|it| has_failed(state, it, service))
@@ -129,9 +133,9 @@ fn has_failed(state: &State, dependency: &Service, waiting: &Service) -> bool {
 }
 
 /// Whether the latest spec of a service satisfies a dependency condition.
-fn is_met(state: &State, service: &Service, condition: Condition) -> bool {
+fn meets_condition(state: &State, service: &Service, condition: Condition) -> bool {
     let may_be_undone = service.spec.update.failure_action == FailureAction::Rollback
-        && service.update_status.as_ref().is_some_and(|status| status.state.is_moving());
+        && service.update_status.as_ref().is_some_and(|status| status.state.is_in_progress());
     if service.pending.is_some() || may_be_undone || service.active_canary().is_some() {
         return false;
     }
@@ -146,7 +150,7 @@ fn is_met(state: &State, service: &Service, condition: Condition) -> bool {
         // Ignore nodes that cannot run a task right now.
         None => {
             !satisfied.is_empty()
-                && !unsatisfied.iter().any(|(slot, _)| global::is_open(state, service, **slot))
+                && !unsatisfied.iter().any(|(slot, _)| global::can_slot_get_task(state, service, **slot))
         }
     }
 }
@@ -165,7 +169,7 @@ fn slot_satisfies(state: &State, service: &Service, tasks: &[Arc<Task>], conditi
     };
     let is_present = |task: &&Arc<Task>| {
         task.is_wanted()
-            && is_settled_on(state, service, task)
+            && is_current_or_unreplaceable(state, service, task)
             && state.node_of_task(task).is_some_and(|node| node.status == NodeStatus::Ready)
     };
     let mut present = tasks.iter().filter(is_present);
@@ -178,8 +182,8 @@ fn slot_satisfies(state: &State, service: &Service, tasks: &[Arc<Task>], conditi
 
 /// Whether a task's container runs. It need not be healthy.
 fn has_process(task: &Task) -> bool {
-    let is_checked = task.observed == Observed::Starting && task.status.pid.is_some();
-    task.observed == Observed::Running || is_checked
+    let awaits_health_check = task.observed == Observed::Starting && task.status.pid.is_some();
+    task.observed == Observed::Running || awaits_health_check
 }
 
 #[cfg(test)]

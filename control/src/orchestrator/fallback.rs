@@ -29,7 +29,7 @@ pub(super) struct Fallback<'a> {
 
 impl<'a> Fallback<'a> {
     pub(super) fn new(builder: &PlanBuilder, service: &'a Service) -> Option<Self> {
-        if !service.has_fallback() || service.is_settled() {
+        if !service.falls_back_to_stable_revision() || service.is_settled() {
             return None;
         }
         let (state, revision) = (builder.state(), service.stable_revision()?);
@@ -46,22 +46,22 @@ impl<'a> Fallback<'a> {
     }
 
     /// Whether added slots start with the stable revision, because the new spec serves nowhere or is held up.
-    pub(super) fn fills_new_slots(&self, state: &State) -> bool {
+    pub(super) fn applies_to_new_slots(&self, state: &State) -> bool {
         !update::replaces_outdated(self.service)
             || !state.tasks_of(self.service.id).any(|task| self.is_new(task) && task.is_serving())
     }
 
     /// Whether the next task of an empty or vacated slot has the stable revision.
-    pub(super) fn fills(&self, state: &State, tasks: &[Arc<Task>]) -> bool {
+    pub(super) fn applies_to_slot(&self, state: &State, tasks: &[Arc<Task>]) -> bool {
         if self.service.is_update_suspended() && !tasks.iter().any(|task| self.is_new(task)) {
             return true;
         }
-        self.retains(state, tasks) && !self.runs_beside(state, tasks)
+        self.is_slot_on_stable_revision(state, tasks) && !self.runs_both_revisions(state, tasks)
     }
 
     /// Whether a slot keeps a stable task beside its new one, until that has proven itself.
-    pub(super) fn runs_beside(&self, state: &State, tasks: &[Arc<Task>]) -> bool {
-        self.starts_first() && self.can_overlap(state, tasks) && self.retains(state, tasks)
+    pub(super) fn runs_both_revisions(&self, state: &State, tasks: &[Arc<Task>]) -> bool {
+        self.starts_first() && self.can_overlap(state, tasks) && self.is_slot_on_stable_revision(state, tasks)
     }
 
     /// Whether this is a fallback task that has yet to run. Unlike other such tasks, it is not updated out of turn.
@@ -78,7 +78,7 @@ impl<'a> Fallback<'a> {
         starting.map(|task| task.meta.created_at.after(START_TIMEOUT)).max().filter(|due| *due > self.now)
     }
 
-    /// The tasks to keep in a slot that [runs both revisions](Self::runs_beside): one of each, and a serving old task
+    /// The tasks to keep in a slot that [runs both revisions](Self::runs_both_revisions): one of each, and a serving old task
     /// that must leave its node until its replacement serves.
     pub(super) fn kept_tasks(&self, state: &State, present: &[Arc<Task>]) -> Vec<Arc<Task>> {
         let (leaving, retained): (Vec<_>, Vec<_>) =
@@ -90,7 +90,7 @@ impl<'a> Fallback<'a> {
         [old, outgoing, preferred_task(&new)].into_iter().flatten().cloned().collect()
     }
 
-    /// Creates the missing stable tasks of the slots that [run both revisions](Self::runs_beside).
+    /// Creates the missing stable tasks of the slots that [run both revisions](Self::runs_both_revisions).
     pub(super) fn restore_tasks(&self, builder: &mut PlanBuilder) {
         for (slot, tasks) in builder.slots(self.service.id).iter() {
             let state = builder.state();
@@ -98,8 +98,8 @@ impl<'a> Fallback<'a> {
             let is_retained =
                 |task: &Arc<Task>| !self.is_new(task) && !must_be_replaced(state, self.service, task);
             if wanted_tasks().any(|task| is_retained(task) || state.keeps_slot(task))
-                || !global::is_open(state, self.service, *slot)
-                || !self.runs_beside(state, tasks)
+                || !global::can_slot_get_task(state, self.service, *slot)
+                || !self.runs_both_revisions(state, tasks)
                 || wanted_tasks().any(|task| !state.is_lost(task))
                     && !crate::quota::allows_overlap(state, &self.stable)
             {
@@ -115,7 +115,7 @@ impl<'a> Fallback<'a> {
     }
 
     /// Whether a slot still belongs to the stable revision.
-    fn retains(&self, state: &State, tasks: &[Arc<Task>]) -> bool {
+    fn is_slot_on_stable_revision(&self, state: &State, tasks: &[Arc<Task>]) -> bool {
         let Some(old) = tasks.iter().rfind(|task| !self.is_new(task)) else { return false };
         let cannot_start = matches!(old.observed, Observed::Failed | Observed::Rejected)
             && old.status.running_at.is_none()
@@ -123,7 +123,7 @@ impl<'a> Fallback<'a> {
         let mut new = tasks.iter().filter(|task| self.is_new(task));
         let is_reached = match self.starts_first() {
             false => new.next().is_some(),
-            true if self.can_overlap(state, tasks) => new.any(|task| self.is_proven(task)),
+            true if self.can_overlap(state, tasks) => new.any(|task| self.has_become_healthy(task)),
             // The new spec may have changed the data.
             true => {
                 new.any(|task| task.observed >= Observed::Starting && task.observed != Observed::Rejected)
@@ -133,7 +133,7 @@ impl<'a> Fallback<'a> {
     }
 
     /// Whether a new task serves, or has run for long enough to replace the old one.
-    fn is_proven(&self, task: &Task) -> bool {
+    fn has_become_healthy(&self, task: &Task) -> bool {
         let healthy_time = self.service.active_update_config().healthy_time;
         let until =
             task.status.first_restart_at.unwrap_or(if task.is_live() { self.now } else { task.status.at });

@@ -44,7 +44,7 @@ pub(super) fn scale(builder: &mut PlanBuilder, service: &Service) {
 }
 
 /// Whether a slot may get a task, which is true unless it is bound to an ineligible node.
-pub(crate) fn is_open(state: &State, service: &Service, slot: Slot) -> bool {
+pub(crate) fn can_slot_get_task(state: &State, service: &Service, slot: Slot) -> bool {
     let Some(node) = slot.node() else { return true };
     state.node(node).is_some_and(|node| is_eligible_node(node, &service.spec.task))
 }
@@ -57,7 +57,7 @@ fn is_eligible_node(node: &Node, spec: &TaskSpec) -> bool {
     node.accepts_tasks()
         && !tainted
         && placement.constraints.iter().all(|constraint| matching::meets_constraint(constraint, node))
-        && matching::is_built_for(placement, node)
+        && matching::supports_node_platform(placement, node)
 }
 
 /// The number of nodes that have a task of a global service, or are eligible for one. For a job, this includes nodes

@@ -30,7 +30,7 @@ pub(super) fn run(builder: &mut PlanBuilder, service: &Service) -> bool {
             // A task whose node seemed lost may have completed in the meantime.
             if is_complete
                 || update::is_drained(builder.state(), task)
-                    && !update::is_held_by_budget(builder.state(), task)
+                    && !update::is_blocked_by_disruption_budget(builder.state(), task)
             {
                 builder.stop_or_remove_task(task);
             }
@@ -54,8 +54,8 @@ fn scale_slots(builder: &mut PlanBuilder, service: &Service) {
     for task in surplus.values().flatten() {
         builder.set_desired_state(task.id, Desired::Remove);
     }
-    let at_work = active_slot_count(builder.state(), service, &slots);
-    let budget = (concurrency as usize).saturating_sub(at_work).min(SLOTS_PER_PASS_MAX);
+    let active_slots = active_slot_count(builder.state(), service, &slots);
+    let budget = (concurrency as usize).saturating_sub(active_slots).min(SLOTS_PER_PASS_MAX);
     let free = (1..=completions).map(Slot::Replica).filter(|slot| !slots.contains_key(slot));
     let free: Vec<Slot> = free.take(budget).collect();
     let occupied = builder.state().occupied_slots(service.id);

@@ -18,10 +18,10 @@ mod update;
 
 pub(crate) use data::moving_volume;
 pub(crate) use dependencies::{
-    are_dependencies_met, blocking_services, describe_unmet, start, unmet_dependencies, waits_only_for_jobs,
-    was_rolled_back,
+    are_dependencies_met, blocking_services, describe_unmet_dependencies, start, unmet_dependencies,
+    waits_only_for_jobs, was_rolled_back,
 };
-pub(crate) use global::{desired_task_count, eligible_node_count, is_open};
+pub(crate) use global::{can_slot_get_task, desired_task_count, eligible_node_count};
 pub use job::failed_attempt_count;
 pub(crate) use job::{completed_slot_count, has_exhausted_attempts, is_done};
 pub(crate) use pass_budget::{PassBudget, SLOTS_PER_PASS_MAX, replica_gap};
@@ -29,8 +29,8 @@ pub(crate) use slot_cache::SlotCache;
 pub(crate) use slots::{has_exited_early, has_finished, open_slots, was_interrupted, will_not_restart};
 pub(crate) use stall::unschedulable_services;
 pub(crate) use update::{
-    AUTO_ROLLBACK_AUTHOR, format_seconds, is_current, is_held_by_budget, is_settled_on, resolve_deadlocks,
-    runs_spec_of,
+    AUTO_ROLLBACK_AUTHOR, format_seconds, is_blocked_by_disruption_budget, is_current,
+    is_current_or_unreplaceable, resolve_deadlocks, runs_spec_of,
 };
 
 use crate::ids::ServiceId;

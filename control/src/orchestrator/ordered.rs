@@ -49,13 +49,17 @@ pub(super) fn is_degraded(state: &State, service: &Service, slots: &Slots) -> bo
 }
 
 /// The service at its stable revision, if a slot that was healthy with it restarts before the update has proven itself.
-pub(super) fn revision_until_turn(state: &State, service: &Service, tasks: &[Arc<Task>]) -> Option<Service> {
-    awaits_proof(state, service, tasks).then(|| service.at_stable_revision())?
+pub(super) fn stable_revision_for_restart(
+    state: &State,
+    service: &Service,
+    tasks: &[Arc<Task>],
+) -> Option<Service> {
+    awaits_healthy_new_spec(state, service, tasks).then(|| service.at_stable_revision())?
 }
 
 /// Whether a slot has been healthy with the stable revision, while the new spec is being tried in another slot and
 /// serves nowhere. Such a slot is not updated out of turn just because it restarts.
-pub(super) fn awaits_proof(state: &State, service: &Service, tasks: &[Arc<Task>]) -> bool {
+pub(super) fn awaits_healthy_new_spec(state: &State, service: &Service, tasks: &[Arc<Task>]) -> bool {
     let Some(stable) = service.ordering().and(service.stable_revision()) else { return false };
     let tried = || state.tasks_of(service.id).filter(|task| task.spec_version == service.spec_version);
     service.update_status.as_ref().is_some_and(|status| status.state == UpdateState::Updating)

@@ -26,7 +26,7 @@ pub(super) fn scale(builder: &mut PlanBuilder, service: &Service, replicas: u32)
         outgoing.retain(|task| builder.state().may_be_running(task));
         let occupied = outgoing.iter().map(|task| task.slot).collect();
         let stable = service.active_canary().and_then(|_| service.at_stable_revision());
-        let fallback = Fallback::new(builder, service).filter(|it| it.fills_new_slots(builder.state()));
+        let fallback = Fallback::new(builder, service).filter(|it| it.applies_to_new_slots(builder.state()));
         let stable = stable.or(fallback.map(|it| it.stable));
         for slot in free {
             builder.create_task(
@@ -46,7 +46,7 @@ pub(super) fn scale(builder: &mut PlanBuilder, service: &Service, replicas: u32)
 
 /// A slot's priority during scale-down; the slot with the lowest value is removed first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct SlotValue {
+struct ScaleDownRank {
     is_running: bool,
     others_on_node: Reverse<usize>,
     slot: Reverse<Slot>,
@@ -68,13 +68,13 @@ fn surplus_slots(builder: &PlanBuilder, slots: &Slots, count: usize) -> Vec<Slot
     }
     let mut chosen = Vec::new();
     for _ in 0..count {
-        let missed = |((runs, node), slots): (&(bool, Option<NodeId>), &Vec<Slot>)| {
+        let removal_candidate = |((runs, node), slots): (&(bool, Option<NodeId>), &Vec<Slot>)| {
             let others_on_node = Reverse(node.map_or(0, |_| on_node[node]));
-            slots
-                .last()
-                .map(|slot| (SlotValue { is_running: *runs, others_on_node, slot: Reverse(*slot) }, *node))
+            slots.last().map(|slot| {
+                (ScaleDownRank { is_running: *runs, others_on_node, slot: Reverse(*slot) }, *node)
+            })
         };
-        let Some((lowest_rank, node)) = kinds.iter().filter_map(missed).min() else { break };
+        let Some((lowest_rank, node)) = kinds.iter().filter_map(removal_candidate).min() else { break };
         kinds.entry((lowest_rank.is_running, node)).or_default().pop();
         *on_node.entry(node).or_default() -= 1;
         chosen.push(lowest_rank.slot.0);

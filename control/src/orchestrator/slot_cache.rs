@@ -37,7 +37,7 @@ impl PlanBuilder {
     /// The open slots of a service that may need changes; all of them during an update.
     pub(crate) fn unsettled_slots(&mut self, service: &Arc<Service>) -> Arc<Slots> {
         let is_mixed = service.stable().is_some() || service.ordering().is_some();
-        if is_mixed || service.update_status.as_ref().is_some_and(|status| status.state.is_moving()) {
+        if is_mixed || service.update_status.as_ref().is_some_and(|status| status.state.is_in_progress()) {
             return self.slots(service.id);
         }
         let now = self.now;
@@ -144,13 +144,14 @@ impl SlotCache {
                 state.nodes().filter(|node| needs_task_check(service, node)).map(|node| node.id).collect();
         }
         let ineligible_tasks = settled.ineligible_nodes.iter().flat_map(|node| state.tasks_on(*node));
-        let expelled = ineligible_tasks.filter(|task| task.service == service.id).map(|task| task.slot);
-        let expelled = expelled.filter(|slot| !settled.unsettled.contains_key(slot));
-        let expelled: Slots =
-            expelled.filter_map(|slot| Some((slot, cached.slots.get(&slot)?.clone()))).collect();
+        let displaced_slots =
+            ineligible_tasks.filter(|task| task.service == service.id).map(|task| task.slot);
+        let displaced_slots = displaced_slots.filter(|slot| !settled.unsettled.contains_key(slot));
+        let displaced_slots: Slots =
+            displaced_slots.filter_map(|slot| Some((slot, cached.slots.get(&slot)?.clone()))).collect();
         let mut found = settled.unsettled.clone();
-        if !expelled.is_empty() {
-            Arc::make_mut(&mut found).extend(expelled);
+        if !displaced_slots.is_empty() {
+            Arc::make_mut(&mut found).extend(displaced_slots);
         }
         cached.settled_slots = Some(settled);
         found

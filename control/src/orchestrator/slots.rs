@@ -39,7 +39,8 @@ pub(super) fn stop_duplicate_tasks(builder: &mut PlanBuilder, service: &Arc<Serv
         let (absent, present): (Vec<_>, Vec<_>) =
             wanted_tasks().cloned().partition(|t| builder.state().is_lost(t));
         let runs = |task: &Arc<Task>| task.observed == Observed::Running;
-        let concurrent_fallback = fallback.as_ref().filter(|it| it.runs_beside(builder.state(), tasks));
+        let concurrent_fallback =
+            fallback.as_ref().filter(|it| it.runs_both_revisions(builder.state(), tasks));
         let kept = concurrent_fallback
             .map(|it| it.kept_tasks(builder.state(), &present))
             .filter(|kept| !kept.is_empty());
@@ -78,7 +79,7 @@ fn start_first_pair(
     if service.active_update_config().order != UpdateOrder::StartFirst {
         return None;
     }
-    let outgoing = |task: &Arc<Task>| update::is_outgoing(builder.state(), service, task);
+    let outgoing = |task: &Arc<Task>| update::needs_replacement(builder.state(), service, task);
     let (old, new): (Vec<_>, Vec<_>) = present.iter().cloned().partition(outgoing);
     let old = preferred_task(&old).filter(|task| task.observed == Observed::Running)?.clone();
     let new = preferred_task(&new)?.clone();
@@ -125,7 +126,7 @@ pub(super) fn reconcile_slots(builder: &mut PlanBuilder, service: &Arc<Service>)
             }
         }
         let is_complete = service.spec.mode.is_job() && job::is_done(tasks);
-        if filled || is_complete || !global::is_open(builder.state(), service, slot) {
+        if filled || is_complete || !global::can_slot_get_task(builder.state(), service, slot) {
             continue;
         }
         if builder.state().runs_at_most_once(service)
@@ -134,8 +135,8 @@ pub(super) fn reconcile_slots(builder: &mut PlanBuilder, service: &Arc<Service>)
             continue;
         }
         let stable = retained_revision(service, slot, tasks)
-            .or_else(|| super::ordered::revision_until_turn(builder.state(), service, tasks));
-        let fallback = fallback.as_ref().filter(|it| it.fills(builder.state(), tasks));
+            .or_else(|| super::ordered::stable_revision_for_restart(builder.state(), service, tasks));
+        let fallback = fallback.as_ref().filter(|it| it.applies_to_slot(builder.state(), tasks));
         let service: &Service = stable.as_ref().or(fallback.map(|it| &it.stable)).unwrap_or(service);
         match restart::decide_restart(service, tasks, builder.now) {
             RestartDecision::Never => {}
@@ -158,7 +159,7 @@ pub(super) fn reconcile_slots(builder: &mut PlanBuilder, service: &Arc<Service>)
 pub(super) fn retained_revision(service: &Service, slot: Slot, tasks: &[Arc<Task>]) -> Option<Service> {
     let status = service.ordering().and(service.update_status.as_ref())?;
     let is_reached = tasks.last().is_some_and(|task| task.spec_version == service.spec_version);
-    let is_retained = service.holds_back(slot)
+    let is_retained = service.keeps_slot_on_old_revision(slot)
         || service.is_update_suspended()
         || status.state == UpdateState::Paused && !tasks.is_empty();
     if is_retained && !is_reached { service.at_stable_revision() } else { None }
@@ -230,7 +231,8 @@ pub(super) fn start_prepared_tasks(builder: &mut PlanBuilder, id: ServiceId) {
             let next = |new: &Arc<Task>| new.slot == task.slot && new.id != task.id;
             prepared_tasks.iter().any(|new| next(new) && data::has_write_conflict(state, task, &new.spec))
         };
-        let occupies_slot = |task: &&Arc<Task>| !update::is_outgoing(state, &service, task) || collides(task);
+        let occupies_slot =
+            |task: &&Arc<Task>| !update::needs_replacement(state, &service, task) || collides(task);
         occupied = state.possibly_running_tasks(id).filter(occupies_slot).map(|task| task.slot).collect();
     }
     for task in prepared_tasks {

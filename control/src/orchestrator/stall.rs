@@ -24,7 +24,7 @@ pub(super) fn stalled_slots(builder: &mut PlanBuilder, service: &Service, slots:
         }
     });
     let waiting: Vec<(Slot, Arc<Task>)> = waiting.collect();
-    if !service.update_status.as_ref().is_some_and(|status| status.state.is_moving()) {
+    if !service.update_status.as_ref().is_some_and(|status| status.state.is_in_progress()) {
         // A spec that was rolled out completely is never the cause.
         return waiting.into_iter().map(|(slot, _)| slot).collect();
     }
@@ -37,15 +37,15 @@ pub(super) fn stalled_slots(builder: &mut PlanBuilder, service: &Service, slots:
     let state = builder.state();
     // Slots that may use the same nodes share one result. Slots bound to a node or to local data do not.
     let mut cache: BTreeMap<Option<Slot>, bool> = BTreeMap::new();
-    let differ = service.spec.mode.is_global()
+    let varies_by_slot = service.spec.mode.is_global()
         || last_good.spec.task.volumes().next().is_some()
         || !state.volume_map().is_empty();
     let unschedulable = |(slot, task): (Slot, Arc<Task>)| {
         let previous_task = Task { spec: last_good.spec.task.clone(), spec_version: 0, ..Task::clone(&task) };
         let fits = cache
-            .entry(differ.then_some(slot))
+            .entry(varies_by_slot.then_some(slot))
             .or_insert_with(|| node_set.can_place(state, &previous_task, ports.clone()));
-        (!*fits || crate::quota::is_held(&task)).then_some(slot)
+        (!*fits || crate::quota::is_blocked_by_quota(&task)).then_some(slot)
     };
     waiting.into_iter().filter_map(unschedulable).collect()
 }
@@ -57,7 +57,7 @@ fn is_unschedulable(task: &Task) -> bool {
         && task.is_wanted()
         && !task.note.is_empty()
         && task.status.nominated_node.is_none()
-        || crate::quota::is_held(task)
+        || crate::quota::is_blocked_by_quota(task)
 }
 
 /// Services with slots that wait for a node, if they are being updated or were updated before.

@@ -40,8 +40,11 @@ pub(super) fn advance_update(builder: &mut PlanBuilder, id: ServiceId) -> bool {
         pause_or_roll_back(builder, &service, status.clone(), problem);
         return true;
     }
-    let busy: Vec<Slot> =
-        unsettled.iter().filter(|(_, t)| is_busy(builder, &service, t)).map(|(slot, _)| *slot).collect();
+    let busy: Vec<Slot> = unsettled
+        .iter()
+        .filter(|(_, t)| is_slot_updating(builder, &service, t))
+        .map(|(slot, _)| *slot)
+        .collect();
     // Unschedulable slots reduce how many tasks can leave a drained node, since those could be unschedulable too.
     let waiting = busy.iter().filter(|slot| stalled.contains(slot)).count();
     let busy = busy.len() - waiting;
@@ -73,49 +76,56 @@ pub(super) fn advance_update(builder: &mut PlanBuilder, id: ServiceId) -> bool {
             let state = builder.state();
             outdated_slots.retain(|slot| {
                 slot.must_move
-                    || !(slot.is_serving() || ordered::awaits_proof(state, &service, &unsettled[&slot.slot]))
+                    || !(slot.is_serving()
+                        || ordered::awaits_healthy_new_spec(state, &service, &unsettled[&slot.slot]))
             });
         }
     }
-    let width = match service.active_update_config().parallelism {
+    let parallelism = match service.active_update_config().parallelism {
         0 => usize::MAX,
-        width => width as usize,
+        parallelism => parallelism as usize,
     };
-    let mut budget = width.saturating_sub(busy);
+    let mut budget = parallelism.saturating_sub(busy);
     let fallback = Fallback::new(builder, &service);
     for slot in outdated_slots {
         let (tasks, fallback) = (&unsettled[&slot.slot], fallback.as_ref());
         let stops_first = service.active_update_config().order != UpdateOrder::StartFirst;
         let state = builder.state();
         let is_disrupted = |task: &Task| stops_first || volume_use::is_pinned(state, task);
-        if budget > 0 && slot.tasks.iter().any(|task| is_held_by_budget(state, task) && is_disrupted(task)) {
+        if budget > 0
+            && slot
+                .tasks
+                .iter()
+                .any(|task| is_blocked_by_disruption_budget(state, task) && is_disrupted(task))
+        {
             builder.record_wait(WaitSubject::Slot(id, slot.slot), WaitReason::DisruptionBudget);
             continue;
         }
         // A slot whose tasks never ran is replaced regardless of the limit, since that interrupts nothing.
-        let counts = slot
+        let uses_budget = slot
             .tasks
             .iter()
             .any(|task| task.status.running_at.is_some() || fallback.is_some_and(|it| it.is_starting(task)));
         let is_retry = awaits_recovery(state, &service, tasks);
-        let concurrent_fallback = fallback.filter(|it| it.runs_beside(state, tasks));
+        let concurrent_fallback = fallback.filter(|it| it.runs_both_revisions(state, tasks));
         let interrupted = fallback.filter(|_| is_retry && concurrent_fallback.is_none());
         if let Some(due) = interrupted.and_then(|it| it.protected_until(&slot.tasks)) {
             builder.defer_until(WaitSubject::Slot(id, slot.slot), due, WaitReason::Restart);
             continue;
         }
         let budget_left = if slot.must_move { budget.saturating_sub(waiting) } else { budget };
-        if budget_left > 0 || !counts || is_retry {
+        if budget_left > 0 || !uses_budget || is_retry {
             let stable = retained_revision(&service, slot.slot, tasks);
-            let paused = fallback.filter(|it| !replaces_outdated(&service) && it.fills(state, tasks));
+            let paused =
+                fallback.filter(|it| !replaces_outdated(&service) && it.applies_to_slot(state, tasks));
             let revision = stable.as_ref().or(paused.map(|it| &it.stable)).unwrap_or(&service);
-            let holds_up = replace(builder, revision, &slot, tasks, concurrent_fallback);
+            let blocks_other_slots = replace(builder, revision, &slot, tasks, concurrent_fallback);
             // If the previous release never became healthy, try the new release in this slot before any other slot.
             let has_run = tasks.iter().any(|task| task.status.running_at.is_some());
             let is_trial = has_run && slot.tasks.iter().any(|task| task.observed == Observed::Starting);
-            budget = budget.saturating_sub(usize::from(holds_up && (counts || is_trial)));
+            budget = budget.saturating_sub(usize::from(blocks_other_slots && (uses_budget || is_trial)));
         } else {
-            builder.record_wait(WaitSubject::Slot(id, slot.slot), WaitReason::Turn);
+            builder.record_wait(WaitSubject::Slot(id, slot.slot), WaitReason::ParallelismLimit);
         }
     }
     false
@@ -135,7 +145,7 @@ fn update_in_place(builder: &mut PlanBuilder, service: &Arc<Service>) {
         task.is_live()
             && task.is_wanted()
             && has_files(task)
-            && !service.holds_back(task.slot)
+            && !service.keeps_slot_on_old_revision(task.slot)
             && task.spec_version != service.spec_version
             && task.spec != service.spec.task
             && task.spec.can_update_in_place_to(&service.spec.task)
@@ -170,7 +180,7 @@ fn has_capacity(state: &State, service: &Service, task: &Task) -> bool {
 }
 
 fn is_updating(service: &Service) -> bool {
-    service.update_status.as_ref().is_some_and(|status| status.state.is_moving())
+    service.update_status.as_ref().is_some_and(|status| status.state.is_in_progress())
         && !service.is_update_suspended()
 }
 
@@ -193,7 +203,7 @@ struct OutdatedSlot {
 
 impl OutdatedSlot {
     fn from_slot(state: &State, service: &Service, slot: Slot, tasks: &[Arc<Task>]) -> Option<Self> {
-        let should_update = replaces_outdated(service) && global::is_open(state, service, slot);
+        let should_update = replaces_outdated(service) && global::can_slot_get_task(state, service, slot);
         let present = tasks.iter().filter(|task| task.is_live() && task.is_wanted() && !state.is_lost(task));
         let (mut outgoing, mut drained, mut has_successor) = (Vec::new(), false, false);
         for task in present {
@@ -224,7 +234,7 @@ pub(super) fn is_drained(state: &State, task: &Task) -> bool {
 }
 
 /// Whether a task stays on a drained node for now, because its service's disruption budget is used up.
-pub(crate) fn is_held_by_budget(state: &State, task: &Task) -> bool {
+pub(crate) fn is_blocked_by_disruption_budget(state: &State, task: &Task) -> bool {
     let is_used_up = |service: &Arc<Service>| crate::disruption::remaining_budget(state, service) == Some(0);
     task.is_serving() && is_drained(state, task) && state.service(task.service).is_some_and(is_used_up)
 }
@@ -235,7 +245,7 @@ pub(super) fn must_leave_node(state: &State, service: &Service, task: &Task) -> 
 }
 
 /// Whether a task is due to be replaced. If its update is paused, the replacement waits until the update resumes.
-pub(super) fn is_outgoing(state: &State, service: &Service, task: &Task) -> bool {
+pub(super) fn needs_replacement(state: &State, service: &Service, task: &Task) -> bool {
     must_leave_node(state, service, task) || !is_current(state, service, task)
 }
 
@@ -250,7 +260,7 @@ pub(crate) fn is_current(state: &State, service: &Service, task: &Task) -> bool 
 /// As [`is_current`], for clients without the cluster's state. `node` is the task's node.
 pub(crate) fn runs_spec_of(service: &Service, task: &Task, node: Option<&Node>) -> bool {
     if task.spec_version == service.spec_version
-        || service.holds_back(task.slot)
+        || service.keeps_slot_on_old_revision(task.slot)
         || service.spec.update.on_delete && task.spec.force == service.spec.task.force
         || task.spec == service.spec.task
     {
@@ -269,8 +279,8 @@ pub(crate) fn runs_spec_of(service: &Service, task: &Task, node: Option<&Node>) 
 }
 
 /// Whether a task runs the service's current spec, or cannot be replaced before its node accepts tasks again.
-pub(crate) fn is_settled_on(state: &State, service: &Service, task: &Task) -> bool {
-    is_current(state, service, task) || !global::is_open(state, service, task.slot)
+pub(crate) fn is_current_or_unreplaceable(state: &State, service: &Service, task: &Task) -> bool {
+    is_current(state, service, task) || !global::can_slot_get_task(state, service, task.slot)
 }
 
 /// Creates a slot's next task, and stops the old task either now or once the new task runs. If the new spec has already
@@ -339,7 +349,7 @@ fn replace(
 
 /// Whether a slot has a new task that is not running yet, or has not run for long enough. A slot whose new task has
 /// failed does not block other slots, unless the update [waits for it](awaits_recovery).
-fn is_busy(builder: &mut PlanBuilder, service: &Service, tasks: &[Arc<Task>]) -> bool {
+fn is_slot_updating(builder: &mut PlanBuilder, service: &Service, tasks: &[Arc<Task>]) -> bool {
     let state = builder.state();
     if awaits_recovery(state, service, tasks) {
         return true;
@@ -352,7 +362,8 @@ fn is_busy(builder: &mut PlanBuilder, service: &Service, tasks: &[Arc<Task>]) ->
             && is_current(state, service, task)
     });
     let Some(new) = new else { return false };
-    let is_fallback = |task: &Arc<Task>| service.has_fallback() && !is_current(state, service, task);
+    let is_fallback =
+        |task: &Arc<Task>| service.falls_back_to_stable_revision() && !is_current(state, service, task);
     let has_predecessor = tasks.first().is_some_and(|first| first.meta.number < new.meta.number)
         || tasks.iter().any(is_fallback);
     if new.failures > 0 || !has_predecessor {
@@ -378,7 +389,7 @@ fn awaits_recovery(state: &State, service: &Service, tasks: &[Arc<Task>]) -> boo
             matches!(task.observed, Observed::Failed | Observed::Rejected) || task.container_restarts() > 0
         })
         && !tried().any(|task| task.is_serving() || task.observed == Observed::Completed)
-        && tried().all(|task| global::is_open(state, service, task.slot))
+        && tried().all(|task| global::can_slot_get_task(state, service, task.slot))
 }
 
 /// Whether new tasks wait for the old tasks of all slots to stop, as in Kubernetes' `Recreate` strategy.
@@ -429,7 +440,7 @@ fn is_in_monitor_period(builder: &mut PlanBuilder, service: &Service, slots: &Sl
     let state = builder.state();
     let runs = |task: &&Arc<Task>| {
         task.observed == Observed::Running
-            && !service.holds_back(task.slot)
+            && !service.keeps_slot_on_old_revision(task.slot)
             && task.is_wanted()
             && !state.is_lost(task)
             && is_current(state, service, task)
@@ -471,7 +482,7 @@ fn detect_failure(
             && task.is_wanted()
             && !builder.state().is_lost(task)
             && !is_current(builder.state(), service, task)
-            && global::is_open(builder.state(), service, task.slot)
+            && global::can_slot_get_task(builder.state(), service, task.slot)
     };
     let is_failing = slots.values().any(|tasks| awaits_recovery(builder.state(), service, tasks));
     let is_unfinished = is_failing
@@ -723,13 +734,13 @@ pub(crate) fn resolve_deadlocks(builder: &mut PlanBuilder) -> BTreeSet<ServiceId
                 && old.is_live()
                 && old.is_wanted()
                 && !builder.state().is_lost(old)
-                && is_outgoing(builder.state(), service, old)
+                && needs_replacement(builder.state(), service, old)
         });
         stuck.extend(old.map(|old| (old.clone(), new.id)));
     }
-    let mut for_others = None;
+    let mut stop_for_other_slot = None;
     for (old, new) in stuck {
-        if is_held_by_budget(builder.state(), &old) {
+        if is_blocked_by_disruption_budget(builder.state(), &old) {
             continue;
         }
         let mut trial = PlanBuilder::new(builder.state(), builder.now);
@@ -739,18 +750,18 @@ pub(crate) fn resolve_deadlocks(builder: &mut PlanBuilder) -> BTreeSet<ServiceId
         if trial.state().task(new).is_some_and(|new| new.node.is_some()) {
             builder.stop_or_remove_task(&old);
             unblocked.insert(old.service);
-        } else if for_others.is_none() {
+        } else if stop_for_other_slot.is_none() {
             // The freed capacity could instead go to another slot of this service, which has been waiting longer
             // because its node is offline.
             let would_get_capacity =
                 |task: &Arc<Task>| task.service == old.service && is_unschedulable(&task);
             let mut waiting = builder.state().unscheduled_tasks().filter(|task| would_get_capacity(task));
             let is_placed = |task: &Arc<Task>| trial.state().task(task.id).is_some_and(|t| t.node.is_some());
-            for_others = waiting.any(is_placed).then_some(old);
+            stop_for_other_slot = waiting.any(is_placed).then_some(old);
         }
     }
     // Stop at most one task per pass for the benefit of another slot, since the freed capacity changes the outcome.
-    if let Some(old) = for_others.filter(|_| unblocked.is_empty()) {
+    if let Some(old) = stop_for_other_slot.filter(|_| unblocked.is_empty()) {
         builder.stop_or_remove_task(&old);
         unblocked.insert(old.service);
     }

@@ -18,7 +18,8 @@ pub(super) fn autoscale_problems(state: &State) -> Vec<Problem> {
             .filter(|it| has_headroom && !it.quota.is_empty())?;
         let used =
             *demands.entry(&namespace.name).or_insert_with(|| namespaces::demand(state, &namespace.name));
-        let (resource, _) = quota::exceeded(namespace, used, Amounts::of_task(&service.spec.task), false)?;
+        let (resource, _) =
+            quota::first_exceeded_limit(namespace, used, Amounts::of_task(&service.spec.task), false)?;
         Some(format!("cannot scale up: namespace {} has reached its {resource} quota", namespace.name))
     };
     // A service that a user has stopped is not a problem.

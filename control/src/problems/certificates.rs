@@ -4,7 +4,7 @@
 use super::{Kind, ObjectType, Problem, Severity, Subject};
 use crate::certificates::{Issuer, issuer_for_host};
 use crate::model::HostCertificate;
-use crate::route_status::HostsCertificate;
+use crate::route_status::ParsedCertificate;
 use crate::state::State;
 use crate::time::Timestamp;
 use std::ops::Range;
@@ -54,9 +54,9 @@ pub fn expiry_problem(subject: Subject, valid: &Range<u64>, now: Timestamp) -> O
 const USER_CERT_WARNING_SECS_MAX: u64 = 30 * 24 * 3600;
 
 /// Reports expiring user-provided certificates, unless all their hosts are covered by certificates that expire later.
-pub fn user_certificate_problems(certificates: &[HostsCertificate], now: Timestamp) -> Vec<Problem> {
+pub fn user_certificate_problems(certificates: &[ParsedCertificate], now: Timestamp) -> Vec<Problem> {
     let seconds = now.0 / 1000;
-    let problem = |certificate: &HostsCertificate| {
+    let problem = |certificate: &ParsedCertificate| {
         let Range { start, end } = certificate.validity;
         let warn_at = end.saturating_sub(
             (end.saturating_sub(start) / 100 * EXPIRY_WARNING_PERCENT).min(USER_CERT_WARNING_SECS_MAX),

@@ -12,13 +12,13 @@ const OVERLAPS_MAX: usize = 2;
 
 /// Replaces the problems of runs with at most one problem for each cron job.
 pub(super) fn summarize_runs(state: &State, problems: &mut Vec<Problem>, now: Timestamp) {
-    let is_of_run = |problem: &mut Problem| matches!(problem.subject, Subject::Service(_, id) if state.service(id).is_some_and(|it| it.run_of.is_some()));
-    let mut of_runs: Vec<Problem> = problems.extract_if(.., is_of_run).collect();
-    of_runs.sort();
+    let is_run_problem = |problem: &mut Problem| matches!(problem.subject, Subject::Service(_, id) if state.service(id).is_some_and(|it| it.run_of.is_some()));
+    let mut run_problems: Vec<Problem> = problems.extract_if(.., is_run_problem).collect();
+    run_problems.sort();
     problems.extend(state.cron_jobs().filter_map(|job| {
-        let degraded = blocked_run(state, job, &of_runs).or_else(|| bad_result(job));
+        let degraded = blocked_run(state, job, &run_problems).or_else(|| failed_or_missed_run(job));
         let severity = if degraded.is_some() { Severity::Degraded } else { Severity::Warning };
-        let (run, message) = degraded.or_else(|| overrun(job)).or_else(|| recent_miss(job))?;
+        let (run, message) = degraded.or_else(|| overrunning_run(job)).or_else(|| recent_miss(job))?;
         Some(Problem {
             severity,
             kind: Kind::Cron,
@@ -30,11 +30,15 @@ pub(super) fn summarize_runs(state: &State, problems: &mut Vec<Problem>, now: Ti
     }));
 }
 
-fn blocked_run<'a>(state: &State, job: &'a CronJob, of_runs: &[Problem]) -> Option<(&'a CronRun, String)> {
+fn blocked_run<'a>(
+    state: &State,
+    job: &'a CronJob,
+    run_problems: &[Problem],
+) -> Option<(&'a CronRun, String)> {
     job.active_runs().find_map(|run| {
         let reason = match run.service {
             Some(id) => {
-                let problem = of_runs
+                let problem = run_problems
                     .iter()
                     .find(|it| it.subject.name() == run.name && it.severity != Severity::Warning);
                 let without_nodes = || {
@@ -70,7 +74,7 @@ fn blocked_run<'a>(state: &State, job: &'a CronJob, of_runs: &[Problem]) -> Opti
     })
 }
 
-fn bad_result(job: &CronJob) -> Option<(&CronRun, String)> {
+fn failed_or_missed_run(job: &CronJob) -> Option<(&CronRun, String)> {
     let run = job.last_result()?;
     match run.state {
         CronRunState::Failed => Some((run, format!("run {} failed: {}", run.name, run.message))),
@@ -87,7 +91,7 @@ fn recent_miss(job: &CronJob) -> Option<(&CronRun, String)> {
 }
 
 /// Reports runs that take so much longer than the schedule's interval that they may hang.
-fn overrun(job: &CronJob) -> Option<(&CronRun, String)> {
+fn overrunning_run(job: &CronJob) -> Option<(&CronRun, String)> {
     let active = job.active_runs().next()?;
     let streak = |state| {
         let finished_runs = job.history.iter().rev().filter(|run| !run.is_active());

@@ -19,14 +19,14 @@ pub(super) fn condition_problems(state: &State) -> Vec<Problem> {
                 .map(|condition| condition_problem(Some(state), subject(), condition)),
         );
     }
-    problems.extend(state.nodes().filter_map(|node| outdated_overlay(state, node)));
+    problems.extend(state.nodes().filter_map(|node| outdated_overlay_problem(state, node)));
     let overlaps = subnet_overlaps(state, state.nodes().map(AsRef::as_ref));
     problems.extend(overlaps.iter().map(|condition| condition_problem(None, Subject::Cluster, condition)));
     problems
 }
 
 /// Admission rejects these features while a node is too old, but such a node can join later.
-fn outdated_overlay(state: &State, node: &Node) -> Option<Problem> {
+fn outdated_overlay_problem(state: &State, node: &Node) -> Option<Problem> {
     if node.status != NodeStatus::Ready
         || level::reported_by_node(&node.description) >= level::NAMED_ENDPOINTS
     {

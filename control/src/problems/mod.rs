@@ -24,7 +24,7 @@ use crate::ids::{NodeId, ServiceId};
 pub use crate::model::Severity;
 pub use crate::model::problem_kind::Kind;
 use crate::model::{Observed, namespace_of};
-pub use crate::route_status::HostsCertificate;
+pub use crate::route_status::ParsedCertificate;
 use crate::state::State;
 use crate::time::Timestamp;
 pub use certificates::{expiry_problem, unusable_certificate_problem, user_certificate_problems};

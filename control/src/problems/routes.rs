@@ -2,14 +2,14 @@
 
 use super::{Kind, Problem, Severity, Subject};
 use crate::http;
-use crate::route_status::{HostsCertificate, RouteInspector, RouteProblem, ignored_labels_reason};
+use crate::route_status::{ParsedCertificate, RouteInspector, RouteProblem, ignored_labels_reason};
 use crate::state::State;
 use crate::time::Timestamp;
 use std::collections::BTreeMap;
 
 /// The problems of routes, given the usable certificates and the wall-clock time. If several routes of a service have
 /// the same problem, it is listed once.
-pub fn route_problems(state: &State, certificates: &[HostsCertificate], now: Timestamp) -> Vec<Problem> {
+pub fn route_problems(state: &State, certificates: &[ParsedCertificate], now: Timestamp) -> Vec<Problem> {
     let Some(settings) = state.cluster().map(|cluster| &cluster.settings) else { return Vec::new() };
     let services = http::routed_services(state);
     let inspector = RouteInspector::new(state, settings, &services, certificates, now);

@@ -66,7 +66,9 @@ impl<'a> SlotInspector<'a> {
     /// The problem of one slot. `tasks` are its tasks, oldest first.
     pub(super) fn slot_problem(&self, service: &Service, tasks: &[Arc<Task>]) -> Option<SlotProblem> {
         let is_finished = has_finished(self.state, service, tasks);
-        if let Some(last) = tasks.last().filter(|_| is_finished && service.spec.endpoint.has_clients()) {
+        if let Some(last) =
+            tasks.last().filter(|_| is_finished && service.spec.endpoint.is_exposed_externally())
+        {
             let text = format!(
                 "{} exited with code 0 and is not restarted under its restart policy, so its ports are closed",
                 self.display_name(last)
@@ -79,7 +81,7 @@ impl<'a> SlotInspector<'a> {
             });
         }
         let is_over = service.spec.mode.is_job() && is_done(tasks) || is_finished;
-        if is_over || tasks.first().is_some_and(|task| !self.is_open(service, task.slot)) {
+        if is_over || tasks.first().is_some_and(|task| !self.should_have_task(service, task.slot)) {
             return None;
         }
         let wanted_tasks = || tasks.iter().filter(|task| task.is_live() && task.is_wanted());
@@ -128,7 +130,7 @@ impl<'a> SlotInspector<'a> {
     }
 
     /// Whether a slot should have a task. It should not if it is bound to a lost, drained or excluded node.
-    fn is_open(&self, service: &Service, slot: Slot) -> bool {
+    fn should_have_task(&self, service: &Service, slot: Slot) -> bool {
         let Some(node) = slot.node() else { return true };
         self.state.node(node).is_some_and(|node| {
             !node.status.is_lost()
@@ -152,17 +154,17 @@ impl<'a> SlotInspector<'a> {
         let mut exited_tasks = tasks.iter().rev().filter(has_current_spec).filter(|task| !task.is_live());
         let last = exited_tasks.next().filter(failed)?;
         let mut streak = FailureStreak { count: 1, since: last.status.at, last_task: last };
-        let mut ran_well = stable(last);
+        let mut was_stable = stable(last);
         for task in exited_tasks.take_while(failed) {
-            if ran_well {
+            if was_stable {
                 break;
             }
-            (streak.count, streak.since, ran_well) = (streak.count + 1, task.status.at, stable(task));
+            (streak.count, streak.since, was_stable) = (streak.count + 1, task.status.at, stable(task));
         }
         // The slot has had more failures than the remaining tasks show.
         let total_failures =
             tasks.last().map_or(0, |task| task.failures as usize + usize::from(!task.is_live()));
-        if total_failures > streak.count && !ran_well {
+        if total_failures > streak.count && !was_stable {
             let name = last.name();
             let exit_times =
                 self.exit_times().get(&(last.service, name.as_str())).map_or(&[][..], Vec::as_slice);
@@ -274,7 +276,7 @@ impl<'a> SlotInspector<'a> {
 
     /// The volumes and host paths that keep a task on its node.
     fn describe_local_data(&self, task: &Task) -> String {
-        let volume_uses = crate::volume_use::task_uses(self.state, task).into_iter();
+        let volume_uses = crate::volume_use::task_volume_uses(self.state, task).into_iter();
         let other_volumes =
             volume_uses.filter(|used| !task.spec.volumes().any(|source| source == used.source));
         let other_volumes =

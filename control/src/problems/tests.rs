@@ -48,7 +48,7 @@ fn a_certificate_is_reported_when_its_renewal_is_overdue_and_when_it_has_expired
 
 #[test]
 fn an_expiring_user_certificate_is_reported_unless_it_has_a_successor() {
-    let certificate = |secret: &str, hosts: &[&str], days: Range<u64>, is_renewed| HostsCertificate {
+    let certificate = |secret: &str, hosts: &[&str], days: Range<u64>, is_renewed| ParsedCertificate {
         secret: secret.into(),
         hosts: hosts.iter().map(|host| (*host).to_owned()).collect(),
         validity: days.start * DAY..days.end * DAY,
@@ -58,7 +58,7 @@ fn an_expiring_user_certificate_is_reported_unless_it_has_a_successor() {
         certificate("own", &["a.test", "b.test"], 100..200, false),
         certificate("ordered", &["c.test"], 100..200, true),
     ];
-    let output = |all: &[HostsCertificate], day: u64| -> Vec<String> {
+    let output = |all: &[ParsedCertificate], day: u64| -> Vec<String> {
         let found = user_certificate_problems(all, Timestamp(day * DAY * 1000)).into_iter();
         found.map(|problem| format!("{}: {}", problem.severity.word(), problem.message)).collect()
     };

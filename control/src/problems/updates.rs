@@ -14,9 +14,9 @@ pub(super) fn update_problem(state: &State, service: &Service, now: Timestamp) -
     let blocked = service.pending.as_ref().and_then(|_| rollout::dependency_failure(state, service, now));
     let blocked = blocked
         .map(|reason| (Kind::UpdatePaused, service.rollout.at, format!("update not started: {reason}")));
-    let (kind, since, text) = (blocked.or_else(|| outdated_data(state, service)))
+    let (kind, since, text) = (blocked.or_else(|| outdated_payload_problem(state, service)))
         .or_else(|| classify_update(state, service, now))
-        .or_else(|| rejected_data(state, service))?;
+        .or_else(|| rejected_payload_problem(state, service))?;
     let name = &service.spec.name;
     Some(Problem {
         severity: Severity::Warning,
@@ -62,7 +62,7 @@ fn classify_update(state: &State, service: &Service, now: Timestamp) -> Option<(
 }
 
 /// A service that got new data at once keeps it when another service's canary rejects it.
-fn rejected_data(state: &State, service: &Service) -> Option<(Kind, Timestamp, String)> {
+fn rejected_payload_problem(state: &State, service: &Service) -> Option<(Kind, Timestamp, String)> {
     service.spec.task.content_files().filter(|_| !service.spec.mode.is_job()).find_map(|file| {
         let content = state.content(file.content)?;
         content.rejected_payloads().find(|it| *it == file.payload)?;
@@ -73,8 +73,8 @@ fn rejected_data(state: &State, service: &Service) -> Option<(Kind, Timestamp, S
 }
 
 /// New data that arrived during a canary has reached only the canary's tasks.
-fn outdated_data(state: &State, service: &Service) -> Option<(Kind, Timestamp, String)> {
-    let file = state.data_lost_with_canary(service).next()?;
+fn outdated_payload_problem(state: &State, service: &Service) -> Option<(Kind, Timestamp, String)> {
+    let file = state.files_outdated_by_canary_rollback(service).next()?;
     let content = state.content(file.content)?;
     let (kind, name, version) = (content.kind, &content.name, file.version);
     let text = format!(

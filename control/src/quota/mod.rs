@@ -28,17 +28,18 @@ const TASK_RESOURCES: [QuotaResource; 6] = [
 ];
 
 /// Removes the tasks that must wait from `new`, and records why they wait.
-pub(crate) fn hold_back(builder: &mut PlanBuilder, new: &mut Vec<Arc<Task>>) {
+pub(crate) fn defer_tasks_over_quota(builder: &mut PlanBuilder, new: &mut Vec<Arc<Task>>) {
     let mut blocked = BTreeSet::new();
     for name in new.iter().map(|task| namespace_of(&task.service_name)).collect::<BTreeSet<_>>() {
-        let Some(namespace) = with_task_quota(builder.state(), name) else { continue };
-        let Charges { slots: mut used, mut tasks, mut waiting } = Charges::of(builder.state(), name);
+        let Some(namespace) = namespace_with_task_quota(builder.state(), name) else { continue };
+        let QuotaUsage { slots: mut used, mut tasks, mut waiting } =
+            QuotaUsage::for_namespace(builder.state(), name);
         waiting.sort_by_key(|(task, _)| task.meta.number);
         // Slots come first, because they also count toward the surge.
         for surges in [false, true] {
             for (task, _) in waiting.iter().filter(|(_, overlaps)| *overlaps == surges) {
                 let cost = Amounts::of_task(&task.spec);
-                let Some((resource, limit)) = exceeded(&namespace, used, cost, surges) else {
+                let Some((resource, limit)) = first_exceeded_limit(&namespace, used, cost, surges) else {
                     (used, tasks) = (used.plus(cost), tasks.plus(cost));
                     continue;
                 };
@@ -57,7 +58,7 @@ pub(crate) fn hold_back(builder: &mut PlanBuilder, new: &mut Vec<Arc<Task>>) {
 }
 
 /// Whether a task waits for its namespace's quota.
-pub(crate) fn is_held(task: &Task) -> bool {
+pub(crate) fn is_blocked_by_quota(task: &Task) -> bool {
     task.observed == Observed::New
         && task.is_wanted()
         && task.status.pending_reason == Some(PendingReason::Quota)
@@ -65,14 +66,14 @@ pub(crate) fn is_held(task: &Task) -> bool {
 
 /// Whether a new task of the service can run beside an old one, at the latest once other updates have finished.
 pub(crate) fn allows_overlap(state: &State, service: &Service) -> bool {
-    with_task_quota(state, namespace_of(&service.spec.name)).is_none_or(|namespace| {
-        let used = Charges::of(state, &namespace.name).slots;
-        exceeded(&namespace, used, Amounts::of_task(&service.spec.task), true).is_none()
+    namespace_with_task_quota(state, namespace_of(&service.spec.name)).is_none_or(|namespace| {
+        let used = QuotaUsage::for_namespace(state, &namespace.name).slots;
+        first_exceeded_limit(&namespace, used, Amounts::of_task(&service.spec.task), true).is_none()
     })
 }
 
 /// The first quota that has no capacity for another task, with its limit.
-pub(crate) fn exceeded(
+pub(crate) fn first_exceeded_limit(
     namespace: &Namespace,
     used: Amounts,
     cost: Amounts,
@@ -87,7 +88,7 @@ pub(crate) fn exceeded(
 
 /// The number of unavailable nodes on which a global service has no task, but keeps its share.
 pub(crate) fn absent_slot_count(state: &State, service: &Service) -> usize {
-    let tasks = || state.tasks_of(service.id).filter(|it| keeps_share(state, service, it));
+    let tasks = || state.tasks_of(service.id).filter(|it| keeps_quota_reserved(state, service, it));
     let mut slots: BTreeSet<Slot> = tasks().map(|it| it.slot).collect();
     for task in tasks().filter(|it| it.is_live() && it.is_wanted() && !state.is_lost(it)) {
         slots.remove(&task.slot);
@@ -96,7 +97,7 @@ pub(crate) fn absent_slot_count(state: &State, service: &Service) -> usize {
 }
 
 /// Whether a task belongs to a global service that returns to its node once that accepts tasks again.
-fn keeps_share(state: &State, service: &Service, task: &Task) -> bool {
+fn keeps_quota_reserved(state: &State, service: &Service, task: &Task) -> bool {
     service.spec.mode == Mode::Global
         && task.desired != Desired::Remove
         && state.node_of_task(task).is_some_and(|node| {
@@ -104,7 +105,7 @@ fn keeps_share(state: &State, service: &Service, task: &Task) -> bool {
         })
 }
 
-fn with_task_quota(state: &State, name: &str) -> Option<Arc<Namespace>> {
+fn namespace_with_task_quota(state: &State, name: &str) -> Option<Arc<Namespace>> {
     state
         .namespace(name)
         .filter(|it| TASK_RESOURCES.iter().any(|resource| it.limit(*resource).is_some()))
@@ -113,7 +114,7 @@ fn with_task_quota(state: &State, name: &str) -> Option<Arc<Namespace>> {
 
 /// What the tasks of a namespace occupy.
 #[derive(Default)]
-struct Charges {
+struct QuotaUsage {
     /// The sum over the largest task of each slot.
     slots: Amounts,
     /// The same, including tasks that overlap.
@@ -122,8 +123,8 @@ struct Charges {
     waiting: Vec<(Arc<Task>, bool)>,
 }
 
-impl Charges {
-    fn of(state: &State, namespace: &str) -> Self {
+impl QuotaUsage {
+    fn for_namespace(state: &State, namespace: &str) -> Self {
         let mut slots: BTreeMap<(ServiceId, Slot), Vec<&Arc<Task>>> = BTreeMap::new();
         for id in state.service_ids() {
             for task in state.tasks_of(id).take_while(|task| namespace_of(&task.service_name) == namespace) {
@@ -150,12 +151,13 @@ impl Charges {
         }
         let last = admitted().max_by_key(|it| it.meta.number);
         if let Some(last) = last
-            && let Some(service) = state.service(last.service).filter(|it| keeps_share(state, it, last))
+            && let Some(service) =
+                state.service(last.service).filter(|it| keeps_quota_reserved(state, it, last))
         {
             largest = largest.max(Amounts::of_task(&service.spec.task));
         }
         for task in tasks.iter().filter(|it| it.observed == Observed::New && it.is_wanted()) {
-            if active == 0 && last.is_some_and(|last| passes_on_its_share(state, last)) {
+            if active == 0 && last.is_some_and(|last| successor_inherits_quota(state, last)) {
                 largest = largest.max(Amounts::of_task(&task.spec));
             } else {
                 self.waiting.push((Arc::clone(task), active > 0));
@@ -166,7 +168,7 @@ impl Charges {
 }
 
 /// Whether a task's successor replaces it, as opposed to reopening a slot that was given up.
-fn passes_on_its_share(state: &State, last: &Task) -> bool {
+fn successor_inherits_quota(state: &State, last: &Task) -> bool {
     let is_permanent = state.service(last.service).is_some_and(|it| !it.spec.mode.is_job());
     let was_stopped = matches!(last.observed, Observed::Shutdown | Observed::Orphaned);
     last.is_live() || last.desired != Desired::Remove && (is_permanent || !was_stopped)

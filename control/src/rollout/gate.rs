@@ -1,6 +1,6 @@
 //! Services that wait for their dependencies: when a pending spec takes effect, and when the wait has failed.
 
-use super::{AwaitedChange, Stage, has_running_container, isolated_status};
+use super::{AwaitedChange, Stage, has_running_container, status_ignoring_other_services};
 use crate::admission;
 use crate::convergence;
 use crate::ids::ServiceId;
@@ -51,14 +51,15 @@ pub(crate) fn dependency_failure(state: &State, service: &Service, now: Timestam
     let rejection = service.pending.as_ref().map(|it| it.rejection.clone()).filter(|it| !it.is_empty());
     let (DependencyFailure::Failed(reason) | DependencyFailure::Overdue(reason)) = rejection
         .map(DependencyFailure::Failed)
-        .or_else(|| check(state, service, gated_since(service), now))?;
+        .or_else(|| check_dependencies(state, service, gated_since(service), now))?;
     Some(reason)
 }
 
 /// When a gated service's wait times out, if it has a deadline.
 pub(crate) fn deadline(service: &Service) -> Option<Timestamp> {
     let deadline = service.desired_spec().update.progress_deadline;
-    (service.is_gated() && !deadline.is_zero()).then(|| gated_since(service).after(deadline))
+    (service.is_waiting_for_dependencies() && !deadline.is_zero())
+        .then(|| gated_since(service).after(deadline))
 }
 
 fn gated_since(service: &Service) -> Timestamp {
@@ -66,7 +67,7 @@ fn gated_since(service: &Service) -> Timestamp {
 }
 
 /// Checks the dependencies of a gated service that started waiting at `since`.
-pub(super) fn check(
+pub(super) fn check_dependencies(
     state: &State,
     service: &Service,
     since: Timestamp,
@@ -79,7 +80,7 @@ pub(super) fn check(
             return Some(format!("{name} was rolled back"));
         }
         let must_complete = *condition == Condition::Completed && other.may_complete();
-        let status = isolated_status(
+        let status = status_ignoring_other_services(
             state,
             other,
             AwaitedChange { started_at: since, ..AwaitedChange::default() },
@@ -98,7 +99,9 @@ pub(super) fn check(
     // A migration can take arbitrarily long, and so can the decision about a canary.
     let is_busy = |(other, condition): &(&Service, Condition)| {
         other.canary().is_some() && !other.is_settled()
-            || *condition == Condition::Completed && !other.is_gated() && has_running_container(state, other)
+            || *condition == Condition::Completed
+                && !other.is_waiting_for_dependencies()
+                && has_running_container(state, other)
     };
     let timeout = service.desired_spec().update.progress_deadline;
     let is_past_deadline = deadline(service).is_some_and(|due| due.max(since.after(timeout)) <= now);

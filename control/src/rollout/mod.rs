@@ -109,11 +109,11 @@ pub fn status(state: &State, id: ServiceId, awaited: AwaitedChange, now: Timesta
         && state
             .services()
             .any(|it| it.desired_spec().depends_on.get(&service.spec.name) == Some(&Condition::Completed));
-    let status = isolated_status(state, service, awaited, must_complete, now)?;
+    let status = status_ignoring_other_services(state, service, awaited, must_complete, now)?;
     if status.stage != Stage::Converging || !is_gated(service, awaited) {
         return Some(status);
     }
-    Some(match gate::check(state, service, awaited.started_at, now) {
+    Some(match gate::check_dependencies(state, service, awaited.started_at, now) {
         Some(DependencyFailure::Failed(reason)) => Status { stage: Stage::Failed, reason, ..status },
         Some(DependencyFailure::Overdue(reason)) => Status { stage: Stage::TimedOut, reason, ..status },
         None => Status { stage: awaited_canary_stage(state, service, now).unwrap_or(status.stage), ..status },
@@ -124,7 +124,7 @@ pub fn status(state: &State, id: ServiceId, awaited: AwaitedChange, now: Timesta
 fn awaited_canary_stage(state: &State, service: &Service, now: Timestamp) -> Option<Stage> {
     crate::orchestrator::blocking_services(state, service).into_iter().find_map(|(other, _)| {
         other.active_canary()?;
-        let stage = isolated_status(state, other, AwaitedChange::default(), false, now)?.stage;
+        let stage = status_ignoring_other_services(state, other, AwaitedChange::default(), false, now)?.stage;
         matches!(stage, Stage::CanaryReady | Stage::Inconclusive).then_some(stage)
     })
 }
@@ -136,7 +136,7 @@ fn is_gated(service: &Service, awaited: AwaitedChange) -> bool {
 
 /// The status of a change, ignoring failures of other services. With `must_complete`, the change succeeds only when
 /// the service's tasks have exited.
-fn isolated_status(
+fn status_ignoring_other_services(
     state: &State,
     service: &Service,
     awaited: AwaitedChange,

@@ -1,6 +1,6 @@
 //! Records the outcome of each release, derived from the rollouts of its services.
 
-use super::{AwaitedChange, Stage, isolated_status};
+use super::{AwaitedChange, Stage, status_ignoring_other_services};
 use crate::model::{Condition, Release, ReleaseOutcome};
 use crate::plan::PlanBuilder;
 use crate::state::{Change, State};
@@ -14,9 +14,9 @@ const REASON_BYTES_MAX: usize = 512;
 /// The outcome of a release so far.
 enum ReleaseAssessment {
     /// The release is in progress. The timestamp, if any, is when to reevaluate it even if the state is unchanged.
-    Open(Option<Timestamp>),
+    InProgress(Option<Timestamp>),
     /// The release has finished, with this outcome and reason.
-    Ended(ReleaseOutcome, String),
+    Finished(ReleaseOutcome, String),
 }
 
 /// Records the outcomes of releases in progress. An owner's latest release can still succeed after it has failed.
@@ -31,8 +31,8 @@ pub(crate) fn record_outcomes(builder: &mut PlanBuilder) {
     };
     for release in state.releases().filter(is_open).cloned().collect::<Vec<_>>() {
         match assess_release(builder.state(), &release, builder.now) {
-            ReleaseAssessment::Open(next) => next.into_iter().for_each(|at| builder.wake_at(at)),
-            ReleaseAssessment::Ended(outcome, mut reason) => {
+            ReleaseAssessment::InProgress(next) => next.into_iter().for_each(|at| builder.wake_at(at)),
+            ReleaseAssessment::Finished(outcome, mut reason) => {
                 if release.outcome == Some(ReleaseOutcome::InProgress) || outcome == ReleaseOutcome::Succeeded
                 {
                     reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
@@ -58,13 +58,19 @@ fn assess_release(state: &State, release: &Release, now: Timestamp) -> ReleaseAs
         |name: &&String| !release.unnamed.contains(*name) && !release.set.cron_jobs.contains_key(*name);
     for name in specs().map(|spec| &spec.name).filter(is_rolled_out) {
         let status = state.service_by_name(name).and_then(|service| {
-            isolated_status(state, service, awaited, service.may_complete() && completing.contains(name), now)
+            status_ignoring_other_services(
+                state,
+                service,
+                awaited,
+                service.may_complete() && completing.contains(name),
+                now,
+            )
         });
         let Some(status) = status else {
             superseded.get_or_insert_with(|| format!("{name} was removed"));
             continue;
         };
-        let finish = |outcome| ReleaseAssessment::Ended(outcome, format!("{name}: {}", status.reason));
+        let finish = |outcome| ReleaseAssessment::Finished(outcome, format!("{name}: {}", status.reason));
         match status.stage {
             Stage::Failed | Stage::Paused | Stage::TimedOut => return finish(ReleaseOutcome::Failed),
             Stage::RollingBack | Stage::RolledBack => return finish(ReleaseOutcome::RolledBack),
@@ -76,8 +82,8 @@ fn assess_release(state: &State, release: &Release, now: Timestamp) -> ReleaseAs
         }
     }
     match superseded {
-        Some(reason) => ReleaseAssessment::Ended(ReleaseOutcome::Superseded, reason),
-        None if is_open => ReleaseAssessment::Open(next),
-        None => ReleaseAssessment::Ended(ReleaseOutcome::Succeeded, String::new()),
+        Some(reason) => ReleaseAssessment::Finished(ReleaseOutcome::Superseded, reason),
+        None if is_open => ReleaseAssessment::InProgress(next),
+        None => ReleaseAssessment::Finished(ReleaseOutcome::Succeeded, String::new()),
     }
 }

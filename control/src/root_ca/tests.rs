@@ -180,10 +180,11 @@ fn a_rotation_is_rejected_if_a_node_does_not_support_it() {
     testbed.alter(w1, |node| node.description.level = level::LATEST);
     testbed.submit(&next(&testbed, "new")).unwrap();
     let old = Description { level: level::NETWORK_POLICY, ..Description::default() };
-    let message = check(&testbed.state, "w3", &old).expect_err("it would be cut off").to_string();
+    let message =
+        check_joining_node(&testbed.state, "w3", &old).expect_err("it would be cut off").to_string();
     assert!(message.contains("version on w3 does not support it"), "{message}");
     let new = Description { level: level::CA_ROTATION, ..old };
-    check(&testbed.state, "w3", &new).expect("it follows");
+    check_joining_node(&testbed.state, "w3", &new).expect("it follows");
 }
 
 #[test]

@@ -10,7 +10,7 @@ use std::ops::Range;
 
 /// A TLS certificate, as parsed by a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HostsCertificate {
+pub struct ParsedCertificate {
     /// The name of its secret.
     pub secret: String,
     /// Its hosts and wildcard domains.
@@ -25,7 +25,7 @@ pub struct HostsCertificate {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertificateStatus<'a> {
     /// The certificate that gateways serve.
-    pub served_certificate: Option<&'a HostsCertificate>,
+    pub served_certificate: Option<&'a ParsedCertificate>,
     /// The record of its orders, if the cluster manages it.
     pub order_record: Option<&'a HostCertificate>,
     /// Why clients cannot use HTTPS.
@@ -33,11 +33,11 @@ pub struct CertificateStatus<'a> {
 }
 
 /// The latest-expiring certificate for each name, indexed separately for user-provided and managed certificates.
-pub(super) struct CertificateIndex<'a>(BTreeMap<(bool, &'a str), &'a HostsCertificate>);
+pub(super) struct CertificateIndex<'a>(BTreeMap<(bool, &'a str), &'a ParsedCertificate>);
 
 impl<'a> CertificateIndex<'a> {
-    pub(super) fn new(certificates: &'a [HostsCertificate]) -> Self {
-        let mut sorted: Vec<&HostsCertificate> = certificates.iter().collect();
+    pub(super) fn new(certificates: &'a [ParsedCertificate]) -> Self {
+        let mut sorted: Vec<&ParsedCertificate> = certificates.iter().collect();
         sorted.sort_by_key(|certificate| certificate.validity.end);
         Self(
             sorted
@@ -53,7 +53,7 @@ impl<'a> RouteInspector<'a> {
     pub fn certificate_status(&self, host: &str) -> CertificateStatus<'a> {
         let seconds = self.now.0 / 1000;
         let wildcard = host.split_once('.').map(|(_, domain)| format!("*.{domain}")).unwrap_or_default();
-        let is_valid = |it: &&HostsCertificate| it.validity.end > seconds;
+        let is_valid = |it: &&ParsedCertificate| it.validity.end > seconds;
         let [custom, renewed] = [false, true].map(|is_renewed| {
             let [exact, of_domain] =
                 [host, &wildcard].map(|name| self.certificates.0.get(&(is_renewed, name)).copied());

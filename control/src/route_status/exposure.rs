@@ -68,7 +68,7 @@ pub(super) fn protection_gaps<'a>(
     let protected =
         routes().filter(|(_, route)| route.reaches_tasks() && !access_restrictions(route).is_empty());
     let gaps = protected.filter_map(|(name, guard)| {
-        let open: Vec<_> = routes().filter(|(_, open)| is_gap(guard, open, router)).collect();
+        let open: Vec<_> = routes().filter(|(_, open)| bypasses_protection(guard, open, router)).collect();
         let (other, first) = open.first()?;
         let suffix = if open.len() > 1 { format!(", nor {} more", open.len() - 1) } else { String::new() };
         let first = if same_namespace(name, other) { describe_route(first) } else { "a route".to_owned() };
@@ -82,7 +82,7 @@ pub(super) fn protection_gaps<'a>(
     gaps.collect()
 }
 
-fn is_gap(guard: &Route, open: &Route, router: &Router<(&Service, &Route)>) -> bool {
+fn bypasses_protection(guard: &Route, open: &Route, router: &Router<(&Service, &Route)>) -> bool {
     let is_narrower = guard.rule.path.path.len() > open.rule.path.path.len();
     let overlaps = match (&guard.rule.host, &open.rule.host) {
         _ if guard.router.is_some() && open.router.is_some() => false,

@@ -9,7 +9,7 @@ mod ui;
 mod warnings;
 mod webhooks;
 
-pub use certificate::{CertificateStatus, HostsCertificate};
+pub use certificate::{CertificateStatus, ParsedCertificate};
 pub use exposure::describe_settings_effects as settings_warnings;
 pub(crate) use warnings::ignored_labels_reason;
 pub use warnings::{cluster_warnings, service_warnings};
@@ -102,7 +102,7 @@ impl<'a> RouteInspector<'a> {
         state: &'a State,
         settings: &'a Settings,
         routed_services: &'a [ServiceRoutes<'a>],
-        certificates: &'a [HostsCertificate],
+        certificates: &'a [ParsedCertificate],
         now: Timestamp,
     ) -> Self {
         let port_holders = GATEWAY_PORTS.map(|port| {
@@ -268,14 +268,14 @@ impl<'a> RouteInspector<'a> {
             Middleware::ForwardAuth(auth) => auth.upstream.as_ref(),
             _ => None,
         });
-        let of_auth = auth_servers.find_map(|(name, it)| {
+        let auth_server_problem = auth_servers.find_map(|(name, it)| {
             let server = self.state.service_by_name(name)?;
             self.task_problem(server, visible_name(service, server), it.port)
         });
         // A router that only redirects HTTP needs no task.
         let redirects = route.entry_points == EntryPoints::Http
             && route.middlewares.iter().any(|it| matches!(it, Middleware::Redirect { .. }));
-        of_auth.or_else(|| {
+        auth_server_problem.or_else(|| {
             self.task_problem(service, service.spec.name.clone(), route.target.port)
                 .filter(|_| route.reaches_tasks() && !redirects)
         })
@@ -305,7 +305,7 @@ impl<'a> RouteInspector<'a> {
         }
         let is_ready = |task: &&Task| task.is_wanted() && task.is_serving() && !self.state.is_lost(task);
         let ready: Vec<&Task> = self.state.tasks_of(service.id).map(AsRef::as_ref).filter(is_ready).collect();
-        if service.spec.task.is_on_host() {
+        if service.spec.task.uses_host_network() {
             Some(RouteProblem::HostNetwork(name))
         } else if service.is_idle() || ready.is_empty() && self.is_waking(service) {
             None

@@ -37,7 +37,7 @@ fn enabled(labels: Option<LabelSettings>) -> Settings {
 }
 
 /// Each route with its port and its problem.
-fn listed(testbed: &Testbed, certificates: &[HostsCertificate]) -> Vec<String> {
+fn listed(testbed: &Testbed, certificates: &[ParsedCertificate]) -> Vec<String> {
     let (state, all) = (&testbed.state, http::routed_services(&testbed.state));
     let settings = &state.cluster().expect("a cluster").settings;
     let inspector = RouteInspector::new(state, settings, &all, certificates, testbed.now);
@@ -105,7 +105,7 @@ fn an_https_route_needs_a_valid_certificate() {
     assert!(service_warnings(&testbed.state, web)[0].contains("example.com has no certificate"));
     let now = testbed.now.0 / 1000;
     let own = |end| {
-        [HostsCertificate {
+        [ParsedCertificate {
             secret: "own".into(),
             hosts: vec!["example.com".into()],
             validity: 0..end,

@@ -28,12 +28,15 @@ pub fn service_warnings(state: &State, id: ServiceId) -> Vec<String> {
     warnings
         .extend(gaps.filter(|(names, _)| names.contains(&service.spec.name.as_str())).map(|(_, text)| text));
     let Some(routed) = routed_services.iter().find(|routed| routed.service.id == id) else { return warnings };
-    let has_own = state.contents().any(|it| it.is_certificate() && !it.labels.contains_key(ACME_LABEL));
-    let uncertified = routed.routes.iter().filter(|it| it.requires_tls() && !has_own).filter_map(|route| {
-        let host = certificates::certificate_name(route).filter(|host| state.certificate(host).is_none())?;
-        let reason = certificates::select_issuer(state, settings, &host).err()?;
-        Some(format!("service {}: {host} has no certificate: {reason}", service.spec.name))
-    });
+    let has_user_certificate =
+        state.contents().any(|it| it.is_certificate() && !it.labels.contains_key(ACME_LABEL));
+    let uncertified =
+        routed.routes.iter().filter(|it| it.requires_tls() && !has_user_certificate).filter_map(|route| {
+            let host =
+                certificates::certificate_name(route).filter(|host| state.certificate(host).is_none())?;
+            let reason = certificates::select_issuer(state, settings, &host).err()?;
+            Some(format!("service {}: {host} has no certificate: {reason}", service.spec.name))
+        });
     warnings.extend(route_warnings(&inspector, routed).chain(uncertified).collect::<BTreeSet<_>>());
     warnings.extend(label_warnings(routed));
     warnings
@@ -114,7 +117,8 @@ fn unread_labels_warning(settings: &Settings, service: &Service) -> Option<Strin
 
 /// Why a service's labels are not read, although labels are enabled.
 pub(crate) fn ignored_labels_reason(settings: &Settings, service: &Service) -> Option<&'static str> {
-    let on_container = service.spec.task.containers.first().is_some_and(|it| labels::has_any(&it.labels));
+    let on_container =
+        service.spec.task.containers.first().is_some_and(|it| labels::has_any_traefik_label(&it.labels));
     (settings.http_labels && settings.http.labels.is_none() && on_container)
         .then_some("Traefik labels on the container are not read until you run `rswarm http enable` again")
 }

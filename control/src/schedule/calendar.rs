@@ -26,11 +26,11 @@ pub(super) struct Calendar {
 
 impl Calendar {
     pub(super) fn next_after(&self, after: WallTime) -> Option<WallTime> {
-        self.next_of_each(after).flatten().min()
+        self.next_match_per_pattern(after).flatten().min()
     }
 
     /// Each pattern's first match later than `after`.
-    pub(super) fn next_of_each(&self, after: WallTime) -> impl Iterator<Item = Option<WallTime>> {
+    pub(super) fn next_match_per_pattern(&self, after: WallTime) -> impl Iterator<Item = Option<WallTime>> {
         self.patterns.iter().map(move |pattern| {
             let next = self.next_match(pattern, seconds(after))?;
             Some(WallTime(u64::try_from(next).ok()? * 1000))
@@ -38,7 +38,7 @@ impl Calendar {
     }
 
     /// The last match in `(from, to]`, or else `from`, and the number of matches in that range.
-    pub(super) fn advance(&self, mut from: WallTime, to: WallTime) -> (WallTime, u64) {
+    pub(super) fn last_match_and_count(&self, mut from: WallTime, to: WallTime) -> (WallTime, u64) {
         let next_in_range = |after| self.next_after(after).filter(|next| *next <= to);
         for count in 0..STEPS_MAX {
             let Some(next) = next_in_range(from) else { return (from, count) };

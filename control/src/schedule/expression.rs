@@ -29,7 +29,7 @@ const FIELDS: [(&str, &str); 6] = [
 ];
 
 /// The first and last distinct value of each field.
-const CYCLES: [(u64, u64); 6] = [(0, 59), (0, 59), (0, 23), (1, 31), (1, 12), (0, 6)];
+const FIELD_RANGES: [(u64, u64); 6] = [(0, 59), (0, 59), (0, 23), (1, 31), (1, 12), (0, 6)];
 
 pub(super) enum Expression {
     /// `@every`, in milliseconds.
@@ -138,7 +138,7 @@ fn parse_fields(words: [&str; 6]) -> Result<Expression, String> {
 
 /// Rewrites `?` and `5/20` as Kubernetes reads them, and rejects a step that is longer than its field's cycle.
 fn normalize_field(index: usize, word: &str) -> Result<String, String> {
-    let (first, last) = CYCLES[index];
+    let (first, last) = FIELD_RANGES[index];
     let count = last - first + 1;
     let normalize = |item: &str| match item.split_once('/') {
         Some((_, step)) if step.parse::<u64>().is_ok_and(|step| step > count) => Err(format!(

@@ -20,7 +20,7 @@ pub const EXPRESSIONS_MAX: usize = 10;
 /// The minimum interval between two scheduled times.
 pub const INTERVAL_MIN: Duration = Duration::from_secs(10);
 /// Each expression must match within five years.
-const FIRST_MATCH_MAX: Duration = Duration::from_secs((5 * 365 + 2) * 86_400);
+const FIRST_MATCH_DELAY_MAX: Duration = Duration::from_secs((5 * 365 + 2) * 86_400);
 
 /// Why a schedule is rejected. Quoted input is safe to print.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -61,14 +61,14 @@ pub fn validate(schedule: &Schedule, now: WallTime) -> Result<(), ScheduleError>
     let (shortest, first_matches) = match parse(schedule)? {
         Recurrence::Interval(ms) => (ms / 1000, vec![next_interval(ms, now, now)]),
         Recurrence::Calendar(calendar) => {
-            (calendar.shortest_interval_secs(), calendar.next_of_each(now).collect())
+            (calendar.shortest_interval_secs(), calendar.next_match_per_pattern(now).collect())
         }
     };
     if shortest < INTERVAL_MIN.as_secs() {
         return Err(ScheduleError::TooFrequent(shortest));
     }
     for (text, first) in schedule.expressions.iter().zip(first_matches) {
-        if first.is_none_or(|first| first.since(now) > FIRST_MATCH_MAX) {
+        if first.is_none_or(|first| first.since(now) > FIRST_MATCH_DELAY_MAX) {
             return Err(ScheduleError::NeverMatches(sanitize_for_display(text)));
         }
     }
@@ -96,7 +96,7 @@ pub fn due(schedule: &Schedule, anchor: WallTime, next: WallTime, now: WallTime)
             Due { latest, earlier, next: next_interval(ms, anchor, now) }
         }
         Ok(Recurrence::Calendar(calendar)) => {
-            let (latest, earlier) = calendar.advance(next, now);
+            let (latest, earlier) = calendar.last_match_and_count(next, now);
             Due { latest, earlier, next: calendar.next_after(now) }
         }
         Err(_) => Due { latest: next, earlier: 0, next: None },

@@ -33,7 +33,7 @@ pub(crate) fn satisfies_constraints(placement: &Placement, node: &Node) -> bool 
 
 /// The nodes to which a task is bound, if there are any.
 pub(crate) fn for_task(state: &State, task: &Task) -> Option<BoundNodes> {
-    let volume_uses = volume_use::task_uses(state, task);
+    let volume_uses = volume_use::task_volume_uses(state, task);
     let volumes: Vec<(&VolumeUse, &Arc<Volume>)> =
         volume_uses.iter().filter_map(|used| Some((used, state.volume(&used.name)?))).collect();
     let is_stopped = |volume: &Volume| {
@@ -49,7 +49,7 @@ pub(crate) fn for_task(state: &State, task: &Task) -> Option<BoundNodes> {
     }
     let is_backed_up = |used: &&VolumeUse| {
         state
-            .backup_stops_tasks_on(&used.name)
+            .node_quiesced_for_backup(&used.name)
             .is_some_and(|node| task.slot.node().is_none_or(|it| it == node))
     };
     if let Some(VolumeUse { name, .. }) = volume_uses.iter().find(is_backed_up) {
@@ -145,10 +145,11 @@ fn bind_by_volume_name(
     };
     let Some(last) = last_task_with_volumes(state, task, sources) else {
         // Prefer the former home node, whose copy was the only current copy before other nodes got their own.
-        let is_heir =
+        let inherits_home_copy =
             |used: &VolumeUse| used.in_placement_group || used.is_writable && task.slot == Slot::Replica(1);
-        let mut homes =
-            volumes.iter().filter(|(used, _)| is_heir(used) && sources.contains(&used.source.as_str()));
+        let mut homes = volumes
+            .iter()
+            .filter(|(used, _)| inherits_home_copy(used) && sources.contains(&used.source.as_str()));
         let home = homes.find_map(|(_, volume)| Some((state.node(volume.home?)?, &volume.name)));
         return match home.filter(|(node, _)| satisfies_constraints(&task.spec.placement, node)) {
             Some((node, name)) => Some(BoundNodes { is_required: waits_for_node, ..on(node, name) }),
@@ -200,11 +201,11 @@ fn last_task_with_volumes<'a>(state: &'a State, task: &Task, sources: &[&str]) -
 /// How a task uses a volume, in ascending order of importance. Read-only volumes need not exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum VolumeAffinity {
-    Reads,
+    ReadOnly,
     /// Writes to a volume that all tasks of the service share by name.
-    Shares,
+    SharedWrite,
     /// Writes to a volume that is private to its slot.
-    Owns,
+    ExclusiveWrite,
 }
 
 /// Binds a task to nodes that already have volumes with the same names. Prefers the nodes with the most volumes of the
@@ -233,8 +234,8 @@ fn bind_to_existing_copies(
         best.entry((claim, strongest.count())).or_insert((BTreeSet::new(), name)).0.insert(node.id);
     }
     let ((claim, _), (mut nodes, volume)) = best.pop_last()?;
-    let mut is_required = waits_for_node && claim != VolumeAffinity::Reads;
-    if claim != VolumeAffinity::Owns {
+    let mut is_required = waits_for_node && claim != VolumeAffinity::ReadOnly;
+    if claim != VolumeAffinity::ExclusiveWrite {
         // Replicas are spread, each with the volume of its own node.
         let other_tasks = state.tasks_of(task.service).filter(|other| other.slot != task.slot);
         for other in other_tasks.filter(|other| other.desired != Desired::Remove) {
@@ -255,9 +256,9 @@ pub(crate) fn volume_affinities(spec: &TaskSpec) -> impl Iterator<Item = (&str, 
     let mounts = spec.containers.iter().flat_map(|container| &container.mounts);
     mounts.filter_map(|mount| match mount {
         Mount::Volume { read_only, .. } => mount.local_volume_name().map(|name| match read_only {
-            true => (name, VolumeAffinity::Reads),
-            false if is_per_task(name) => (name, VolumeAffinity::Owns),
-            false => (name, VolumeAffinity::Shares),
+            true => (name, VolumeAffinity::ReadOnly),
+            false if is_per_task(name) => (name, VolumeAffinity::ExclusiveWrite),
+            false => (name, VolumeAffinity::SharedWrite),
         }),
         Mount::Bind { .. } | Mount::Tmpfs { .. } => None,
     })
@@ -272,7 +273,7 @@ impl BoundNodes {
     pub(super) fn filter_failure(&self, node: NodeId) -> Option<FilterFailure> {
         let reason = self.reason.clone().filter(|_| self.is_required && !self.nodes.contains(&node))?;
         Some(if self.nodes.is_empty() {
-            FilterFailure::NoHome(reason)
+            FilterFailure::VolumeUnavailable(reason)
         } else {
             FilterFailure::Volume(reason)
         })
@@ -281,8 +282,8 @@ impl BoundNodes {
 
 /// Advice on how to start a task without the files for which it waits.
 fn fix_hint(task: &Task) -> String {
-    let by_hand = task.spec.containers.iter().any(|container| container.options.standalone);
-    match by_hand {
+    let is_standalone = task.spec.containers.iter().any(|container| container.options.standalone);
+    match is_standalone {
         true => String::new(),
         false => format!(
             "`rswarm service update --on-node-loss replace {}` starts it elsewhere with an empty one",

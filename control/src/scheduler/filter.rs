@@ -11,7 +11,7 @@ use std::fmt;
 /// The first reason for which a node was excluded, in the order in which the filters run.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum FilterFailure {
-    Unseen,
+    NotReady,
     Paused,
     Drained,
     ShuttingDown,
@@ -31,13 +31,13 @@ pub(crate) enum FilterFailure {
     /// One of the task's volumes is on another node, worded to fit before "not on 3 nodes".
     Volume(String),
     /// No node has what the task's volumes need, for this reason.
-    NoHome(String),
+    VolumeUnavailable(String),
 }
 
 impl FilterFailure {
     fn pending_reason(&self) -> PendingReason {
         match self {
-            Self::Unseen | Self::Paused | Self::Drained | Self::ShuttingDown => PendingReason::Node,
+            Self::NotReady | Self::Paused | Self::Drained | Self::ShuttingDown => PendingReason::Node,
             Self::Outdated(_) => PendingReason::Version,
             Self::Constraint(_) => PendingReason::Constraint,
             Self::Platform => PendingReason::Platform,
@@ -50,7 +50,7 @@ impl FilterFailure {
             Self::Memory => PendingReason::Memory,
             Self::Generic(_) => PendingReason::Resources,
             Self::HostPort(_) => PendingReason::Port,
-            Self::Volume(_) | Self::NoHome(_) => PendingReason::Volume,
+            Self::Volume(_) | Self::VolumeUnavailable(_) => PendingReason::Volume,
         }
     }
 }
@@ -68,7 +68,7 @@ pub(super) fn check_eligibility(
 ) -> Option<FilterFailure> {
     let node = &capacity.node;
     if node.status != NodeStatus::Ready {
-        return Some(FilterFailure::Unseen);
+        return Some(FilterFailure::NotReady);
     }
     match node.availability {
         Availability::Active => {}
@@ -88,7 +88,7 @@ pub(super) fn check_eligibility(
     if let Some(unmet) = placement.constraints.iter().find(|c| !matching::meets_constraint(c, node)) {
         return Some(FilterFailure::Constraint(unmet.to_string()));
     }
-    if !matching::is_built_for(placement, node) {
+    if !matching::supports_node_platform(placement, node) {
         return Some(FilterFailure::Platform);
     }
     let mut taints = matching::untolerated_taints(placement, node);
@@ -141,12 +141,12 @@ fn describe_shortfall(
     let reservations = spec.total_reservations();
     let share = |missing: u64, requested: u64| missing.saturating_mul(1_000_000) / requested.max(1);
     let (stage, share, text) = match failure {
-        FilterFailure::Unseen
+        FilterFailure::NotReady
         | FilterFailure::Paused
         | FilterFailure::Drained
         | FilterFailure::ShuttingDown
         | FilterFailure::Volume(_)
-        | FilterFailure::NoHome(_) => {
+        | FilterFailure::VolumeUnavailable(_) => {
             return None;
         }
         FilterFailure::Outdated(level) => {
@@ -294,7 +294,7 @@ pub(super) fn describe_with_count(failure: &FilterFailure, count: u32) -> String
 /// Describes why nodes are excluded. `nodes` is a hostname or a node count, and `verb` is the matching verb form.
 pub(super) fn describe_failure(failure: &FilterFailure, nodes: &str, verb: &str) -> String {
     match failure {
-        FilterFailure::Unseen => format!("{nodes} not ready"),
+        FilterFailure::NotReady => format!("{nodes} not ready"),
         FilterFailure::Paused => format!("{nodes} {verb} paused"),
         FilterFailure::Drained => format!("{nodes} {verb} drained"),
         FilterFailure::ShuttingDown => format!("{nodes} {verb} shutting down"),
@@ -313,7 +313,7 @@ pub(super) fn describe_failure(failure: &FilterFailure, nodes: &str, verb: &str)
         FilterFailure::Generic(kind) => format!("insufficient {kind} on {nodes}"),
         FilterFailure::HostPort(port) => format!("host port {port} already in use on {nodes}"),
         FilterFailure::Volume(files) => format!("{files}, not on {nodes}"),
-        FilterFailure::NoHome(reason) => format!("waiting for its data: {reason}"),
+        FilterFailure::VolumeUnavailable(reason) => format!("waiting for its data: {reason}"),
     }
 }
 
@@ -335,7 +335,7 @@ mod tests {
     #[test]
     fn the_metric_label_is_the_same_from_the_code_and_from_the_message() {
         for (failure, word) in [
-            (FilterFailure::Unseen, "node"),
+            (FilterFailure::NotReady, "node"),
             (FilterFailure::Paused, "node"),
             (FilterFailure::Drained, "node"),
             (FilterFailure::ShuttingDown, "node"),

@@ -65,8 +65,8 @@ struct TopologyLeaf {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum AffinityKind {
-    Near,
-    Far,
+    RequireTogether,
+    RequireApart,
     Prefer(i64),
 }
 
@@ -103,7 +103,7 @@ pub(super) struct CandidateGroup {
     branch_task_counts: Vec<Vec<u32>>,
     leaves: Vec<TopologyLeaf>,
     /// For each node: its leaf, the unchanging part of its score, and the current stamp.
-    leaf_of: Vec<u32>,
+    leaf_by_node: Vec<u32>,
     static_scores: Vec<StaticScore>,
     node_versions: Vec<u32>,
     /// The number of changes to the node set that this group has already applied.
@@ -113,7 +113,7 @@ pub(super) struct CandidateGroup {
 /// The part of a node's score that cannot change during a reconcile pass.
 #[derive(Clone, Copy)]
 struct StaticScore {
-    open: bool,
+    is_eligible: bool,
     is_faulty: bool,
     preference_weight: i64,
 }
@@ -153,7 +153,7 @@ impl CandidateGroup {
             topology_columns: columns,
             branch_task_counts: Vec::new(),
             leaves: Vec::new(),
-            leaf_of: Vec::new(),
+            leaf_by_node: Vec::new(),
             static_scores: Vec::new(),
             node_versions: vec![0; node_set.capacities.len()],
             applied_changes: node_set.change_log.len(),
@@ -182,7 +182,7 @@ impl CandidateGroup {
                 .map(|column| node_set.topology_columns()[*column].domain_by_node[index])
                 .collect();
             if let Some(leaf) = leaves.get(&domains) {
-                self.leaf_of.push(*leaf);
+                self.leaf_by_node.push(*leaf);
                 continue;
             }
             let mut path = Vec::new();
@@ -193,7 +193,7 @@ impl CandidateGroup {
                 on.push(*existing.entry(path.clone()).or_insert(next));
             }
             let leaf = leaves.len() as u32;
-            self.leaf_of.push(leaf);
+            self.leaf_by_node.push(leaf);
             leaves.insert(domains.clone(), leaf);
             self.leaves.push(TopologyLeaf { domains, branches: on, heap: BinaryHeap::new() });
         }
@@ -219,7 +219,7 @@ impl CandidateGroup {
         }
         for (index, capacity) in node_set.capacities.iter().enumerate() {
             let Some(outgoing) = capacity.pending_replacements.get(&self.service) else { continue };
-            let leaf = &self.leaves[self.leaf_of[index] as usize];
+            let leaf = &self.leaves[self.leaf_by_node[index] as usize];
             for (counts, branch) in self.branch_task_counts.iter_mut().zip(&leaf.branches) {
                 let count = &mut counts[*branch as usize];
                 *count = count.saturating_sub(*outgoing);
@@ -228,7 +228,7 @@ impl CandidateGroup {
     }
 
     fn count_tasks(&mut self, index: u32, service: ServiceId, count: i32) {
-        let leaf = &self.leaves[self.leaf_of[index as usize] as usize];
+        let leaf = &self.leaves[self.leaf_by_node[index as usize] as usize];
         if service == self.service {
             for (counts, branch) in self.branch_task_counts.iter_mut().zip(&leaf.branches) {
                 let count_there = &mut counts[*branch as usize];
@@ -249,14 +249,14 @@ impl CandidateGroup {
             let column = skew.column;
             skew.count(node_set, self.service, |index| {
                 self.static_scores[index]
-                    .open
-                    .then(|| self.leaves[self.leaf_of[index] as usize].domains[column])
+                    .is_eligible
+                    .then(|| self.leaves[self.leaf_by_node[index] as usize].domains[column])
             });
         }
     }
 
     /// The skew limit that excludes a leaf's nodes.
-    fn reached_skew(&self, leaf: &TopologyLeaf) -> Option<&SkewCounter> {
+    fn reached_skew_limit(&self, leaf: &TopologyLeaf) -> Option<&SkewCounter> {
         self.skews.iter().find(|it| it.is_reached(&leaf.domains))
     }
 
@@ -271,7 +271,7 @@ impl CandidateGroup {
 
     fn static_score(&self, capacity: &NodeCapacity) -> StaticScore {
         let placement = &self.spec.placement;
-        let open = self.check_eligibility(capacity).is_none();
+        let is_eligible = self.check_eligibility(capacity).is_none();
         let avoided = matching::untolerated_taints(placement, &capacity.node)
             .filter(|taint| taint.effect == Effect::PreferNoSchedule)
             .count();
@@ -286,7 +286,7 @@ impl CandidateGroup {
         let avoided = avoided + usize::from(capacity.no_heartbeat);
         let soft = weights.sum::<i64>() - avoided as i64 * LAST_RESORT_PENALTY;
         StaticScore {
-            open,
+            is_eligible,
             is_faulty: capacity.is_faulty(self.service, self.spec_version),
             preference_weight: soft,
         }
@@ -299,7 +299,7 @@ impl CandidateGroup {
             *node_version += 1;
             let node_version = *node_version;
             if let Some(node_score) = self.node_score(capacity, index) {
-                entries[self.leaf_of[index as usize] as usize].push(Reverse(HeapEntry {
+                entries[self.leaf_by_node[index as usize] as usize].push(Reverse(HeapEntry {
                     node_score,
                     node_index: index,
                     version: node_version,
@@ -318,7 +318,7 @@ impl CandidateGroup {
         // The first task of a service with self-affinity excludes all nodes outside its topology domain.
         let was_first = self.is_first_self_affine();
         for (index, service, touch) in changes {
-            self.count_tasks(*index, *service, if *touch == TaskChange::Given { 1 } else { -1 });
+            self.count_tasks(*index, *service, if *touch == TaskChange::Added { 1 } else { -1 });
         }
         if !changes.is_empty() {
             self.count_skews(node_set);
@@ -330,7 +330,7 @@ impl CandidateGroup {
             self.node_versions[*index as usize] += 1;
             let node_version = self.node_versions[*index as usize];
             if let Some(node_score) = self.node_score(&node_set.capacities[*index as usize], *index) {
-                let leaf = &mut self.leaves[self.leaf_of[*index as usize] as usize];
+                let leaf = &mut self.leaves[self.leaf_by_node[*index as usize] as usize];
                 leaf.heap.push(Reverse(HeapEntry { node_score, node_index: *index, version: node_version }));
             }
         }
@@ -338,10 +338,12 @@ impl CandidateGroup {
 
     /// Whether the service has self-affinity and no tasks yet, so that its first task can go anywhere.
     fn is_first_self_affine(&self) -> bool {
-        self.affinity_terms.iter().any(|term| term.affinity_kind == AffinityKind::Near && self.is_first(term))
+        self.affinity_terms.iter().any(|term| {
+            term.affinity_kind == AffinityKind::RequireTogether && self.is_first_task_of_target(term)
+        })
     }
 
-    fn is_first(&self, term: &AffinityTerm) -> bool {
+    fn is_first_task_of_target(&self, term: &AffinityTerm) -> bool {
         term.target == Some(self.service) && term.total_tasks == 0
     }
 
@@ -349,7 +351,9 @@ impl CandidateGroup {
     fn node_score(&self, capacity: &NodeCapacity, index: u32) -> Option<NodeScore> {
         let fixed = self.static_scores[index as usize];
         let service_tasks = capacity.service_task_count(self.service);
-        if !fixed.open || filter::check_capacity(capacity, &self.spec, service_tasks, &self.ports).is_some() {
+        if !fixed.is_eligible
+            || filter::check_capacity(capacity, &self.spec, service_tasks, &self.ports).is_some()
+        {
             return None;
         }
         let mut soft = fixed.preference_weight;
@@ -358,10 +362,10 @@ impl CandidateGroup {
             match term.affinity_kind {
                 AffinityKind::Prefer(weight) => soft += if is_colocated { weight } else { 0 },
                 demand if self.is_term_satisfied(term, demand, is_colocated) => {}
-                AffinityKind::Near | AffinityKind::Far => return None,
+                AffinityKind::RequireTogether | AffinityKind::RequireApart => return None,
             }
         }
-        let tail = strategy_tie_breaker(
+        let tie_break = strategy_tie_breaker(
             self.strategy,
             capacity,
             &self.spec,
@@ -370,7 +374,7 @@ impl CandidateGroup {
         Some(NodeScore {
             is_faulty: fixed.is_faulty,
             preference_weight: Reverse(soft),
-            tie_breaker: tail,
+            tie_breaker: tie_break,
             node: capacity.node.id,
         })
     }
@@ -378,8 +382,8 @@ impl CandidateGroup {
     /// Whether a rule is met, given whether its target is `is_colocated`.
     fn is_term_satisfied(&self, term: &AffinityTerm, demand: AffinityKind, is_colocated: bool) -> bool {
         match demand {
-            AffinityKind::Near => is_colocated || self.is_first(term),
-            AffinityKind::Far => !is_colocated,
+            AffinityKind::RequireTogether => is_colocated || self.is_first_task_of_target(term),
+            AffinityKind::RequireApart => !is_colocated,
             AffinityKind::Prefer(_) => true,
         }
     }
@@ -393,7 +397,7 @@ impl CandidateGroup {
             match term.affinity_kind {
                 AffinityKind::Prefer(weight) => soft += if is_colocated { weight } else { 0 },
                 demand if self.is_term_satisfied(term, demand, is_colocated) => {}
-                AffinityKind::Near | AffinityKind::Far => return Err(term),
+                AffinityKind::RequireTogether | AffinityKind::RequireApart => return Err(term),
             }
         }
         Ok(soft)
@@ -404,7 +408,7 @@ impl CandidateGroup {
         let mut best: Option<(NodeScore, u32, usize)> = None;
         for number in 0..self.leaves.len() {
             let Ok(soft) = self.leaf_weight(&self.leaves[number]) else { continue };
-            if self.reached_skew(&self.leaves[number]).is_some() {
+            if self.reached_skew_limit(&self.leaves[number]).is_some() {
                 continue;
             }
             let stamps = &self.node_versions;
@@ -451,9 +455,9 @@ impl CandidateGroup {
 
     /// A node's score; `None` if it cannot take a task.
     pub(super) fn score_of(&self, capacity: &NodeCapacity, index: u32) -> Option<Score> {
-        let leaf = &self.leaves[self.leaf_of[index as usize] as usize];
-        let common = self.leaf_weight(leaf).ok().filter(|_| self.reached_skew(leaf).is_none())?;
-        let NodeScore { is_faulty: faulty, preference_weight: soft, tie_breaker: tail, node } =
+        let leaf = &self.leaves[self.leaf_by_node[index as usize] as usize];
+        let common = self.leaf_weight(leaf).ok().filter(|_| self.reached_skew_limit(leaf).is_none())?;
+        let NodeScore { is_faulty: faulty, preference_weight: soft, tie_breaker: tie_break, node } =
             self.node_score(capacity, index)?;
         let spread_counts = self
             .branch_task_counts
@@ -464,7 +468,7 @@ impl CandidateGroup {
             is_faulty: faulty,
             preference_weight: Reverse(soft.0 + common),
             spread_counts: spread_counts.collect(),
-            tie_breaker: tail,
+            tie_breaker: tie_break,
             node,
         })
     }
@@ -479,10 +483,11 @@ impl CandidateGroup {
             return Some(closed);
         }
         let affinity = |term: &AffinityTerm| FilterFailure::Affinity(term.message.clone());
-        if let Err(term) = self.leaf_weight(&self.leaves[self.leaf_of[index as usize] as usize]) {
+        if let Err(term) = self.leaf_weight(&self.leaves[self.leaf_by_node[index as usize] as usize]) {
             return Some(affinity(term));
         }
-        if let Some(skew) = self.reached_skew(&self.leaves[self.leaf_of[index as usize] as usize]) {
+        if let Some(skew) = self.reached_skew_limit(&self.leaves[self.leaf_by_node[index as usize] as usize])
+        {
             return Some(FilterFailure::Affinity(skew.message()));
         }
         let unmet = self.affinity_terms.iter().filter(|term| term.topology_column.is_none()).find(|term| {
@@ -537,9 +542,11 @@ fn affinity_terms(
         let name = &rule.service;
         let (demand, text) = match (rule.rule, rule.weight) {
             (AffinityRule::Together, None) => {
-                (AffinityKind::Near, format!("no task of {name}{domain_suffix}"))
+                (AffinityKind::RequireTogether, format!("no task of {name}{domain_suffix}"))
             }
-            (AffinityRule::Apart, None) => (AffinityKind::Far, format!("a task of {name}{domain_suffix}")),
+            (AffinityRule::Apart, None) => {
+                (AffinityKind::RequireApart, format!("a task of {name}{domain_suffix}"))
+            }
             (AffinityRule::Together, Some(weight)) => {
                 (AffinityKind::Prefer(i64::from(weight)), String::new())
             }
@@ -556,7 +563,7 @@ fn affinity_terms(
         terms.push(term(
             Some(other),
             topology,
-            AffinityKind::Far,
+            AffinityKind::RequireApart,
             format!("{name}, which has anti-affinity to it,"),
         ));
     }

@@ -55,7 +55,7 @@ pub(crate) fn schedule(builder: &mut PlanBuilder) -> Option<Change> {
         (task.status.nominated_node.is_none(), Reverse(priority), task.meta.number)
     });
     let mut node_set = NodeSet::from_cache(builder);
-    if let ReachableNodes::Without(no_heartbeat) = &builder.reachable_nodes {
+    if let ReachableNodes::AllExcept(no_heartbeat) = &builder.reachable_nodes {
         node_set.avoid_nodes(no_heartbeat);
     }
     let assign = |builder: &mut PlanBuilder, node_set: &mut NodeSet, task: &Task| {
@@ -66,14 +66,14 @@ pub(crate) fn schedule(builder: &mut PlanBuilder) -> Option<Change> {
         true
     };
     let (mut waiting, mut preemption) = (Vec::new(), None);
-    let mut has_stale_obstacles = false;
+    let mut should_retry_preemption = false;
     for task in pending {
         if assign(builder, &mut node_set, &task) {
-            has_stale_obstacles |= preemption.as_ref().is_some_and(Preemption::has_obstacles);
+            should_retry_preemption |= preemption.as_ref().is_some_and(Preemption::has_failures);
             continue;
         }
         let preemption = preemption.get_or_insert_with(|| Preemption::new(builder.state()));
-        if let Some(step) = preemption.consider(builder, &mut node_set, &task) {
+        if let Some(step) = preemption.try_preempt(builder, &mut node_set, &task) {
             return Some(step);
         }
         match preemption.awaited_nodes.get(&task.id) {
@@ -93,17 +93,18 @@ pub(crate) fn schedule(builder: &mut PlanBuilder) -> Option<Change> {
         if waiting.len() == before {
             break;
         }
-        has_stale_obstacles |= preemption.has_obstacles();
+        should_retry_preemption |= preemption.has_failures();
     }
     // Later placements can change what an earlier task could preempt.
-    if has_stale_obstacles {
+    if should_retry_preemption {
         return schedule(builder);
     }
     // The reasons for waiting are determined last, as they depend on all placements.
     let mut notes = BTreeMap::new();
     for task in waiting {
         let key = (task.service, task.spec_version, bound_nodes::for_task(builder.state(), &task));
-        let obstacle = preemption.obstacle(&key).map_or(String::new(), |obstacle| format!("; {obstacle}"));
+        let obstacle =
+            preemption.failure_reason(&key).map_or(String::new(), |obstacle| format!("; {obstacle}"));
         let note = notes.entry(key).or_insert_with(|| {
             node_set
                 .filter_failures(builder.state(), &task)

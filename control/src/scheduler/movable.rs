@@ -35,7 +35,7 @@ impl NodeSet {
         let index = self.index_of(home.id)?;
         self.remove_task(state, task, index);
         let better_node = self.compare_with_current(state, &probe, index);
-        self.put(state, task, index, &task.claims);
+        self.add_task(state, task, index, &task.claims);
         better_node
     }
 

@@ -223,10 +223,10 @@ fn score(state: &State, node: &Node, task: &Task, now: Timestamp) -> Score {
         taint.effect == Effect::PreferNoSchedule && !placement.tolerations.iter().any(|t| t.tolerates(taint))
     });
     soft -= 1_000_000 * avoided.count() as i64;
-    (faulty, -soft, levels, fill_scores(state, node, task), node.id)
+    (faulty, -soft, levels, strategy_scores(state, node, task), node.id)
 }
 
-fn fill_scores(state: &State, node: &Node, task: &Task) -> Vec<u64> {
+fn strategy_scores(state: &State, node: &Node, task: &Task) -> Vec<u64> {
     let live_tasks = live_tasks(state, node.id);
     let total = live_tasks.iter().filter(|task| task.is_wanted()).count() as u64;
     let service_tasks = tasks_in_domain(state, node, task.service, None) as u64;

@@ -95,7 +95,7 @@ impl NodeCapacity {
         if task.is_live() {
             self.reserve(&task.spec, ports.get(&task.service).unwrap_or(NONE), &task.claims);
             if task.is_wanted() {
-                self.count(task.service);
+                self.increment_task_count(task.service);
             }
         } else if has_failed(task) && now.since(task.status.at) < FAULTY_WINDOW {
             *self.recent_failures.entry((task.service, task.spec_version)).or_default() += 1;
@@ -168,7 +168,7 @@ impl NodeCapacity {
     }
 
     /// Counts a task for spreading. Tasks that are being stopped are not counted.
-    pub(super) fn count(&mut self, service: ServiceId) {
+    pub(super) fn increment_task_count(&mut self, service: ServiceId) {
         self.task_count += 1;
         *self.by_service.entry(service).or_default() += 1;
     }

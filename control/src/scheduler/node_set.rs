@@ -39,8 +39,8 @@ pub(crate) struct NodeSet {
 /// A change of a node's tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TaskChange {
-    Given,
-    Taken,
+    Added,
+    Removed,
 }
 
 /// The ranking of all nodes for one task.
@@ -136,8 +136,8 @@ impl NodeSet {
         let capacity = &mut self.capacities[index as usize];
         let claims = capacity.select_free_resources(&group.spec);
         capacity.reserve(&group.spec, &group.ports, &claims);
-        capacity.count(task.service);
-        self.change_log.push((index, task.service, TaskChange::Given));
+        capacity.increment_task_count(task.service);
+        self.change_log.push((index, task.service, TaskChange::Added));
         Some((capacity.node.id, claims))
     }
 
@@ -155,25 +155,25 @@ impl NodeSet {
         let capacity = &mut self.capacities[index as usize];
         capacity.release(&task.spec, &ports, &task.claims);
         capacity.decrement_task_count(task.service);
-        self.change_log.push((index, task.service, TaskChange::Taken));
+        self.change_log.push((index, task.service, TaskChange::Removed));
     }
 
-    pub(super) fn put(&mut self, state: &State, task: &Task, index: u32, claims: &ResourceClaims) {
+    pub(super) fn add_task(&mut self, state: &State, task: &Task, index: u32, claims: &ResourceClaims) {
         let ports = host_ports(state.service(task.service).map(AsRef::as_ref));
         let capacity = &mut self.capacities[index as usize];
         capacity.reserve(&task.spec, &ports, claims);
-        capacity.count(task.service);
-        self.change_log.push((index, task.service, TaskChange::Given));
+        capacity.increment_task_count(task.service);
+        self.change_log.push((index, task.service, TaskChange::Added));
     }
 
     /// Moves a task's slot to another node, as the scheduler will: the task no longer counts on its node, but
     /// keeps its resources until it has ended.
     pub(super) fn move_slot(&mut self, state: &State, task: &Task, from: u32, to: u32) {
         self.capacities[from as usize].decrement_task_count(task.service);
-        self.change_log.push((from, task.service, TaskChange::Taken));
+        self.change_log.push((from, task.service, TaskChange::Removed));
         self.vacating_nodes.insert(from);
         let claims = self.capacities[to as usize].select_free_resources(&task.spec);
-        self.put(state, task, to, &claims);
+        self.add_task(state, task, to, &claims);
     }
 
     /// Returns the candidate group for a task's service and spec, all nodes, and the nodes being vacated.

@@ -33,7 +33,7 @@ pub(crate) fn rejection_reason(state: &State, units: &[&VolumeSlot], node: &Arc<
         if failure.is_none() {
             let claims = capacity.select_free_resources(spec);
             capacity.reserve(spec, &ports, &claims);
-            capacity.count(unit.service.id);
+            capacity.increment_task_count(unit.service.id);
         }
         Some(format!("{} cannot run there: {}", unit.service.spec.name, failure?))
     })

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a preempted service cannot preempt others, which slows down chains.
-const CHAIN_DELAY: Duration = Duration::from_secs(1);
+const CASCADE_DELAY: Duration = Duration::from_secs(1);
 
 const DISABLED: &str = "it does not preempt other tasks (--preempt=false)";
 const NO_VICTIMS: &str = "preempting tasks with a lower priority would not free enough";
@@ -31,10 +31,10 @@ const JUST_PREEMPTED: &str = "it was just preempted, and cannot preempt others y
 pub(super) struct Preemption {
     lowest_priority: u32,
     /// The pending tasks for which each node holds resources.
-    holds: BTreeMap<u32, Vec<Arc<Task>>>,
+    reservations_by_node: BTreeMap<u32, Vec<Arc<Task>>>,
     budgets: BTreeMap<ServiceId, Budget>,
     /// Why a group of identical tasks preempts nothing; empty if resources are not what it lacks.
-    obstacles: BTreeMap<GroupKey, &'static str>,
+    failure_reasons: BTreeMap<GroupKey, &'static str>,
     /// The hostname of the node that holds resources for a task.
     pub(super) awaited_nodes: BTreeMap<TaskId, String>,
 }
@@ -58,25 +58,25 @@ impl Preemption {
     pub(super) fn new(state: &State) -> Self {
         Self {
             lowest_priority: state.services().map(|service| service.spec.priority()).min().unwrap_or(0),
-            holds: BTreeMap::new(),
+            reservations_by_node: BTreeMap::new(),
             budgets: BTreeMap::new(),
-            obstacles: BTreeMap::new(),
+            failure_reasons: BTreeMap::new(),
             awaited_nodes: BTreeMap::new(),
         }
     }
 
     /// Whether any task has looked for victims in vain.
-    pub(super) fn has_obstacles(&self) -> bool {
-        !self.obstacles.is_empty()
+    pub(super) fn has_failures(&self) -> bool {
+        !self.failure_reasons.is_empty()
     }
 
     /// Why these tasks preempt nothing, although there are services with a lower priority.
-    pub(super) fn obstacle(&self, key: &GroupKey) -> Option<&'static str> {
-        self.obstacles.get(key).copied().filter(|obstacle| !obstacle.is_empty())
+    pub(super) fn failure_reason(&self, key: &GroupKey) -> Option<&'static str> {
+        self.failure_reasons.get(key).copied().filter(|obstacle| !obstacle.is_empty())
     }
 
     /// Handles a task that fits nowhere. Returns the next step, or holds a node's resources if it only has to wait.
-    pub(super) fn consider(
+    pub(super) fn try_preempt(
         &mut self,
         builder: &mut PlanBuilder,
         nodes: &mut NodeSet,
@@ -90,13 +90,13 @@ impl Preemption {
         }
         let key = (task.service, task.spec_version, bound_nodes::for_task(state, task));
         if !is_nominated {
-            if self.obstacles.contains_key(&key) {
+            if self.failure_reasons.contains_key(&key) {
                 return None;
             }
             let preempted = state.tasks_of(task.service).filter_map(|task| task.status.preempted_at);
-            let until = preempted.filter(|at| *at <= now).max().map(|at| at.after(CHAIN_DELAY));
+            let until = preempted.filter(|at| *at <= now).max().map(|at| at.after(CASCADE_DELAY));
             if let Some(until) = until.filter(|until| *until > now) {
-                self.obstacles.insert(key, JUST_PREEMPTED);
+                self.failure_reasons.insert(key, JUST_PREEMPTED);
                 builder.wake_at(until);
                 return None;
             }
@@ -108,15 +108,15 @@ impl Preemption {
                     return Some(Change::Preempt { task: task.id, node: Some(capacity.node.id), victims });
                 }
                 self.awaited_nodes.insert(task.id, capacity.node.hostname.clone());
-                self.holds.entry(index).or_default().push(task.clone());
+                self.reservations_by_node.entry(index).or_default().push(task.clone());
                 let claims = capacity.select_free_resources(&task.spec);
-                nodes.put(state, task, index, &claims);
+                nodes.add_task(state, task, index, &claims);
             }
             Err(_) if is_nominated => {
                 return Some(Change::Preempt { task: task.id, node: None, victims: Vec::new() });
             }
             Err(obstacle) => {
-                self.obstacles.insert(key, obstacle);
+                self.failure_reasons.insert(key, obstacle);
             }
         }
         None
@@ -172,7 +172,7 @@ impl Preemption {
         index: u32,
     ) -> Result<Vec<&'a Arc<Task>>, &'static str> {
         let (reservations, ports) =
-            (self.holds.get(&index).cloned().unwrap_or_default(), ports_of(state, task));
+            (self.reservations_by_node.get(&index).cloned().unwrap_or_default(), ports_of(state, task));
         let fits = |capacity: &NodeCapacity| {
             let mut capacity = capacity.clone();
             for reservation in &reservations {

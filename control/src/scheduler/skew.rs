@@ -10,12 +10,12 @@ pub(super) struct SkewCounter {
     /// The group's column that holds the topology key.
     pub(super) column: usize,
     tasks_per_domain: BTreeMap<u32, u32>,
-    fewest: u32,
+    domain_tasks_min: u32,
 }
 
 impl SkewCounter {
     pub(super) fn new(limit: &SkewLimit, column: usize) -> Self {
-        Self { limit: limit.clone(), column, tasks_per_domain: BTreeMap::new(), fewest: 0 }
+        Self { limit: limit.clone(), column, tasks_per_domain: BTreeMap::new(), domain_tasks_min: 0 }
     }
 
     /// Counts anew. `domain_of` takes the index of a node, and returns `None` if that node is not eligible.
@@ -32,14 +32,14 @@ impl SkewCounter {
                     capacity.remaining_task_counts(service).0;
             }
         }
-        self.fewest = self.tasks_per_domain.values().copied().min().unwrap_or(0);
+        self.domain_tasks_min = self.tasks_per_domain.values().copied().min().unwrap_or(0);
     }
 
     /// Whether another task would exceed the limit on a node that is in these domains, by column.
     pub(super) fn is_reached(&self, domains: &[u32]) -> bool {
         self.tasks_per_domain
             .get(&domains[self.column])
-            .is_some_and(|count| count - self.fewest >= self.limit.max_skew)
+            .is_some_and(|count| count - self.domain_tasks_min >= self.limit.max_skew)
     }
 
     /// The description for users, worded to fit before "on 3 nodes".

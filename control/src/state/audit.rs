@@ -7,12 +7,12 @@ use crate::time::{Timestamp, WallTime};
 use std::sync::Arc;
 
 /// The number of retained records of allowed requests.
-const ALLOWED_MAX: u64 = 10_000;
+const ALLOWED_RECORDS_MAX: u64 = 10_000;
 /// The number of retained records of denied requests.
-const DENIED_MAX: u64 = 2_000;
+const DENIED_RECORDS_MAX: u64 = 2_000;
 
 fn limit(denied: bool) -> u64 {
-    if denied { DENIED_MAX } else { ALLOWED_MAX }
+    if denied { DENIED_RECORDS_MAX } else { ALLOWED_RECORDS_MAX }
 }
 
 impl State {
@@ -72,13 +72,13 @@ mod tests {
             AuditRecord::new(&Identity::new(IdentityKind::User, "dev"), "service.remove", "shop", "web");
         state.append_audit_record(&allowed, 7, Timestamp(1));
         assert_eq!(state.audit_incomplete_until(), None);
-        for time in 1..=DENIED_MAX + 5 {
+        for time in 1..=DENIED_RECORDS_MAX + 5 {
             state.append_audit_record(&AuditRecord { denied: true, ..allowed.clone() }, 8, Timestamp(time));
         }
         let records = state.audit_records_after(0);
         assert_eq!(
             (records.len() as u64, records[0].sequence, records[0].denied),
-            (DENIED_MAX + 1, 7, false)
+            (DENIED_RECORDS_MAX + 1, 7, false)
         );
         assert_eq!(state.audit_incomplete_until(), Some(WallTime(6)));
         assert_eq!(State::restore(state.snapshot()), state);

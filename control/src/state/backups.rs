@@ -23,7 +23,7 @@ impl State {
     }
 
     /// The node on which a backup keeps the tasks of this volume stopped.
-    pub(crate) fn backup_stops_tasks_on(&self, volume: &str) -> Option<NodeId> {
+    pub(crate) fn node_quiesced_for_backup(&self, volume: &str) -> Option<NodeId> {
         self.backup_run(volume).filter(|run| run.stops_writers)?.node
     }
 

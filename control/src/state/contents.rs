@@ -104,7 +104,7 @@ impl State {
     }
 
     /// The files of a service whose current data only its rolled-back canary had.
-    pub(crate) fn data_lost_with_canary<'a>(
+    pub(crate) fn files_outdated_by_canary_rollback<'a>(
         &'a self,
         service: &'a Service,
     ) -> impl Iterator<Item = &'a ContentFile> {
@@ -113,7 +113,7 @@ impl State {
         canary.into_iter().flat_map(move |canary| {
             service.spec.task.content_files().filter(move |file| {
                 !self.is_current_data(file)
-                    && canary.spec.task.counterpart_of(file).is_some_and(|it| self.is_current_data(it))
+                    && canary.spec.task.matching_content_file(file).is_some_and(|it| self.is_current_data(it))
             })
         })
     }

@@ -50,9 +50,9 @@ impl State {
     /// Stores a new or changed task in all maps that contain whole tasks.
     pub(super) fn put_task(&mut self, task: Arc<Task>) {
         if task.is_live() && task.node.is_none() {
-            self.unplaced.insert(task.id, task.clone());
+            self.unplaced_tasks.insert(task.id, task.clone());
         } else {
-            self.unplaced.remove(&task.id);
+            self.unplaced_tasks.remove(&task.id);
         }
         self.tasks_by_service.entry(task.service).or_default().insert(task.id, task.clone());
         self.tasks.insert(task.id, task);
@@ -81,7 +81,7 @@ impl State {
     pub(super) fn unindex_task(&mut self, task: &Task) {
         self.release_addresses(task);
         self.tasks.remove(&task.id);
-        self.unplaced.remove(&task.id);
+        self.unplaced_tasks.remove(&task.id);
         if let Some(tasks) = self.tasks_by_service.get_mut(&task.service) {
             tasks.remove(&task.id);
             if tasks.is_empty() {

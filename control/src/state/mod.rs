@@ -68,7 +68,7 @@ macro_rules! define {
             forgotten: u64,
             // Indexes, which are derived from the fields above.
             tasks_by_service: OrdMap<ServiceId, TaskMap>,
-            unplaced: TaskMap,
+            unplaced_tasks: TaskMap,
             /// The numbers of audit records for allowed and for denied requests.
             audit_counts: [u64; 2],
             tasks_by_node: OrdMap<NodeId, OrdSet<TaskId>>,
@@ -272,7 +272,7 @@ impl State {
 
     /// The live tasks without a node, by id.
     pub(crate) fn unscheduled_tasks(&self) -> impl Iterator<Item = &Arc<Task>> {
-        self.unplaced.values()
+        self.unplaced_tasks.values()
     }
 
     /// The tasks that were ever assigned to a node, including stopped ones, by id.

@@ -26,7 +26,7 @@ pub(crate) enum Replacement {
 impl State {
     /// The cluster, its nodes, and the objects with a name that `should_keep` accepts. Namespaces, certificates, events,
     /// accounts and audit records are left out, because their visibility follows other rules.
-    pub(crate) fn named_objects(&self, should_keep: &dyn Fn(&str) -> bool) -> Snapshot {
+    pub(crate) fn filter_by_name(&self, should_keep: &dyn Fn(&str) -> bool) -> Snapshot {
         let (contents, hidden): (Vec<_>, Vec<_>) =
             self.contents().cloned().partition(|it| should_keep(&it.name));
         let mut hidden: BTreeSet<PayloadId> =
@@ -98,7 +98,7 @@ impl State {
     }
 
     /// A state with these objects, which recognizes the same retried requests as this one.
-    pub(crate) fn with_only(&self, objects: Snapshot) -> Self {
+    pub(crate) fn with_only_objects(&self, objects: Snapshot) -> Self {
         Self { requests: self.requests.clone(), ..Self::restore(objects) }
     }
 

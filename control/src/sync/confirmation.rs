@@ -1,16 +1,16 @@
 //! Decides whether a user must confirm a commit.
 
 use super::pruning::{missing_stacks, removed_stacks};
-use super::{Commit, StackSource, conflicting_claim, needs_stack, sanitize};
+use super::{Commit, StackSource, conflicting_claim, sanitize, stack_needs_deploy};
 use crate::admission::{OwnedObjects, objects_by_owner};
 use crate::model::{DeclaredSet, GitSync, Mount, Service, ServiceSpec, local_name, short_commit};
 use crate::state::State;
-use crate::volume_use::has_anonymous;
+use crate::volume_use::has_anonymous_volumes;
 use crate::volumes::describe_renamed_volume;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A commit may always remove this many objects.
-const UNCONFIRMED_MAX: usize = 2;
+const UNCONFIRMED_REMOVALS_MAX: usize = 2;
 
 /// The kinds and names of objects.
 type Objects<'a> = BTreeSet<(&'static str, &'a str)>;
@@ -24,24 +24,25 @@ pub fn confirmation(state: &State, sync: &GitSync, commit: &Commit) -> Option<St
     let downgrade = commit
         .is_downgrade
         .then(|| format!("goes back to tag {}, because {} was deleted", commit.tag, sync.tag));
-    let removal = describe_rename(state, &owned, sync, commit)
+    let removal = describe_stack_rename(state, &owned, sync, commit)
         .or_else(|| describe_lost_value(state, &owned, sync, commit))
-        .or_else(|| describe_move(&owned, sync, commit))
+        .or_else(|| describe_service_move(&owned, sync, commit))
         .or_else(|| describe_removals(state, &owned, sync, commit));
-    let effects =
-        Vec::from_iter(downgrade.into_iter().chain(removal).chain(describe_switch(state, sync, commit)))
-            .join(", and ");
+    let effects = Vec::from_iter(
+        downgrade.into_iter().chain(removal).chain(describe_volume_rename(state, sync, commit)),
+    )
+    .join(", and ");
     (!effects.is_empty()).then(|| sanitize(&format!("commit {} {effects}", short_commit(&commit.id))))
 }
 
 /// A stack with data counts as renamed if it disappears while a new one resembles it, or cannot be read.
-fn describe_rename(
+fn describe_stack_rename(
     state: &State,
     owned: &BTreeMap<String, OwnedObjects>,
     sync: &GitSync,
     commit: &Commit,
 ) -> Option<String> {
-    let is_new = |source: &&StackSource| !owned.contains_key(source.name_in(sync));
+    let is_new = |source: &&StackSource| !owned.contains_key(source.stack_name(sync));
     let is_known = |path: &String| {
         sync.rejected.contains_key(path)
             || sync.stacks.values().any(|it| it.path == *path && it.applied_commit.is_empty())
@@ -51,7 +52,7 @@ fn describe_rename(
         let specs = || objects.services.iter().map(|it| &it.spec).chain(objects.cron_jobs.iter().map(|it| &it.job));
         let names: BTreeSet<&str> = specs().map(|it| it.name.strip_prefix(old).unwrap_or(&it.name)).collect();
         let volumes: BTreeSet<&str> = specs().flat_map(|it| it.task.mounts()).filter_map(volume_name).collect();
-        let is_anonymous = |service: &Service| state.tasks_of(service.id).any(|task| has_anonymous(state, task));
+        let is_anonymous = |service: &Service| state.tasks_of(service.id).any(|task| has_anonymous_volumes(state, task));
         let has_unnamed = objects.services.iter().any(|it| is_anonymous(it));
         let new = commit.stacks.iter().filter(is_new).find(|source| match &source.set {
             Some(set) => {
@@ -92,7 +93,11 @@ fn describe_lost_value(
 }
 
 /// A service with data counts as moved if it leaves one stack, and another gets one of that name with other volumes.
-fn describe_move(owned: &BTreeMap<String, OwnedObjects>, sync: &GitSync, commit: &Commit) -> Option<String> {
+fn describe_service_move(
+    owned: &BTreeMap<String, OwnedObjects>,
+    sync: &GitSync,
+    commit: &Commit,
+) -> Option<String> {
     let sets = || commit.stacks.iter().filter_map(|it| it.set.as_ref());
     let volumes = |spec: &ServiceSpec| {
         BTreeSet::from_iter(spec.task.mounts().filter_map(volume_name).map(str::to_owned))
@@ -100,7 +105,7 @@ fn describe_move(owned: &BTreeMap<String, OwnedObjects>, sync: &GitSync, commit:
     let exists = |set: &DeclaredSet, name: &str| {
         owned.get(&set.owner).is_some_and(|it| it.services.iter().any(|it| it.spec.name == name))
     };
-    let added = sets().filter(|it| needs_stack(sync, &it.owner, &commit.id));
+    let added = sets().filter(|it| stack_needs_deploy(sync, &it.owner, &commit.id));
     let mut added = added
         .flat_map(|set| set.services.iter().map(move |it| (set, &it.spec)))
         .filter(|(set, it)| !exists(set, &it.name));
@@ -109,7 +114,7 @@ fn describe_move(owned: &BTreeMap<String, OwnedObjects>, sync: &GitSync, commit:
         let mut other_stacks = sync.stacks.keys().filter(|it| **it != set.owner);
         other_stacks.find_map(|stack| {
             let name = format!("{stack}{suffix}");
-            let is_dropped = match commit.stacks.iter().find(|it| it.name_in(sync) == stack) {
+            let is_dropped = match commit.stacks.iter().find(|it| it.stack_name(sync) == stack) {
                 Some(source) => source.set.as_ref()?.services.iter().all(|it| it.spec.name != name),
                 None => true,
             };
@@ -126,9 +131,9 @@ fn describe_move(owned: &BTreeMap<String, OwnedObjects>, sync: &GitSync, commit:
 }
 
 /// Nobody reads the warnings of an unattended deployment, so a volume that would start empty holds the commit.
-fn describe_switch(state: &State, sync: &GitSync, commit: &Commit) -> Option<String> {
+fn describe_volume_rename(state: &State, sync: &GitSync, commit: &Commit) -> Option<String> {
     let sources = commit.stacks.iter().filter(|it| {
-        needs_stack(sync, &it.name, &commit.id)
+        stack_needs_deploy(sync, &it.name, &commit.id)
             && conflicting_claim(state, sync, &it.name, &it.path).is_none()
     });
     sources.filter_map(|it| it.set.as_ref()).find_map(|set| describe_renamed_volume(state, set))
@@ -145,28 +150,30 @@ fn describe_removals(
     sync: &GitSync,
     commit: &Commit,
 ) -> Option<String> {
-    let objects_of = |stack: &str| owned.get(stack).map(existing).unwrap_or_default();
+    let objects_of = |stack: &str| owned.get(stack).map(prunable_objects).unwrap_or_default();
     let mut all_objects: Objects = sync.stacks.keys().flat_map(|stack| objects_of(stack)).collect();
     let mut removed: Objects = removed_stacks(state, sync, commit).into_iter().flat_map(objects_of).collect();
     for source in
         commit.stacks.iter().filter(|it| conflicting_claim(state, sync, &it.name, &it.path).is_none())
     {
         let objects = objects_of(&source.name);
-        if let Some(set) =
-            source.set.as_ref().filter(|_| sync.spec.prune && needs_stack(sync, &source.name, &commit.id))
+        if let Some(set) = source
+            .set
+            .as_ref()
+            .filter(|_| sync.spec.prune && stack_needs_deploy(sync, &source.name, &commit.id))
         {
-            removed.extend(&objects - &declared(set));
+            removed.extend(&objects - &declared_objects(set));
         }
         all_objects.extend(objects);
     }
-    (removed.len() > UNCONFIRMED_MAX && removed.len() * 2 > all_objects.len()).then(|| {
+    (removed.len() > UNCONFIRMED_REMOVALS_MAX && removed.len() * 2 > all_objects.len()).then(|| {
         let names: Vec<_> = removed.iter().map(|(kind, name)| format!("{kind} {name}")).collect();
         format!("removes {} of {} objects: {}", removed.len(), all_objects.len(), names.join(", "))
     })
 }
 
 /// The objects that can be pruned. Cron jobs count as services, as in Compose files.
-fn existing(owned: &OwnedObjects) -> Objects<'_> {
+fn prunable_objects(owned: &OwnedObjects) -> Objects<'_> {
     let objects = (owned.services.iter().map(|it| ("service", &it.spec.name, &it.declaration)))
         .chain(owned.cron_jobs.iter().map(|it| ("service", &it.name, &it.declaration)))
         .chain(owned.networks.iter().map(|it| ("network", &it.name, &it.declaration)))
@@ -178,7 +185,7 @@ fn existing(owned: &OwnedObjects) -> Objects<'_> {
         .collect()
 }
 
-fn declared(set: &DeclaredSet) -> Objects<'_> {
+fn declared_objects(set: &DeclaredSet) -> Objects<'_> {
     let objects =
         (set.services.iter().map(|it| &it.spec.name).chain(&set.keep).map(|name| ("service", name)))
             .chain(set.networks.iter().map(|it| ("network", &it.name)))

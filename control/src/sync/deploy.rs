@@ -1,7 +1,9 @@
 //! Deploys the stacks of a commit, each independently of the others.
 
-use super::{Blocker, Commit, STACKS_MAX, conflicting_claim, needs_stack, proposal, pruning, sanitize};
-use crate::admission::{Rejection, matches_release, record_unchanged};
+use super::{
+    Blocker, Commit, STACKS_MAX, conflicting_claim, proposal, pruning, sanitize, stack_needs_deploy,
+};
+use crate::admission::{Rejection, matches_release, unchanged_release};
 use crate::model::{
     DeclaredSet, GitSync, Release, ReleaseOutcome, SyncCommit, SyncDeadline, SyncState, SyncedStack,
     same_namespace,
@@ -34,19 +36,22 @@ pub fn deploy(state: &State, name: &str, commit: &Commit, now: Timestamp) -> Vec
     }
     sync.confirmation = super::confirmation(state, stored, commit).unwrap_or_default();
     if !sync.confirmation.is_empty() {
-        for (_, stack) in sync.stacks.iter_mut().filter(|(name, _)| needs_stack(stored, name, &commit.id)) {
+        for (_, stack) in
+            sync.stacks.iter_mut().filter(|(name, _)| stack_needs_deploy(stored, name, &commit.id))
+        {
             stack.set_state("", SyncState::Waiting, "the commit needs confirmation".into(), now);
         }
         return proposal(state, sync, Vec::new());
     }
     sync.tag.clone_from(&commit.tag);
     claim_stacks(state, &mut sync, commit);
-    pruning::note_replacements(state, stored, &mut sync, commit);
+    pruning::record_replacements(state, stored, &mut sync, commit);
     // Rejections are recorded last, because another stack may yet free a port or create a network.
     let mut blocked = Vec::new();
     for name in pruning::missing_stacks(stored, commit) {
         let awaited = sync.stacks.get(name).and_then(|it| sync.awaited_replacement(it)).cloned();
-        if let Some(path) = awaited.filter(|_| !pruning::is_in_the_way(state, &sync, name, commit, now)) {
+        if let Some(path) = awaited.filter(|_| !pruning::blocks_replacement(state, &sync, name, commit, now))
+        {
             let reason = format!(
                 "it is removed once the new stack in {path} runs; `rswarm stack rm {name}` removes it now"
             );
@@ -56,8 +61,9 @@ pub fn deploy(state: &State, name: &str, commit: &Commit, now: Timestamp) -> Vec
         }
     }
     for source in commit.stacks.iter().filter(|source| !sync.rejected.contains_key(&source.path)) {
-        let name = source.name_in(stored);
-        let Some(stack) = sync.stacks.get_mut(name).filter(|_| needs_stack(stored, name, &commit.id)) else {
+        let name = source.stack_name(stored);
+        let Some(stack) = sync.stacks.get_mut(name).filter(|_| stack_needs_deploy(stored, name, &commit.id))
+        else {
             continue;
         };
         match (&source.blocker, &source.set) {
@@ -91,7 +97,7 @@ pub fn deploy(state: &State, name: &str, commit: &Commit, now: Timestamp) -> Vec
 fn claim_stacks(state: &State, sync: &mut GitSync, commit: &Commit) {
     sync.rejected.clear();
     for source in &commit.stacks {
-        let (name, path) = (source.name_in(sync).to_owned(), &source.path);
+        let (name, path) = (source.stack_name(sync).to_owned(), &source.path);
         let is_duplicate = source.name.is_empty() && commit.stacks.iter().any(|it| it.name == name);
         let rejection = match &source.blocker {
             Some(Blocker::Invalid(why)) if is_duplicate => Some(why.clone()),
@@ -164,7 +170,7 @@ fn deploy_stack(
     let mut changes = pruning::admit_set(state, sync, head, &set, now)?;
     if !changes.iter().any(|change| matches!(change, Change::AddRelease(_))) {
         // The commit repeats a manual change. Drift correction and rollbacks need a release that includes it.
-        let release = Release { author: sync.identity().to_string(), ..record_unchanged(state, &set, now) };
+        let release = Release { author: sync.identity().to_string(), ..unchanged_release(state, &set, now) };
         changes.push(Change::AddRelease(Box::new(release)));
     }
     let releases = state.releases_of(&set.owner);

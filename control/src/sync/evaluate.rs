@@ -1,6 +1,6 @@
 //! The decisions that need no repository: the outcome of deployments, pruning, rollbacks and drift correction.
 
-use super::verdict::{Verdict, judge};
+use super::verdict::{Verdict, release_verdict};
 use super::{admit, proposal, pruning, sanitize};
 use crate::admission::{Rejection, Request, SyncAction, drifted_objects};
 use crate::model::{GitSync, Release, ReleaseOutcome, SyncDeadline, SyncState, SyncedStack, short_commit};
@@ -34,10 +34,11 @@ pub fn evaluate(state: &State, name: &str, now: Timestamp) -> Vec<Change> {
 impl GitSync {
     /// Whether [`evaluate`] may have something to do before the record changes again.
     pub fn is_active(&self) -> bool {
-        let is_open = |it: &SyncedStack| it.deadline.is_some() || it.drift_since.is_some() || may_recover(it);
+        let has_pending_work =
+            |it: &SyncedStack| it.deadline.is_some() || it.drift_since.is_some() || may_recover(it);
         self.resume_at.is_some()
             || self.replaced_stack().is_some()
-            || !self.paused && self.stacks.values().any(|it| !it.paused && is_open(it))
+            || !self.paused && self.stacks.values().any(|it| !it.paused && has_pending_work(it))
     }
 
     /// A stack that is about to be removed, because its replacements run.
@@ -71,7 +72,7 @@ impl Evaluation<'_> {
         let state = self.state;
         if may_recover(self.stack) {
             let release = state.release(self.name, self.stack.failed_release)?;
-            if judge(state, self.stack, release, self.now) == Verdict::Succeeded {
+            if release_verdict(state, self.stack, release, self.now) == Verdict::Succeeded {
                 let removals = self.prune(release).ok()?;
                 self.stack.failed_commits.retain(|commit| *commit != self.stack.applied_commit);
                 (self.stack.release, self.stack.state) = (release.number, SyncState::Deploying);
@@ -89,10 +90,10 @@ impl Evaluation<'_> {
 
     fn follow_rollout(&mut self, release: &Release, deadline: SyncDeadline) -> Option<Vec<Change>> {
         let remaining = deadline.remaining.saturating_sub(self.now.since(deadline.since.unwrap_or(self.now)));
-        let (mut verdict, mut removals) = (judge(self.state, self.stack, release, self.now), None);
+        let (mut verdict, mut removals) = (release_verdict(self.state, self.stack, release, self.now), None);
         let mut message = String::new();
         match &verdict {
-            Verdict::Canary(text) | Verdict::Undecided(text) => message.clone_from(text),
+            Verdict::Canary(text) | Verdict::AwaitingPromotion(text) => message.clone_from(text),
             Verdict::Succeeded => match self.prune(release) {
                 Ok(mut changes) => {
                     // After a restart or a new secret, the services have still proven the release for later rollbacks.
@@ -116,7 +117,7 @@ impl Evaluation<'_> {
         if self.stack.state == SyncState::Deploying {
             self.stack.message = message;
         }
-        let needs_decision = matches!(verdict, Verdict::Undecided(_));
+        let needs_decision = matches!(verdict, Verdict::AwaitingPromotion(_));
         match verdict {
             Verdict::Succeeded => self.succeed(),
             Verdict::Failed(why) => return self.roll_back(&why),
@@ -127,7 +128,7 @@ impl Evaluation<'_> {
                     format_seconds(self.sync.spec.deadline)
                 ));
             }
-            Verdict::Canary(_) | Verdict::Undecided(_) => {
+            Verdict::Canary(_) | Verdict::AwaitingPromotion(_) => {
                 self.stack.deadline = Some(SyncDeadline { since: None, remaining, needs_decision });
             }
             Verdict::Converging(_) | Verdict::Monitoring => {

@@ -72,7 +72,7 @@ impl StackSource {
     }
 
     /// The stack's name. Unreadable files stand for the stack that was in their directory.
-    fn name_in<'a>(&'a self, sync: &'a GitSync) -> &'a str {
+    fn stack_name<'a>(&'a self, sync: &'a GitSync) -> &'a str {
         let existing = sync.stacks.iter().find(|(_, stack)| self.name.is_empty() && stack.path == self.path);
         existing.map_or(&self.name, |(name, _)| name)
     }
@@ -81,12 +81,12 @@ impl StackSource {
 /// Whether a sync has work to do for the commit that a poll returned.
 pub fn needs_commit(sync: &GitSync, commit: &str) -> bool {
     let has_work =
-        || sync.confirmation.is_empty() && sync.stacks.keys().any(|it| needs_stack(sync, it, commit));
+        || sync.confirmation.is_empty() && sync.stacks.keys().any(|it| stack_needs_deploy(sync, it, commit));
     !sync.paused && (sync.commit != commit || has_work())
 }
 
 /// Whether a commit has yet to be deployed to a stack.
-pub fn needs_stack(sync: &GitSync, stack: &str, commit: &str) -> bool {
+pub fn stack_needs_deploy(sync: &GitSync, stack: &str, commit: &str) -> bool {
     sync.stacks
         .get(stack)
         .is_none_or(|it| !it.paused && (it.commit != commit || it.state == SyncState::Waiting))

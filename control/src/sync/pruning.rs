@@ -1,6 +1,6 @@
 //! Decides what a commit removes, and when.
 
-use super::{Commit, StackSource, admit, needs_stack, sanitize};
+use super::{Commit, StackSource, admit, sanitize, stack_needs_deploy};
 use crate::admission::{Done, Rejection, Request, SyncAction, objects_by_owner};
 use crate::model::{DeclaredService, DeclaredSet, GitSync, Mount, PortMode, ServiceSpec, SyncState};
 use crate::state::{Change, State, Transaction};
@@ -15,9 +15,9 @@ pub fn removed_stacks<'a>(state: &State, sync: &'a GitSync, commit: &Commit) -> 
 
 /// The stacks whose files are gone.
 pub(super) fn missing_stacks<'a>(sync: &'a GitSync, commit: &Commit) -> Vec<&'a str> {
-    let present: BTreeSet<&str> = commit.stacks.iter().map(|source| source.name_in(sync)).collect();
+    let present: BTreeSet<&str> = commit.stacks.iter().map(|source| source.stack_name(sync)).collect();
     let names = sync.stacks.keys().map(String::as_str);
-    names.filter(|name| !present.contains(name) && needs_stack(sync, name, &commit.id)).collect()
+    names.filter(|name| !present.contains(name) && stack_needs_deploy(sync, name, &commit.id)).collect()
 }
 
 /// A sync only removes stacks that it has deployed.
@@ -55,9 +55,9 @@ pub(super) fn remove_stack(
 }
 
 /// A stack that disappears while others appear may have been renamed or split, so it stays until those run.
-pub(super) fn note_replacements(state: &State, stored: &GitSync, sync: &mut GitSync, commit: &Commit) {
+pub(super) fn record_replacements(state: &State, stored: &GitSync, sync: &mut GitSync, commit: &Commit) {
     let is_new = |it: &&StackSource| {
-        !stored.stacks.contains_key(it.name_in(stored)) && !stored.rejected.contains_key(&it.path)
+        !stored.stacks.contains_key(it.stack_name(stored)) && !stored.rejected.contains_key(&it.path)
     };
     let new = Vec::from_iter(commit.stacks.iter().filter(is_new).map(|it| it.path.clone()));
     for name in removed_stacks(state, stored, commit) {
@@ -69,7 +69,7 @@ pub(super) fn note_replacements(state: &State, stored: &GitSync, sync: &mut GitS
 }
 
 /// Whether a replacement of a stack can be deployed once that is removed, but not beside it.
-pub(super) fn is_in_the_way(
+pub(super) fn blocks_replacement(
     state: &State,
     sync: &GitSync,
     name: &str,
@@ -80,13 +80,14 @@ pub(super) fn is_in_the_way(
     let Some(after_removal) = removal.ok().and_then(|it| state_after(state, &it, now)) else { return false };
     let is_replacement = |it: &&StackSource| {
         let is_listed = sync.stacks.get(name).is_some_and(|old| old.replaced_by.contains(&it.path));
-        is_listed && it.blocker.is_none() && needs_stack(sync, &it.name, &commit.id)
+        is_listed && it.blocker.is_none() && stack_needs_deploy(sync, &it.name, &commit.id)
     };
     let old = objects_by_owner(state).remove(name).unwrap_or_default().services;
     commit.stacks.iter().filter(is_replacement).filter_map(|it| it.set.as_ref()).any(|set| {
         let is_admitted = |state| admit(state, sync, &Request::ApplySet(set.clone()), now).is_ok();
         is_admitted(&after_removal)
-            && (!is_admitted(state) || old.iter().any(|it| competes(&it.spec, &set.services)))
+            && (!is_admitted(state)
+                || old.iter().any(|it| shares_data_or_host_ports(&it.spec, &set.services)))
     })
 }
 
@@ -113,18 +114,20 @@ pub(super) fn admit_set(
     let is_new = |it: &&DeclaredService| state.service_by_name(&it.spec.name).is_none();
     let new = || set.services.iter().filter(is_new).chain(other_sets().flat_map(|it| &it.services));
     let needed = |message: String| Err(Rejection::FailedPrecondition(message));
-    let deferred =
-        match removed.iter().find(|it| !set.cron_jobs.contains_key(&it.name) && competes(it, new())) {
-            Some(old) => {
-                needed(format!("a new service needs a volume, path or host port of service {}", old.name))
-            }
-            None => admit(state, sync, &Request::ApplySet(DeclaredSet { prune: false, ..set.clone() }), now),
-        };
+    let deferred = match removed
+        .iter()
+        .find(|it| !set.cron_jobs.contains_key(&it.name) && shares_data_or_host_ports(it, new()))
+    {
+        Some(old) => {
+            needed(format!("a new service needs a volume, path or host port of service {}", old.name))
+        }
+        None => admit(state, sync, &Request::ApplySet(DeclaredSet { prune: false, ..set.clone() }), now),
+    };
     let deferred = deferred.and_then(|changes| {
         let states = (!removed.is_empty())
             .then(|| state_after(state, &pruning, now).zip(state_after(state, &changes, now)));
         let Some((pruned, unpruned)) = states.flatten() else { return Ok(changes) };
-        let mut waiting = other_sets().filter(|it| needs_stack(sync, &it.owner, &commit.id));
+        let mut waiting = other_sets().filter(|it| stack_needs_deploy(sync, &it.owner, &commit.id));
         let is_admitted =
             |state, set: &DeclaredSet| admit(state, sync, &Request::ApplySet(set.clone()), now).is_ok();
         match waiting.find(|it| !is_admitted(&unpruned, it) && is_admitted(&pruned, it)) {
@@ -141,7 +144,7 @@ pub(super) fn admit_set(
             changes.extend(pruning.into_iter().filter(is_release));
             Ok(changes)
         }
-        Err(error) if leaves_canary(state, set, &pruning, now) => {
+        Err(error) if has_canary_after(state, set, &pruning, now) => {
             Err(Rejection::FailedPrecondition(format!(
                 "{error}\nhelp: nothing is pruned until the canary is promoted, so remove the old objects in a commit of \
              their own"
@@ -164,9 +167,12 @@ pub(super) fn is_pruning(state: &State, sync: &GitSync, except: &str) -> bool {
 }
 
 /// Whether a new service would write to the data of an old one, or listen on its host ports.
-fn competes<'a>(old: &ServiceSpec, new: impl IntoIterator<Item = &'a DeclaredService>) -> bool {
+fn shares_data_or_host_ports<'a>(
+    old: &ServiceSpec,
+    new: impl IntoIterator<Item = &'a DeclaredService>,
+) -> bool {
     let uses_host_ports = |spec: &ServiceSpec| {
-        spec.task.is_on_host() || spec.endpoint.ports.iter().any(|it| it.mode == PortMode::Host)
+        spec.task.uses_host_network() || spec.endpoint.ports.iter().any(|it| it.mode == PortMode::Host)
     };
     new.into_iter().map(|it| &it.spec).any(|new| {
         let is_shared = |path| new.task.mounts().any(|it| it.writable_data_path() == Some(path));
@@ -177,7 +183,7 @@ fn competes<'a>(old: &ServiceSpec, new: impl IntoIterator<Item = &'a DeclaredSer
 }
 
 /// Whether a canary runs or waits for its dependencies after these changes.
-fn leaves_canary(state: &State, set: &DeclaredSet, changes: &[Change], now: Timestamp) -> bool {
+fn has_canary_after(state: &State, set: &DeclaredSet, changes: &[Change], now: Timestamp) -> bool {
     state_after(state, changes, now).is_some_and(|after| {
         let mut services = set.services.iter().filter_map(|it| after.service_by_name(&it.spec.name));
         services.any(|it| it.next_canary(it.desired_spec(), false).is_some())

@@ -14,7 +14,7 @@ pub(super) enum Verdict {
     /// Tasks are missing, for this reason.
     Converging(String),
     /// A canary waits for a user, as described.
-    Undecided(String),
+    AwaitingPromotion(String),
     /// A canary is starting or being evaluated, as described.
     Canary(String),
     Failed(String),
@@ -22,19 +22,24 @@ pub(super) enum Verdict {
     Overridden(String),
 }
 
-pub(super) fn judge(state: &State, stack: &SyncedStack, release: &Release, now: Timestamp) -> Verdict {
+pub(super) fn release_verdict(
+    state: &State,
+    stack: &SyncedStack,
+    release: &Release,
+    now: Timestamp,
+) -> Verdict {
     let names = release.set.services.iter().map(|service| &service.spec.name);
     let names =
         names.filter(|name| !release.unnamed.contains(*name) && !release.set.cron_jobs.contains_key(*name));
     let verdicts = names.map(|name| {
         let verdict =
-            state.service_by_name(name).and_then(|it| judge_service(state, stack, release, it, now));
+            state.service_by_name(name).and_then(|it| service_verdict(state, stack, release, it, now));
         verdict.unwrap_or_else(|| Verdict::Overridden(format!("{name} was removed during the deployment")))
     });
     verdicts.max().unwrap_or(Verdict::Succeeded)
 }
 
-fn judge_service(
+fn service_verdict(
     state: &State,
     stack: &SyncedStack,
     release: &Release,
@@ -72,7 +77,7 @@ fn judge_service(
         }
         Stage::CanaryReady | Stage::Inconclusive if service.active_canary().is_some() => {
             let phase = if status.stage == Stage::CanaryReady { "ready" } else { "inconclusive" };
-            Verdict::Undecided(format!(
+            Verdict::AwaitingPromotion(format!(
                 "the canary of {name} is {phase}, and awaits `rswarm service promote {name}`"
             ))
         }

@@ -1,6 +1,8 @@
 //! The users of each volume, and the resulting placement groups: slots that share a volume run on one node.
 
-use super::{VolumeUse, anonymous_prefix, anonymous_volume_use, is_standalone, slot_uses, task_uses};
+use super::{
+    VolumeUse, anonymous_prefix, anonymous_volume_use, is_standalone, slot_volume_uses, task_volume_uses,
+};
 use crate::ids::NodeId;
 use crate::model::{
     Affinity, AffinityRule, Desired, Mount, Node, NodeStatus, OnNodeLoss, PortMode, Service, Slot, Task,
@@ -62,14 +64,14 @@ impl VolumeSlot {
     }
 
     /// The slot's tasks that have a node and use the volume.
-    pub(crate) fn tasks_with<'a>(
+    pub(crate) fn tasks_using_volume<'a>(
         &'a self,
         state: &'a State,
         name: &'a str,
     ) -> impl Iterator<Item = &'a Arc<Task>> {
         let uses_volume = move |task: &Task| {
             task.spec_version == self.service.spec_version
-                || task_uses(state, task).iter().any(|it| it.name == name)
+                || task_volume_uses(state, task).iter().any(|it| it.name == name)
         };
         self.tasks.iter().filter(move |task| task.node.is_some() && uses_volume(task))
     }
@@ -88,7 +90,9 @@ impl VolumeIndex {
     pub(crate) fn new(state: &State) -> Self {
         let mut index = Self::default();
         let reporting = state.volumes().map(|(node, _)| node).chain(state.volume_reports().map(|it| it.node));
-        for node in reporting.collect::<BTreeSet<_>>().into_iter().filter(|node| is_present(state, *node)) {
+        for node in
+            reporting.collect::<BTreeSet<_>>().into_iter().filter(|node| is_cluster_member(state, *node))
+        {
             for copy in state.copies_on(node) {
                 index.copies.entry(copy.name.clone()).or_default().push((node, copy));
             }
@@ -109,7 +113,7 @@ impl VolumeIndex {
 
     /// The copies of one volume, for callers that need nothing else.
     pub(crate) fn copies_of(state: &State, name: &str) -> Vec<(NodeId, VolumeCopy)> {
-        let reports = state.volume_reports().filter(|report| is_present(state, report.node));
+        let reports = state.volume_reports().filter(|report| is_cluster_member(state, report.node));
         let copies = reports.flat_map(|report| {
             let from = report.copies.partition_point(|copy| copy.name.as_str() < name);
             let matching = report.copies[from..].iter().take_while(|copy| copy.name == name);
@@ -179,12 +183,12 @@ impl VolumeIndex {
     fn add(&mut self, state: &State, service: &Arc<Service>, is_idle: bool) {
         let may_have_data =
             |mount: &Mount| mount.local_volume_name().is_some() || matches!(mount, Mount::Bind { .. });
-        let has_anonymous = anonymous_prefix(service, Slot::Replica(0)).is_some_and(|prefix| {
-            let of_service = &prefix[..prefix.len() - 8];
-            self.copied_with_prefix(of_service).next().is_some()
-                || state.volumes_with_prefix(of_service).next().is_some()
+        let has_anonymous_volumes = anonymous_prefix(service, Slot::Replica(0)).is_some_and(|prefix| {
+            let service_prefix = &prefix[..prefix.len() - 8];
+            self.copy_names_with_prefix(service_prefix).next().is_some()
+                || state.volumes_with_prefix(service_prefix).next().is_some()
         });
-        if !has_anonymous && !service.spec.task.mounts().any(may_have_data) {
+        if !has_anonymous_volumes && !service.spec.task.mounts().any(may_have_data) {
             return;
         }
         let mut slots: BTreeMap<Slot, Vec<Arc<Task>>> = BTreeMap::new();
@@ -203,9 +207,9 @@ impl VolumeIndex {
         }
         for (slot, mut tasks) in slots {
             tasks.sort_by_key(|task| task.meta.number);
-            let mut uses = slot_uses(state, service, &service.spec.task, slot);
+            let mut uses = slot_volume_uses(state, service, &service.spec.task, slot);
             if let Some(prefix) = anonymous_prefix(service, slot) {
-                let new = self.copied_with_prefix(&prefix).filter(|name| state.volume(name).is_none());
+                let new = self.copy_names_with_prefix(&prefix).filter(|name| state.volume(name).is_none());
                 uses.extend(new.filter_map(|name| anonymous_volume_use(name, slot)));
             }
             if service.is_finished_run() && !tasks.iter().any(|task| task.is_live()) {
@@ -221,7 +225,7 @@ impl VolumeIndex {
         }
     }
 
-    fn copied_with_prefix<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a String> {
+    fn copy_names_with_prefix<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a String> {
         let from = self.copies.range(prefix.to_owned()..).map(|(name, _)| name);
         from.take_while(move |name| name.starts_with(prefix))
     }
@@ -246,7 +250,7 @@ pub(crate) fn colocation_conflict(state: &State, units: &[&VolumeSlot]) -> Optio
     for (name, unit) in &services {
         let rules = &unit.service.spec.task.placement.affinities;
         let is_excluded =
-            |other: &&&str| *other != name && rules.iter().any(|rule| rule.is_exclusion_of(other));
+            |other: &&&str| *other != name && rules.iter().any(|rule| rule.excludes_service(other));
         if let Some(other) = services.keys().find(is_excluded) {
             return Some(format!("{name} must not run on the same node as {other}"));
         }
@@ -274,13 +278,13 @@ pub(crate) fn list<T: ToString>(names: impl IntoIterator<Item = T>) -> String {
     }
 }
 
-fn is_present(state: &State, node: NodeId) -> bool {
+fn is_cluster_member(state: &State, node: NodeId) -> bool {
     state.node(node).is_some_and(|node| node.status != NodeStatus::Left)
 }
 
 impl Affinity {
     /// Whether this is an anti-affinity rule that forbids running next to the tasks of this service.
-    pub(crate) fn is_exclusion_of(&self, service: &str) -> bool {
+    pub(crate) fn excludes_service(&self, service: &str) -> bool {
         self.rule == AffinityRule::Apart && self.weight.is_none() && self.service == local_name(service)
     }
 }

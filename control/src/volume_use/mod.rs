@@ -39,7 +39,12 @@ impl VolumeUse {
 
 /// The volumes that a slot uses with this task spec. Volumes whose names depend on the node or task ID are omitted,
 /// because no other task can find them.
-pub(crate) fn slot_uses(state: &State, service: &Service, spec: &TaskSpec, slot: Slot) -> Vec<VolumeUse> {
+pub(crate) fn slot_volume_uses(
+    state: &State,
+    service: &Service,
+    spec: &TaskSpec,
+    slot: Slot,
+) -> Vec<VolumeUse> {
     if state.feature_level() < level::VOLUME_OBJECTS {
         return Vec::new();
     }
@@ -75,15 +80,15 @@ pub(crate) fn slot_uses(state: &State, service: &Service, spec: &TaskSpec, slot:
 }
 
 /// The volumes that a task uses. If its service has been removed, they are unknown.
-pub(crate) fn task_uses(state: &State, task: &Task) -> Vec<VolumeUse> {
+pub(crate) fn task_volume_uses(state: &State, task: &Task) -> Vec<VolumeUse> {
     state
         .service(task.service)
-        .map_or_else(Vec::new, |service| slot_uses(state, service, &task.spec, task.slot))
+        .map_or_else(Vec::new, |service| slot_volume_uses(state, service, &task.spec, task.slot))
 }
 
 /// The single-copy volumes whose current copy a task needs.
 pub(crate) fn required_volumes<'a>(state: &'a State, task: &Task) -> Vec<&'a Arc<Volume>> {
-    let needed = task_uses(state, task).into_iter().filter(VolumeUse::needs_current);
+    let needed = task_volume_uses(state, task).into_iter().filter(VolumeUse::needs_current);
     let volumes = needed.filter_map(|used| state.volume(&used.name));
     volumes.filter(|volume| volume.scope == VolumeScope::Single).collect()
 }
@@ -102,7 +107,7 @@ pub(crate) fn anonymous_prefix(service: &Service, slot: Slot) -> Option<String> 
 }
 
 /// Whether a task's slot has anonymous volumes that its next task takes over.
-pub(crate) fn has_anonymous(state: &State, task: &Task) -> bool {
+pub(crate) fn has_anonymous_volumes(state: &State, task: &Task) -> bool {
     let prefix = state.service(task.service).and_then(|service| anonymous_prefix(service, task.slot));
     prefix.is_some_and(|prefix| match task.slot {
         Slot::Replica(_) => state.volumes_with_prefix(&prefix).next().is_some(),
@@ -114,7 +119,7 @@ pub(crate) fn has_anonymous(state: &State, task: &Task) -> bool {
 pub(crate) fn is_pinned(state: &State, task: &Task) -> bool {
     let is_local =
         |used: &VolumeUse| state.volume(&used.name).is_none_or(|it| it.scope != VolumeScope::Shared);
-    task.spec.volumes().next().is_some() || task_uses(state, task).iter().any(is_local)
+    task.spec.volumes().next().is_some() || task_volume_uses(state, task).iter().any(is_local)
 }
 
 /// Whether a task was assigned to its node before one of its volumes switched to another copy.
@@ -123,7 +128,7 @@ pub(crate) fn is_outdated(state: &State, task: &Task) -> bool {
     let Some(assigned) = assigned else { return false };
     let restarts =
         |used: &VolumeUse| state.volume(&used.name).is_some_and(|it| assigned.index < it.restart_before);
-    task_uses(state, task).iter().any(restarts)
+    task_volume_uses(state, task).iter().any(restarts)
 }
 
 /// Whether a task's process has started, so that it may have written something.
@@ -147,7 +152,7 @@ impl State {
 
 impl Service {
     /// Whether its tasks stay with a host path that they write to, unless the nodes share that path.
-    pub fn stays_with_host_path(&self) -> bool {
+    pub fn is_pinned_by_host_path(&self) -> bool {
         let slot = Slot::Replica(1);
         let placeholders = Placeholders::for_slot(self, slot);
         self.spec.task.mounts().any(|mount| {
@@ -222,14 +227,17 @@ impl Volume {
 
 fn named_volume_use(service: &Service, mount: &Mount, placeholders: &Placeholders<'_>) -> Option<VolumeUse> {
     let Mount::Volume { source, read_only, spec, scope, .. } = mount else { return None };
-    let is_of_slot = source.contains(".Task.Slot");
+    let is_per_slot = source.contains(".Task.Slot");
     let is_global = service.spec.mode.is_global();
-    if source.is_empty() || spec.is_node_independent() || is_unpredictable(source) || is_of_slot && is_global
+    if source.is_empty()
+        || spec.is_node_independent()
+        || depends_on_node_or_task(source)
+        || is_per_slot && is_global
     {
         return None;
     }
     let is_declared = *scope == VolumeScope::Node;
-    let member = !is_declared && (is_of_slot || runs_on_one_node(service));
+    let member = !is_declared && (is_per_slot || runs_on_one_node(service));
     Some(VolumeUse {
         name: placeholders.expand(source),
         source: source.clone(),
@@ -254,7 +262,7 @@ fn host_path_use(
     let fails_over = service.spec.task.on_node_loss.is_some_and(|policy| policy != OnNodeLoss::Wait);
     if !pins
         || fails_over
-        || is_unpredictable(source)
+        || depends_on_node_or_task(source)
         || service.spec.mode.is_global()
         || is_standalone(service)
     {
@@ -285,7 +293,7 @@ fn anonymous_volume_use(name: &str, slot: Slot) -> Option<VolumeUse> {
     })
 }
 
-fn is_unpredictable(source: &str) -> bool {
+fn depends_on_node_or_task(source: &str) -> bool {
     source.contains("{{")
         && [".Node.", ".Task.ID", ".Task.Name"].iter().any(|placeholder| source.contains(placeholder))
 }
@@ -311,7 +319,7 @@ fn shares_between_replicas(service: &Service) -> bool {
     is_manifest
         || is_compose
             && placement.max_per_node == 0
-            && !placement.affinities.iter().any(|rule| rule.is_exclusion_of(&service.spec.name))
+            && !placement.affinities.iter().any(|rule| rule.excludes_service(&service.spec.name))
             && !service.endpoint.ports.iter().any(|port| port.mode == PortMode::Host)
 }
 

@@ -8,7 +8,7 @@ use crate::model::{
 use crate::rejection::Rejection;
 use crate::state::{Change, State};
 use crate::time::Timestamp;
-use crate::volume_use::{VolumeIndex, list, task_uses};
+use crate::volume_use::{VolumeIndex, list, task_volume_uses};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ pub fn active_users(state: &State, name: &str) -> BTreeSet<String> {
         task.is_live()
             && task.is_wanted()
             && namespace_of(&task.service_name) == namespace_of(name)
-            && task_uses(state, task).iter().any(|used| used.name == name)
+            && task_volume_uses(state, task).iter().any(|used| used.name == name)
     });
     slots
         .map(|(unit, _)| unit.service.workload_name().clone())
@@ -31,7 +31,7 @@ pub fn active_users(state: &State, name: &str) -> BTreeSet<String> {
 
 /// The services and cron jobs without a manifest that mount a volume, even if they are stopped. They do not depend on
 /// a claim, so they expect its data when they start again.
-pub fn native_users(state: &State, name: &str) -> BTreeSet<String> {
+pub fn non_kubernetes_users(state: &State, name: &str) -> BTreeSet<String> {
     let is_native = |user: &&str| {
         let service = state.service_by_name(user).map(|it| &it.declaration);
         let declaration = service.or(state.cron_job(user).map(|it| &it.declaration)).and_then(Option::as_ref);
@@ -76,7 +76,7 @@ pub(crate) fn delete(
     retention: Duration,
     now: Timestamp,
 ) -> Result<Change, Rejection> {
-    let users = &active_users(state, &listing.name) | &native_users(state, &listing.name);
+    let users = &active_users(state, &listing.name) | &non_kubernetes_users(state, &listing.name);
     if !users.is_empty() {
         return Err(Rejection::FailedPrecondition(format!(
             "volume {} is used by {}",

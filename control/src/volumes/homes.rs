@@ -51,7 +51,8 @@ pub(super) fn reconcile(builder: &mut PlanBuilder, index: &VolumeIndex, name: &s
         };
         (volume, restart) = (next, restart || restarts);
     }
-    volume.has_group = volume.state == VolumeState::Unplaced && context.member_slots().nth(1).is_some();
+    volume.has_group =
+        volume.state == VolumeState::Unplaced && context.placement_group_slots().nth(1).is_some();
     let due = context.expire_stale_copies(&mut volume);
     let change = match before {
         Some(before) if context.is_unneeded(&volume) => Some(before.removal_change()),
@@ -112,7 +113,7 @@ impl VolumeContext<'_> {
     /// Converts a volume with a copy on each node to a single current copy, once that is safe.
     fn convert_to_single_copy(&self, mut volume: Volume) -> Volume {
         let writers = self.writer_slots();
-        let tasks = || writers.iter().flat_map(|unit| unit.tasks_with(self.state, self.name));
+        let tasks = || writers.iter().flat_map(|unit| unit.tasks_using_volume(self.state, self.name));
         let is_writing =
             |task: &&Arc<Task>| task.is_live() && (task.is_wanted() || !self.state.is_lost(task));
         let running: BTreeSet<NodeId> = tasks().filter(is_writing).filter_map(|task| task.node).collect();
@@ -124,7 +125,11 @@ impl VolumeContext<'_> {
             .filter(|home| self.present_node(*home).is_some());
         volume.state = if volume.home.is_some() { VolumeState::Placed } else { VolumeState::Unplaced };
         let is_written = writers.iter().any(|unit| unit.is_active());
-        if !is_written || running.len() > 1 || self.needs_per_node(&volume) || self.is_split(&volume) {
+        if !is_written
+            || running.len() > 1
+            || self.needs_per_node(&volume)
+            || self.cannot_colocate_slots(&volume)
+        {
             return volume;
         }
         let allows = |id: &NodeId| {
@@ -168,7 +173,8 @@ impl VolumeContext<'_> {
         };
         is_settled
             && volume.transfer.is_none()
-            && (self.needs_per_node(volume) || self.member_slots().any(is_new) && self.is_split(volume))
+            && (self.needs_per_node(volume)
+                || self.placement_group_slots().any(is_new) && self.cannot_colocate_slots(volume))
     }
 
     fn needs_per_node(&self, volume: &Volume) -> bool {
@@ -179,12 +185,12 @@ impl VolumeContext<'_> {
     }
 
     /// Whether the volume's slots cannot all run on one node. A standalone container never moves a service's volume.
-    fn is_split(&self, volume: &Volume) -> bool {
+    fn cannot_colocate_slots(&self, volume: &Volume) -> bool {
         let home = volume.home.and_then(|home| self.state.node(home));
         let is_away = |unit: &VolumeSlot| {
             is_standalone(&unit.service) && home.is_some_and(|home| !unit.allows_node(home))
         };
-        self.member_slots().any(is_away)
+        self.placement_group_slots().any(is_away)
             && self.index.users(self.name).any(|(unit, _)| !is_standalone(&unit.service))
             || colocation_conflict(self.state, &self.index.placement_group(self.state, self.name).0).is_some()
     }
@@ -200,7 +206,7 @@ impl VolumeContext<'_> {
             return Some((self.move_home_to(moves::abort_move(volume), node), true));
         }
         let at_home = self.active_copy_on(home.id);
-        if self.is_contradicted(&volume, at_home) {
+        if self.has_newer_reported_copy(&volume, at_home) {
             return Some((
                 Volume {
                     state: VolumeState::Conflicted,
@@ -241,7 +247,7 @@ impl VolumeContext<'_> {
     }
 
     /// Whether nodes report a later move or copy than the state records, as happens after a restore from a backup.
-    fn is_contradicted(&self, volume: &Volume, at_home: Option<&VolumeCopy>) -> bool {
+    fn has_newer_reported_copy(&self, volume: &Volume, at_home: Option<&VolumeCopy>) -> bool {
         let transfer_generation = volume.transfer.as_ref().map_or(0, |transfer| transfer.generation);
         let is_sealed =
             |copy: &VolumeCopy| copy.sealed_for > volume.aborted && copy.sealed_for != transfer_generation;
@@ -254,13 +260,13 @@ impl VolumeContext<'_> {
     /// The volume after a user has removed its current copy.
     fn after_copy_removal(&self, volume: Volume, home: NodeId) -> Volume {
         let volume = Volume { origin: VolumeOrigin::Unstamped, ..volume.into_abandoned(self.state) };
-        let is_rival =
+        let is_conflicting_copy =
             |(node, copy): &(NodeId, VolumeCopy)| *node != home && copy.generation == 0 && !copy.empty;
         if self.tasks().any(|task| task.is_live() && task.node == Some(home))
             || self.active_copy_on(home).is_some()
         {
             volume.with_new_home(home, self.copies, self.now)
-        } else if self.active_copies().any(is_rival) {
+        } else if self.active_copies().any(is_conflicting_copy) {
             Volume { state: VolumeState::Conflicted, ..volume }
         } else {
             volume
@@ -271,16 +277,16 @@ impl VolumeContext<'_> {
     fn should_fail_over(&self, volume: &Volume, home: &Node) -> bool {
         let writers = self.writer_slots();
         let may_write = |unit: &&VolumeSlot| {
-            unit.tasks_with(self.state, self.name).any(|task| self.state.may_be_running(task))
+            unit.tasks_using_volume(self.state, self.name).any(|task| self.state.may_be_running(task))
         };
-        let is_barred = match home.status {
+        let is_home_unusable = match home.status {
             NodeStatus::Down => !writers.iter().any(may_write),
             _ => {
                 moves::must_leave_node(&writers, home)
                     && moves::immovable_reason(self.state, volume).is_some()
             }
         };
-        is_barred
+        is_home_unusable
             && writers.iter().any(|unit| unit.is_waiting())
             && writers.iter().all(|unit| unit.fails_over())
             && self.index.placement_group(self.state, self.name).0.iter().all(|unit| {
@@ -298,7 +304,8 @@ impl VolumeContext<'_> {
         let eligible: Vec<_> =
             self.active_copies().filter(|(_, copy)| is_eligible(copy) && copy.sealed_for == 0).collect();
         let allows = |id: &NodeId| {
-            self.present_node(*id).is_some_and(|node| self.member_slots().all(|unit| unit.allows_node(node)))
+            self.present_node(*id)
+                .is_some_and(|node| self.placement_group_slots().all(|unit| unit.allows_node(node)))
         };
         let with_data: Vec<NodeId> =
             eligible.iter().filter(|(_, copy)| !copy.empty).map(|(node, _)| *node).collect();
@@ -362,7 +369,7 @@ impl VolumeContext<'_> {
             };
             volume.origin == VolumeOrigin::Stored
                 && volume.transfer.is_none()
-                && self.member_slots().all(is_serving)
+                && self.placement_group_slots().all(is_serving)
         };
         // Of all the ways to empty a volume, only its deletion leaves copies that expire.
         let is_deleted = volume.origin == VolumeOrigin::Empty;
@@ -388,7 +395,7 @@ impl VolumeContext<'_> {
                 || has_no_data && volume.notice.is_empty() && self.copies.iter().all(is_removed))
     }
 
-    fn member_slots(&self) -> impl Iterator<Item = &VolumeSlot> {
+    fn placement_group_slots(&self) -> impl Iterator<Item = &VolumeSlot> {
         self.index
             .users(self.name)
             .filter(|(unit, used)| used.in_placement_group && unit.is_active())
@@ -407,7 +414,7 @@ impl VolumeContext<'_> {
     }
 
     fn tasks(&self) -> impl Iterator<Item = &Arc<Task>> {
-        self.index.users(self.name).flat_map(|(unit, _)| unit.tasks_with(self.state, self.name))
+        self.index.users(self.name).flat_map(|(unit, _)| unit.tasks_using_volume(self.state, self.name))
     }
 
     fn active_copies(&self) -> impl Iterator<Item = &(NodeId, VolumeCopy)> {

@@ -24,7 +24,7 @@ pub struct VolumeListing {
 
 impl VolumeListing {
     /// Whether a copy holds files that no task will use, and has not been marked to be kept or deleted.
-    pub fn is_forgotten(&self, node: NodeId, copy: &VolumeCopy) -> bool {
+    pub fn is_orphaned_copy(&self, node: NodeId, copy: &VolumeCopy) -> bool {
         let Some(volume) = self.volume.as_ref().filter(|volume| volume.kind.is_managed()) else {
             return false;
         };
@@ -70,7 +70,8 @@ pub fn list_volumes(state: &State) -> Vec<VolumeListing> {
 /// The volumes whose only current copy is on a node, and that a service would wait for.
 pub(crate) fn volumes_needed_on(state: &State, node: NodeId) -> Vec<(Arc<Volume>, Vec<String>)> {
     let index = VolumeIndex::new(state);
-    let local_volumes = state.cluster_volumes().filter(|volume| volume.single_home() == Some(node));
+    let local_volumes =
+        state.cluster_volumes().filter(|volume| volume.single_scope_home_node() == Some(node));
     let needed = local_volumes.filter_map(|volume| {
         let users = index.users(&volume.name).filter(|(unit, used)| used.is_writable && !unit.fails_over());
         let waiting =
@@ -126,7 +127,8 @@ pub fn node_with_copy(state: &State, name: &str) -> Result<Arc<Node>, Rejection>
         .copies
         .iter()
         .filter(|(node, copy)| copy.location == CopyLocation::Active && !listing.is_stale(*node, copy));
-    let nodes: Vec<NodeId> = match listing.volume.as_ref().and_then(|volume| volume.single_home()) {
+    let nodes: Vec<NodeId> = match listing.volume.as_ref().and_then(|volume| volume.single_scope_home_node())
+    {
         Some(home) => vec![home],
         None => active.map(|(node, _)| *node).collect(),
     };
@@ -150,8 +152,8 @@ pub(crate) fn find(state: &State, name: &str) -> Result<VolumeListing, Rejection
 /// The volumes referenced by services that do not belong to `owner`, including services without tasks.
 pub fn used_by_other_owners(state: &State, owner: &str) -> Vec<String> {
     let is_other = |name: &String| {
-        let of_service = state.service_by_name(name).map(|it| &it.declaration);
-        let declaration = of_service.or_else(|| state.cron_job(name).map(|it| &it.declaration));
+        let service_declaration = state.service_by_name(name).map(|it| &it.declaration);
+        let declaration = service_declaration.or_else(|| state.cron_job(name).map(|it| &it.declaration));
         declaration.is_some_and(|it| it.as_ref().is_none_or(|it| it.owner != owner))
     };
     list_volumes(state).into_iter().filter(|it| it.services.iter().any(is_other)).map(|it| it.name).collect()

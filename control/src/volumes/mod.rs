@@ -12,7 +12,7 @@ mod switches;
 mod warnings;
 
 pub use crate::model::VOLUMES_MAX;
-pub use deletion::{active_users, has_work, native_users};
+pub use deletion::{active_users, has_work, non_kubernetes_users};
 pub use inventory::{
     VolumeListing, data_loss_warnings, list_volumes, moving_group_volumes, node_with_copy,
     used_by_other_owners,
@@ -119,16 +119,16 @@ fn tasks_to_evict(state: &State, index: &VolumeIndex) -> BTreeSet<(ServiceId, Ta
             // A reader on the target node must stop too, or it would keep using the empty placeholder that it mounted.
             let blocks_move = volume.is_finalizing()
                 && volume.home_and_target().any(|node| task.node == Some(node))
-                && volume_use::task_uses(state, task).iter().any(|used| used.name == volume.name);
+                && volume_use::task_volume_uses(state, task).iter().any(|used| used.name == volume.name);
             if blocks_move || volume_use::is_outdated(state, task) {
                 evicted.insert((task.service, task.id));
             }
         }
     }
     for name in state.backup_policies().map(|policy| &policy.volume) {
-        let tasks = state.backup_stops_tasks_on(name).into_iter().flat_map(|node| state.tasks_on(node));
+        let tasks = state.node_quiesced_for_backup(name).into_iter().flat_map(|node| state.tasks_on(node));
         let uses_volume =
-            |task: &Task| volume_use::task_uses(state, task).iter().any(|used| used.name == *name);
+            |task: &Task| volume_use::task_volume_uses(state, task).iter().any(|used| used.name == *name);
         evicted
             .extend(tasks.filter(|task| runs(task) && uses_volume(task)).map(|task| (task.service, task.id)));
     }

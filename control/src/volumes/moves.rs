@@ -8,7 +8,7 @@ use crate::model::{
     Availability, CopyLocation, MoveStage, Node, NodeStatus, StaleCopy, Task, Volume, VolumeCopy, VolumeKind,
     VolumeMove, VolumeOrigin, VolumeScope, VolumeState,
 };
-use crate::orchestrator::{format_seconds, is_settled_on};
+use crate::orchestrator::{format_seconds, is_current_or_unreplaceable};
 use crate::plan::PlanBuilder;
 use crate::scheduler::placement_group;
 use crate::state::{Change, State};
@@ -68,8 +68,9 @@ pub(super) fn start_needed_moves(builder: &mut PlanBuilder, index: &VolumeIndex)
             .iter()
             .filter(|used| used.in_placement_group)
             .filter_map(|used| state.volume(&used.name));
-        let homes: Vec<_> =
-            homes.filter_map(|volume| Some((volume, state.node(volume.single_home()?)?))).collect();
+        let homes: Vec<_> = homes
+            .filter_map(|volume| Some((volume, state.node(volume.single_scope_home_node()?)?)))
+            .collect();
         let Some((first, home)) = homes.first() else { continue };
         let is_misplaced =
             homes.iter().any(|(_, other)| other.id != home.id || must_leave_node(&[unit], other));
@@ -226,7 +227,7 @@ fn needs_placement(state: &State, unit: &VolumeSlot) -> bool {
         task.is_live()
             && task.is_wanted()
             && !is_paused
-            && (is_barred || !is_settled_on(state, &unit.service, task))
+            && (is_barred || !is_current_or_unreplaceable(state, &unit.service, task))
     };
     unit.is_waiting() || unit.tasks.iter().any(leaves)
 }

@@ -8,29 +8,30 @@ use std::path::Path;
 /// Warnings about the data that a service or cron job in `state` leaves behind if it gets `spec`, as part of `set` or
 /// by itself.
 pub fn switch_warnings(state: &State, set: Option<&DeclaredSet>, spec: &ServiceSpec) -> Vec<String> {
-    let warning = |switch: Switch<'_>| {
-        let Switch { writer, old, new, target } = switch;
+    let warning = |switch: VolumeSwitch<'_>| {
+        let VolumeSwitch { writer, old, new, target } = switch;
         let writer = if writer == spec.name { "it" } else { writer };
         // The fix is a change to a Compose file.
         let has_fix = set.is_some() && switch.starts_empty(state);
-        let fix = if has_fix { format!("; {}", switch.fix()) } else { String::new() };
+        let fix = if has_fix { format!("; {}", switch.suggested_fix()) } else { String::new() };
         format!(
             "{} now mounts {new} at {target}; files that {writer} wrote there earlier remain in {old}{fix}",
             spec.name
         )
     };
-    switches(state, set, spec).into_iter().map(warning).collect()
+    find_volume_switches(state, set, spec).into_iter().map(warning).collect()
 }
 
 /// Describes the first volume that `set` replaces with an empty one.
 pub(crate) fn describe_renamed_volume(state: &State, set: &DeclaredSet) -> Option<String> {
-    let mut all_switches = set.services.iter().flat_map(|it| switches(state, Some(set), &it.spec));
+    let mut all_switches =
+        set.services.iter().flat_map(|it| find_volume_switches(state, Some(set), &it.spec));
     let switch = all_switches.find(|it| it.starts_empty(state))?;
-    let Switch { writer, old, new, .. } = switch;
-    Some(format!("replaces {old} of {writer} with {new}, which starts empty; {}", switch.fix()))
+    let VolumeSwitch { writer, old, new, .. } = switch;
+    Some(format!("replaces {old} of {writer} with {new}, which starts empty; {}", switch.suggested_fix()))
 }
 
-struct Switch<'a> {
+struct VolumeSwitch<'a> {
     /// The service or cron job that had the old volume.
     writer: &'a str,
     old: Source<'a>,
@@ -38,7 +39,7 @@ struct Switch<'a> {
     target: &'a str,
 }
 
-impl Switch<'_> {
+impl VolumeSwitch<'_> {
     /// Whether neither volume stands for a directory, and the new one has no known data.
     fn starts_empty(&self, state: &State) -> bool {
         let is_directory = |name: &str| Upload::is_volume(name) || name.starts_with('/');
@@ -50,7 +51,7 @@ impl Switch<'_> {
             && !matches!(self.new, Source::Named(name) if is_directory(name) || has_data(name))
     }
 
-    fn fix(&self) -> String {
+    fn suggested_fix(&self) -> String {
         match (self.old, self.new) {
             (Source::Named(old), Source::Named(_)) => {
                 format!("to keep the data, give the new volume `name: {}`", local_name(old))
@@ -78,12 +79,16 @@ impl fmt::Display for Source<'_> {
     }
 }
 
-fn switches<'a>(state: &'a State, set: Option<&DeclaredSet>, after: &'a ServiceSpec) -> Vec<Switch<'a>> {
+fn find_volume_switches<'a>(
+    state: &'a State,
+    set: Option<&DeclaredSet>,
+    after: &'a ServiceSpec,
+) -> Vec<VolumeSwitch<'a>> {
     if let Some(service) = state.service_by_name(&after.name) {
-        return compare(service.desired_spec(), after, is_compose(&service.declaration));
+        return compare_mounts(service.desired_spec(), after, is_compose(&service.declaration));
     }
     if let Some(cron) = state.cron_job(&after.name) {
-        return compare(&cron.job, after, false);
+        return compare_mounts(&cron.job, after, false);
     }
     let Some(set) = set.filter(|_| local_volumes(after).next().is_some()) else { return Vec::new() };
     // A new service may be one that the set no longer declares, under another name.
@@ -96,22 +101,26 @@ fn switches<'a>(state: &'a State, set: Option<&DeclaredSet>, after: &'a ServiceS
         state.services().filter(|it| it.run_of.is_none() && is_dropped(&it.spec.name, &it.declaration));
     let jobs = state.cron_jobs().filter(|it| is_dropped(&it.name, &it.declaration));
     services
-        .flat_map(|it| compare(it.desired_spec(), after, is_compose(&it.declaration)))
-        .chain(jobs.flat_map(|it| compare(&it.job, after, false)))
+        .flat_map(|it| compare_mounts(it.desired_spec(), after, is_compose(&it.declaration)))
+        .chain(jobs.flat_map(|it| compare_mounts(&it.job, after, false)))
         .filter(|switch| {
             switch.starts_empty(state) && !set.services.iter().any(|it| mounts_named(&it.spec, switch.old))
         })
         .collect()
 }
 
-fn compare<'a>(before: &'a ServiceSpec, after: &'a ServiceSpec, keeps_anonymous: bool) -> Vec<Switch<'a>> {
+fn compare_mounts<'a>(
+    before: &'a ServiceSpec,
+    after: &'a ServiceSpec,
+    keeps_anonymous: bool,
+) -> Vec<VolumeSwitch<'a>> {
     let switch = |(old, target): (Source<'a>, &'a str)| {
         let (new, _) = local_volumes(after).find(|(_, at)| Path::new(at) == Path::new(target))?;
         let is_left_behind = match old {
             Source::Named(_) => !mounts_named(after, old),
             Source::Anonymous => keeps_anonymous && (new != old || before.name != after.name),
         };
-        is_left_behind.then_some(Switch { writer: &before.name, old, new, target })
+        is_left_behind.then_some(VolumeSwitch { writer: &before.name, old, new, target })
     };
     local_volumes(before).filter_map(switch).collect()
 }

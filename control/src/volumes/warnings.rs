@@ -42,8 +42,9 @@ pub(crate) fn volume_warnings(state: &State, id: ServiceId) -> Vec<String> {
         let index = VolumeIndex::new(state);
         let units = index.slots.iter().filter(|unit| unit.service.id == id && unit.is_active());
         for unit in units.take(SLOTS_MAX as usize) {
-            warnings
-                .extend(unit.volume_uses.iter().filter_map(|used| use_warning(state, &index, unit, used)));
+            warnings.extend(
+                unit.volume_uses.iter().filter_map(|used| volume_use_warning(state, &index, unit, used)),
+            );
         }
     }
     let mut seen = BTreeSet::new();
@@ -99,7 +100,12 @@ fn anonymous_volume_warnings(state: &State, service: &Service) -> Vec<String> {
     warnings
 }
 
-fn use_warning(state: &State, index: &VolumeIndex, unit: &VolumeSlot, used: &VolumeUse) -> Option<String> {
+fn volume_use_warning(
+    state: &State,
+    index: &VolumeIndex,
+    unit: &VolumeSlot,
+    used: &VolumeUse,
+) -> Option<String> {
     let (service, name) = (&unit.service.spec.name, &used.name);
     let volume = state.volume(name);
     if !used.in_placement_group {
@@ -155,8 +161,9 @@ fn use_warning(state: &State, index: &VolumeIndex, unit: &VolumeSlot, used: &Vol
 /// Whether the cluster keeps track of the current copy of each of a service's volumes.
 fn tracks_current_copies(spec: &ServiceSpec) -> bool {
     let is_alone = spec.mode.is_job() || spec.mode.replicas().is_some_and(|replicas| replicas <= 1);
-    volume_affinities(&spec.task)
-        .all(|(source, claim)| !source.contains(".Node.") && (is_alone || claim == VolumeAffinity::Owns))
+    volume_affinities(&spec.task).all(|(source, claim)| {
+        !source.contains(".Node.") && (is_alone || claim == VolumeAffinity::ExclusiveWrite)
+    })
 }
 
 fn unreachable_volumes(state: &State, spec: &ServiceSpec) -> Vec<String> {
@@ -167,9 +174,9 @@ fn unreachable_volumes(state: &State, spec: &ServiceSpec) -> Vec<String> {
     };
     let is_alone = slots.len() == 1;
     let must_wait = |claim| match claim {
-        VolumeAffinity::Owns => spec.task.is_pinned_to_data(),
-        VolumeAffinity::Shares => spec.task.is_pinned_to_data() && is_alone,
-        VolumeAffinity::Reads => false,
+        VolumeAffinity::ExclusiveWrite => spec.task.is_pinned_to_data(),
+        VolumeAffinity::SharedWrite => spec.task.is_pinned_to_data() && is_alone,
+        VolumeAffinity::ReadOnly => false,
     };
     let sources: BTreeSet<(&str, VolumeAffinity)> = volume_affinities(&spec.task).collect();
     let mut volumes: BTreeMap<String, CopyHosts<'_>> = BTreeMap::new();

@@ -43,13 +43,14 @@ impl Shutdown {
             local_tasks.iter().filter(|(_, task)| runs(task)).map(|(id, _)| *id).collect();
         let stoppable = self.plan.stoppable_tasks(&running);
         for (id, task) in local_tasks {
-            let is_stopping = matches!(task.pending_request, PendingRequest::Stop | PendingRequest::StopSoon);
+            let is_stopping =
+                matches!(task.pending_request, PendingRequest::Stop | PendingRequest::StopAfterDrain);
             let must_wait = running.contains(id) && !stoppable.contains(id);
             if task.observed_state.is_terminal() || is_stopping || must_wait {
                 continue;
             }
             let (pending, delay) = match runs(task) {
-                true => (PendingRequest::StopSoon, self.drain_timeout),
+                true => (PendingRequest::StopAfterDrain, self.drain_timeout),
                 false => (PendingRequest::Stop, Duration::ZERO),
             };
             (task.pending_request, task.is_evicted, task.grace_period) =

@@ -26,7 +26,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(60);
 pub struct Group {
     spec: TaskSpec,
     progress: Progress,
-    members: Vec<Member>,
+    members: Vec<ContainerRuntimeState>,
     /// When the stop begins, and how long it may take for all containers together.
     stop: Option<(Timestamp, Duration)>,
     /// Whether the machine has restarted since the task started, so that its shared namespaces are gone.
@@ -64,7 +64,7 @@ pub struct History {
 }
 
 #[derive(Clone, Debug, Default)]
-struct Member {
+struct ContainerRuntimeState {
     is_starting: bool,
     /// An exit that the executor does not see as such: a failed start, or a failed health check.
     exit_override: Option<Observation>,
@@ -90,7 +90,7 @@ impl Group {
     /// Creates a group, or resumes the one that had made this progress.
     pub fn new(spec: TaskSpec, mut progress: Progress) -> Self {
         progress.containers.resize_with(spec.containers.len(), History::default);
-        let members = vec![Member::default(); spec.containers.len()];
+        let members = vec![ContainerRuntimeState::default(); spec.containers.len()];
         Self { spec, progress, members, stop: None, is_orphaned: false }
     }
 
@@ -115,7 +115,7 @@ impl Group {
     /// Records the result of a [`Command::Start`].
     pub fn finish_start(&mut self, index: usize, error: Option<Observation>) {
         if let Some(member) = self.members.get_mut(index).filter(|member| member.is_starting) {
-            *member = Member { exit_override: error, ..Member::default() };
+            *member = ContainerRuntimeState { exit_override: error, ..ContainerRuntimeState::default() };
             self.progress.containers[index].restart_at_ms = None;
         }
     }
@@ -169,7 +169,7 @@ impl Group {
         match self.stop {
             Some((at, _)) if now < at => Vec::new(),
             Some((at, grace)) => self.stop_last_stage(grace, now.since(at)),
-            None => self.start_due(now, has_lease || !self.spec.is_fenced()),
+            None => self.start_due_containers(now, has_lease || !self.spec.is_fenced()),
         }
     }
 
@@ -250,7 +250,7 @@ impl Group {
     }
 
     /// Starts the containers whose turn or restart has come, and stops unhealthy ones.
-    fn start_due(&mut self, now: Timestamp, may_start: bool) -> Vec<Command> {
+    fn start_due_containers(&mut self, now: Timestamp, may_start: bool) -> Vec<Command> {
         let (mut commands, mut is_unblocked) = (Vec::new(), true);
         for stage in self.spec.start_stages() {
             let mut is_next = is_unblocked;

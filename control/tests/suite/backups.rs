@@ -129,7 +129,7 @@ fn policies_that_cannot_work_are_rejected() {
     assert_contains(backups::warnings(&world.state, "data", &at_home).concat(), "would not leave the node");
     let manager = world.state.nodes().find(|node| node.raft.is_some()).unwrap();
     assert_contains(
-        backups::check_leaves_node(&world.state, "", manager).unwrap_err(),
+        backups::check_backup_is_off_node(&world.state, "", manager).unwrap_err(),
         "is the only manager",
     );
 }

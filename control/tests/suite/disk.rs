@@ -98,7 +98,7 @@ impl Disk {
         let mut has_changed = false;
         for name in names {
             while let Some(step) = volume_copies::next_step(self.volume(&name), &self.copies_of(&name)) {
-                if self.assigned.is_none() || step.needs_idle() && in_use.contains(&name) {
+                if self.assigned.is_none() || step.requires_unmounted() && in_use.contains(&name) {
                     break;
                 }
                 self.apply(&name, step, now_ms);

@@ -3,7 +3,7 @@
 use crate::world::{World, capacity, spec};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
-use rswarm_control::admission::{Request, RequestResult, find_release, set_warnings};
+use rswarm_control::admission::{Request, RequestResult, find_release, stack_warnings};
 use rswarm_control::model::*;
 use rswarm_control::rollout::{self, AwaitedChange, RequestCommit, Stage};
 use rswarm_control::worker::Observation;
@@ -247,10 +247,10 @@ fn under_compose_a_service_that_exits_with_0_is_done_and_one_that_crashes_is_rep
     assert_eq!((shop.running("web"), shop.world.state.tasks_of(waits[0].service).count()), (vec![1], 1));
 
     let smaller = DeclaredSet { services: set.services[1..].into(), ..set };
-    assert!(set_warnings(&shop.world.state, &smaller).concat().contains("orphan services (migrate)"));
+    assert!(stack_warnings(&shop.world.state, &smaller).concat().contains("orphan services (migrate)"));
     let with_profile = DeclaredSet { keep: ["migrate".into()].into(), prune: true, ..smaller };
     assert_eq!(shop.deploy(with_profile.clone()).len(), 2);
-    assert!(set_warnings(&shop.world.state, &with_profile).is_empty());
+    assert!(stack_warnings(&shop.world.state, &with_profile).is_empty());
 }
 
 #[test]
@@ -283,7 +283,7 @@ fn a_rotated_secret_outlasts_deployments_until_its_file_changes() {
         assert_eq!(current(&shop), Some(rotated));
     }
     assert!(
-        set_warnings(&shop.world.state, &with(3, leaked)).concat().contains("secret key keeps the value")
+        stack_warnings(&shop.world.state, &with(3, leaked)).concat().contains("secret key keeps the value")
     );
     shop.world
         .submit(&Request::RollbackSet { owner: "shop".into(), to: Some(1) })

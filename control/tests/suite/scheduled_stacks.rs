@@ -4,7 +4,7 @@ use crate::world::{World, capacity, spec};
 use rswarm_control::WallTime;
 use rswarm_control::admission::{
     BackupAction, CronAction, Done, EmptyCluster, Request, RequestResult, apply_cron_defaults,
-    check_older_client, object_outcomes, set_warnings,
+    check_older_client, object_outcomes, stack_warnings,
 };
 use rswarm_control::dry_run::simulate;
 use rswarm_control::model::*;
@@ -137,7 +137,7 @@ fn an_unchanged_deployment_writes_nothing_and_prunes_no_run() {
     let index = shop.world.state.applied_index();
     assert_eq!(shop.deploy(|set| (set.prune, set.origin) = (true, "another commit".into())), "");
     assert_eq!((shop.world.state.applied_index(), shop.run_count()), (index, 1));
-    assert!(!set_warnings(&shop.world.state, &shop.set).concat().contains("orphan"));
+    assert!(!stack_warnings(&shop.world.state, &shop.set).concat().contains("orphan"));
 }
 
 #[test]
@@ -192,7 +192,7 @@ fn omitted_objects_stay_until_they_are_pruned() {
     let mut shop = Shop::deployed();
     assert_eq!(shop.deploy(omit_all), "");
     omit_all(&mut shop.set);
-    assert!(set_warnings(&shop.world.state, &shop.set).concat().contains("(db, report)"));
+    assert!(stack_warnings(&shop.world.state, &shop.set).concat().contains("(db, report)"));
     shop.set.prune = true;
     assert_eq!(shop.deploy(|set| set.keep = ["db".into(), "report".into()].into()), "");
     assert_eq!(

@@ -222,7 +222,7 @@ impl History {
         for name in VOLUMES {
             let Some(volume) = self.world.state.volume(name).cloned() else { continue };
             self.homes.insert((name.into(), volume.generation));
-            let machine = volume.single_home().and_then(|home| self.world.machines.get(&home));
+            let machine = volume.single_scope_home_node().and_then(|home| self.world.machines.get(&home));
             let is_current =
                 |copies: &[_]| active_copy(copies).is_some_and(|it| it.generation == volume.generation);
             let users = self.world.machines.iter().filter(|(_, it)| it.volumes_in_use().contains(name));

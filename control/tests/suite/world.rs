@@ -73,7 +73,7 @@ impl Follower {
             for part in known.difference(&needed).copied() {
                 match part {
                     DirectoryPart::Nodes => directory.nodes.clear(),
-                    DirectoryPart::Published | DirectoryPart::Network(_) => directory.leave(part),
+                    DirectoryPart::Published | DirectoryPart::Network(_) => directory.remove_part(part),
                 }
             }
             for part in &needed {

@@ -53,7 +53,7 @@ fn has_queued_connections(pid: i32) -> io::Result<bool> {
             Err(error) => return Err(error),
         };
         for line in BufReader::new(file.take(LIST_BYTES_MAX)).lines() {
-            if is_waiting(&line?) {
+            if has_pending_connection(&line?) {
                 return Ok(true);
             }
         }
@@ -63,7 +63,7 @@ fn has_queued_connections(pid: i32) -> io::Result<bool> {
 
 /// Whether a line of `/proc/net/tcp` (see `Documentation/networking/proc_net_tcp.rst`) is a half-open connection,
 /// or a listener with a non-empty accept queue. For a listener, `rx_queue` is the length of that queue.
-fn is_waiting(line: &str) -> bool {
+fn has_pending_connection(line: &str) -> bool {
     let mut fields = line.split_whitespace().skip(3);
     match (fields.next(), fields.next()) {
         (Some(TCP_STATE_SYN_RECV), _) => true,
@@ -93,7 +93,7 @@ mod tests {
             ("   3: 0A", false),
             ("", false),
         ] {
-            assert_eq!(is_waiting(line), waiting, "{line}");
+            assert_eq!(has_pending_connection(line), waiting, "{line}");
         }
     }
 

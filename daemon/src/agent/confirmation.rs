@@ -16,7 +16,7 @@ const GATEWAY_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct PendingTableAck {
     outbox: Outbox,
     /// The generation of the applied table, while its acknowledgment is pending.
-    open: Option<u64>,
+    pending_generation: Option<u64>,
     /// When to stop waiting for the gateway to receive the challenge responses. Later tables are not delayed further.
     deadline: Option<Instant>,
 }
@@ -24,13 +24,13 @@ pub(super) struct PendingTableAck {
 impl PendingTableAck {
     /// Starts with no pending acknowledgment.
     pub(super) fn new(outbox: Outbox) -> Self {
-        Self { outbox, open: None, deadline: None }
+        Self { outbox, pending_generation: None, deadline: None }
     }
 
     /// Acknowledges an applied table: immediately if the gateway already has the table's challenge responses, otherwise
     /// when [due](Self::wait_until_due).
     pub(super) fn begin(&mut self, generation: u64, gateway: &RouteSender) {
-        self.open = Some(generation);
+        self.pending_generation = Some(generation);
         if gateway.has_challenges() {
             self.finish(gateway);
         } else {
@@ -40,7 +40,10 @@ impl PendingTableAck {
 
     /// Resolves when the latest table should be acknowledged. Never resolves if no acknowledgment is pending.
     pub(super) fn wait_until_due(&self, gateway: &RouteSender) -> impl Future<Output = ()> + use<> {
-        let open = self.open.and(self.deadline).map(|until| timeout_at(until, gateway.wait_for_challenges()));
+        let open = self
+            .pending_generation
+            .and(self.deadline)
+            .map(|until| timeout_at(until, gateway.wait_for_challenges()));
         async move {
             match open {
                 Some(open) => {
@@ -56,7 +59,7 @@ impl PendingTableAck {
         if gateway.has_challenges() {
             self.deadline = None;
         }
-        if let Some(generation) = self.open.take() {
+        if let Some(generation) = self.pending_generation.take() {
             self.outbox.ack_table(generation);
         }
     }

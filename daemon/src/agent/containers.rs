@@ -61,12 +61,12 @@ pub fn to_cluster_event(executor: &Executor, agent: &Agent, event: Event) -> Opt
         attributes: exit.into_iter().collect(),
         ..Default::default()
     };
-    describe_event(agent, &mut event);
+    add_task_details(agent, &mut event);
     Some(event)
 }
 
 /// Adds task details to a container event.
-pub fn describe_event(agent: &Agent, event: &mut pb::Event) {
+pub fn add_task_details(agent: &Agent, event: &mut pb::Event) {
     let Some(ContainerId { task, index }) = event.id.parse().ok().filter(|_| event.r#type == "container")
     else {
         return;

@@ -91,7 +91,9 @@ impl TaskRunner {
             opened.read(payload)
         };
         match credential.map(read) {
-            Some(Ok(bytes)) => registry_credentials::with_bytes(&self.registries, image.registry(), &bytes),
+            Some(Ok(bytes)) => {
+                registry_credentials::with_encoded_credentials(&self.registries, image.registry(), &bytes)
+            }
             Some(Err(error)) => {
                 // Continue without credentials, because the image may be public.
                 tracing::warn!(%image, error = format!("{error:#}"), "cannot read the cluster's registry credentials");
@@ -153,8 +155,9 @@ fn eval_expression(
         "config" => (ContentKind::Config, &spec.options.configs),
         _ => bail!("unknown template function `{function}`"),
     };
-    let is_meant = |file: &&ContentFile| file.display_target() == argument || file.path(kind) == argument;
-    let file = files.iter().find(is_meant);
+    let matches_argument =
+        |file: &&ContentFile| file.display_target() == argument || file.path(kind) == argument;
+    let file = files.iter().find(matches_argument);
     let file = file.with_context(|| format!("the container has no {kind} `{argument}`"))?;
     decode_utf8(payloads.read(file.payload)?)
 }

@@ -50,8 +50,11 @@ pub async fn serve(
         let _ = sink.send(Err(Status::resource_exhausted(reason))).await;
         return;
     };
-    let opened =
-        tokio::time::timeout(OPEN_TIMEOUT, open(&executor, &volumes, &id, &path, options.into)).await;
+    let opened = tokio::time::timeout(
+        OPEN_TIMEOUT,
+        open_container_root(&executor, &volumes, &id, &path, options.into),
+    )
+    .await;
     let root = match opened.context("a file system of the container is not responding").flatten() {
         Ok(root) => root,
         Err(error) => {
@@ -78,7 +81,7 @@ pub async fn serve(
 
 /// Opens a container's root file system. If the container has exited and the path includes volumes on other file
 /// systems, they are remounted.
-async fn open(
+async fn open_container_root(
     executor: &Executor,
     volumes: &Arc<VolumeStore>,
     id: &str,
@@ -106,12 +109,12 @@ async fn open(
 /// The names of the volumes on other file systems that contain `path` or are mounted below it. Their mount points are
 /// in a directory named after the container.
 fn remote_volume_names(bound: Vec<BindMount>, container: &str, path: &Path) -> BTreeSet<String> {
-    let is_near = |bound: &BindMount| bound.target.starts_with(path) || path.starts_with(&bound.target);
+    let overlaps_path = |bound: &BindMount| bound.target.starts_with(path) || path.starts_with(&bound.target);
     let name = |bound: BindMount| {
         let is_own = bound.source.parent()?.file_name()? == container;
         is_own.then(|| bound.source.file_name()?.to_str().map(str::to_owned))?
     };
-    bound.into_iter().filter(is_near).filter_map(name).collect()
+    bound.into_iter().filter(overlaps_path).filter_map(name).collect()
 }
 
 async fn copy_from_container(

@@ -40,7 +40,7 @@ impl DirectoryReplica {
             self.directory.apply_delta(chunk).map_err(|_| DeltaError::Missed { had })?;
         }
         for network in &delta.left {
-            self.directory.leave(DirectoryPart::Network(NetworkId(*network)));
+            self.directory.remove_part(DirectoryPart::Network(NetworkId(*network)));
         }
         self.generation = delta.generation;
         Ok(())

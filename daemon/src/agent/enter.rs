@@ -40,7 +40,7 @@ pub async fn exec(
 ) {
     let (detach, command) = (options.detach, options.args.join(" "));
     activity.record_container_event(&executor, &id, &format!("exec_create: {command}"), &[]);
-    let (execution, streams) = match begin(&executor, &id, options).await {
+    let (execution, streams) = match start_exec(&executor, &id, options).await {
         Ok(begun) => begun,
         Err(Error::Start { code, message }) => {
             send_output(&sink, Output::Failed(pb::EnterFailed { code, message })).await;
@@ -76,7 +76,7 @@ struct ProcessStreams {
     terminal: Option<Arc<PtyMaster>>,
 }
 
-async fn begin(
+async fn start_exec(
     executor: &Executor,
     id: &str,
     options: pb::ExecStream,
@@ -96,7 +96,7 @@ async fn begin(
         true => Vec::new(),
         false => create_stdio_pipes(options.stdin, &mut streams).map_err(failed)?,
     };
-    let mut execution = executor.begin(id, exec, stdio).await?;
+    let mut execution = executor.start_exec(id, exec, stdio).await?;
     if let Some(master) = execution.take_terminal() {
         streams.terminal = Some(Arc::new(PtyMaster::new(master).map_err(failed)?));
     }
@@ -183,7 +183,7 @@ pub async fn attach(
     writers.spawn(forward_input(
         executor,
         id,
-        InputTarget::First,
+        InputTarget::MainProcess,
         streams.stdin,
         streams.terminal,
         input,

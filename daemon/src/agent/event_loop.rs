@@ -23,19 +23,20 @@ use tokio_util::sync::CancellationToken;
 impl AgentLoop {
     pub(super) async fn run(mut self, mut inbox: EventReceivers, stop: CancellationToken) {
         let mut part = Supervised::new("agent", &stop);
-        while part.run_catching_panic(self.listen(&mut inbox, &stop)).await {
+        while part.run_catching_panic(self.process_events(&mut inbox, &stop)).await {
             self.restart_after_panic(&mut inbox);
         }
     }
 
-    pub(super) async fn listen(&mut self, inbox: &mut EventReceivers, stop: &CancellationToken) {
+    pub(super) async fn process_events(&mut self, inbox: &mut EventReceivers, stop: &CancellationToken) {
         loop {
-            let lapse = self.worker.lease_expiry().filter(|_| self.worker.leased_tasks().next().is_some());
+            let lease_expiry =
+                self.worker.lease_expiry().filter(|_| self.worker.leased_tasks().next().is_some());
             let group_deadline = self.group_deadline();
             let confirmable = self.tables.wait_until_ack_due();
             tokio::select! {
                 () = stop.cancelled() => return self.tables.finish().await,
-                () = sleep_until_boot_time(lapse) => {
+                () = sleep_until_boot_time(lease_expiry) => {
                     let effects = self.worker.enforce_lease(Timestamp(boot_time_ms()));
                     if !effects.is_empty() {
                         tracing::warn!(tasks = effects.len(), "the managers cannot be reached: stopping fenced tasks");
@@ -81,7 +82,7 @@ impl AgentLoop {
             return self.advance_group(task);
         }
         let (container, observation) = match event {
-            executor::Event::Exited { id, .. } if rswarm_builder::is_step(&id) => return,
+            executor::Event::Exited { id, .. } if rswarm_builder::is_builder_owned(&id) => return,
             executor::Event::Started { id, pid } => {
                 let Ok(container) = self.runner.executor.inspect(&id) else { return };
                 (id, start_observation(&container, pid))
@@ -99,7 +100,7 @@ impl AgentLoop {
                             continue;
                         }
                         self.handle_observation(task, observe_container(&self.runner.executor, &container));
-                        self.watch_container(task.container(0));
+                        self.update_health_checks(task.container(0));
                     }
                     self.release_container_resources(&container);
                 }
@@ -108,12 +109,12 @@ impl AgentLoop {
         };
         if let Some(task) = task_runner::parse_task_id(&container) {
             self.handle_observation(task, observation);
-            self.watch_container(task.container(0));
+            self.update_health_checks(task.container(0));
         }
     }
 
     /// Runs a container's health and readiness checks while the container is running.
-    pub(super) fn watch_container(&mut self, id: ContainerId) {
+    pub(super) fn update_health_checks(&mut self, id: ContainerId) {
         match self.runner.executor.inspect(&id.to_string()) {
             Ok(executor::Container { labels, state: executor::State::Running(running), .. }) => {
                 self.health_checkers.begin(id, &labels, &running);
@@ -122,10 +123,10 @@ impl AgentLoop {
         }
     }
 
-    pub(super) fn watch_all(&mut self) {
+    pub(super) fn update_all_health_checks(&mut self) {
         for task in self.worker.local_task_states().map(|(task, _)| task).collect::<Vec<_>>() {
             if !self.groups.contains_key(&task) {
-                self.watch_container(task.container(0));
+                self.update_health_checks(task.container(0));
             }
         }
     }
@@ -184,12 +185,12 @@ impl AgentLoop {
         match incoming {
             SessionMessage::Assignment(message) => match Assignment::try_from(message) {
                 Ok(assignment) => {
-                    self.is_behind = false;
+                    self.needs_full_assignment = false;
                     self.apply_assignment(assignment);
                 }
                 Err(error) => tracing::error!(%error, "cannot decode the assignment from the leader"),
             },
-            SessionMessage::Difference(_) if self.is_behind => {}
+            SessionMessage::Difference(_) if self.needs_full_assignment => {}
             SessionMessage::Difference(message) => match AssignmentDelta::try_from(message) {
                 Ok(difference) => {
                     let mut assignment = std::mem::take(&mut self.assignment);
@@ -204,7 +205,7 @@ impl AgentLoop {
                     tracing::error!(payload = chunk.payload, error, "cannot store a secret or config");
                 }
             }
-            SessionMessage::Confirmed(sent_at) => self.extend_leases(sent_at),
+            SessionMessage::HeartbeatAcked(sent_at) => self.extend_leases(sent_at),
             SessionMessage::Table(message) => self.tables.receive_table(message),
             SessionMessage::Update(message) => self.tables.update(&message),
             SessionMessage::Managers(list) => {

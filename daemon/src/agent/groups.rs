@@ -125,7 +125,7 @@ impl AgentLoop {
         for (index, (old, new)) in before.containers.iter().zip(&progress.containers).enumerate() {
             let id = task.container(index);
             match new.pid.is_some() && progress.result_of.is_none() {
-                true => self.watch_container(id),
+                true => self.update_health_checks(id),
                 false => self.health_checkers.stop_checks(id),
             }
             if new.restarts > old.restarts {

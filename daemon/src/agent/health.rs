@@ -187,21 +187,24 @@ impl HealthCheckers {
 #[derive(Clone, Copy)]
 struct MonotonicClock {
     started_at: Instant,
-    began_at: Timestamp,
+    start_timestamp: Timestamp,
 }
 
 impl MonotonicClock {
     fn start() -> Self {
         let unix = wall_clock::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Self { started_at: Instant::now(), began_at: Timestamp(u64::try_from(unix.as_millis()).unwrap_or(0)) }
+        Self {
+            started_at: Instant::now(),
+            start_timestamp: Timestamp(u64::try_from(unix.as_millis()).unwrap_or(0)),
+        }
     }
 
     fn now(self) -> Timestamp {
-        self.began_at.after(self.started_at.elapsed())
+        self.start_timestamp.after(self.started_at.elapsed())
     }
 
     async fn sleep_until(self, at: Timestamp) {
-        tokio::time::sleep_until(self.started_at + at.since(self.began_at)).await;
+        tokio::time::sleep_until(self.started_at + at.since(self.start_timestamp)).await;
     }
 }
 
@@ -224,8 +227,13 @@ struct ProbeResult {
 }
 
 impl HealthChecker {
-    async fn run_health_checks(self, check: HealthCheck, started_at: Timestamp, startup: startup::Gate) {
-        startup.opened().await;
+    async fn run_health_checks(
+        self,
+        check: HealthCheck,
+        started_at: Timestamp,
+        startup: startup::StartupGate,
+    ) {
+        startup.wait_for_startup().await;
         let now = self.clock.now();
         // A start time in the future was recorded before the machine's clock was corrected.
         let mut monitor = HealthMonitor::new(check.clone(), started_at.min(now), now);
@@ -271,9 +279,14 @@ impl HealthChecker {
         }
     }
 
-    async fn run_readiness_probes(self, readiness: Readiness, startup: startup::Gate, delay: Duration) {
+    async fn run_readiness_probes(
+        self,
+        readiness: Readiness,
+        startup: startup::StartupGate,
+        delay: Duration,
+    ) {
         tokio::time::sleep(delay).await;
-        startup.opened().await;
+        startup.wait_for_startup().await;
         let mut gate = ReadinessMonitor::new(readiness.clone(), self.clock.now());
         let mut last_ready = None;
         loop {

@@ -93,7 +93,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How many messages from the leader may be queued.
 const MESSAGE_QUEUE_CAPACITY: usize = 64;
 /// How long a node that leaves the cluster waits for its containers to exit.
-const CLEAR_TIMEOUT: Duration = Duration::from_secs(60);
+const LEAVE_CLEANUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub use session::MemberStatus;
 
@@ -107,7 +107,7 @@ pub enum SessionMessage {
     /// A chunk of a payload that the next assignment needs.
     Payload(pb::PayloadChunk),
     /// The leader has acknowledged the heartbeat that was sent at this `boot_time_ms` timestamp.
-    Confirmed(Timestamp),
+    HeartbeatAcked(Timestamp),
     /// The overlay's table.
     Table(pb::Table),
     /// A delta for the overlay's directory.
@@ -159,7 +159,7 @@ pub struct Agent {
     outbox: Outbox,
     node: String,
     clear: mpsc::Sender<oneshot::Sender<()>>,
-    announcements: Arc<shutdown::ShutdownFlags>,
+    shutdown_flags: Arc<shutdown::ShutdownFlags>,
     shutdown_tx: mpsc::Sender<shutdown::EvictionRequest>,
     executor: Arc<Executor>,
     images: Arc<Store>,
@@ -206,18 +206,18 @@ impl Agent {
 
         let (incoming_sender, incoming) = mpsc::channel(MESSAGE_QUEUE_CAPACITY);
         let (contact_sender, contact) = watch::channel(None);
-        let (order_sender, role_rx) = watch::channel(AssignedRole::None);
+        let (role_sender, role_rx) = watch::channel(AssignedRole::None);
         let (roots_sender, roots) = watch::channel(None);
         let (assignment_sender, assignment) = watch::channel(Arc::default());
         let (clear, clears) = mpsc::channel(1);
         let (shutdown_sender, shutdowns) = mpsc::channel(1);
-        let announcements = Arc::<shutdown::ShutdownFlags>::default();
-        let announced = announcements.clone();
+        let shutdown_flags = Arc::<shutdown::ShutdownFlags>::default();
+        let announced = shutdown_flags.clone();
         let stop_plan = shutdown::load_plan(&host_services.config.run_dir).await;
         let (done_sender, step_result_rx) = mpsc::channel(256);
-        let (found_sender, observation_rx) = mpsc::channel(256);
+        let (observation_sender, observation_rx) = mpsc::channel(256);
         let health_logs = HealthLogs::default();
-        let checkers = HealthCheckers::new(executor.clone(), found_sender.clone(), health_logs.clone());
+        let checkers = HealthCheckers::new(executor.clone(), observation_sender.clone(), health_logs.clone());
         let managers = Arc::new(Mutex::new(KnownManagers {
             addresses: identity.managers.clone(),
             ..KnownManagers::default()
@@ -291,11 +291,11 @@ impl Agent {
             tables: TableManager::new(node, my_addr, dir.join("table.pb"), outbox.clone(), gateway_sender),
             runner,
             outbox,
-            assigned_role: order_sender,
+            assigned_role: role_sender,
             running_steps: BTreeMap::new(),
             groups: BTreeMap::new(),
             step_result_tx: done_sender,
-            observation_tx: found_sender.clone(),
+            observation_tx: observation_sender.clone(),
             health_checkers: checkers,
             pending_clear: None,
             stop_plan,
@@ -303,7 +303,7 @@ impl Agent {
             shutdown: None,
             node,
             reconnect_signal: reconnect.clone(),
-            is_behind: false,
+            needs_full_assignment: false,
         };
         // Containers may have exited or started while no daemon was running to report it.
         for report in agent.worker.all_reports() {
@@ -312,7 +312,7 @@ impl Agent {
         agent.tables.apply_cached_table(&agent.runner.overlay).await;
         agent.adopt_groups();
         agent.restore_networks().await;
-        agent.watch_all();
+        agent.update_all_health_checks();
         agent.finish_evictions();
         let runner = agent.runner.clone();
         tracker.spawn(async move {
@@ -367,8 +367,9 @@ impl Agent {
         .await;
         let maintained = copies.clone().reconcile_loop(agent.runner.clone(), dialer, agent_outbox.clone());
         tracker.spawn(stop.clone().run_until_cancelled_owned(maintained));
-        tracker
-            .spawn(stop.clone().run_until_cancelled_owned(pid_limits::watch(executor.clone(), found_sender)));
+        tracker.spawn(
+            stop.clone().run_until_cancelled_owned(pid_limits::watch(executor.clone(), observation_sender)),
+        );
         tracker.spawn(usage::history::run_sampler(
             executor.clone(),
             history.clone(),
@@ -398,7 +399,7 @@ impl Agent {
             outbox: agent_outbox,
             node: node.to_string(),
             clear,
-            announcements,
+            shutdown_flags,
             shutdown_tx: shutdown_sender,
             executor,
             images,
@@ -574,9 +575,9 @@ impl Agent {
         self.session_cancel.cancel();
         let (sender, cleared) = oneshot::channel();
         self.clear.send(sender).await.context("the agent has stopped")?;
-        tokio::time::timeout(CLEAR_TIMEOUT, cleared)
+        tokio::time::timeout(LEAVE_CLEANUP_TIMEOUT, cleared)
             .await
-            .with_context(|| format!("containers did not exit within {} s", CLEAR_TIMEOUT.as_secs()))?
+            .with_context(|| format!("containers did not exit within {} s", LEAVE_CLEANUP_TIMEOUT.as_secs()))?
             .context("the agent has stopped")?;
         self.overlay.purge().await.context("cannot remove the overlay's networks")
     }
@@ -689,5 +690,5 @@ struct AgentLoop {
     node: NodeId,
     reconnect_signal: Arc<Notify>,
     /// The agent has lost the assignment, so diffs are ignored until the leader resends it in full.
-    is_behind: bool,
+    needs_full_assignment: bool,
 }

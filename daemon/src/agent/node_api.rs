@@ -120,7 +120,7 @@ impl pb::agent_server::Agent for NodeApi {
     }
 
     async fn ask(&self, request: Request<pb::TaskActionRequest>) -> Reply<pb::TaskActionResponse> {
-        let (namespace, query) = (image_namespace::of(&request), request.into_inner());
+        let (namespace, query) = (image_namespace::from_request(&request), request.into_inner());
         let id = container_id_for_task(&query.task)?;
         let kind = query.what();
         let mut response = pb::TaskActionResponse { task_id: query.task, ..Default::default() };
@@ -236,7 +236,7 @@ impl pb::agent_server::Agent for NodeApi {
     }
 
     async fn find_image(&self, request: Request<pb::FindImageRequest>) -> Reply<pb::FindImageResponse> {
-        let images = self.host.images.in_namespace(image_namespace::of(&request).as_deref());
+        let images = self.host.images.in_namespace(image_namespace::from_request(&request).as_deref());
         let name = request.into_inner().name;
         let found = crate::background::spawn_blocking(move || images.find_stored_image(&name)).await;
         let found = found.map_err(|_| Status::internal("the image store panicked"))?;
@@ -255,8 +255,9 @@ impl pb::agent_server::Agent for NodeApi {
             self.host.registries.clone(),
             std::sync::Arc::new(|| None),
         );
-        let copied =
-            replicator.copy_from_peers(image_namespace::of(&request), &request.get_ref().reference).await;
+        let copied = replicator
+            .copy_from_peers(image_namespace::from_request(&request), &request.get_ref().reference)
+            .await;
         copied.map_err(|error| Status::failed_precondition(error.to_string()))?;
         Ok(Response::new(pb::CopyImageResponse {}))
     }

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 use rswarm_containers::executor::{self, ContainerRequest, IoLimit, Limits, LogOptions, device_numbers};
-use rswarm_control::admission::{LOG_BYTES_MIN, LOG_FILES_MAX, log_bytes};
+use rswarm_control::admission::{LOG_BYTES_MIN, LOG_FILES_MAX, parse_log_size};
 use rswarm_control::assignment::AssignedTask;
 use rswarm_control::model::{
     ContainerSpec, DnsConfig, HOST_GATEWAY_ADDR, LogDriver, RuntimeOptions, Seccomp, Swap, TaskResources,
@@ -90,7 +90,7 @@ fn log_options(spec: &LogDriver) -> LogOptions {
     let defaults = LogOptions::default();
     LogOptions {
         file_bytes_max: option("max-size")
-            .and_then(|text| log_bytes(text))
+            .and_then(|text| parse_log_size(text))
             .unwrap_or(defaults.file_bytes_max)
             .max(LOG_BYTES_MIN),
         files_max: option("max-file")

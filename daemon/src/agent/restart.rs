@@ -15,13 +15,13 @@ impl AgentLoop {
         for report in self.worker.all_reports() {
             self.outbox.put(report.task, (&report).into());
         }
-        self.watch_all();
+        self.update_all_health_checks();
         self.evict_tasks();
         match self.pending_clear {
             Some(_) => self.apply_assignment(Assignment::default()),
             // Only a new session starts with a full assignment.
             None => {
-                self.is_behind = true;
+                self.needs_full_assignment = true;
                 self.reconnect_signal.notify_one();
             }
         }

@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 /// The longest that other outgoing messages can postpone a heartbeat, which is needed to get a response.
 const HEARTBEAT_DELAY_MAX: Duration = Duration::from_millis(500);
 /// The maximum number of unacknowledged heartbeats tracked: several seconds' worth.
-const UNCONFIRMED_MAX: usize = 64;
+const UNACKED_HEARTBEATS_MAX: usize = 64;
 /// The timeout for opening a session: initially, and after several managers have failed to respond.
 const CONNECT_TIMEOUT: std::ops::Range<Duration> = Duration::from_millis(500)..Duration::from_millis(2000);
 /// How long a failed manager is skipped if other managers exist. They might still report it as the leader during
@@ -130,7 +130,7 @@ impl Outbox {
     }
 
     /// Queues the names of the node's volumes.
-    pub fn volumes(&self, names: pb::VolumeNames) {
+    pub fn queue_volume_names(&self, names: pb::VolumeNames) {
         let mut reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
         if reports.volumes.as_ref().is_none_or(|(known, _)| *known != names) {
             reports.volumes = Some((names, false));
@@ -308,7 +308,7 @@ impl Session {
             self.record_attempt(&manager.node, &outcome);
             let was_stable = started_at.elapsed() > LEADER_TIMEOUT.start;
             match outcome {
-                Ok(SessionOutcome::Final) => return,
+                Ok(SessionOutcome::PermanentlyRejected) => return,
                 Ok(SessionOutcome::Outdated) => tokio::select! {
                     () = stop.cancelled() => return,
                     () = self.reconnect_signal.notified() => {}
@@ -404,21 +404,21 @@ impl Session {
         // The sequence numbers and times of heartbeats that no leader has confirmed yet.
         let mut unconfirmed: VecDeque<(u64, Timestamp)> = VecDeque::new();
         let (mut last, mut last_heartbeat) = (Instant::now(), Instant::now());
-        let mut is_excused = false;
+        let mut has_tolerated_stall = false;
         loop {
             // Handle incoming messages first, so that replies are batched.
             tokio::select! {
                 biased;
                 due = ticker.tick() => {
                     // If this node has stalled, the leader's messages may be waiting unread.
-                    let was_stalled = due.elapsed() > interval && !std::mem::replace(&mut is_excused, true);
+                    let was_stalled = due.elapsed() > interval && !std::mem::replace(&mut has_tolerated_stall, true);
                     if last.elapsed() > timing.leader_timeout() && !was_stalled {
-                        timing.record_gap(last.elapsed());
+                        timing.record_message_gap(last.elapsed());
                         bail!("no response from the leader for {} ms", last.elapsed().as_millis());
                     }
                     sequence += 1;
                     unconfirmed.push_back((sequence, Timestamp(boot_time_ms())));
-                    if unconfirmed.len() > UNCONFIRMED_MAX {
+                    if unconfirmed.len() > UNACKED_HEARTBEATS_MAX {
                         unconfirmed.pop_front();
                     }
                     last_heartbeat = Instant::now();
@@ -431,8 +431,8 @@ impl Session {
                     outgoing_tx.send(pb::FromNode { what: Some(hello) }).await.context("the leader closed the connection")?;
                 }
                 message = down.message() => {
-                    timing.record_gap(last.elapsed());
-                    (last, is_excused) = (Instant::now(), false);
+                    timing.record_message_gap(last.elapsed());
+                    (last, has_tolerated_stall) = (Instant::now(), false);
                     let Some(message) = message.context("connection lost")? else {
                         bail!("the leader closed the connection");
                     };
@@ -450,7 +450,7 @@ impl Session {
                             let sent = unconfirmed.iter().take_while(|(number, _)| *number <= reply.confirmed);
                             if let Some((_, sent_at)) = sent.last().copied() {
                                 unconfirmed.retain(|(number, _)| *number > reply.confirmed);
-                                self.message_tx.send(SessionMessage::Confirmed(sent_at)).await.context("the agent has stopped")?;
+                                self.message_tx.send(SessionMessage::HeartbeatAcked(sent_at)).await.context("the agent has stopped")?;
                             }
                         }
                         Some(what) => {
@@ -458,7 +458,7 @@ impl Session {
                             if !matches!(what, Down::Managers(_)) {
                                 self.last_leader_contact.send_replace(Some(last));
                             }
-                            self.take(what).await?;
+                            self.handle_manager_message(what).await?;
                         }
                         None => {}
                     }
@@ -488,7 +488,7 @@ impl Session {
         })
     }
 
-    async fn take(&self, message: Down) -> Result<()> {
+    async fn handle_manager_message(&self, message: Down) -> Result<()> {
         let incoming = match message {
             Down::Assignment(assignment) => SessionMessage::Assignment(assignment),
             Down::Difference(difference) => SessionMessage::Difference(difference),
@@ -543,7 +543,7 @@ impl Session {
             Reason::Superseded => Ok(SessionOutcome::Superseded(rejection.message)),
             Reason::Removed => {
                 self.report_fatal_rejection(true, rejection.message).await;
-                Ok(SessionOutcome::Final)
+                Ok(SessionOutcome::PermanentlyRejected)
             }
         }
     }
@@ -586,7 +586,7 @@ enum SessionOutcome {
     Superseded(String),
     /// The cluster rejects this node in its current role.
     Outdated,
-    Final,
+    PermanentlyRejected,
 }
 
 fn heartbeat_timer(period: Duration, first: Instant) -> tokio::time::Interval {

@@ -40,7 +40,7 @@ impl SessionTiming {
     }
 
     /// Records that the leader has sent nothing for this long.
-    pub(super) fn record_gap(&mut self, gap: Duration) {
+    pub(super) fn record_message_gap(&mut self, gap: Duration) {
         self.longest_gap = self.longest_gap.max(gap.min(SLOW_LEADER_TIMEOUT_MAX));
     }
 
@@ -98,7 +98,7 @@ mod tests {
             let (mut timing, interval) = (SessionTiming::default(), Duration::from_millis(interval_ms));
             timing.record_reply(interval);
             assert_eq!(timing.jitter(u8::MAX).as_millis(), jitter_ms);
-            timing.record_gap(Duration::from_secs(2));
+            timing.record_message_gap(Duration::from_secs(2));
             assert_eq!(timing.leader_timeout().as_millis(), slow_ms);
             for _ in 0..10 {
                 timing.record_reply(interval);

@@ -49,7 +49,7 @@ impl Agent {
     /// Announces the shutdown to the leader and stops all tasks. Every wait is bounded, so containers may be left for
     /// [`stop_containers`].
     pub async fn shut_down(&self) {
-        let has_leader = self.announce(&self.announcements.shutdown, LEADER_TIMEOUT).await;
+        let has_leader = self.announce(&self.shutdown_flags.shutdown, LEADER_TIMEOUT).await;
         if !has_leader {
             tracing::warn!("no response from a leader: stopping tasks without draining their connections");
         }
@@ -75,7 +75,7 @@ impl Agent {
 
     /// Tells the leader that the daemon is restarting, so that the leader waits longer before rescheduling its tasks.
     pub async fn announce_restart(&self) {
-        self.announce(&self.announcements.is_restarting, RESTART_ANNOUNCEMENT_TIMEOUT).await;
+        self.announce(&self.shutdown_flags.is_restarting, RESTART_ANNOUNCEMENT_TIMEOUT).await;
     }
 
     /// Opens a session with an announcement. Returns whether a leader has accepted it within `limit`.

@@ -22,7 +22,7 @@ pub const WINDOW_BYTES: usize = 256 * 1024;
 #[derive(Clone, Copy)]
 pub enum InputTarget {
     /// The container's main process.
-    First,
+    MainProcess,
     /// An exec process, by its PID.
     Exec(i32),
 }
@@ -62,7 +62,7 @@ pub async fn forward_input(
                 }
                 Some(Input::Signal(signal)) => {
                     let sent = match target {
-                        InputTarget::First => executor.kill(&id, signal).await,
+                        InputTarget::MainProcess => executor.kill(&id, signal).await,
                         InputTarget::Exec(pid) => executor.signal(&id, pid, signal).await,
                     };
                     if let Err(error) = sent {
@@ -96,7 +96,7 @@ async fn write(
     while let Some(chunk) = chunks.recv().await {
         let InputChunk::Data(bytes, credit) = chunk else {
             let was_open = stdin.take().is_some();
-            if let (InputTarget::First, true) = (target, was_open)
+            if let (InputTarget::MainProcess, true) = (target, was_open)
                 && let Err(error) = executor.close_stdin(id).await
             {
                 tracing::debug!(%error, "cannot close the container's stdin");

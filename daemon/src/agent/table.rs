@@ -119,9 +119,10 @@ pub fn to_overlay_table(
                 backends: service.backends.iter().map(|backend| backend.address).collect(),
                 draining: service.draining.clone(),
                 groups: match has_allow_lists {
-                    true => {
-                        Allow::groups_of(&service.name).into_iter().chain(service.run_of.clone()).collect()
-                    }
+                    true => Allow::patterns_matching(&service.name)
+                        .into_iter()
+                        .chain(service.run_of.clone())
+                        .collect(),
                     false => Vec::new(),
                 },
                 split: to_overlay_split(service.split, &service.backends),
@@ -235,7 +236,7 @@ fn to_overlay_ports(endpoint: &NamedEndpoint) -> overlay::PortMap {
 
 /// Which clients may connect to a service's tasks. A route's port counts as published: gateways are always allowed.
 fn access_policy(isolated: bool, allow: &[Allow], route_ports: &BTreeSet<u16>) -> overlay::Access {
-    if !policy::is_closed(isolated, allow) {
+    if !policy::denies_by_default(isolated, allow) {
         return overlay::Access::Open;
     }
     let entry = |allow: &Allow| overlay::AllowRule {

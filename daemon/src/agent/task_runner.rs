@@ -149,7 +149,7 @@ impl TaskRunner {
         labels.extend(servers.map(|(order, server)| (format!("{DNS_LABEL}{order:03}"), server.to_string())));
         labels.extend(task_sockets::labels(spec));
         let files = self.build_memory_files(task, payloads)?;
-        let mut request = self.request(&id, task, spec, &config, lower)?;
+        let mut request = self.build_container_request(&id, task, spec, &config, lower)?;
         request.sandbox = assigned_task.spec.is_group().then(|| sandbox.clone());
         let resolv_conf = tokio::fs::read_to_string("/etc/resolv.conf").await.unwrap_or_default();
         super::profile::apply(&spec.options, self.address, &resolv_conf, &mut request);
@@ -175,7 +175,7 @@ impl TaskRunner {
         request.netns = joined.as_ref().map(|joined| joined.netns.clone());
         request.labels = labels;
         request.memory_files = files;
-        let held = self.volumes(task, spec, &config, &mut request, progress).await?;
+        let held = self.prepare_volumes(task, spec, &config, &mut request, progress).await?;
         let served = async {
             match joined {
                 Some(joined) => joined.wait_for_dns().await,
@@ -375,7 +375,7 @@ impl TaskRunner {
             .await?)
     }
 
-    fn request(
+    fn build_container_request(
         &self,
         id: &str,
         task: &AssignedTask,
@@ -396,7 +396,7 @@ impl TaskRunner {
             None => String::new(),
         };
         request.addresses = task.addresses.iter().map(|(_, address)| IpAddr::V4(*address)).collect();
-        let retained = spec.mounts.iter().filter(|mount| !task_sockets::is_replaced(spec, mount));
+        let retained = spec.mounts.iter().filter(|mount| !task_sockets::is_replaced_by_socket(spec, mount));
         request.mounts = retained.filter_map(|spec| mount(spec, &placeholders)).collect();
         request.api_socket_paths = task_sockets::socket_paths(spec);
         request.propagation = spec.mounts.iter().filter_map(bind_propagation).collect();
@@ -435,7 +435,7 @@ impl TaskRunner {
 
     /// Creates the volumes for the task and its image, and adds their mounts to the request. The returned guard keeps
     /// the volumes from being removed until the container uses them.
-    async fn volumes(
+    async fn prepare_volumes(
         &self,
         task: &AssignedTask,
         spec: &ContainerSpec,
@@ -703,13 +703,13 @@ mod tests {
     /// The worker removes every task that it was not assigned, and the builder every step that it finds at startup.
     #[test]
     fn build_steps_and_tasks_never_claim_each_others_containers_or_leases() {
-        use rswarm_builder::is_step;
+        use rswarm_builder::is_builder_owned;
         for step in (0..32).map(|length| format!("build-{}", "0".repeat(length))) {
-            assert!(is_step(&step) && parse_task_id(&step).is_none(), "{step}");
-            assert!(!is_step(&image_lease_holder(&step)));
+            assert!(is_builder_owned(&step) && parse_task_id(&step).is_none(), "{step}");
+            assert!(!is_builder_owned(&image_lease_holder(&step)));
         }
         for task in [0, u64::MAX].map(|number| container_id(TaskId(number))) {
-            assert!(!is_step(&task) && !is_step(&image_lease_holder(&task)));
+            assert!(!is_builder_owned(&task) && !is_builder_owned(&image_lease_holder(&task)));
         }
     }
 

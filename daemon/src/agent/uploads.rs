@@ -89,7 +89,7 @@ impl TaskRunner {
         // The merge continues if the task is removed, and the volume must not move meanwhile.
         let (pin, name, upload) = (volumes.pin_volume(volume), volume.to_owned(), upload.clone());
         let merged = spawn_blocking(move || {
-            let _hold = pin;
+            let _pin = pin;
             volumes.merge(&name, &store, &upload, crate::clock::now().0)
         });
         Ok(merged.await.context("the volume store panicked")??)

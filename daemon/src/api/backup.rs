@@ -194,7 +194,7 @@ impl Local {
         let listener = listen::bind(listen_addr).await?;
 
         let (header, backup) = backup.await?;
-        let missing = cluster_backup::missing(&host_services, &backup).await?;
+        let missing = cluster_backup::describe_missing(&host_services, &backup).await?;
         let bootstrap_node = BootstrapNode {
             hostname: crate::machine::hostname(),
             addr: advertise.to_string(),
@@ -206,17 +206,17 @@ impl Local {
             .await,
         };
         let tail = u32::from_le_bytes(random_bytes());
-        let of_backup = ClusterEpoch(backup.cluster().map_or(1, |cluster| cluster.epoch));
-        let epoch = of_backup.restored(clock::now().0 / 1000, tail);
+        let backup_epoch = ClusterEpoch(backup.cluster().map_or(1, |cluster| cluster.epoch));
+        let epoch = backup_epoch.restored(clock::now().0 / 1000, tail);
         let RestoredCluster { state, node, member_id } =
             restore(&backup, &bootstrap_node, epoch.0, clock::now())?;
         let nodes = backup.nodes().map(|node| node.hostname.clone()).collect();
         let services = u32::try_from(state.services().count()).unwrap_or(u32::MAX);
         let cluster = state.cluster().context("the backup contains no cluster")?.clone();
-        let (key_pem, csr) = ca::request()?;
+        let (key_pem, csr) = ca::generate_key_and_csr()?;
         let (node, cluster_id) = (node.to_string(), cluster.id.to_string());
         let (cert_pem, cross_pem) = super::join::sign(&cluster, &node, &csr)?;
-        let (_, manager_token) = local::root_tokens(&cluster.ca_cert_pem, &cluster.tokens)?;
+        let (_, manager_token) = local::format_join_tokens(&cluster.ca_cert_pem, &cluster.tokens)?;
         let identity = Identity {
             format: Identity::FORMAT,
             node: node.clone(),
@@ -273,7 +273,7 @@ impl Local {
         };
         let member = startup.await.inspect_err(|_: &anyhow::Error| local::clean_up_membership(&state_dir))?;
         self.daemon.set_membership(Membership::Active(member.clone()));
-        local::session(&member).await.with_context(|| {
+        local::wait_for_leader_session(&member).await.with_context(|| {
             format!("the cluster was restored, but did not respond within {} s", READY_TIMEOUT.as_secs())
         })?;
         Ok(pb::RestoreResponse {

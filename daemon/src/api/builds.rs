@@ -81,7 +81,8 @@ impl Builds for BuildService {
                 ));
             }
         }
-        let copied = replicate::to_second_manager(&member, images.namespace(), request.into_inner()).await;
+        let copied =
+            replicate::copy_to_second_manager(&member, images.namespace(), request.into_inner()).await;
         copied.map_err(|error| Status::failed_precondition(format!("{error:#}")))?;
         Ok(Response::new(pb::CopyImageResponse {}))
     }

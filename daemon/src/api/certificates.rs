@@ -17,10 +17,10 @@ impl Control {
     ) -> Result<pb::RenewCertificatesResponse, Status> {
         let (request_id, state) = (request_id(&request)?, self.read_linearizable().await?);
         let host = Some(request.get_ref().host.as_str()).filter(|host| !host.is_empty());
-        let to_renew =
-            certificates::to_renew(&state, &covered_names(&state), host, clock::now()).map_err(rejected)?;
+        let hosts_to_renew = certificates::hosts_to_renew(&state, &covered_names(&state), host, clock::now())
+            .map_err(rejected)?;
         let mut response = pb::RenewCertificatesResponse::default();
-        for host in to_renew {
+        for host in hosts_to_renew {
             match certificates::request_renewal(
                 &state,
                 &host,

@@ -7,7 +7,7 @@ use crate::rpc::dial::Purpose;
 use pb::change_volume_request::{Action, Adopt, Move};
 use pb::list_cluster_volumes_response::{Copy, Listed};
 use rswarm_control::access::Action::WriteVolume;
-use rswarm_control::admission::{self, VolumeAction, find_node, has_level};
+use rswarm_control::admission::{self, VolumeAction, find_node, require_feature_level};
 use rswarm_control::model::CopyLocation;
 use rswarm_control::state::State;
 use rswarm_control::{host_access, level, volumes};
@@ -17,7 +17,7 @@ use std::time::Duration;
 use tonic::{Request, Status};
 
 pub(super) fn list(state: &State) -> Result<pb::ListClusterVolumesResponse, Status> {
-    has_level(state, level::VOLUME_OBJECTS).map_err(rejected)?;
+    require_feature_level(state, level::VOLUME_OBJECTS).map_err(rejected)?;
     let volumes = volumes::list_volumes(state).into_iter().map(|listing| {
         let copies = listing.copies.iter().map(|(node, copy)| Copy {
             node: node.to_string(),
@@ -57,13 +57,13 @@ impl Control {
         })
     }
 
-    pub(super) async fn act_on_volume(
+    pub(super) async fn handle_change_volume(
         &self,
         request: Request<pb::ChangeVolumeRequest>,
     ) -> Result<pb::ChangeVolumeResponse, Status> {
         let request_id = request_id(&request)?;
         let pb::ChangeVolumeRequest { name, action } = request.into_inner();
-        self.require_on(WriteVolume, &name)?;
+        self.authorize_object(WriteVolume, &name)?;
         let action = match action.ok_or_else(|| Status::invalid_argument("action: is missing"))? {
             Action::Move(Move { to, downtime_max_ns }) => VolumeAction::Move {
                 to: Some(to).filter(|to| !to.is_empty()),
@@ -87,8 +87,8 @@ impl Control {
         request: pb::ExportVolumeRequest,
     ) -> Result<Stream<pb::ExportVolumeChunk>, Status> {
         let state = self.read_linearizable().await?;
-        has_level(&state, level::VOLUME_OBJECTS).map_err(rejected)?;
-        self.require_on(WriteVolume, &request.name)?;
+        require_feature_level(&state, level::VOLUME_OBJECTS).map_err(rejected)?;
+        self.authorize_object(WriteVolume, &request.name)?;
         host_access::check_volume_use(&*self.unrestricted_state()?, self.caller(), &request.name)
             .map_err(rejected)?;
         let node = match request.node.as_str() {

@@ -130,7 +130,7 @@ impl pb::containers_server::Containers for ContainersService {
             loop {
                 events.retain_mut(|event| call.filter_event(event));
                 if let Ok(member) = daemon.member() {
-                    events.iter_mut().for_each(|event| containers::describe_event(member.agent(), event));
+                    events.iter_mut().for_each(|event| containers::add_task_details(member.agent(), event));
                 }
                 let is_due = std::mem::take(&mut is_first) || !events.is_empty();
                 if is_due && sender.send(Ok(pb::EventBatch { events, forgotten: 0 })).await.is_err() {

@@ -1,6 +1,6 @@
 //! Handles requests about secrets, configs and registry credentials.
 
-use super::control::{Control, is_repeated, rejected, request_id};
+use super::control::{Control, is_already_applied, rejected, request_id};
 use rswarm_control::admission::{ContentSpec, Request as AdmissionRequest, RequestResult, find_content};
 use rswarm_control::model::{Content, ContentKind, RedactedBytes};
 use rswarm_control::state::State;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use tonic::{Request, Status};
 
 impl Control {
-    pub(super) async fn add_bytes(
+    pub(super) async fn handle_add_payload(
         &self,
         request: Request<pb::AddPayloadRequest>,
     ) -> Result<pb::AddPayloadResponse, Status> {
@@ -23,7 +23,7 @@ impl Control {
         Ok(pb::AddPayloadResponse { payload: id.to_string() })
     }
 
-    pub(super) async fn new_content(
+    pub(super) async fn handle_create_content(
         &self,
         request: Request<pb::CreateContentRequest>,
     ) -> Result<pb::CreateContentResponse, Status> {
@@ -37,14 +37,14 @@ impl Control {
         Ok(pb::CreateContentResponse { id: id.to_string() })
     }
 
-    pub(super) async fn change_content(
+    pub(super) async fn handle_update_content(
         &self,
         request: Request<pb::UpdateContentRequest>,
     ) -> Result<pb::UpdateContentResponse, Status> {
         let request_id = request_id(&request)?;
         let mut request = request.into_inner();
         let before = self.read_linearizable().await?;
-        let (repeated, has_bytes) = (is_repeated(&before, request_id), !request.payload.is_empty());
+        let (repeated, has_bytes) = (is_already_applied(&before, request_id), !request.payload.is_empty());
         let content = find_content(&before, kind(request.kind())?, &request.content).map_err(rejected)?.id;
         request.content = content.to_string();
         let author = std::mem::take(&mut request.author);
@@ -59,14 +59,14 @@ impl Control {
         Ok(pb::UpdateContentResponse { changed: true, services, ..response })
     }
 
-    pub(super) async fn drop_content(
+    pub(super) async fn handle_remove_content(
         &self,
         request: Request<pb::RemoveContentRequest>,
     ) -> Result<pb::RemoveContentResponse, Status> {
         let request_id = request_id(&request)?;
         let request = request.into_inner();
         let (kind, state) = (kind(request.kind())?, self.read_linearizable().await?);
-        if is_repeated(&state, request_id) {
+        if is_already_applied(&state, request_id) {
             return Ok(pb::RemoveContentResponse { id: request.content.clone(), name: request.content });
         }
         let content = find_content(&state, kind, &request.content).map_err(rejected)?;

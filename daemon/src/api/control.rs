@@ -9,7 +9,7 @@ mod services;
 
 use super::certificates;
 use super::contents;
-use super::local::root_tokens;
+use super::local::format_join_tokens;
 use super::logs::{self, LogSelection, LogTarget};
 use super::set;
 use super::watch;
@@ -69,16 +69,17 @@ impl Control {
 
     /// Creates a service that looks up this machine's current member, if any, on each call. It acts as a cluster admin.
     pub fn new(member: Arc<dyn Fn() -> Option<Arc<Member>> + Send + Sync>) -> Self {
-        let (of_manager, of_dialer, of_host) = (member.clone(), member.clone(), member.clone());
-        let of_agent = member.clone();
+        let (member_for_manager, member_for_dialer, member_for_host) =
+            (member.clone(), member.clone(), member.clone());
+        let member_for_agent = member.clone();
         Self {
             caller: Arc::new(Caller::root()),
             member: member.clone(),
-            manager: Arc::new(move || of_manager()?.manager()),
-            dialer: Arc::new(move || Some(of_dialer()?.dialer().clone())),
-            host_services: Arc::new(move || Some(of_host()?.host_services().clone())),
+            manager: Arc::new(move || member_for_manager()?.manager()),
+            dialer: Arc::new(move || Some(member_for_dialer()?.dialer().clone())),
+            host_services: Arc::new(move || Some(member_for_host()?.host_services().clone())),
             is_replicating: Arc::new(move |node| {
-                of_agent().is_none_or(|member| member.agent().lagging_since(node).is_none())
+                member_for_agent().is_none_or(|member| member.agent().lagging_since(node).is_none())
             }),
             local_node_id: Arc::new(move || {
                 member().map(|member| member.node.to_string()).unwrap_or_default()
@@ -153,11 +154,11 @@ impl Control {
     ) -> Result<(RequestResult, Arc<State>, RequestCommit), Status> {
         let (cluster, state) = (self.cluster()?, self.unrestricted_state()?);
         let applied_at = request_id
-            .filter(|_| is_repeated(&state, request_id))
+            .filter(|_| is_already_applied(&state, request_id))
             .and_then(|id| state.request_applied_at(id));
         if applied_at.is_none() {
             admission::authorize(&state, &self.caller, &operation).map_err(rejected)?;
-            self.check_sources(&mut operation).await?;
+            self.check_images_and_uploads(&mut operation).await?;
             self.check_uploads(&state, &operation).await?;
         }
         let (response, index) = cluster.admit_once(request_id, &operation).await?;
@@ -177,7 +178,7 @@ impl Control {
             let now = clock::cluster_time_after(state.cluster_time());
             admission::admit_as(state, &self.caller, None, operation, now).map_err(rejected)?;
         }
-        super::upload_checks::check(&member, state, operation).await
+        super::upload_checks::replicate_and_check(&member, state, operation).await
     }
 }
 
@@ -190,7 +191,7 @@ pub(super) fn request_id<T>(request: &Request<T>) -> Result<Option<RequestId>, S
 }
 
 /// Whether the request was already applied. If so, its objects might have changed or been removed since.
-pub(super) fn is_repeated(state: &State, request_id: Option<RequestId>) -> bool {
+pub(super) fn is_already_applied(state: &State, request_id: Option<RequestId>) -> bool {
     request_id.is_some_and(|id| state.stored_response(id).is_some())
 }
 
@@ -280,7 +281,7 @@ fn parse_role(value: pb::Role) -> Result<Role, Status> {
 
 fn join_tokens(state: &State) -> Result<pb::GetJoinTokensResponse, Status> {
     let cluster = state.cluster().ok_or_else(|| Status::unavailable("the cluster is not initialized"))?;
-    let tokens = root_tokens(&cluster.ca_cert_pem, &cluster.tokens);
+    let tokens = format_join_tokens(&cluster.ca_cert_pem, &cluster.tokens);
     let (worker, manager) = tokens.map_err(|error| Status::internal(format!("{error:#}")))?;
     Ok(pb::GetJoinTokensResponse { worker, manager })
 }
@@ -340,7 +341,7 @@ impl pb::control_server::Control for Control {
 
     async fn rotate_root(&self, request: Request<pb::RotateRootRequest>) -> Reply<pb::RotateRootResponse> {
         let request_id = request_id(&request)?;
-        let next = rotation::next(&*self.read_linearizable().await?)?;
+        let next = rotation::generate_next_root(&*self.read_linearizable().await?)?;
         let (_, state) = self.admit(request_id, AdmissionRequest::RotateRoot(next)).await?;
         let digest = rotation::current_progress(&state)?.digest;
         Ok(Response::new(pb::RotateRootResponse { digest }))
@@ -379,7 +380,7 @@ impl pb::control_server::Control for Control {
             let now = settings.rebalance_since.unwrap_or(clock::cluster_time_after(state.cluster_time()));
             settings.rebalance_since = on.then_some(now);
         }
-        routes::apply(&mut settings, &request)?;
+        routes::apply_http_settings(&mut settings, &request)?;
         let settings = pools::apply(settings, request.address_pools.as_ref())?;
         let (_, state) = self
             .admit(
@@ -440,7 +441,7 @@ impl pb::control_server::Control for Control {
         let request_id = request_id(&request)?;
         let update = parse_node_update(request.into_inner())?;
         let state = self.read_linearizable().await?;
-        let repeated = is_repeated(&state, request_id);
+        let repeated = is_already_applied(&state, request_id);
         let before = find_node(&state, &update.node).map_err(rejected)?;
         let update = NodeUpdate { node: before.id.to_string(), ..update };
         let role = update.role;
@@ -459,7 +460,7 @@ impl pb::control_server::Control for Control {
         let request_id = request_id(&request)?;
         let pb::RemoveNodeRequest { node, force, keep_volumes } = request.into_inner();
         let state = self.read_linearizable().await?;
-        if is_repeated(&state, request_id) {
+        if is_already_applied(&state, request_id) {
             return Ok(Response::new(pb::RemoveNodeResponse { id: node, warnings: Vec::new() }));
         }
         let id = find_node(&state, &node).map_err(rejected)?.id;
@@ -570,7 +571,7 @@ impl pb::control_server::Control for Control {
     ) -> Reply<pb::RemoveNetworkResponse> {
         let request_id = request_id(&request)?;
         let (network, state) = (request.into_inner().network, self.read_linearizable().await?);
-        if is_repeated(&state, request_id) {
+        if is_already_applied(&state, request_id) {
             return Ok(Response::new(pb::RemoveNetworkResponse { id: network.clone(), name: network }));
         }
         let network = find_network(&state, &network).map_err(rejected)?;
@@ -597,28 +598,28 @@ impl pb::control_server::Control for Control {
     }
 
     async fn add_payload(&self, request: Request<pb::AddPayloadRequest>) -> Reply<pb::AddPayloadResponse> {
-        self.add_bytes(request).await.map(Response::new)
+        self.handle_add_payload(request).await.map(Response::new)
     }
 
     async fn create_content(
         &self,
         request: Request<pb::CreateContentRequest>,
     ) -> Reply<pb::CreateContentResponse> {
-        self.new_content(request).await.map(Response::new)
+        self.handle_create_content(request).await.map(Response::new)
     }
 
     async fn update_content(
         &self,
         request: Request<pb::UpdateContentRequest>,
     ) -> Reply<pb::UpdateContentResponse> {
-        self.change_content(request).await.map(Response::new)
+        self.handle_update_content(request).await.map(Response::new)
     }
 
     async fn remove_content(
         &self,
         request: Request<pb::RemoveContentRequest>,
     ) -> Reply<pb::RemoveContentResponse> {
-        self.drop_content(request).await.map(Response::new)
+        self.handle_remove_content(request).await.map(Response::new)
     }
 
     async fn list_contents(
@@ -632,7 +633,7 @@ impl pb::control_server::Control for Control {
     }
 
     async fn apply_set(&self, request: Request<pb::DeclaredSet>) -> Reply<pb::ApplySetResponse> {
-        self.apply_declared(request).await.map(Response::new)
+        self.apply_declared_set(request).await.map(Response::new)
     }
 
     async fn list_sets(&self, request: Request<pb::ListSetsRequest>) -> Reply<pb::ListSetsResponse> {
@@ -645,14 +646,14 @@ impl pb::control_server::Control for Control {
     }
 
     async fn remove_set(&self, request: Request<pb::RemoveSetRequest>) -> Reply<pb::ApplySetResponse> {
-        self.remove_declared(request).await.map(Response::new)
+        self.remove_declared_set(request).await.map(Response::new)
     }
 
     async fn remove_set_volumes(
         &self,
         request: Request<pb::RemoveSetVolumesRequest>,
     ) -> Reply<pb::RemoveSetVolumesResponse> {
-        self.drop_volumes(request.into_inner()).await.map(Response::new)
+        self.remove_stack_volumes(request.into_inner()).await.map(Response::new)
     }
 
     type WatchServiceStream = Stream<pb::ServiceProgress>;
@@ -707,7 +708,7 @@ impl pb::control_server::Control for Control {
 
     async fn search_logs(&self, request: Request<pb::SearchLogsRequest>) -> Reply<Self::SearchLogsStream> {
         let (state, request) = (self.read_linearizable().await?, request.into_inner());
-        let authorize = |service: &str| self.require_on(Action::ReadLogs, service);
+        let authorize = |service: &str| self.authorize_object(Action::ReadLogs, service);
         let selection = logs::selection::Selection::resolve(&state, &request, authorize)?;
         let view = self.cluster()?.unrestricted().view().clone();
         logs::search::start(view, selection, request, self.dialer()?).await
@@ -722,7 +723,7 @@ impl pb::control_server::Control for Control {
         let (target_name, container) = rswarm_control::model::split_container_name(&request.of);
         let target = match find_service(&state, target_name) {
             Ok(service) => {
-                self.require_on(Action::ReadLogs, &service.spec.name)?;
+                self.authorize_object(Action::ReadLogs, &service.spec.name)?;
                 if state.tasks_of(service.id).all(|task| task.spec.find_container(container).is_err()) {
                     service.spec.task.find_container(container).map_err(Status::not_found)?;
                 }
@@ -731,8 +732,8 @@ impl pb::control_server::Control for Control {
             Err(Rejection::NotFound(_)) => {
                 let task = find_running_task(&state, target_name)
                     .map_err(|_| rejected(no_such_service_or_task(&state, target_name)))?;
-                self.require_on(Action::ReadLogs, &task.service_name)?;
-                logs::check(&task, worker)?;
+                self.authorize_object(Action::ReadLogs, &task.service_name)?;
+                logs::check_worker_access(&task, worker)?;
                 task.spec.find_container(container).map_err(Status::not_found)?;
                 LogTarget::Task(task.id)
             }
@@ -781,7 +782,7 @@ impl pb::control_server::Control for Control {
         &self,
         request: Request<pb::ChangeVolumeRequest>,
     ) -> Reply<pb::ChangeVolumeResponse> {
-        self.act_on_volume(request).await.map(Response::new)
+        self.handle_change_volume(request).await.map(Response::new)
     }
 
     type ExportVolumeStream = Stream<pb::ExportVolumeChunk>;

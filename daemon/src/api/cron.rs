@@ -1,6 +1,6 @@
 //! Handles requests about cron jobs.
 
-use super::control::{Control, is_repeated, parse_spec, rejected, request_id};
+use super::control::{Control, is_already_applied, parse_spec, rejected, request_id};
 use crate::rpc::Reply;
 use rswarm_control::access::Action;
 use rswarm_control::admission::{CronAction, Request as AdmissionRequest, find_cron_job};
@@ -89,9 +89,9 @@ impl Control {
         let spec =
             CronSpec::try_from(spec).map_err(|error| Status::invalid_argument(format!("spec.{error}")))?;
         let mut job = Box::new(parse_spec(job)?);
-        self.require_on(Action::WriteCronJob, &job.name)?;
+        self.authorize_object(Action::WriteCronJob, &job.name)?;
         let (name, state) = (job.name.clone(), self.read_linearizable().await?);
-        if is_repeated(&state, request_id) {
+        if is_already_applied(&state, request_id) {
             return put_response(&state, &name, Vec::new());
         }
         let before = is_update.then(|| find_cron_job(&state, &name)).transpose().map_err(rejected)?;
@@ -115,7 +115,7 @@ impl Control {
         action: CronAction,
     ) -> Result<(Arc<State>, WallTime), Status> {
         // The response is read from the caller's view. Admission checks the action itself.
-        self.require_on(Action::ReadObjects, name)?;
+        self.authorize_object(Action::ReadObjects, name)?;
         let now = self.manager()?.wall_time().await?;
         let (_, state) = self
             .admit(request_id, AdmissionRequest::ChangeCronJob { name: name.to_owned(), action, now })

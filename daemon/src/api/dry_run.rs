@@ -28,7 +28,7 @@ impl Control {
         request: pb::PlannedRequest,
     ) -> Result<pb::Rehearsal, Status> {
         let mut request = request;
-        let mut warnings = self.resolve(origin_node, &mut request).await?;
+        let mut warnings = self.resolve_names(origin_node, &mut request).await?;
         let decision_inputs = self.decision_inputs().await?;
         let (index, at_ms) = (decision_inputs.state.applied_index(), decision_inputs.now.0);
         let cluster =
@@ -111,7 +111,7 @@ impl Control {
             }
             RequestResult::Done => match set {
                 Some(set) => {
-                    self.follow_stack_change(&before, &set.owner).await?;
+                    self.propagate_stack_change(&before, &set.owner).await?;
                     response.set = Some(set::apply_set_response(&before, &state, commit, &set));
                     response.name = set.owner;
                 }
@@ -128,7 +128,7 @@ impl Control {
 
     /// Resolves the names in a request to image digests and object IDs, so that a plan keeps its meaning when it is
     /// applied later.
-    async fn resolve(
+    async fn resolve_names(
         &self,
         origin_node: &str,
         request: &mut pb::PlannedRequest,
@@ -137,7 +137,7 @@ impl Control {
         match &mut request.what {
             Some(What::CreateService(create)) => {
                 let mut spec = control::parse_spec(create.spec.take())?;
-                self.require_on(Action::WriteService, &spec.name)?;
+                self.authorize_object(Action::WriteService, &spec.name)?;
                 let mut warnings = self.pin_digests(origin_node, &mut spec, None).await?.warnings;
                 warnings.extend(volumes::missing_data_warnings(&state, &spec, None));
                 create.spec = Some((&spec).into());
@@ -169,7 +169,7 @@ impl Control {
                 Ok(Vec::new())
             }
             Some(What::ApplySet(wire)) => {
-                let mut set = self.read_own_set(wire.clone())?;
+                let mut set = self.parse_and_authorize_set(wire.clone())?;
                 if !wire.supports_schedules {
                     rswarm_control::admission::check_older_client(&state, &set).map_err(rejected)?;
                 }
@@ -250,7 +250,7 @@ impl Control {
                 let (author, abandons) = (std::mem::take(&mut set.author), set.abandon_data);
                 Ok(with_author(
                     author,
-                    AdmissionRequest::ApplySet(set::read(set)?).with_abandon_data(abandons),
+                    AdmissionRequest::ApplySet(set::parse_declared_set(set)?).with_abandon_data(abandons),
                 ))
             }
             Some(What::RollbackSet(pb::RollbackSetRequest { owner, to, author, abandon_data })) => {

@@ -6,7 +6,9 @@ use super::upload_checks;
 use rswarm_containers::image::{Reference, is_builtin};
 use rswarm_control::access::Action;
 use rswarm_control::admission::Request;
-use rswarm_control::image_access::{find_privileged, has_same_image, mark_private_images, submitted_specs};
+use rswarm_control::image_access::{
+    find_privileged_private_image_users, has_same_image, mark_private_images, submitted_specs,
+};
 use rswarm_control::images::retained_images;
 use rswarm_control::model::{ContainerSpec, DEFAULT_NAMESPACE, namespace_of};
 use rswarm_control::state::State;
@@ -18,7 +20,7 @@ use tonic::Status;
 impl Control {
     /// Decides whether a request's specs use private images, and checks that the caller has their images and uploads.
     /// This also covers saved plans and stacks whose names are not resolved.
-    pub(super) async fn check_sources(&self, operation: &mut Request) -> Result<(), Status> {
+    pub(super) async fn check_images_and_uploads(&self, operation: &mut Request) -> Result<(), Status> {
         let (state, caller) = (self.cluster()?.unrestricted().state(), self.caller());
         let mut images = BTreeSet::new();
         for (spec, before) in submitted_specs(&state, operation) {
@@ -48,7 +50,7 @@ impl Control {
         for (namespace, image) in images {
             let name = image.familiar_string();
             namespaces::check_image(&state, &namespace, &name).map_err(rejected)?;
-            self.confirm_image(&namespace, &image).await.map_err(|why| {
+            self.check_image_available(&namespace, &image).await.map_err(|why| {
                 Status::failed_precondition(format!(
                     "namespace {namespace} has no image {name}: {why}\nhelp: build or load it on a manager, or store \
                      the registry's credentials with `rswarm login`"
@@ -62,7 +64,7 @@ impl Control {
     /// Rejects a tag that was resolved to a private image before its service turned out to be privileged.
     async fn check_privileged_services(&self, state: &State, operation: &mut Request) -> Result<(), Status> {
         let now = crate::clock::cluster_time_after(state.cluster_time());
-        let privileged = find_privileged(state, self.caller(), operation, now);
+        let privileged = find_privileged_private_image_users(state, self.caller(), operation, now);
         let mut specs = submitted_specs(state, operation);
         specs.retain(|(spec, _)| privileged.contains(&spec.name));
         for (spec, before) in specs {
@@ -103,7 +105,8 @@ impl Control {
         if mounted.is_empty() {
             return Ok(());
         }
-        let foreign = &uploads::retained_digests(&state) - &upload_checks::own_digests(&state, self.caller());
+        let foreign = &uploads::retained_digests(&state)
+            - &upload_checks::readable_upload_digests(&state, self.caller());
         for digest in &mounted & &foreign {
             if !upload_checks::was_submitted_anywhere(&member, &state, self.caller(), &digest).await {
                 return Err(upload_checks::unknown_upload());

@@ -44,7 +44,7 @@ pub(super) struct ResolvedImages {
 
 /// On whose behalf names are resolved.
 #[derive(Clone, Copy)]
-struct Lookup<'a> {
+struct ImageLookup<'a> {
     /// The manager where the command was run.
     origin_node: &'a str,
     /// The namespace whose credentials are used; `None` for the shared images.
@@ -92,7 +92,7 @@ impl Control {
         let name = before.map_or(&spec.name, |before| &before.name).clone();
         let includes_private = image_access::allows_private_images(&state, caller, spec);
         let namespace = rswarm_control::images::image_namespace(&name, includes_private);
-        let lookup = Lookup { origin_node, namespace, includes_private };
+        let lookup = ImageLookup { origin_node, namespace, includes_private };
         let has_chosen_platforms = spec.has_chosen_platforms();
         let task = Arc::make_mut(&mut spec.task);
         // A node must be able to run all containers of a task.
@@ -196,7 +196,7 @@ impl Control {
             image_access::select_namespace(self.caller(), Action::ReadObjects).map_err(rejected)?;
         let state = self.cluster()?.unrestricted().state();
         namespaces::check_image(&state, namespace.unwrap_or(DEFAULT_NAMESPACE), name).map_err(rejected)?;
-        let lookup = Lookup { origin_node, namespace, includes_private: true };
+        let lookup = ImageLookup { origin_node, namespace, includes_private: true };
         Ok(match self.choose_image(lookup, &ContainerSpec::new(name), &reference).await {
             Ok(ImageChoice { image: PinnedImage { digest, platforms }, .. }) => {
                 let platforms = platforms.iter().map(Into::into).collect();
@@ -212,34 +212,39 @@ impl Control {
     }
 
     /// Checks that a manager or the registry gives a namespace this image. The error is the registry's.
-    pub(super) async fn confirm_image(&self, namespace: &str, reference: &Reference) -> Result<(), String> {
+    pub(super) async fn check_image_available(
+        &self,
+        namespace: &str,
+        reference: &Reference,
+    ) -> Result<(), String> {
         let own_id = (self.local_node_id)();
-        let lookup = Lookup { origin_node: &own_id, namespace: Some(namespace), includes_private: true };
+        let lookup = ImageLookup { origin_node: &own_id, namespace: Some(namespace), includes_private: true };
         if self.is_on_a_manager(lookup, reference).await {
             return Ok(());
         }
         match self.query_registry_via_nodes(lookup, &self.ready_managers(), reference).await {
             RegistryResponse::Has { .. } => Ok(()),
-            RegistryResponse::Lacks(why) | RegistryResponse::None(why) => Err(why),
+            RegistryResponse::NotFound(why) | RegistryResponse::None(why) => Err(why),
         }
     }
 
     /// The digest for a container's image name if private images are ignored.
     pub(super) async fn shared_digest(&self, namespace: &str, container: &ContainerSpec) -> Option<String> {
         let (own_id, reference) = ((self.local_node_id)(), container.image.parse::<Reference>().ok()?);
-        let lookup = Lookup { origin_node: &own_id, namespace: Some(namespace), includes_private: false };
+        let lookup =
+            ImageLookup { origin_node: &own_id, namespace: Some(namespace), includes_private: false };
         Some(self.choose_image(lookup, container, &reference).await.ok()?.image.digest)
     }
 
     /// Whether a digest leads to a private image, in a lookup that ignores private names.
-    async fn is_private_only(&self, lookup: Lookup<'_>, reference: &Reference) -> bool {
+    async fn is_private_only(&self, lookup: ImageLookup<'_>, reference: &Reference) -> bool {
         lookup.namespace.is_some()
             && !lookup.includes_private
-            && self.is_on_a_manager(Lookup { includes_private: true, ..lookup }, reference).await
+            && self.is_on_a_manager(ImageLookup { includes_private: true, ..lookup }, reference).await
             && !self.is_on_a_manager(lookup, reference).await
     }
 
-    async fn is_on_a_manager(&self, lookup: Lookup<'_>, reference: &Reference) -> bool {
+    async fn is_on_a_manager(&self, lookup: ImageLookup<'_>, reference: &Reference) -> bool {
         let managers = self.ready_managers();
         // Once its tag has moved, a built image is found only by its digest.
         for name in [reference.to_string()].into_iter().chain(reference.digest().map(Digest::to_string)) {
@@ -265,17 +270,18 @@ impl Control {
         name: &Reference,
     ) -> Option<Digest> {
         let (own_id, name) = ((self.local_node_id)(), name.to_string());
-        let lookup = Lookup { origin_node: &own_id, namespace, includes_private: true };
+        let lookup = ImageLookup { origin_node: &own_id, namespace, includes_private: true };
         let mut lookups = Vec::new();
         for manager in state.nodes().filter(|node| is_ready_manager(node) && node.id.to_string() != own_id) {
             lookups.push(self.find_local_image(lookup, manager, &name));
         }
-        let local_images = join_all(lookups).await.into_iter().flatten().filter(|local| local.by_hand);
+        let local_images =
+            join_all(lookups).await.into_iter().flatten().filter(|local| local.is_user_supplied);
         local_images.min_by(|a, b| a.manager.cmp(&b.manager))?.image.digest.parse().ok()
     }
 
     /// The platforms of an image that the originating manager has, for example because it was built there.
-    async fn find_platforms(&self, lookup: Lookup<'_>, name: &str) -> Option<Vec<Platform>> {
+    async fn find_platforms(&self, lookup: ImageLookup<'_>, name: &str) -> Option<Vec<Platform>> {
         let manager = self.cluster().ok()?.state().node(lookup.origin_node.parse().ok()?)?.clone();
         if !is_ready_manager(&manager) {
             return None;
@@ -285,7 +291,7 @@ impl Control {
 
     async fn choose_image(
         &self,
-        lookup: Lookup<'_>,
+        lookup: ImageLookup<'_>,
         container: &ContainerSpec,
         reference: &Reference,
     ) -> Result<ImageChoice, UnresolvedImage> {
@@ -301,7 +307,7 @@ impl Control {
     /// which might have different credentials or network access.
     async fn query_registry_via_nodes(
         &self,
-        lookup: Lookup<'_>,
+        lookup: ImageLookup<'_>,
         managers: &[Arc<Node>],
         reference: &Reference,
     ) -> RegistryResponse {
@@ -325,7 +331,7 @@ impl Control {
         while let Some(response) = pending.next().await {
             match response {
                 RegistryResponse::Has { .. } => return response,
-                RegistryResponse::Lacks(_) if !matches!(message, RegistryResponse::Lacks(_)) => {
+                RegistryResponse::NotFound(_) if !matches!(message, RegistryResponse::NotFound(_)) => {
                     message = response
                 }
                 _ => {}
@@ -336,7 +342,7 @@ impl Control {
 
     async fn query_registry(
         &self,
-        lookup: Lookup<'_>,
+        lookup: ImageLookup<'_>,
         manager: &Node,
         reference: &Reference,
     ) -> RegistryResponse {
@@ -346,7 +352,7 @@ impl Control {
                 return RegistryResponse::None("this node is leaving the cluster".into());
             };
             let registries = match self.cluster() {
-                Ok(cluster) => registry_credentials::with_state(
+                Ok(cluster) => registry_credentials::with_stored_credentials(
                     &host_services.registries,
                     reference.registry(),
                     &cluster.unrestricted().state(),
@@ -360,7 +366,7 @@ impl Control {
                     host,
                 },
                 Err(NotFound { is_confirmed_missing: true, error_message: message }) => {
-                    RegistryResponse::Lacks(message)
+                    RegistryResponse::NotFound(message)
                 }
                 Err(NotFound { error_message: message, .. }) => RegistryResponse::None(message),
             };
@@ -378,7 +384,7 @@ impl Control {
                 let platforms = platforms.into_iter().map(Into::into).collect();
                 match (digest.is_empty(), lacks) {
                     (false, _) => RegistryResponse::Has { image: PinnedImage { digest, platforms }, host },
-                    (true, true) => RegistryResponse::Lacks(why),
+                    (true, true) => RegistryResponse::NotFound(why),
                     (true, false) => RegistryResponse::None(why),
                 }
             }
@@ -390,7 +396,12 @@ impl Control {
 
     /// Looks up a name in a manager's local image store. Workers are not queried, because they are not trusted to
     /// resolve names.
-    async fn find_local_image(&self, lookup: Lookup<'_>, manager: &Node, name: &str) -> Option<LocalImage> {
+    async fn find_local_image(
+        &self,
+        lookup: ImageLookup<'_>,
+        manager: &Node,
+        name: &str,
+    ) -> Option<LocalImage> {
         let node = manager.id.to_string();
         let namespace = lookup.namespace.filter(|_| lookup.includes_private);
         let local = if node == (self.local_node_id)() {
@@ -417,7 +428,7 @@ impl Control {
             manager: manager.hostname.clone(),
             image: PinnedImage { digest: digest.to_string(), platforms },
             is_request_origin: node == lookup.origin_node,
-            by_hand: !by_service,
+            is_user_supplied: !by_service,
         })
     }
 }

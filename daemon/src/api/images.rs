@@ -28,7 +28,7 @@ pub(super) async fn list(call: LocalCall) -> Result<Vec<pb::Image>> {
             listed.retain(|image| !images.contains(image));
             images.append(&mut listed);
         }
-        Ok(images.iter().map(message).collect())
+        Ok(images.iter().map(image_to_proto).collect())
     })
     .await
 }
@@ -41,7 +41,7 @@ fn listed_stores(call: &LocalCall) -> Vec<Store> {
 }
 
 /// The store in which the caller finds an image. A digest, as in a container's spec, is found in all that it sees.
-fn store_with(call: &LocalCall, name: &str) -> Result<Store> {
+fn find_image_store(call: &LocalCall, name: &str) -> Result<Store> {
     let mut stores = listed_stores(call);
     if name.contains("sha256:") {
         let is_visible = |store: &Store| store.namespace().is_some_and(|it| call.caller.sees_namespace(it));
@@ -51,7 +51,7 @@ fn store_with(call: &LocalCall, name: &str) -> Result<Store> {
     Ok(found.or(stores.first()).ok_or_else(|| Error::NotFound(name.into()))?.clone())
 }
 
-fn message(image: &Image) -> pb::Image {
+fn image_to_proto(image: &Image) -> pb::Image {
     pb::Image {
         id: image.id.to_string(),
         references: image.references.iter().map(Reference::familiar_string).collect(),
@@ -65,7 +65,7 @@ fn message(image: &Image) -> pb::Image {
 pub(super) async fn inspect(call: LocalCall, names: Vec<String>) -> Result<Vec<pb::ImageDetails>> {
     blocking(move || {
         let inspect_one = |name: &String| {
-            let store = store_with(&call, name)?;
+            let store = find_image_store(&call, name)?;
             let details = store.image_details(name)?;
             let layer = |layer: &LayerDetails| pb::ImageLayer {
                 diff_id: layer.diff_id.to_string(),
@@ -73,7 +73,7 @@ pub(super) async fn inspect(call: LocalCall, names: Vec<String>) -> Result<Vec<p
                 size_bytes: layer.size,
             };
             Ok(pb::ImageDetails {
-                image: Some(message(&details.image)),
+                image: Some(image_to_proto(&details.image)),
                 repo_digests: details.image.repo_digests.iter().map(Reference::familiar_string).collect(),
                 layers: details.layers.iter().map(layer).collect(),
                 config: call.mask_image_config(store.namespace(), details.config).into(),
@@ -225,8 +225,8 @@ pub(super) fn pull(call: LocalCall, request: &pb::PullImageRequest) -> Result<Pr
             }
         };
         let pulled = async {
-            confirm_access(&store, &reference, &registries).await?;
-            anyhow::Ok(store.pull_for(&platform, &reference, &registries, report).await?)
+            check_registry_access(&store, &reference, &registries).await?;
+            anyhow::Ok(store.pull_for_platform(&platform, &reference, &registries, report).await?)
         };
         let last = match pulled.await {
             Ok(image) => {
@@ -298,7 +298,7 @@ pub(super) fn push(call: LocalCall, request: &pb::PushImageRequest) -> Result<Pr
 }
 
 /// Checks that the registry gives a namespace the image with a digest. A pull would copy it from any node that has it.
-pub(super) async fn confirm_access(
+pub(super) async fn check_registry_access(
     store: &Store,
     reference: &Reference,
     registries: &RegistrySettings,

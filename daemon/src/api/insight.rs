@@ -110,7 +110,7 @@ impl pb::insight_server::Insight for Control {
         request: Request<pb::StackSourceRequest>,
     ) -> Reply<pb::StackSourceResponse> {
         let owner = rswarm_control::model::QualifiedName::normalize(&request.get_ref().owner);
-        self.require_on(rswarm_control::access::Action::WriteStack, owner)?;
+        self.authorize_object(rswarm_control::access::Action::WriteStack, owner)?;
         let state = self.read_linearizable().await?;
         let last = state.releases_of(owner).pop().map(|release| {
             let pb::DeclaredSet { source, compose, .. } = (&release.set).into();

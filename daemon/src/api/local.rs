@@ -4,7 +4,9 @@
 mod membership;
 
 pub use membership::request_join;
-pub(super) use membership::{addresses, availability, clean_up_membership, root_tokens, session};
+pub(super) use membership::{
+    addresses, availability, clean_up_membership, format_join_tokens, wait_for_leader_session,
+};
 
 use super::local_access::LocalCall;
 use super::status::status;
@@ -40,7 +42,7 @@ impl Local {
         &self.daemon.host_services
     }
 
-    fn call<T>(&self, request: &Request<T>) -> Result<LocalCall, Status> {
+    fn local_call<T>(&self, request: &Request<T>) -> Result<LocalCall, Status> {
         LocalCall::new(&self.daemon, request)
     }
 
@@ -78,7 +80,7 @@ impl pb::local_server::Local for Local {
     type BackupStream = backup::BackupStream;
 
     async fn backup(&self, request: Request<pb::BackupRequest>) -> Reply<backup::BackupStream> {
-        self.call(&request)?.audit("cluster.backup", None, "", "");
+        self.local_call(&request)?.audit("cluster.backup", None, "", "");
         backup::stream_backup(&self.daemon, request.into_inner()).await.map(Response::new)
     }
 
@@ -117,7 +119,7 @@ impl pb::local_server::Local for Local {
     }
 
     async fn status(&self, request: Request<pb::StatusRequest>) -> Reply<pb::StatusResponse> {
-        let (caller, request) = (self.call(&request)?.caller, request.into_inner());
+        let (caller, request) = (self.local_call(&request)?.caller, request.into_inner());
         if let Some(member) = self.daemon.member().ok().filter(|_| !request.brief) {
             // A port may have failed to open a moment ago. A busy overlay must not hold up the status.
             let _ = tokio::time::timeout(Duration::from_millis(200), member.check_networking()).await;
@@ -136,19 +138,20 @@ impl pb::local_server::Local for Local {
             member.check_networking().await;
         }
         let facts = member.map(|member| member.facts());
-        let checks = doctor::with_daemon(self.host(), facts.as_ref(), &request.get_ref().egress_target).await;
+        let checks =
+            doctor::check_with_daemon(self.host(), facts.as_ref(), &request.get_ref().egress_target).await;
         checks.map(Response::new).map_err(error_status)
     }
 
     async fn list_images(&self, request: Request<pb::ListImagesRequest>) -> Reply<pb::ListImagesResponse> {
-        let images = images::list(self.call(&request)?).await.map_err(error_status)?;
+        let images = images::list(self.local_call(&request)?).await.map_err(error_status)?;
         Ok(Response::new(pb::ListImagesResponse { images }))
     }
 
     type PullImageStream = images::ProgressStream;
 
     async fn pull_image(&self, request: Request<pb::PullImageRequest>) -> Reply<images::ProgressStream> {
-        let steps = images::pull(self.call(&request)?, &request.into_inner()).map_err(error_status)?;
+        let steps = images::pull(self.local_call(&request)?, &request.into_inner()).map_err(error_status)?;
         Ok(Response::new(steps))
     }
 
@@ -157,7 +160,7 @@ impl pb::local_server::Local for Local {
         request: Request<Streaming<pb::LoadImageChunk>>,
     ) -> Reply<pb::LoadImageResponse> {
         let references =
-            images::load(self.call(&request)?, request.into_inner()).await.map_err(error_status)?;
+            images::load(self.local_call(&request)?, request.into_inner()).await.map_err(error_status)?;
         Ok(Response::new(pb::LoadImageResponse { references }))
     }
 
@@ -165,18 +168,19 @@ impl pb::local_server::Local for Local {
         &self,
         request: Request<pb::InspectImagesRequest>,
     ) -> Reply<pb::InspectImagesResponse> {
-        let images =
-            images::inspect(self.call(&request)?, request.into_inner().names).await.map_err(error_status)?;
+        let images = images::inspect(self.local_call(&request)?, request.into_inner().names)
+            .await
+            .map_err(error_status)?;
         Ok(Response::new(pb::InspectImagesResponse { images }))
     }
 
     async fn tag_image(&self, request: Request<pb::TagImageRequest>) -> Reply<pb::TagImageResponse> {
-        images::tag(self.call(&request)?, request.into_inner()).await.map_err(error_status)?;
+        images::tag(self.local_call(&request)?, request.into_inner()).await.map_err(error_status)?;
         Ok(Response::new(pb::TagImageResponse {}))
     }
 
     async fn prune_images(&self, request: Request<pb::PruneImagesRequest>) -> Reply<pb::PruneImagesResponse> {
-        images::prune(self.call(&request)?, request.into_inner())
+        images::prune(self.local_call(&request)?, request.into_inner())
             .await
             .map(Response::new)
             .map_err(error_status)
@@ -185,7 +189,7 @@ impl pb::local_server::Local for Local {
     type SaveImagesStream = images::ImageChunks;
 
     async fn save_images(&self, request: Request<pb::SaveImagesRequest>) -> Reply<images::ImageChunks> {
-        images::save(self.call(&request)?, request.into_inner().names)
+        images::save(self.local_call(&request)?, request.into_inner().names)
             .map(Response::new)
             .map_err(error_status)
     }
@@ -193,18 +197,20 @@ impl pb::local_server::Local for Local {
     type PushImageStream = images::ProgressStream;
 
     async fn push_image(&self, request: Request<pb::PushImageRequest>) -> Reply<images::ProgressStream> {
-        images::push(self.call(&request)?, &request.into_inner()).map(Response::new).map_err(error_status)
+        images::push(self.local_call(&request)?, &request.into_inner())
+            .map(Response::new)
+            .map_err(error_status)
     }
 
     async fn create_volume(&self, request: Request<pb::CreateVolumeRequest>) -> Reply<pb::Volume> {
-        volumes::create(self.call(&request)?, request.into_inner())
+        volumes::create(self.local_call(&request)?, request.into_inner())
             .await
             .map(Response::new)
             .map_err(error_status)
     }
 
     async fn list_volumes(&self, request: Request<pb::ListVolumesRequest>) -> Reply<pb::ListVolumesResponse> {
-        let call = self.call(&request)?;
+        let call = self.local_call(&request)?;
         let pb::ListVolumesRequest { names, sizes } = request.into_inner();
         let mut volumes = volumes::list(call, names).await.map_err(error_status)?;
         if sizes {
@@ -217,7 +223,7 @@ impl pb::local_server::Local for Local {
         &self,
         request: Request<pb::RemoveVolumeRequest>,
     ) -> Reply<pb::RemoveVolumeResponse> {
-        volumes::remove(self.call(&request)?, request.into_inner()).await.map_err(error_status)?;
+        volumes::remove(self.local_call(&request)?, request.into_inner()).await.map_err(error_status)?;
         Ok(Response::new(pb::RemoveVolumeResponse {}))
     }
 
@@ -227,7 +233,7 @@ impl pb::local_server::Local for Local {
         &self,
         request: Request<Streaming<pb::ImportVolumeChunk>>,
     ) -> Reply<Self::ImportVolumeStream> {
-        let imported = super::volume_import::import(self.call(&request)?, request.into_inner()).await;
+        let imported = super::volume_import::import(self.local_call(&request)?, request.into_inner()).await;
         imported.map(Response::new).map_err(error_status)
     }
 
@@ -235,7 +241,7 @@ impl pb::local_server::Local for Local {
         &self,
         request: Request<pb::SnapshotVolumeRequest>,
     ) -> Reply<pb::SnapshotVolumeResponse> {
-        volumes::snapshot(self.call(&request)?, request.into_inner()).await.map_err(error_status)?;
+        volumes::snapshot(self.local_call(&request)?, request.into_inner()).await.map_err(error_status)?;
         Ok(Response::new(pb::SnapshotVolumeResponse {}))
     }
 
@@ -243,7 +249,9 @@ impl pb::local_server::Local for Local {
         &self,
         request: Request<pb::SnapshotVolumeRequest>,
     ) -> Reply<pb::SnapshotVolumeResponse> {
-        volumes::remove_snapshot(self.call(&request)?, request.into_inner()).await.map_err(error_status)?;
+        volumes::remove_snapshot(self.local_call(&request)?, request.into_inner())
+            .await
+            .map_err(error_status)?;
         Ok(Response::new(pb::SnapshotVolumeResponse {}))
     }
 
@@ -251,26 +259,26 @@ impl pb::local_server::Local for Local {
         &self,
         request: Request<pb::SnapshotVolumeRequest>,
     ) -> Reply<pb::SnapshotVolumeResponse> {
-        volumes::restore(self.call(&request)?, request.into_inner()).await.map_err(error_status)?;
+        volumes::restore(self.local_call(&request)?, request.into_inner()).await.map_err(error_status)?;
         Ok(Response::new(pb::SnapshotVolumeResponse {}))
     }
 
     async fn login(&self, request: Request<pb::LoginRequest>) -> Reply<pb::LoginResponse> {
-        logins::login(&self.call(&request)?, request.into_inner())
+        logins::login(&self.local_call(&request)?, request.into_inner())
             .await
             .map(Response::new)
             .map_err(error_status)
     }
 
     async fn logout(&self, request: Request<pb::LogoutRequest>) -> Reply<pb::LogoutResponse> {
-        logins::logout(&self.call(&request)?, request.into_inner())
+        logins::logout(&self.local_call(&request)?, request.into_inner())
             .await
             .map(Response::new)
             .map_err(error_status)
     }
 
     async fn share_logins(&self, request: Request<pb::ShareLoginsRequest>) -> Reply<pb::ShareLoginsResponse> {
-        let registries = logins::share_credentials(&self.call(&request)?, &request.into_inner().images)
+        let registries = logins::share_credentials(&self.local_call(&request)?, &request.into_inner().images)
             .await
             .map_err(error_status)?;
         Ok(Response::new(pb::ShareLoginsResponse { registries }))
@@ -278,7 +286,10 @@ impl pb::local_server::Local for Local {
 
     async fn remove_image(&self, request: Request<pb::RemoveImageRequest>) -> Reply<pb::RemoveImageResponse> {
         let pb::RemoveImageRequest { reference, force } = request.get_ref().clone();
-        images::remove(self.call(&request)?, reference, force).await.map(Response::new).map_err(error_status)
+        images::remove(self.local_call(&request)?, reference, force)
+            .await
+            .map(Response::new)
+            .map_err(error_status)
     }
 }
 

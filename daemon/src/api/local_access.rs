@@ -46,7 +46,7 @@ impl LocalCall {
     /// The state for a check; `None` for a cluster admin on a node that has none.
     pub fn state_for_check(&self, activity: &str) -> Result<Option<Arc<State>>, Status> {
         match self.full_state() {
-            None if !self.caller.is_cluster_admin() => Err(self.needs_manager(activity)),
+            None if !self.caller.is_cluster_admin() => Err(self.manager_required_error(activity)),
             state => Ok(state),
         }
     }
@@ -56,7 +56,7 @@ impl LocalCall {
         Some(self.daemon.member().ok()?.node)
     }
 
-    fn needs_manager(&self, activity: &str) -> Status {
+    fn manager_required_error(&self, activity: &str) -> Status {
         Status::permission_denied(format!(
             "{} may not {activity} on a worker, which cannot check the namespace's rules\nhelp: connect to a manager",
             self.caller.identity
@@ -110,8 +110,12 @@ impl LocalCall {
             )
             .map_err(rejected)?;
             if namespace.is_some() {
-                registries =
-                    registry_credentials::with_state(&registries, reference.registry(), &state, namespace);
+                registries = registry_credentials::with_stored_credentials(
+                    &registries,
+                    reference.registry(),
+                    &state,
+                    namespace,
+                );
             }
         }
         if credentials.is_empty() {
@@ -138,7 +142,7 @@ impl LocalCall {
     }
 
     /// Whether something at this time is hidden, because it belongs to an earlier namespace with the same name.
-    fn predates(&self, namespace: &str, at_ms: u64) -> bool {
+    fn predates_namespace(&self, namespace: &str, at_ms: u64) -> bool {
         self.caller.role_in(ALL_NAMESPACES).is_none()
             && self.full_state().is_some_and(|state| at_ms < state.namespace_created_at(namespace).0)
     }
@@ -177,7 +181,7 @@ impl LocalCall {
             || Status::failed_precondition("this node does not know the container's task: try again");
         let ContainerId { task: id, .. } = id.parse().map_err(|_| unknown())?;
         if let Some(state) = self.full_state() {
-            return host_access::check_entry(&state, &self.caller, state.task(id).ok_or_else(unknown)?)
+            return host_access::check_exec_access(&state, &self.caller, state.task(id).ok_or_else(unknown)?)
                 .map_err(rejected);
         }
         let assignment = member.agent().assignment();
@@ -189,7 +193,7 @@ impl LocalCall {
         host_access::check_spec(&State::default(), &self.caller, &spec).map_err(rejected)?;
         // A more privileged service may use the same ones.
         if spec.task.volumes().next().is_some() || spec.task.payload_ids().next().is_some() {
-            return Err(self.needs_manager("enter a container with volumes, secrets or configs"));
+            return Err(self.manager_required_error("enter a container with volumes, secrets or configs"));
         }
         Ok(())
     }

@@ -90,8 +90,8 @@ fn task_reports(member: &Member) -> impl Iterator<Item = Report> {
 
 /// Whether the task is meant to exit: its restart policy does not restart it after a success.
 fn is_job(member: &Member, task: rswarm_control::TaskId) -> bool {
-    let of_manager =
+    let spec_from_state =
         member.manager().and_then(|manager| Some(manager.cluster().state().task(task)?.spec.clone()));
-    let spec = of_manager.or_else(|| Some(member.agent().assignment().tasks.get(&task)?.spec.clone()));
+    let spec = spec_from_state.or_else(|| Some(member.agent().assignment().tasks.get(&task)?.spec.clone()));
     spec.is_some_and(|spec| spec.restart.condition != rswarm_control::model::RestartCondition::Any)
 }

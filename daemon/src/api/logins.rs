@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
-const KIND: i32 = pb::ContentKind::Credential as i32;
+const CREDENTIAL_KIND: i32 = pb::ContentKind::Credential as i32;
 
 /// Stores credentials after the registry has accepted them.
 pub(super) async fn login(call: &LocalCall, request: pb::LoginRequest) -> Result<pb::LoginResponse> {
@@ -27,12 +27,12 @@ pub(super) async fn login(call: &LocalCall, request: pb::LoginRequest) -> Result
     };
     let registry = normalize_host(&registry)?;
     if let Some(state) = call.state_for_check("log in to registries")? {
-        rswarm_control::image_access::check_login(&state, namespace, &registry)
+        rswarm_control::image_access::check_registry_login_allowed(&state, namespace, &registry)
             .map_err(super::control::rejected)?;
     }
     registries.verify_login(&registry, &username, &password).await?;
     let credentials = serde_json::json!({ "username": username, "password": password });
-    store(call, qualify(namespace, &registry), credentials.to_string().into()).await?;
+    store_in_cluster(call, qualify(namespace, &registry), credentials.to_string().into()).await?;
     Ok(pb::LoginResponse { registry })
 }
 
@@ -46,7 +46,7 @@ pub(super) async fn logout(call: &LocalCall, request: pb::LogoutRequest) -> Resu
     };
     call.state_for_check("log out of registries")?;
     let registry = normalize_host(&request.registry)?;
-    let request = pb::RemoveContentRequest { kind: KIND, content: qualify(namespace, &registry) };
+    let request = pb::RemoveContentRequest { kind: CREDENTIAL_KIND, content: qualify(namespace, &registry) };
     let known = match control_client(call).remove_content(request).await {
         Err(status) if status.code() == Code::NotFound => false,
         removed => removed.map(|_| true)?,
@@ -68,15 +68,15 @@ pub(super) async fn share_credentials(call: &LocalCall, images: &[String]) -> Re
         let (settings, host) = (call.host().registries.clone(), registry.clone());
         // This may run a credential helper.
         if let Some(credentials) = spawn_blocking(move || settings.stored_login(&host)).await? {
-            store(call, qualify(namespace, &registry), credentials).await?;
+            store_in_cluster(call, qualify(namespace, &registry), credentials).await?;
             shared.push(registry);
         }
     }
     Ok(shared)
 }
 
-async fn store(call: &LocalCall, name: String, credentials: Vec<u8>) -> Result<()> {
-    let (mut cluster, kind) = (control_client(call), KIND);
+async fn store_in_cluster(call: &LocalCall, name: String, credentials: Vec<u8>) -> Result<()> {
+    let (mut cluster, kind) = (control_client(call), CREDENTIAL_KIND);
     let added = cluster.add_payload(pb::AddPayloadRequest { bytes: credentials.into() }).await?;
     let payload = added.into_inner().payload;
     let existing = cluster.list_contents(pb::ListContentsRequest { kind, ..Default::default() }).await?;

@@ -68,7 +68,7 @@ impl LogSelection {
 }
 
 /// Rejects a worker's request for the log of a task on another node.
-pub fn check(task: &Task, worker: Option<NodeId>) -> Result<(), Status> {
+pub fn check_worker_access(task: &Task, worker: Option<NodeId>) -> Result<(), Status> {
     if worker.is_none_or(|worker| task.node == Some(worker)) {
         return Ok(());
     }

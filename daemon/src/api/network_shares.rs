@@ -19,7 +19,7 @@ impl pb::network_shares_server::NetworkShares for Control {
         // The caller's view lacks the networks that are only offered to it.
         let cluster = self.cluster()?.unrestricted();
         let action = match shared {
-            true => ShareAction::consent_of(&cluster.state(), self.caller(), &network, &namespace)
+            true => ShareAction::permitted_for(&cluster.state(), self.caller(), &network, &namespace)
                 .map_err(rejected)?,
             false => ShareAction::Unshare,
         };

@@ -28,7 +28,7 @@ pub fn serve(member: &Arc<Member>, listener: TcpListener) -> Result<()> {
     let config = tls::control_server(member.credentials().clone(), ALPN)?;
     let port = manager::threads::port_runtime().context("cannot start the threads of the control port")?;
     let incoming = {
-        let _there = port.enter();
+        let _runtime_guard = port.enter();
         listen::accept_tls(listener, config, identity.cluster, member.stop_token().clone())
     };
     let this = member.clone();

@@ -91,7 +91,7 @@ fn local_conditions(member: &Member, subject: Subject, has_leader: bool) -> Vec<
     match &state {
         Some(state) => {
             let now = clock::cluster_time_after(state.cluster_time());
-            let is_reportable = |peer| has_leader && conditions::is_settled(state, peer, now);
+            let is_reportable = |peer| has_leader && conditions::is_peer_reportable(state, peer, now);
             conditions.retain(|condition| condition.peer.is_none_or(is_reportable));
         }
         None => conditions.extend(member.subnet_overlaps()),

@@ -1,6 +1,6 @@
 //! Recovery from quorum loss: one manager continues alone, and the other managers rejoin it when they return.
 
-use super::local::{Local, READY_TIMEOUT, root_tokens};
+use super::local::{Local, READY_TIMEOUT, format_join_tokens};
 use crate::address_change;
 use crate::agent::{AssignedRole, parse_manager_addr};
 use crate::member::Member;
@@ -28,7 +28,7 @@ impl Local {
         let manager = member.manager().context("this manager has stopped")?;
         let state = manager.cluster().state();
         let cluster = state.cluster().context("the cluster is not initialized")?;
-        let (worker_token, manager_token) = root_tokens(&cluster.ca_cert_pem, &cluster.tokens)?;
+        let (worker_token, manager_token) = format_join_tokens(&cluster.ca_cert_pem, &cluster.tokens)?;
         Ok(pb::InitResponse {
             node_id: member.node.to_string(),
             cluster_id: member.cluster.to_string(),

@@ -33,10 +33,12 @@ pub fn server(
 impl Registries for RegistryService {
     async fn look_up(&self, request: Request<pb::LookUpRequest>) -> Reply<pb::LookUpResponse> {
         let caller = access::caller(&request)?;
-        let of_leader = image_namespace::of(&request).filter(|_| caller.is_cluster_admin());
-        let namespace = of_leader
-            .as_deref()
-            .or(image_access::select_namespace(&caller, Action::WriteImage).map_err(rejected)?);
+        let forwarded_namespace =
+            image_namespace::from_request(&request).filter(|_| caller.is_cluster_admin());
+        let namespace =
+            forwarded_namespace
+                .as_deref()
+                .or(image_access::select_namespace(&caller, Action::WriteImage).map_err(rejected)?);
         let name: Result<Reference, _> = request.into_inner().name.parse();
         let name = name.map_err(|error| Status::invalid_argument(error.to_string()))?;
         let HostServices { images, registries, .. } = &self.host_services;
@@ -49,7 +51,7 @@ impl Registries for RegistryService {
                     &name.familiar_string(),
                 )
                 .map_err(rejected)?;
-                registry_credentials::with_state(registries, name.registry(), &state, namespace)
+                registry_credentials::with_stored_credentials(registries, name.registry(), &state, namespace)
             }
             None if caller.is_cluster_admin() => registry_credentials::for_namespace(registries, namespace),
             None => {

@@ -29,7 +29,7 @@ pub fn digest(cluster: &Model) -> Result<String, Status> {
 }
 
 /// Generates a new root CA, with join tokens that pin it.
-pub fn next(state: &State) -> Result<NextRoot, Status> {
+pub fn generate_next_root(state: &State) -> Result<NextRoot, Status> {
     let cluster = cluster_settings(state)?;
     let root = ca::RootCa { cert_pem: cluster.ca_cert_pem.clone(), key_pem: cluster.ca_key_pem.0.clone() };
     let (next, cross_pem) = root.next(&cluster.id.to_string(), wall_clock::now()).map_err(internal_error)?;

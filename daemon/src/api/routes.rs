@@ -19,7 +19,10 @@ use std::collections::BTreeSet;
 use tonic::Status;
 
 /// Applies the HTTP settings in a cluster update request.
-pub(super) fn apply(settings: &mut Settings, request: &pb::UpdateClusterRequest) -> Result<(), Status> {
+pub(super) fn apply_http_settings(
+    settings: &mut Settings,
+    request: &pb::UpdateClusterRequest,
+) -> Result<(), Status> {
     let invalid = |error: Invalid| Status::invalid_argument(error.to_string());
     settings.http_labels = request.http_labels.unwrap_or(settings.http_labels);
     if let Some(acme) = &request.acme {
@@ -56,7 +59,7 @@ fn list(state: &State, request: &pb::ListRoutesRequest) -> Result<pb::ListRoutes
     let cluster = state.cluster().ok_or_else(|| Status::unavailable("the cluster is not initialized"))?;
     let mut settings = cluster.settings.clone();
     if let Some(preview) = &request.preview {
-        apply(&mut settings, preview)?;
+        apply_http_settings(&mut settings, preview)?;
         let update =
             rswarm_control::admission::Request::UpdateSettings { version: None, settings: settings.clone() };
         rswarm_control::admission::admit(state, &update, state.cluster_time())
@@ -71,7 +74,7 @@ fn list(state: &State, request: &pb::ListRoutesRequest) -> Result<pb::ListRoutes
             state.sync(sync).and_then(|it| it.webhook_host()).unwrap_or_default(),
             route.rule.path.path
         ),
-        ..status(
+        ..route_status(
             state,
             &format!("{sync} (sync webhook)"),
             &route,
@@ -82,7 +85,7 @@ fn list(state: &State, request: &pb::ListRoutesRequest) -> Result<pb::ListRoutes
     let web_ui = inspector.web_ui().map(|(route, problem)| pb::RouteStatus {
         http: false,
         is_restricted: true,
-        ..status(state, "(web UI)", &route, inspector.route_certificate(&route), problem)
+        ..route_status(state, "(web UI)", &route, inspector.route_certificate(&route), problem)
     });
     if let Some(probe) = &request.probe {
         if let Some(route) = webhooks.find(|it| it.address == format!("{}{}", probe.host, probe.path)) {
@@ -102,7 +105,7 @@ fn list(state: &State, request: &pb::ListRoutesRequest) -> Result<pb::ListRoutes
     let routes = routes.map(|(service, route)| pb::RouteStatus {
         is_new: request.preview.is_some()
             && route_identity(service, route).is_some_and(|it| !served.contains(&it)),
-        ..status(
+        ..route_status(
             state,
             &service.spec.name,
             route,
@@ -146,7 +149,7 @@ fn explain_routing(state: &State, inspector: &RouteInspector<'_>, probe: &Probe)
             !(probe.is_tls && matches!(it, Middleware::Redirect { to, .. } if *to == Redirect::https()))
         });
         (
-            status(state, &explanation.service.spec.name, &route, certificate, explanation.problem),
+            route_status(state, &explanation.service.spec.name, &route, certificate, explanation.problem),
             explanation.is_redirected,
         )
     });
@@ -158,7 +161,7 @@ fn explain_routing(state: &State, inspector: &RouteInspector<'_>, probe: &Probe)
     }
 }
 
-fn status(
+fn route_status(
     state: &State,
     service: &str,
     route: &Route,

@@ -1,6 +1,6 @@
 //! Apply sets (stacks): objects that are created, updated, removed or rolled back together by one request.
 
-use super::control::{Control, is_repeated, rejected, request_id};
+use super::control::{Control, is_already_applied, rejected, request_id};
 use super::image_digests::ResolvedImages;
 use super::set_images;
 use futures_util::future::try_join_all;
@@ -8,7 +8,7 @@ use prost::Message;
 use rswarm_control::access::Action;
 use rswarm_control::admission::{
     DeclaredSet, OwnedObjects, Request as AdmissionRequest, check_older_client, find_release,
-    object_outcomes, objects_by_owner, rollback_warnings, set_warnings,
+    object_outcomes, objects_by_owner, rollback_warnings, stack_warnings,
 };
 use rswarm_control::model::{ContentKind, CronJob, DeclaredService, Release, namespace_of, qualify};
 use rswarm_control::rollout::RequestCommit;
@@ -22,7 +22,7 @@ use tonic::{Request, Status};
 const SET_BYTES_MAX: usize = 3 << 19;
 
 impl Control {
-    pub(super) async fn apply_declared(
+    pub(super) async fn apply_declared_set(
         &self,
         request: Request<pb::DeclaredSet>,
     ) -> Result<pb::ApplySetResponse, Status> {
@@ -30,7 +30,7 @@ impl Control {
         let request = request.into_inner();
         let (author, resolve) = (request.author.clone(), request.resolve_image());
         let (abandons, supports_schedules) = (request.abandon_data, request.supports_schedules);
-        let mut set = self.read_own_set(request)?;
+        let mut set = self.parse_and_authorize_set(request)?;
         set.compose.iter_mut().for_each(|project| project.node = origin_node.parse().ok());
         let before = self.read_linearizable().await?;
         if !supports_schedules {
@@ -50,7 +50,7 @@ impl Control {
         // Warnings depend on the ports and routes of all namespaces.
         let after = self.unrestricted_state()?;
         let mut response = apply_set_response(&before, &after, commit, &set);
-        response.warnings.extend(set_warnings(&after, &set));
+        response.warnings.extend(stack_warnings(&after, &set));
         Ok(pb::ApplySetResponse {
             warnings: [warnings, response.warnings].concat(),
             images,
@@ -66,7 +66,7 @@ impl Control {
         let request_id = request_id(&request)?;
         let pb::RollbackSetRequest { owner, to, author, abandon_data } = request.into_inner();
         let before = self.read_linearizable().await?;
-        let repeated = is_repeated(&before, request_id);
+        let repeated = is_already_applied(&before, request_id);
         // The first attempt already created a release, and its rollback target may have been pruned since.
         let target_release = match before.releases_of(&owner).pop().filter(|_| repeated) {
             Some(current) => current,
@@ -77,35 +77,35 @@ impl Control {
         let (_, _, commit) =
             self.commit(request_id, AdmissionRequest::By { author, request: Box::new(operation) }).await?;
         let after = self.unrestricted_state()?;
-        self.follow_stack_change(&before, &target_release.set.owner).await?;
+        self.propagate_stack_change(&before, &target_release.set.owner).await?;
         let mut response = apply_set_response(&before, &after, commit, &target_release.set);
         response.warnings.extend(rollback_warnings(&before, &after, &target_release.set));
         Ok(pb::ApplySetResponse { repeated, ..response })
     }
 
-    pub(super) async fn remove_declared(
+    pub(super) async fn remove_declared_set(
         &self,
         request: Request<pb::RemoveSetRequest>,
     ) -> Result<pb::ApplySetResponse, Status> {
         let request_id = request_id(&request)?;
         let owner = request.into_inner().owner;
-        self.require_on(Action::WriteStack, &owner)?;
+        self.authorize_object(Action::WriteStack, &owner)?;
         let before = self.read_linearizable().await?;
-        let repeated = is_repeated(&before, request_id);
+        let repeated = is_already_applied(&before, request_id);
         let (_, after, commit) =
             self.commit(request_id, AdmissionRequest::RemoveSet { owner: owner.clone() }).await?;
-        self.follow_stack_change(&before, &owner).await?;
+        self.propagate_stack_change(&before, &owner).await?;
         let set = DeclaredSet { owner, ..DeclaredSet::default() };
         Ok(pb::ApplySetResponse { repeated, ..apply_set_response(&before, &after, commit, &set) })
     }
 
     /// Parses a set, and checks its services' names, which select the credentials that resolve their images.
-    pub(super) fn read_own_set(&self, wire: pb::DeclaredSet) -> Result<DeclaredSet, Status> {
-        let mut set = read(wire)?;
-        self.require_on(Action::WriteStack, &set.owner)?;
+    pub(super) fn parse_and_authorize_set(&self, wire: pb::DeclaredSet) -> Result<DeclaredSet, Status> {
+        let mut set = parse_declared_set(wire)?;
+        self.authorize_object(Action::WriteStack, &set.owner)?;
         for DeclaredService { spec, .. } in &mut set.services {
             spec.name = qualify(namespace_of(&set.owner), &spec.name);
-            self.require_on(Action::WriteStack, &spec.name)?;
+            self.authorize_object(Action::WriteStack, &spec.name)?;
         }
         Ok(set)
     }
@@ -136,7 +136,7 @@ impl Control {
     }
 }
 
-pub(super) fn read(wire: pb::DeclaredSet) -> Result<DeclaredSet, Status> {
+pub(super) fn parse_declared_set(wire: pb::DeclaredSet) -> Result<DeclaredSet, Status> {
     if wire.source.len() > DeclaredSet::SOURCE_BYTES_MAX {
         let limit = DeclaredSet::SOURCE_BYTES_MAX;
         return Err(Status::invalid_argument(format!("source: must not exceed {limit} bytes")));
@@ -259,8 +259,8 @@ mod tests {
     #[test]
     fn a_set_that_is_too_large_for_an_entry_is_rejected() {
         let (owner, origin) = ("shop".to_owned(), "x".repeat(SET_BYTES_MAX));
-        let refusal =
-            read(pb::DeclaredSet { owner, origin, ..Default::default() }).expect_err("it is too large");
+        let refusal = parse_declared_set(pb::DeclaredSet { owner, origin, ..Default::default() })
+            .expect_err("it is too large");
         let message = refusal.message();
         assert!(message.starts_with("the stack is 1537 KiB, but the limit is 1536 KiB"), "{message}");
     }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use tonic::Status;
 
 impl Control {
-    pub(super) async fn drop_volumes(
+    pub(super) async fn remove_stack_volumes(
         &self,
         request: pb::RemoveSetVolumesRequest,
     ) -> Result<pb::RemoveSetVolumesResponse, Status> {
@@ -19,7 +19,7 @@ impl Control {
         if owner.is_empty() {
             return Err(Status::invalid_argument("owner: is missing"));
         }
-        self.require_on(Action::WriteVolume, &owner)?;
+        self.authorize_object(Action::WriteVolume, &owner)?;
         let state = self.read_linearizable().await?;
         let nodes: Vec<Arc<Node>> =
             state.nodes().filter(|node| node.status != NodeStatus::Left).cloned().collect();

@@ -98,7 +98,7 @@ pub(super) fn status(daemon: &Daemon, caller: &Caller, request: pb::StatusReques
         Some(manager) => {
             let state = manager.cluster().state();
             response.level = state.feature_level();
-            manager_status(&member, manager, caller, &mut response, daemon.started_at);
+            fill_manager_status(&member, manager, caller, &mut response, daemon.started_at);
             if !brief && !without_headroom {
                 // The tasks of all namespaces compete for the nodes.
                 let mut headroom =
@@ -114,10 +114,10 @@ pub(super) fn status(daemon: &Daemon, caller: &Caller, request: pb::StatusReques
                 response.spare = Some((&headroom).into());
             }
             if response.quorum {
-                mark_behind(&member, &mut response);
+                mark_lagging_managers(&member, &mut response);
             }
         }
-        None => node_status(&member, &mut response),
+        None => fill_worker_status(&member, &mut response),
     }
     if brief {
         return response;
@@ -156,8 +156,8 @@ pub(super) fn count_problems(
     state: &State,
 ) -> pb::CountProblemsResponse {
     let mut response = pb::StatusResponse::default();
-    manager_status(member, manager, caller, &mut response, SystemTime::now());
-    mark_behind(member, &mut response);
+    fill_manager_status(member, manager, caller, &mut response, SystemTime::now());
+    mark_lagging_managers(member, &mut response);
     let problems = problems::collect_problems(member, caller, Some(state), &response.problems, None);
     problems::add_to_status(&problems, &mut response);
     pb::CountProblemsResponse { counts: response.problem_counts }
@@ -174,12 +174,12 @@ pub(super) fn replication_problems(member: &Member, manager: &Manager) -> Vec<St
         reachable: true,
         ..Default::default()
     }));
-    mark_behind(member, &mut response);
+    mark_lagging_managers(member, &mut response);
     response.problems
 }
 
 /// The status of a worker: the known managers, and whether they respond.
-fn node_status(member: &Member, response: &mut pb::StatusResponse) {
+fn fill_worker_status(member: &Member, response: &mut pb::StatusResponse) {
     let stale_for = member.agent().time_since_contact();
     response.leader_id = member.agent().leader().map(|leader| leader.node).unwrap_or_default();
     response.quorum = stale_for.is_some_and(|stale_for| stale_for < UNRESPONSIVE_AFTER);
@@ -221,7 +221,7 @@ fn node_status(member: &Member, response: &mut pb::StatusResponse) {
 }
 
 /// Marks managers that accept no log entries as unreachable, even if they respond to other calls.
-fn mark_behind(member: &Member, response: &mut pb::StatusResponse) {
+fn mark_lagging_managers(member: &Member, response: &mut pb::StatusResponse) {
     for manager in &mut response.managers {
         let Some(since) = member.agent().lagging_since(&manager.node_id) else { continue };
         if manager.reachable {
@@ -241,7 +241,7 @@ fn mark_behind(member: &Member, response: &mut pb::StatusResponse) {
     }
 }
 
-fn manager_status(
+fn fill_manager_status(
     member: &Member,
     manager: &Manager,
     caller: &Caller,
@@ -346,7 +346,9 @@ fn disk_problems(manager: &Manager, state: &State, response: &mut pb::StatusResp
         ));
         response.remedies.push(FREE_DISK_HINT.into());
     }
-    for member in log.full_members().iter().filter(|id| **id != raft.id).filter_map(|id| raft.member(*id)) {
+    for member in
+        log.members_with_full_disk().iter().filter(|id| **id != raft.id).filter_map(|id| raft.member(*id))
+    {
         let name = hostname(state, &member.node).unwrap_or_else(|| member.node.clone());
         response.problems.push(format!("manager {name} ({}) has no room for its log", member.addr));
         response.remedies.push(format!("on {name}, see `rswarm status`, and {FREE_DISK_HINT}"));

@@ -30,7 +30,7 @@ struct TaskConnection {
 impl Control {
     /// Finds the task that `text` names, and authorizes the action on it. The task must be running; with
     /// `allows_exited`, it may also have exited.
-    async fn task_on_node(
+    async fn connect_to_task_node(
         &self,
         text: &str,
         action: Action,
@@ -40,9 +40,10 @@ impl Control {
         let find = if allows_exited { find_started_task } else { find_running_task };
         let (text, container) = split_container_name(text);
         let task = find(&state, text).map_err(rejected)?;
-        self.require_on(action, &task.service_name)?;
+        self.authorize_object(action, &task.service_name)?;
         if !matches!(action, Action::ReadMetrics | Action::SignalTask) {
-            host_access::check_entry(&*self.unrestricted_state()?, self.caller(), &task).map_err(rejected)?;
+            host_access::check_exec_access(&*self.unrestricted_state()?, self.caller(), &task)
+                .map_err(rejected)?;
         }
         let container = task.spec.find_container(container).map_err(Status::not_found)?;
         let node = task.node.and_then(|node| state.node(node));
@@ -97,7 +98,7 @@ impl pb::tasks_server::Tasks for Control {
         let allows_exited =
             matches!(&open.stream_kind, Some(StreamKind::Copy(stream_kind)) if !stream_kind.into);
         let (action, audited, detail) = describe_stream(&open)?;
-        let mut target = self.task_on_node(&open.task, action, allows_exited).await?;
+        let mut target = self.connect_to_task_node(&open.task, action, allows_exited).await?;
         self.audit_call(audited, &target.task.name(), target.audit_detail(detail));
         let open = pb::EnterOpen { task: target.task.id.container(target.container).to_string(), ..open };
         let first = pb::EnterInput { what: Some(Input::Open(open)) };
@@ -129,9 +130,9 @@ impl pb::tasks_server::Tasks for Control {
             What::Kill => (Action::SignalTask, Some("task.kill")),
             What::Stop => (Action::SignalTask, Some("task.stop")),
             What::Commit => (Action::WriteImage, Some("task.commit")),
-            What::Unspecified => return Err(unknown("what")),
+            What::Unspecified => return Err(missing_field_error("what")),
         };
-        let mut target = self.task_on_node(&query.task, action, is_commit).await?;
+        let mut target = self.connect_to_task_node(&query.task, action, is_commit).await?;
         if let Some(audited) = audited {
             self.audit_call(audited, &target.task.name(), target.audit_detail(String::new()));
         }
@@ -167,7 +168,7 @@ impl pb::tasks_server::Tasks for Control {
 
 /// The permission that a stream needs, and its action and detail in the audit log. Arguments may contain secrets.
 fn describe_stream(open: &pb::EnterOpen) -> Result<(Action, &'static str, String), Status> {
-    Ok(match open.stream_kind.as_ref().ok_or_else(|| unknown("stream_kind"))? {
+    Ok(match open.stream_kind.as_ref().ok_or_else(|| missing_field_error("stream_kind"))? {
         StreamKind::Exec(exec) => (Action::Exec, "task.exec", exec.args.first().cloned().unwrap_or_default()),
         StreamKind::Attach(_) => (Action::Exec, "task.attach", String::new()),
         StreamKind::Forward(forward) => {
@@ -181,6 +182,6 @@ fn describe_stream(open: &pb::EnterOpen) -> Result<(Action, &'static str, String
     })
 }
 
-fn unknown(field: &str) -> Status {
+fn missing_field_error(field: &str) -> Status {
     Status::invalid_argument(format!("{field}: is missing; the sender may be running a newer version"))
 }

@@ -9,7 +9,7 @@ use futures_util::stream::FuturesUnordered;
 use rswarm_containers::upload::PathSample;
 use rswarm_containers::volume;
 use rswarm_control::access::{self, Action, Caller};
-use rswarm_control::admission::{Request, has_level, introduced_uploads};
+use rswarm_control::admission::{Request, introduced_uploads, require_feature_level};
 use rswarm_control::model::{Node, OnConflict, Role};
 use rswarm_control::state::State;
 use rswarm_control::{level, uploads};
@@ -68,7 +68,7 @@ pub(super) async fn was_submitted_anywhere(
 }
 
 /// The retained uploads of the namespaces whose files the caller may read.
-pub(super) fn own_digests(state: &Arc<State>, caller: &Caller) -> BTreeSet<String> {
+pub(super) fn readable_upload_digests(state: &Arc<State>, caller: &Caller) -> BTreeSet<String> {
     let grants = caller.grants().iter().filter(|grant| grant.role >= Action::WriteVolume.role());
     let editor = Caller::new(caller.identity.clone(), grants.cloned().collect());
     uploads::retained_digests(&access::view(state, &editor))
@@ -79,9 +79,13 @@ pub(super) fn unknown_upload() -> Status {
 }
 
 /// Checks the uploads that a request would introduce.
-pub(super) async fn check(member: &Arc<Member>, state: &State, request: &Request) -> Result<(), Status> {
+pub(super) async fn replicate_and_check(
+    member: &Arc<Member>,
+    state: &State,
+    request: &Request,
+) -> Result<(), Status> {
     for (volume, upload) in introduced_uploads(state, request) {
-        has_level(state, level::VOLUME_OBJECTS)
+        require_feature_level(state, level::VOLUME_OBJECTS)
             .map_err(|error| Status::failed_precondition(error.to_string()))?;
         let path = upload.path.escape_debug().to_string();
         let stored = replicate_to_quorum(member, state, &upload.digest).await;

@@ -2,7 +2,7 @@
 
 use super::control::rejected;
 use super::upload_checks::{
-    compare, own_digests, record_submission, replicate_to_quorum, submission, unknown_upload,
+    compare, readable_upload_digests, record_submission, replicate_to_quorum, submission, unknown_upload,
     was_submitted_here,
 };
 use crate::member::Member;
@@ -54,7 +54,7 @@ impl Uploads {
         let (caller, digest) = (access::caller(request)?, &request.get_ref().digest);
         let is_own = caller.is_cluster_admin()
             || was_submitted_here(&submission(&caller, digest))
-            || own_digests(&self.state().await?, &caller).contains(digest);
+            || readable_upload_digests(&self.state().await?, &caller).contains(digest);
         if is_own { Ok(()) } else { Err(unknown_upload()) }
     }
 
@@ -82,15 +82,18 @@ impl pb::uploads_server::Uploads for Uploads {
 
     async fn put_manifest(&self, request: Request<pb::UploadManifest>) -> Reply<pb::PutManifestResponse> {
         let caller = access::caller(&request)?;
-        let owned_digests =
-            if caller.is_cluster_admin() { None } else { Some(own_digests(&self.state().await?, &caller)) };
+        let owned_digests = if caller.is_cluster_admin() {
+            None
+        } else {
+            Some(readable_upload_digests(&self.state().await?, &caller))
+        };
         let (store, manifest) = (self.store()?, request.into_inner().manifest);
         let missing = blocking(move || {
             let digest = store.add_manifest(&manifest)?;
             let mut missing = store.missing_blobs(&digest)?;
             if let Some(owned_digests) = owned_digests {
                 record_submission(submission(&caller, &digest));
-                missing.extend(blobs_outside(&store, &digest, &owned_digests)?);
+                missing.extend(unowned_blobs(&store, &digest, &owned_digests)?);
                 missing.sort();
                 missing.dedup();
             }
@@ -196,7 +199,7 @@ impl UploadTransfer for Uploads {
 
 /// The blobs of an upload that none of the `owned_digests` uploads has. They are requested even if another namespace has stored
 /// them, so that the response does not reveal that.
-fn blobs_outside(store: &Store, digest: &str, owned_digests: &BTreeSet<String>) -> io::Result<Vec<String>> {
+fn unowned_blobs(store: &Store, digest: &str, owned_digests: &BTreeSet<String>) -> io::Result<Vec<String>> {
     let manifest = store.manifest(digest)?;
     let mut blobs = manifest.blobs();
     for owned in owned_digests.iter().filter_map(|digest| store.manifest(digest).ok()) {

@@ -6,7 +6,9 @@ use crate::rpc::{Sink, Stream, stream_from_channel};
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::{Buf as _, Bytes};
 use rswarm_containers::host_path;
-use rswarm_containers::volume::sync::{Change, Scanner, Writer, archive, measure_tree, open_for_writing};
+use rswarm_containers::volume::sync::{
+    Change, Scanner, Writer, archive, find_file_open_for_writing, measure_tree,
+};
 use rswarm_control::host_access::HostAccess;
 use rswarm_control::model::{VolumeSpec, namespace_of};
 use rswarm_proto::v1 as pb;
@@ -79,7 +81,7 @@ fn copy(source: &Path, target: &Path, progress: &mut Progress) -> Result<()> {
     let unreadable = || format!("cannot read {}", source.display());
     let source = source.canonicalize().with_context(unreadable)?;
     ensure!(!target.canonicalize()?.starts_with(&source), "{} contains the volume store", source.display());
-    let check_idle = || match open_for_writing(&source).with_context(unreadable)? {
+    let check_idle = || match find_file_open_for_writing(&source).with_context(unreadable)? {
         Some((file, pid)) => bail!("process {pid} has {} open for writing; stop it first", file.display()),
         None => Ok(()),
     };

@@ -25,7 +25,7 @@ fn tasks_using_volume(host_services: &HostServices, volume: &str) -> Vec<String>
     names.collect::<BTreeSet<String>>().into_iter().collect()
 }
 
-fn message(host_services: &HostServices, volume: Volume) -> pb::Volume {
+fn volume_to_proto(host_services: &HostServices, volume: Volume) -> pb::Volume {
     pb::Volume {
         users: tasks_using_volume(host_services, &volume.name),
         name: volume.name,
@@ -79,7 +79,7 @@ pub(super) async fn create(call: LocalCall, request: pb::CreateVolumeRequest) ->
         let create = |name: &str| Ok(host.volumes.create(name, spec.clone(), crate::clock::now().0)?);
         let volume = create_within_quota(&call, &name, &spec, create)?;
         call.audit("volume.create", Some(namespace_of(&volume.name)), &volume.name, "");
-        Ok(message(host, volume))
+        Ok(volume_to_proto(host, volume))
     })
     .await
 }
@@ -104,7 +104,7 @@ pub(super) async fn list(call: LocalCall, names: Vec<String>) -> Result<Vec<pb::
                 volume.spec.options.iter_mut().filter(|(name, value)| masking.hides_option(name, value));
             hidden.for_each(|(_, value)| REDACTED.clone_into(value));
         }
-        Ok(volumes.into_iter().map(|volume| message(call.host(), volume)).collect())
+        Ok(volumes.into_iter().map(|volume| volume_to_proto(call.host(), volume)).collect())
     })
     .await
 }
@@ -135,7 +135,7 @@ pub(super) async fn remove(call: LocalCall, request: pb::RemoveVolumeRequest) ->
     let name = authorized_name(&call, request.name).await?;
     blocking(move || {
         match call.host().volumes.remove(&name, || tasks_using_volume(call.host(), &name)) {
-            Err(Error::NotFound(_)) if !call.caller.is_cluster_admin() && let Some(holder) = other_holder(&call, &name) => anyhow::bail!(
+            Err(Error::NotFound(_)) if !call.caller.is_cluster_admin() && let Some(holder) = other_node_with_volume(&call, &name) => anyhow::bail!(
                 "volume {name} is on node {holder}\nhelp: `rswarm down --volumes` removes a stack's volumes on all nodes; \
                  otherwise move it to this manager with `rswarm volume move`, and run `rswarm volume rm` first with \
                  --stale-copies and then without"
@@ -150,7 +150,7 @@ pub(super) async fn remove(call: LocalCall, request: pb::RemoveVolumeRequest) ->
 }
 
 /// The hostname of another node that has a copy of a volume. Users cannot connect to it if it is a worker.
-fn other_holder(call: &LocalCall, name: &str) -> Option<String> {
+fn other_node_with_volume(call: &LocalCall, name: &str) -> Option<String> {
     let (state, own_id) = (call.full_state()?, call.node_id()?);
     let holder =
         state.nodes().find(|node| node.id != own_id && state.copies_on(node.id).any(|it| it.name == name))?;

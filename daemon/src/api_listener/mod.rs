@@ -71,7 +71,7 @@ async fn follow_settings(daemon: &Arc<Daemon>, docker: &mpsc::Sender<DockerConne
                     (!status.error.is_empty()).then(|| NodeCondition::new(Kind::Port, &status.error, fix));
                 member.set_conditions(
                     "api",
-                    failure.into_iter().chain(outdated_tokens(&member, &state)).collect(),
+                    failure.into_iter().chain(outdated_tokens_condition(&member, &state)).collect(),
                 );
                 token_uses::save_uses(&daemon.host_services.config.state_dir, &state).await;
                 STATUS.send_replace((state.applied_index(), status));
@@ -149,7 +149,7 @@ async fn accept_clients(listener: Option<&Listener>) {
 }
 
 /// The leader reports tokens that a rotation has invalidated, since their pipelines fail until they are replaced.
-fn outdated_tokens(member: &Member, state: &State) -> Option<NodeCondition> {
+fn outdated_tokens_condition(member: &Member, state: &State) -> Option<NodeCondition> {
     member.manager()?.leadership()?;
     let (ca_hash, now) = (certificates::ca_hash(state).ok()?, authentication::now());
     let mut tokens = state.accounts_of(AccountKind::Token).flat_map(|account| &account.token);

@@ -38,7 +38,7 @@ impl ServerTls {
         if let Some(config) = cache().get(&key) {
             return Ok(config.clone());
         }
-        let (key_pem, csr) = ca::request()?;
+        let (key_pem, csr) = ca::generate_key_and_csr()?;
         let cert_pem = certificates::sign_server(&self.root, &csr, hostname, &key.2, now.after(LIFETIME))?;
         let mut config =
             tls::control_server(Credentials::new(&cert_pem, &self.root.cert_pem, &key_pem)?, ALPN)?;

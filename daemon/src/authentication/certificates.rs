@@ -101,7 +101,8 @@ mod tests {
 
     #[test]
     fn users_nodes_and_the_api_server_cannot_pass_as_each_other() {
-        let (root, (_, csr)) = (RootCa::generate("c1", wall_clock::now()).unwrap(), ca::request().unwrap());
+        let (root, (_, csr)) =
+            (RootCa::generate("c1", wall_clock::now()).unwrap(), ca::generate_key_and_csr().unwrap());
         let der = |pem: Result<String>| ca::pem_to_der(&pem.unwrap()).unwrap();
         let is_for = |der: &CertificateDer<'_>, name: &str| {
             rustls::client::verify_server_name(&der.try_into().unwrap(), &name.try_into().unwrap()).is_ok()

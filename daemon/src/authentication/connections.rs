@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 const CONNECTIONS_MAX: usize = 2048;
 const SOURCE_CONNECTIONS_MAX: usize = 256;
 
-static OPEN: Mutex<BTreeMap<u64, Entry>> = Mutex::new(BTreeMap::new());
+static OPEN_CONNECTIONS: Mutex<BTreeMap<u64, Entry>> = Mutex::new(BTreeMap::new());
 static NEXT_ID: AtomicU64 = AtomicU64::new(1);
 
 struct Entry {
@@ -30,7 +30,7 @@ pub struct ConnectionPermit {
 impl ConnectionPermit {
     /// Admits a connection, unless authenticated ones have reached a limit. `close` is canceled to evict it.
     pub fn try_acquire(address: &str, close: CancellationToken) -> Option<Self> {
-        let (mut open, source) = (locked(&OPEN), source_of(address));
+        let (mut open, source) = (locked(&OPEN_CONNECTIONS), source_of(address));
         let is_source_full = open.values().filter(|it| it.source == source).count() >= SOURCE_CONNECTIONS_MAX;
         if is_source_full || open.len() >= CONNECTIONS_MAX {
             let (&oldest, _) = open
@@ -45,19 +45,21 @@ impl ConnectionPermit {
 
     /// Who last authenticated on the connection.
     pub fn last_client(&self) -> Option<Identity> {
-        locked(&OPEN).get(&self.id)?.client.clone()
+        locked(&OPEN_CONNECTIONS).get(&self.id)?.client.clone()
     }
 }
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        locked(&OPEN).remove(&self.id);
+        locked(&OPEN_CONNECTIONS).remove(&self.id);
     }
 }
 
 /// Records that a client has authenticated on a connection.
 pub fn set_client(id: u64, client: &Identity) {
-    if let Some(entry) = locked(&OPEN).get_mut(&id).filter(|entry| entry.client.as_ref() != Some(client)) {
+    if let Some(entry) =
+        locked(&OPEN_CONNECTIONS).get_mut(&id).filter(|entry| entry.client.as_ref() != Some(client))
+    {
         entry.client = Some(client.clone());
     }
 }

@@ -15,7 +15,7 @@ use std::path::PathBuf;
 /// The directory of a node's repositories, in its state directory.
 pub(super) const STORE_DIR: &str = "backups";
 pub(super) const VOLUMES_DIR: &str = "volumes";
-const FAILURES: [(Failure, ErrorKind); 4] = [
+const FAILURE_ERROR_KINDS: [(Failure, ErrorKind); 4] = [
     (Failure::NotFound, ErrorKind::NotFound),
     (Failure::AlreadyExists, ErrorKind::AlreadyExists),
     (Failure::Full, ErrorKind::StorageFull),
@@ -86,7 +86,8 @@ pub(super) fn is_permitted(request: &pb::RepositoryRequest, may_write: bool) -> 
 }
 
 pub(super) fn failure_response(error: &io::Error) -> pb::RepositoryResponse {
-    let failure = FAILURES.iter().find(|(_, kind)| *kind == error.kind()).map_or(Failure::Other, |it| it.0);
+    let failure =
+        FAILURE_ERROR_KINDS.iter().find(|(_, kind)| *kind == error.kind()).map_or(Failure::Other, |it| it.0);
     pb::RepositoryResponse { failure: failure.into(), error: error.to_string(), ..Default::default() }
 }
 
@@ -94,7 +95,7 @@ pub(super) fn into_result(response: pb::RepositoryResponse) -> io::Result<pb::Re
     if response.failure == i32::from(Failure::None) {
         return Ok(response);
     }
-    let kind = FAILURES
+    let kind = FAILURE_ERROR_KINDS
         .iter()
         .find(|(failure, _)| *failure == response.failure())
         .map_or(ErrorKind::Other, |it| it.1);

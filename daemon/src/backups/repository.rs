@@ -12,7 +12,7 @@ use prost::Message as _;
 use rswarm_control::backups::{Credentials, Destination, SnapshotInfo};
 use rswarm_control::disk::Thresholds;
 use rswarm_control::ids::NodeId;
-use rswarm_control::model::{BackupSpec, StoredSnapshot, is_volume_name, name_of_file};
+use rswarm_control::model::{BackupSpec, StoredSnapshot, is_volume_name, name_from_file_name};
 use rswarm_control::time::WallTime;
 use rswarm_proto::v1 as pb;
 use std::path::{Path, PathBuf};
@@ -20,12 +20,12 @@ use std::sync::{Arc, OnceLock};
 use tokio::sync::Semaphore;
 
 /// Limits the processes that list snapshots, each of which needs tens of megabytes to derive its key.
-static LISTINGS: Semaphore = Semaphore::const_new(8);
+static LISTING_PERMITS: Semaphore = Semaphore::const_new(8);
 
 /// How this machine reaches destinations.
 #[derive(Clone)]
 pub struct Access {
-    own_store: PathBuf,
+    local_store_dir: PathBuf,
     member: Option<(NodeId, Arc<Dialer>)>,
 }
 
@@ -51,7 +51,7 @@ pub struct Repository {
 impl Access {
     /// `member` is `None` on a machine that is in no cluster.
     pub fn new(state_dir: &Path, member: Option<(NodeId, Arc<Dialer>)>) -> Self {
-        Self { own_store: state_dir.join(STORE_DIR), member }
+        Self { local_store_dir: state_dir.join(STORE_DIR), member }
     }
 }
 
@@ -69,7 +69,7 @@ impl Repository {
 
     /// The snapshots, oldest first; none if there is no repository.
     pub async fn snapshots(&self) -> Result<Vec<SnapshotInfo>> {
-        let _permit = LISTINGS.acquire().await?;
+        let _permit = LISTING_PERMITS.acquire().await?;
         let output = self.execute(Operation::ListSnapshots, Tree::None).await?;
         Ok(output.snapshots.into_iter().map(|snapshot| snapshot.0).collect())
     }
@@ -86,7 +86,7 @@ impl Repository {
                 listing.files.into_iter().map(|file| file.path).collect()
             }
         };
-        volumes.iter_mut().for_each(|name| *name = name_of_file(name));
+        volumes.iter_mut().for_each(|name| *name = name_from_file_name(name));
         volumes.retain(|name| is_volume_name(name));
         volumes.sort();
         Ok(volumes)
@@ -165,7 +165,9 @@ impl Repository {
             |root| Some(StoreClient::Local(LocalRepositories { root, thresholds: Thresholds::default() }));
         Ok(match self.access.member.as_ref().filter(|_| !node.is_empty()) {
             // Writes go through this node's own service, which has its disk thresholds.
-            Some((own, _)) if own.to_string() == *node && !writes => local(self.access.own_store.clone()),
+            Some((own, _)) if own.to_string() == *node && !writes => {
+                local(self.access.local_store_dir.clone())
+            }
             Some((_, dialer)) => Some(StoreClient::Node {
                 channel: dialer.channel(node, node_addr, Purpose::Backups)?,
                 failing_since: None,
@@ -182,7 +184,7 @@ impl Repository {
         let destination = self.destination.name.parse::<Destination>()?;
         credentials.check_for(&destination, &self.volume)?;
         let Destination::S3(location) = destination else {
-            let directory = self.access.own_store.display();
+            let directory = self.access.local_store_dir.display();
             bail!(
                 "only its own cluster can reach a node: name a copy of that node's directory {directory} instead"
             );

@@ -2,7 +2,7 @@
 
 use super::files::{LocalRepositories, STORE_DIR, is_permitted, repository_path};
 use super::protocol::MESSAGE_BYTES_MAX;
-use super::store_client::TOO_OLD;
+use super::store_client::NODE_TOO_OLD_MESSAGE;
 use crate::config::Config;
 use crate::rpc::Reply;
 use crate::rpc::access::{Roles, calling_node};
@@ -66,7 +66,7 @@ pub async fn grant(
         BackupStoreClient::new(dialer.channel(&destination.node, &destination.node_addr, Purpose::Calls)?);
     let grant = pb::RepositoryGrant { volume: volume.into(), node: node.to_string(), write };
     let first = timeout(RENEWAL_INTERVAL, client.grant_repository(grant.clone())).await;
-    ensure!(!matches!(first, Ok(Err(status)) if status.code() == Code::Unimplemented), TOO_OLD);
+    ensure!(!matches!(first, Ok(Err(status)) if status.code() == Code::Unimplemented), NODE_TOO_OLD_MESSAGE);
     let renewal = crate::background::spawn(async move {
         loop {
             sleep(RENEWAL_INTERVAL).await;

@@ -12,7 +12,8 @@ use tokio::net::UnixStream;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-pub(super) const TOO_OLD: &str = "the node runs a version of rswarm that cannot store backups: upgrade it";
+pub(super) const NODE_TOO_OLD_MESSAGE: &str =
+    "the node runs a version of rswarm that cannot store backups: upgrade it";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long failing requests are retried, which covers a daemon restart and the renewal of a grant.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -38,7 +39,7 @@ impl StoreClient {
                     *failing_since = None;
                     return response.into_inner();
                 }
-                Err(status) if status.code() == Code::Unimplemented => break TOO_OLD.to_owned(),
+                Err(status) if status.code() == Code::Unimplemented => break NODE_TOO_OLD_MESSAGE.to_owned(),
                 Err(status) if failing_since.get_or_insert_with(Instant::now).elapsed() >= RETRY_TIMEOUT => {
                     break format!("the node is unavailable ({}): see `rswarm node ls`", status.message());
                 }

@@ -45,7 +45,7 @@ struct WantedImage {
     namespace: Option<String>,
     reference: Reference,
     /// Whether services refer to this image by its tag.
-    has_name: bool,
+    is_referenced_by_tag: bool,
     /// Whether a service currently uses the image, which permits pulling it from the registry.
     is_current: bool,
     platform: Platform,
@@ -85,7 +85,7 @@ impl ImageReplicator {
         let wanted = WantedImage {
             namespace,
             reference: reference.parse()?,
-            has_name: false,
+            is_referenced_by_tag: false,
             is_current: false,
             platform: Platform::host(),
         };
@@ -176,7 +176,7 @@ impl ImageReplicator {
                 by_namespace
                     .entry(image.namespace.clone())
                     .or_default()
-                    .push((image.reference.clone(), image.has_name));
+                    .push((image.reference.clone(), image.is_referenced_by_tag));
             }
             let mut missing = Vec::new();
             for (namespace, references) in by_namespace {
@@ -201,12 +201,12 @@ impl ImageReplicator {
         // The tag must keep pointing to the image that services currently use.
         let digest = wanted.reference.digest().cloned();
         let reference = match digest {
-            Some(digest) if !wanted.has_name => wanted.reference.with_digest_only(digest),
+            Some(digest) if !wanted.is_referenced_by_tag => wanted.reference.with_digest_only(digest),
             _ => wanted.reference.clone(),
         };
         let (images, platform) = (self.images.in_namespace(wanted.namespace.as_deref()), &wanted.platform);
         let registries = match (self.manager)() {
-            Some(manager) => registry_credentials::with_state(
+            Some(manager) => registry_credentials::with_stored_credentials(
                 &self.registries,
                 reference.registry(),
                 &manager.cluster().state(),
@@ -216,8 +216,8 @@ impl ImageReplicator {
         };
         let fetched = async {
             match wanted.is_current {
-                true => images.pull_for(platform, &reference, &registries, report).await,
-                false => images.copy(platform, &reference, &registries, report).await,
+                true => images.pull_for_platform(platform, &reference, &registries, report).await,
+                false => images.pull_from_peers(platform, &reference, &registries, report).await,
             }
         };
         tokio::select! {
@@ -279,7 +279,13 @@ fn wanted_image(image: &RetainedImage) -> Option<WantedImage> {
         }
         _ => host_platform,
     };
-    let (has_name, is_current) =
+    let (is_referenced_by_tag, is_current) =
         (image.is_newest && reference.tag().is_some(), image.last_requested_at.is_some());
-    Some(WantedImage { namespace: image.namespace.clone(), reference, has_name, is_current, platform })
+    Some(WantedImage {
+        namespace: image.namespace.clone(),
+        reference,
+        is_referenced_by_tag,
+        is_current,
+        platform,
+    })
 }

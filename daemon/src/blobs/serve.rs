@@ -33,7 +33,7 @@ const BATCH_WINDOW: Duration = Duration::from_millis(10);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3);
 /// Limits on digests per call, on excluded nodes, and on the nodes suggested for a blob with no known holder.
 const DIGESTS_MAX: usize = 1024;
-const EXCEPT_MAX: usize = 1024;
+const EXCLUDED_NODES_MAX: usize = 1024;
 const CANDIDATES_MAX: usize = 64;
 
 /// The gRPC service `Blobs`.
@@ -54,7 +54,7 @@ impl Blobs {
     }
 }
 
-fn digest(text: &str) -> Result<Digest, Status> {
+fn parse_digest(text: &str) -> Result<Digest, Status> {
     text.parse().map_err(|error| Status::invalid_argument(format!("{error}")))
 }
 
@@ -72,10 +72,10 @@ impl pb::blobs_server::Blobs for Blobs {
         let Some(pb::BlobTurn { what: Some(What::Wanted(blob_request)) }) = input.message().await? else {
             return Err(Status::invalid_argument("the first message must specify the blob"));
         };
-        let digest = digest(&blob_request.digest)?;
-        if blob_request.except.len() > EXCEPT_MAX {
+        let digest = parse_digest(&blob_request.digest)?;
+        if blob_request.except.len() > EXCLUDED_NODES_MAX {
             return Err(Status::invalid_argument(format!(
-                "the request excludes too many nodes (maximum {EXCEPT_MAX})"
+                "the request excludes too many nodes (maximum {EXCLUDED_NODES_MAX})"
             )));
         }
         let except: BTreeSet<NodeId> =
@@ -116,7 +116,8 @@ impl pb::blobs_server::Blobs for Blobs {
         if requested.len() > DIGESTS_MAX {
             return Err(Status::invalid_argument(format!("too many digests (maximum {DIGESTS_MAX})")));
         }
-        let parsed_digests = requested.iter().map(|text| digest(text)).collect::<Result<Vec<_>, _>>()?;
+        let parsed_digests =
+            requested.iter().map(|text| parse_digest(text)).collect::<Result<Vec<_>, _>>()?;
         let images = self.images.clone();
         let check = move || {
             let available = parsed_digests.iter().filter(|digest| images.open_blob(digest).is_ok());
@@ -128,24 +129,24 @@ impl pb::blobs_server::Blobs for Blobs {
     }
 
     async fn fetch(&self, request: Request<pb::BlobRequest>) -> Reply<Self::FetchStream> {
-        let digest = digest(&request.into_inner().digest)?;
+        let digest = parse_digest(&request.into_inner().digest)?;
         let slot = self.send_permits.clone().try_acquire_owned();
         let slot = slot.map_err(|_| Status::resource_exhausted("too many blobs are being sent"))?;
         let images = self.images.clone();
         let open = move || match images.open_blob(&digest) {
-            Ok(file) => Ok(LocalBlob::Whole(file)),
+            Ok(file) => Ok(LocalBlob::Complete(file)),
             // The blob may have become complete between the two checks.
             Err(error) => match images.incoming_blob(&digest) {
-                Some(arriving) => Ok(LocalBlob::Coming(arriving)),
-                None => images.open_blob(&digest).map(LocalBlob::Whole).map_err(|_| error),
+                Some(arriving) => Ok(LocalBlob::Incoming(arriving)),
+                None => images.open_blob(&digest).map(LocalBlob::Complete).map_err(|_| error),
             },
         };
         let opened = crate::background::spawn_blocking(open).await;
         let opened = opened.map_err(|_| Status::internal("the image store panicked"))?;
         let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let mut file = match opened.map_err(|error| Status::not_found(error.to_string()))? {
-            LocalBlob::Whole(file) => file,
-            LocalBlob::Coming(arriving) => {
+            LocalBlob::Complete(file) => file,
+            LocalBlob::Incoming(arriving) => {
                 crate::background::spawn(async move {
                     let _slot = slot;
                     relay_blob(arriving, &sender).await;
@@ -174,17 +175,17 @@ impl pb::blobs_server::Blobs for Blobs {
 
 /// A blob in this node's store.
 enum LocalBlob {
-    Whole(File),
-    Coming(IncomingBlob),
+    Complete(File),
+    Incoming(IncomingBlob),
 }
 
 /// Sends a blob while it is still arriving. The stream ends without an error only if the whole blob has the
 /// right digest.
 async fn relay_blob(arriving: IncomingBlob, to: &mpsc::Sender<Result<pb::BlobChunk, Status>>) {
-    let IncomingBlob { file, mut so_far } = arriving;
+    let IncomingBlob { file, mut progress } = arriving;
     let (file, mut sent) = (Arc::new(file), 0);
     loop {
-        let Some(available) = wait_for_more(&mut so_far, sent).await else {
+        let Some(available) = wait_for_more(&mut progress, sent).await else {
             let _ = to.send(Err(Status::aborted("the source node's own download of the blob failed"))).await;
             return;
         };
@@ -220,9 +221,9 @@ async fn relay_blob(arriving: IncomingBlob, to: &mpsc::Sender<Result<pb::BlobChu
 
 /// Waits until more than `sent` bytes of the blob have arrived, a full chunk if possible, or until
 /// [`KEEPALIVE_INTERVAL`] has passed. Returns `None` if the transfer has failed.
-async fn wait_for_more(so_far: &mut watch::Receiver<BlobProgress>, sent: u64) -> Option<BlobProgress> {
+async fn wait_for_more(progress: &mut watch::Receiver<BlobProgress>, sent: u64) -> Option<BlobProgress> {
     let next_progress =
-        async { so_far.wait_for(|it| it.is_complete || it.bytes > sent).await.map(|it| *it).ok() };
+        async { progress.wait_for(|it| it.is_complete || it.bytes > sent).await.map(|it| *it).ok() };
     let available = match tokio::time::timeout(KEEPALIVE_INTERVAL, next_progress).await {
         Ok(available) => available?,
         Err(_) => return Some(BlobProgress { bytes: sent, is_complete: false }),
@@ -232,10 +233,10 @@ async fn wait_for_more(so_far: &mut watch::Receiver<BlobProgress>, sent: u64) ->
         return Some(available);
     }
     // Batch several packets before forwarding them, but wait only briefly.
-    let gathered = async { so_far.wait_for(has_full_chunk).await.map(|it| *it).ok() };
+    let gathered = async { progress.wait_for(has_full_chunk).await.map(|it| *it).ok() };
     match tokio::time::timeout(BATCH_WINDOW, gathered).await {
         Ok(available) => available,
-        Err(_) => Some(*so_far.borrow()),
+        Err(_) => Some(*progress.borrow()),
     }
 }
 
@@ -281,50 +282,50 @@ mod tests {
     fn coming(bytes: &[u8]) -> (IncomingBlob, watch::Sender<BlobProgress>) {
         let mut file = tempfile::tempfile().unwrap();
         file.write_all(bytes).unwrap();
-        let (sender, so_far) = watch::channel(BlobProgress::default());
-        (IncomingBlob { file, so_far }, sender)
+        let (sender, progress) = watch::channel(BlobProgress::default());
+        (IncomingBlob { file, progress }, sender)
     }
 
     #[tokio::test]
     async fn an_arriving_blob_is_passed_on_and_ends_only_when_it_is_complete() {
         let bytes: Vec<u8> = (0..2 * CHUNK_BYTES + 7).map(|at| at as u8).collect();
-        let (arriving, so_far) = coming(&bytes);
+        let (arriving, progress) = coming(&bytes);
         let (sender, mut chunks) = mpsc::channel(QUEUE_CAPACITY);
         let passing = tokio::spawn(async move { relay_blob(arriving, &sender).await });
         let mut got = Vec::new();
         for available in [5, CHUNK_BYTES, bytes.len()] {
-            so_far.send_replace(BlobProgress { bytes: available as u64, is_complete: false });
+            progress.send_replace(BlobProgress { bytes: available as u64, is_complete: false });
             while got.len() < available {
                 got.extend_from_slice(&chunks.recv().await.unwrap().unwrap().data);
             }
         }
         assert_eq!(got, bytes);
         assert!(chunks.try_recv().is_err(), "it has not ended: nobody has said that it is right");
-        so_far.send_replace(BlobProgress { bytes: bytes.len() as u64, is_complete: true });
-        drop(so_far);
+        progress.send_replace(BlobProgress { bytes: bytes.len() as u64, is_complete: true });
+        drop(progress);
         assert!(chunks.recv().await.is_none());
         passing.await.unwrap();
     }
 
     #[tokio::test]
     async fn an_interrupted_blob_ends_with_an_error() {
-        let (arriving, so_far) = coming(b"part");
+        let (arriving, progress) = coming(b"part");
         let (sender, mut chunks) = mpsc::channel(QUEUE_CAPACITY);
-        so_far.send_replace(BlobProgress { bytes: 4, is_complete: false });
+        progress.send_replace(BlobProgress { bytes: 4, is_complete: false });
         let passing = tokio::spawn(async move { relay_blob(arriving, &sender).await });
         assert_eq!(chunks.recv().await.unwrap().unwrap().data, b"part"[..]);
-        drop(so_far);
+        drop(progress);
         assert_eq!(chunks.recv().await.unwrap().unwrap_err().code(), tonic::Code::Aborted);
         passing.await.unwrap();
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_waiting_node_learns_that_the_sender_waits_too() {
-        let (arriving, so_far) = coming(b"");
+        let (arriving, progress) = coming(b"");
         let (sender, mut chunks) = mpsc::channel(QUEUE_CAPACITY);
         let passing = tokio::spawn(async move { relay_blob(arriving, &sender).await });
         assert!(chunks.recv().await.unwrap().unwrap().data.is_empty());
-        drop((so_far, chunks));
+        drop((progress, chunks));
         passing.await.unwrap();
     }
 }

@@ -10,7 +10,7 @@ use crate::activity::EventLog;
 use crate::config::Config;
 use anyhow::Result;
 use futures_util::future::join_all;
-use rswarm_builder::{Builder, is_step};
+use rswarm_builder::{Builder, is_builder_owned};
 use rswarm_containers::executor::Executor;
 use rswarm_containers::image::Store;
 use rswarm_proto::v1 as pb;
@@ -32,7 +32,8 @@ pub async fn stop(config: &Config, executor: &Executor) {
     commit::unpause_marked_task(executor, &config.run_dir).await;
     let containers = executor.list();
     // If this fails, the step's lease expires, and the next daemon removes it.
-    join_all(containers.iter().filter(|it| is_step(&it.id)).map(|step| executor.remove(&step.id))).await;
+    join_all(containers.iter().filter(|it| is_builder_owned(&it.id)).map(|step| executor.remove(&step.id)))
+        .await;
     network::remove_leftovers(&config.run_dir).await;
 }
 

@@ -65,7 +65,7 @@ async fn export_one(
     match export().await? {
         // The image may not have been replicated to this manager yet.
         Err(Error::NotFound(_)) if reference.digest().is_some() => {
-            let copied = images.copy(&Platform::host(), reference, &host.registries, drop).await;
+            let copied = images.pull_from_peers(&Platform::host(), reference, &host.registries, drop).await;
             copied.context("cannot get it from a registry or a node")?;
             Ok(export().await??)
         }
@@ -88,7 +88,7 @@ pub(super) fn import(images: &Store, directory: &Path) -> Result<()> {
 }
 
 /// Describes the images in use that neither this machine nor a registry has.
-pub(super) async fn missing(host: &HostServices, state: &State) -> Result<Vec<String>> {
+pub(super) async fn describe_missing(host: &HostServices, state: &State) -> Result<Vec<String>> {
     let mut images = retained_images(state);
     images.retain(|image| image.last_requested_at.is_some());
     let store = host.images.clone();
@@ -114,7 +114,7 @@ async fn not_in_registries(
 ) -> Vec<(RetainedImage, Reference)> {
     let lookups = images.into_iter().map(|image| async move {
         let reference = parse_reference(&image)?;
-        let registries = registry_credentials::with_state(
+        let registries = registry_credentials::with_stored_credentials(
             &host.registries,
             reference.registry(),
             state,

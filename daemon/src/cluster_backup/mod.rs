@@ -13,7 +13,7 @@ mod restore;
 mod staging;
 
 pub use create::run;
-pub use restore::{download, missing};
+pub use restore::{describe_missing, download};
 
 use crate::backups::Progress;
 use rswarm_proto::v1 as pb;

@@ -61,7 +61,7 @@ fn unpack(host: &HostServices, password: &str, directory: &Path) -> Result<(Back
 }
 
 /// Describes the volumes, images and files that the backup's services need and this machine lacks.
-pub async fn missing(host: &HostServices, backup: &State) -> Result<Vec<String>> {
+pub async fn describe_missing(host: &HostServices, backup: &State) -> Result<Vec<String>> {
     let store = host.uploads.clone();
     let mounted: BTreeSet<_> = uploads::mounted_uploads(backup)
         .map(|(_, upload)| (upload.path.clone(), upload.digest.clone()))
@@ -73,5 +73,5 @@ pub async fn missing(host: &HostServices, backup: &State) -> Result<Vec<String>>
             .map(|(path, _)| format!("the files of {path}: deploy the project again from its directory"))
             .collect()
     });
-    Ok([missing_volumes(backup), images::missing(host, backup).await?, files.await?].concat())
+    Ok([missing_volumes(backup), images::describe_missing(host, backup).await?, files.await?].concat())
 }

@@ -33,7 +33,7 @@ impl FromStr for EgressTarget {
 
 impl EgressTarget {
     /// The `requested` target, or `self` if none is requested.
-    pub fn or_requested(&self, requested: &str) -> Result<Self> {
+    pub fn with_override(&self, requested: &str) -> Result<Self> {
         if requested.is_empty() { Ok(self.clone()) } else { requested.parse() }
     }
 }

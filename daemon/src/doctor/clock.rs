@@ -9,10 +9,10 @@ use rswarm_control::problems::Kind;
 
 const CHECK_NAME: &str = "clock";
 /// The start of 2025, in Unix milliseconds. A clock that shows an earlier time was never set.
-const PLAUSIBLE_FROM_MS: u64 = 1_735_689_600_000;
+const EARLIEST_PLAUSIBLE_TIME_MS: u64 = 1_735_689_600_000;
 
 pub(super) fn check() -> Check {
-    if clock::now().0 < PLAUSIBLE_FROM_MS {
+    if clock::now().0 < EARLIEST_PLAUSIBLE_TIME_MS {
         let message = "the clock is years behind, so certificates will not be valid";
         return failed_check(
             CHECK_NAME,

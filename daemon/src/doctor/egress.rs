@@ -60,15 +60,17 @@ pub(crate) async fn probe(target: &EgressTarget, peers: &[SocketAddr]) -> ProbeR
     }
 }
 
-/// Probes an address. `is_chosen` means that the user configured it, so it is expected to be reachable from the host.
-async fn probe_address(addr: SocketAddr, is_chosen: bool) -> ProbeResult {
+/// Probes an address. `is_user_configured` means that the user configured it, so it is expected to be reachable from the host.
+async fn probe_address(addr: SocketAddr, is_user_configured: bool) -> ProbeResult {
     // Spawned, so that the probe removes its network even if the caller is canceled.
     let Ok(result) = crate::background::spawn(host::probe_egress(addr, TIMEOUT)).await else {
         return ProbeResult::Inconclusive(format!("the probe of {addr} was interrupted"));
     };
     match result {
         Ok(Egress::Reachable) => ProbeResult::Reached(addr),
-        Ok(Egress::HostUnreachable { error }) if is_chosen => unreachable_target(&addr.to_string(), &error),
+        Ok(Egress::HostUnreachable { error }) if is_user_configured => {
+            unreachable_target(&addr.to_string(), &error)
+        }
         Ok(Egress::HostUnreachable { error }) => {
             ProbeResult::Inconclusive(format!("the host itself cannot reach {addr} ({error})"))
         }

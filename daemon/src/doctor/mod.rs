@@ -48,7 +48,7 @@ pub fn check_without_daemon(egress_target: String) -> LocalBoxFuture<'static, Re
     let config = Config::without_flags();
     Box::pin(async move {
         let config = config?;
-        let target = config.egress_target.or_requested(&egress_target)?;
+        let target = config.egress_target.with_override(&egress_target)?;
         let mut checks = machine_checks(&config, None, false).await;
         checks.push(ports::check_port_is_free(config.listen_addr));
         checks.extend(pre_join_checks(config.listen_addr, &target, &[]).await);
@@ -57,12 +57,12 @@ pub fn check_without_daemon(egress_target: String) -> LocalBoxFuture<'static, Re
 }
 
 /// Checks the machine of a running daemon, which may be a `member` of a cluster.
-pub(crate) async fn with_daemon(
+pub(crate) async fn check_with_daemon(
     host: &HostServices,
     member: Option<&NodeFacts>,
     egress_target: &str,
 ) -> Result<pb::MachineChecks> {
-    let (config, target) = (&host.config, host.config.egress_target.or_requested(egress_target)?);
+    let (config, target) = (&host.config, host.config.egress_target.with_override(egress_target)?);
     let is_full = member.is_some_and(|member| member.conditions.iter().any(|c| c.kind() == Kind::Disk));
     let mut checks = machine_checks(config, Some(&host.executor), is_full).await;
     match member {
@@ -91,7 +91,7 @@ pub(crate) async fn preflight(
     egress_target: &str,
     peers: &[SocketAddr],
 ) -> Result<Vec<Check>> {
-    let target = host.config.egress_target.or_requested(egress_target)?;
+    let target = host.config.egress_target.with_override(egress_target)?;
     let mut checks = machine_checks(&host.config, Some(&host.executor), false).await;
     let is_fatal = |check: &&Check| check.name == kernel::CHECK_NAME && check.outcome() == Outcome::Failed;
     if let Some(Check { message, fix, .. }) = checks.iter().find(is_fatal) {
@@ -126,7 +126,7 @@ async fn machine_checks(config: &Config, executor: Option<&Executor>, was_disk_f
 }
 
 async fn pre_join_checks(listen: SocketAddr, target: &EgressTarget, peers: &[SocketAddr]) -> Vec<Check> {
-    let mut checks = ports::firewall_before_joining(listen).await;
+    let mut checks = ports::check_firewall_before_joining(listen).await;
     checks.push(routes::check_before_joining().await);
     checks.push(egress::check(target, peers).await);
     checks

@@ -29,7 +29,7 @@ pub(super) fn check_port_is_free(addr: SocketAddr) -> Check {
     }
 }
 
-pub(super) async fn firewall_before_joining(listen: SocketAddr) -> Vec<Check> {
+pub(super) async fn check_firewall_before_joining(listen: SocketAddr) -> Vec<Check> {
     let firewall = match inspect().await {
         Ok(firewall) => firewall,
         Err(reason) => return vec![skipped_check(FIREWALL_CHECK, reason)],
@@ -38,7 +38,7 @@ pub(super) async fn firewall_before_joining(listen: SocketAddr) -> Vec<Check> {
     match blocked_cluster_port(&firewall, listen.port(), local) {
         // A cluster of one node works without the port.
         Some(condition) => vec![warning_check(FIREWALL_CHECK, condition)],
-        None => vec![open(&firewall, listen.port())],
+        None => vec![port_not_blocked_check(&firewall, listen.port())],
     }
 }
 
@@ -58,7 +58,7 @@ pub(super) async fn check_member(member: &NodeFacts) -> Vec<Check> {
             checks.push(match blocked_cluster_port(&firewall, port, local) {
                 Some(condition) if member.has_peers => failed_check(FIREWALL_CHECK, condition),
                 Some(condition) => warning_check(FIREWALL_CHECK, condition),
-                None => open(&firewall, port),
+                None => port_not_blocked_check(&firewall, port),
             });
         }
     }
@@ -117,7 +117,7 @@ fn blocked_gateway_ports(firewall: &Firewall, member: &NodeFacts) -> impl Iterat
     })
 }
 
-fn open(firewall: &Firewall, port: u16) -> Check {
+fn port_not_blocked_check(firewall: &Firewall, port: u16) -> Check {
     let kinds: Vec<String> = firewall.kinds().iter().map(ToString::to_string).collect();
     match kinds.as_slice() {
         [] => passed_check(FIREWALL_CHECK, "no firewall is active on this machine"),

@@ -9,7 +9,9 @@ use rswarm_gateway::table::{Certificate, HttpChallenge};
 use std::sync::LazyLock;
 
 /// Splits challenge responses into HTTP-01 responses and TLS-ALPN-01 certificates.
-pub fn split(challenge_responses: &[ChallengeResponse]) -> (Vec<HttpChallenge>, Vec<Certificate>) {
+pub fn split_by_challenge_type(
+    challenge_responses: &[ChallengeResponse],
+) -> (Vec<HttpChallenge>, Vec<Certificate>) {
     let (by_tls, by_http): (Vec<_>, Vec<_>) =
         challenge_responses.iter().partition(|response| response.by_tls);
     let response = |response: &ChallengeResponse| HttpChallenge {
@@ -67,7 +69,7 @@ mod tests {
             by_tls,
         };
         let (challenge_responses, certificates) =
-            split(&[response("a.test", false), response("b.test", true)]);
+            split_by_challenge_type(&[response("a.test", false), response("b.test", true)]);
         assert_eq!(
             challenge_responses.iter().map(|response| response.host.as_str()).collect::<Vec<_>>(),
             ["a.test"]

@@ -4,7 +4,7 @@ use crate::identity::ManagerAddr;
 use crate::rpc::dial::{Dialer, Purpose};
 use anyhow::{Context as _, Result, ensure};
 use http::StatusCode;
-use rswarm_gateway::{REACHED, WEBHOOK_BYTES_MAX, WakeRequest, WebhookRequest};
+use rswarm_gateway::{RESPONSE_OK, WEBHOOK_BYTES_MAX, WakeRequest, WebhookRequest};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::webhooks_client::WebhooksClient;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 /// How many webhook requests a node holds, and how many of them it sends to the leader at once. They are anonymous.
-const WAITING_MAX: usize = 128;
+const QUEUED_WEBHOOKS_MAX: usize = 128;
 const DELIVERIES_MAX: usize = 2;
 /// How long a delivery may take. This covers an election, because GitHub does not retry.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(8);
@@ -38,7 +38,7 @@ impl LeaderLink {
         managers: impl Fn() -> Vec<ManagerAddr> + Send + Sync + 'static,
         wake: impl Fn(WakeRequest) + Send + Sync + 'static,
     ) -> Self {
-        let (waiting, deliveries) = (Semaphore::new(WAITING_MAX), Semaphore::new(DELIVERIES_MAX));
+        let (waiting, deliveries) = (Semaphore::new(QUEUED_WEBHOOKS_MAX), Semaphore::new(DELIVERIES_MAX));
         Self { wake: Box::new(wake), managers: Box::new(managers), dialer, waiting, deliveries }
     }
 
@@ -50,7 +50,7 @@ impl LeaderLink {
         let relayed = async {
             let _delivery = self.deliveries.acquire().await?;
             let mut body = vec![0; body_bytes];
-            gateway.write_u8(REACHED).await?;
+            gateway.write_u8(RESPONSE_OK).await?;
             gateway.read_exact(&mut body).await?;
             let call = pb::WebhookCall { sync, signature, token, body: body.into() };
             let status = loop {

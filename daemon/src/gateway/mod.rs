@@ -97,14 +97,14 @@ fn socket_directory(run_dir: &Path) -> PathBuf {
 
 /// Stops the gateways of a leaving node, closes their connections, and removes their sockets and cgroup.
 pub async fn stop_gateways(run_dir: &Path, cgroup_parent: &str) {
-    let replicator = GatewayReconciler::new(run_dir, cgroup_parent);
-    if let Some(running) = replicator.find().await
+    let reconciler = GatewayReconciler::new(run_dir, cgroup_parent);
+    if let Some(running) = reconciler.connect_to_running().await
         && let Err(error) = running.stop().await
     {
         tracing::warn!("the gateway did not stop in time: {error:#}");
     }
     // Previous gateways may still be draining connections, and the cgroup outlives them all.
-    let _ = tokio::task::spawn_blocking(move || sandbox::remove_cgroup(&replicator.cgroup_path)).await;
+    let _ = tokio::task::spawn_blocking(move || sandbox::remove_cgroup(&reconciler.cgroup_path)).await;
     let _ = std::fs::remove_dir_all(socket_directory(run_dir));
 }
 
@@ -148,7 +148,7 @@ impl GatewayReconciler {
 
     async fn reconcile_loop(mut self, overlay: &Overlay, mut inputs: TableInputs) {
         let mut unreachable = unreachable::UnreachableNodes::default();
-        self.running = self.find().await;
+        self.running = self.connect_to_running().await;
         let (mut first, mut files) = (inputs.assignment.clone(), route_files::FileCache::default());
         // Wait for the first assignment before updating a running gateway, or it would lose its certificates.
         let mut is_assigned = self.running.is_some() && first.changed().await.is_ok();
@@ -169,8 +169,8 @@ impl GatewayReconciler {
             }
             // A load balancer must not send clients here before the certificates have arrived.
             routes.ports.retain(|port| is_assigned || *port != TLS_PORT);
-            let followed = self.apply_routes(routes, certificates, &assignment).await;
-            match &followed {
+            let apply_result = self.apply_routes(routes, certificates, &assignment).await;
+            match &apply_result {
                 Ok(()) => inputs.table.acknowledge(wanted),
                 Err(error) => {
                     tracing::warn!("cannot update the gateway: {error:#}");
@@ -193,7 +193,7 @@ impl GatewayReconciler {
                 }
                 () = unreachable.changed(overlay, &unreachable_nodes) => {}
                 () = wakeups::wait_for_free_address(&unavailable_ports), if !unavailable_ports.is_empty() => {}
-                () = sleep(RETRY_DELAY), if followed.is_err() => {}
+                () = sleep(RETRY_DELAY), if apply_result.is_err() => {}
             }
         }
     }
@@ -205,7 +205,7 @@ impl GatewayReconciler {
         [certificates, own_certificates]: [Vec<Certificate>; 2],
         assignment: &Assignment,
     ) -> Result<()> {
-        let (challenge_responses, checks) = checks::split(&wanted.challenge_responses);
+        let (challenge_responses, checks) = checks::split_by_challenge_type(&wanted.challenge_responses);
         let default_certificate = checks::default_certificate();
         let webhook = |(sync, host): (&String, &String)| Webhook {
             host: host.clone(),
@@ -224,7 +224,7 @@ impl GatewayReconciler {
             ui_host: assignment.route_files.ui_host.clone(),
         };
         if self.running.is_none() {
-            self.running = self.find().await;
+            self.running = self.connect_to_running().await;
         }
         let open = self.running.as_ref().map(|running| running.hello.addresses()).unwrap_or_default();
         let new = self.bind(&wanted.ports, &open);
@@ -238,7 +238,7 @@ impl GatewayReconciler {
                 && process.send_table(&table).await.is_err()
             {
                 self.running = None;
-                self.running = self.find().await;
+                self.running = self.connect_to_running().await;
             }
             let mut ports = match self.running.take() {
                 Some(process) => {
@@ -265,7 +265,7 @@ impl GatewayReconciler {
     }
 
     /// Connects to the gateway that is already running, if any.
-    async fn find(&self) -> Option<RunningGateway> {
+    async fn connect_to_running(&self) -> Option<RunningGateway> {
         let mut stream = UnixStream::connect(self.directory.join(CONTROL_SOCKET)).await.ok()?;
         let Ok(hello) = timeout(RESPONSE_TIMEOUT, frames::receive(&mut stream)).await else {
             // An unresponsive gateway would hold its ports and keep a new one from starting.
@@ -302,7 +302,7 @@ impl GatewayReconciler {
         command.env_clear().envs(inherited.filter_map(|name| Some((name, std::env::var_os(name)?))));
         // Tokio reaps the child when it exits.
         drop(tokio::process::Command::from(command).spawn().context("cannot start the gateway")?);
-        self.find().await.context("the new gateway did not respond")
+        self.connect_to_running().await.context("the new gateway did not respond")
     }
 }
 
@@ -343,7 +343,7 @@ impl RunningGateway {
         let stream = self.stream.into_std()?;
         stream.set_nonblocking(false)?;
         stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
-        let take = move || (handover::take(stream.as_fd()), stream);
+        let take = move || (handover::receive_with_fds(stream.as_fd()), stream);
         let (received, stream) = tokio::task::spawn_blocking(take).await?;
         Ok((ports::inherit_listeners(received?.1)?, stream))
     }

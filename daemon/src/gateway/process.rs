@@ -92,7 +92,7 @@ fn run(directory: &Path, group: &str) -> Result<()> {
     // After dropping privileges, the process may be unable to traverse the parent directories.
     std::env::set_current_dir(directory).context("cannot enter the gateway directory")?;
     let (names, sockets) =
-        handover::take(io::stdin().as_fd()).context("the daemon did not send any sockets")?;
+        handover::receive_with_fds(io::stdin().as_fd()).context("the daemon did not send any sockets")?;
     let counts =
         counts::listen(Path::new(counts::SOCKET)).context("cannot listen on the request counts socket")?;
     let load = counts::listen(Path::new(counts::LOAD_SOCKET)).context("cannot listen on the load socket")?;
@@ -169,7 +169,7 @@ async fn serve(
     sockets: Vec<(String, OwnedFd)>,
     [counts, load]: [std::os::unix::net::UnixListener; 2],
 ) -> Result<()> {
-    let gateway = Gateway::new(Connector::Daemon(DaemonClient::at(TASKS_SOCKET)), ClientTimeouts::default());
+    let gateway = Gateway::new(Connector::Daemon(DaemonClient::new(TASKS_SOCKET)), ClientTimeouts::default());
     let supplied = gateway.clone();
     tokio::spawn(async move { tokio::join!(supplied.refill_sockets(), supplied.send_wake_calls()) });
     let (configured, closing) = (CancellationToken::new(), CancellationToken::new());

@@ -27,8 +27,8 @@ pub struct RouteReceiver {
 /// Creates both ends of the channel.
 pub fn channel() -> (RouteSender, RouteReceiver) {
     let (routes, latest) = watch::channel(Arc::default());
-    let (sender, followed) = watch::channel(Arc::default());
-    (RouteSender { routes, applied: followed }, RouteReceiver { routes: latest, applied: sender })
+    let (sender, acknowledged) = watch::channel(Arc::default());
+    (RouteSender { routes, applied: acknowledged }, RouteReceiver { routes: latest, applied: sender })
 }
 
 impl RouteSender {
@@ -43,10 +43,11 @@ impl RouteSender {
         let routes = Arc::new(routes);
         self.routes.send_replace(routes.clone());
         if was_current {
-            let mut followed = self.applied.clone();
+            let mut acknowledged = self.applied.clone();
             // Without a reconciler, there is nothing to wait for.
-            let applied =
-                async { followed.wait_for(|followed| Arc::ptr_eq(followed, &routes)).await.is_ok() };
+            let applied = async {
+                acknowledged.wait_for(|acknowledged| Arc::ptr_eq(acknowledged, &routes)).await.is_ok()
+            };
             if timeout(ACK_TIMEOUT, applied).await.is_err() {
                 tracing::warn!(
                     "the gateway's routes are out of date; requests may reach tasks that are stopping"
@@ -62,10 +63,10 @@ impl RouteSender {
 
     /// Resolves when the gateway has the ACME challenge responses of the latest routes.
     pub fn wait_for_challenges(&self) -> impl Future<Output = ()> + use<> {
-        let (latest, mut followed) = (self.routes.borrow().clone(), self.applied.clone());
+        let (latest, mut acknowledged) = (self.routes.borrow().clone(), self.applied.clone());
         async move {
             // Without a reconciler, there is nothing to wait for.
-            let _ = followed.wait_for(|followed| followed.has_challenges_of(&latest)).await;
+            let _ = acknowledged.wait_for(|acknowledged| acknowledged.has_challenges_of(&latest)).await;
         }
     }
 }

@@ -103,11 +103,11 @@ impl Routes {
 /// The addresses of this node's gateway, by VNI.
 fn gateway_addresses(table: &EndpointTable, local_node: NodeId) -> BTreeMap<u32, Ipv4Addr> {
     let local_route = Route { node: local_node, service: Some(GATEWAY_SERVICE_ID), dns_names: Vec::new() };
-    let of_network = |network: &NetworkTable| {
+    let address_in_network = |network: &NetworkTable| {
         let (address, _) = network.routes.iter().find(|(_, route)| **route == local_route)?;
         Some((network.network.vni, *address))
     };
-    table.networks.values().filter_map(of_network).collect()
+    table.networks.values().filter_map(address_in_network).collect()
 }
 
 fn gateway_task(network: u32, address: Ipv4Addr) -> Task {

@@ -6,9 +6,11 @@ use super::process::{TASKS_SOCKET, gateway_uid};
 use super::sandbox::forbid_connect;
 use crate::handover;
 use anyhow::{Context as _, Result};
-use rswarm_gateway::{ConnectRequest, REACHED, REFUSED, Request, SOCKETS_MAX, SocketsRequest, UNREACHABLE};
+use rswarm_gateway::{
+    ConnectRequest, REFUSED, RESPONSE_OK, Request, SOCKETS_MAX, SocketsRequest, UNREACHABLE,
+};
 use rswarm_netoverlay::Overlay;
-use rswarm_netoverlay::ingress::{ReachError, TaskConnection};
+use rswarm_netoverlay::ingress::{TaskConnectError, TaskConnection};
 use rswarm_netoverlay::table::NetworkId;
 use std::net::{SocketAddrV4, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -57,7 +59,7 @@ fn listen(path: &Path) -> Result<UnixListener> {
 }
 
 async fn handle_request(mut stream: UnixStream, overlay: &Overlay, leader: &LeaderLink) -> Result<()> {
-    let request = timeout(REQUEST_TIMEOUT, request(&mut stream))
+    let request = timeout(REQUEST_TIMEOUT, read_request(&mut stream))
         .await
         .context("timed out waiting for the request")??;
     let reached = match request {
@@ -79,13 +81,13 @@ async fn handle_request(mut stream: UnixStream, overlay: &Overlay, leader: &Lead
             forbid_connect(socket.as_fd());
             send(&stream, &[socket])?;
         }
-        Ok(Some(TaskConnection::Remote(distant))) => {
-            stream.write_u8(REACHED).await?;
-            distant.join(stream).await;
+        Ok(Some(TaskConnection::Remote(remote))) => {
+            stream.write_u8(RESPONSE_OK).await?;
+            remote.join(stream).await;
         }
         Err(error) => {
             let is_unreachable =
-                error.downcast_ref::<ReachError>().is_some_and(|cause| !cause.is_rejection());
+                error.downcast_ref::<TaskConnectError>().is_some_and(|cause| !cause.is_rejection());
             stream.write_u8(if is_unreachable { UNREACHABLE } else { REFUSED }).await?;
             return Err(error);
         }
@@ -95,7 +97,7 @@ async fn handle_request(mut stream: UnixStream, overlay: &Overlay, leader: &Lead
 
 fn send(stream: &UnixStream, sockets: &[impl AsFd]) -> Result<()> {
     let sockets: Vec<BorrowedFd<'_>> = sockets.iter().map(AsFd::as_fd).collect();
-    Ok(handover::send(stream.as_fd(), &[REACHED], &sockets)?)
+    Ok(handover::send(stream.as_fd(), &[RESPONSE_OK], &sockets)?)
 }
 
 async fn connect(call: ConnectRequest, overlay: &Overlay) -> Result<Option<TaskConnection>> {
@@ -111,7 +113,7 @@ fn create_sockets(supply: SocketsRequest, overlay: &Overlay) -> Result<Vec<TcpSt
 }
 
 /// Reads a gateway's request: one line of JSON. The gateway sends nothing more before the response.
-async fn request(stream: &mut UnixStream) -> Result<Request> {
+async fn read_request(stream: &mut UnixStream) -> Result<Request> {
     let mut line = Vec::new();
     while !line.ends_with(b"\n") {
         anyhow::ensure!(line.len() < LINE_MAX, "the line is too long");

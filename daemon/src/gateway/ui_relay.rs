@@ -7,7 +7,7 @@ use crate::identity::ManagerAddr;
 use crate::rpc::dial::Purpose;
 use anyhow::{Context as _, Result};
 use futures_util::StreamExt as _;
-use rswarm_gateway::{REACHED, REFUSED, UiRequest};
+use rswarm_gateway::{REFUSED, RESPONSE_OK, UiRequest};
 use rswarm_proto::v1::WebUiChunk;
 use rswarm_proto::v1::web_ui_client::WebUiClient;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -30,18 +30,18 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(25);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
-static OPEN: Mutex<Vec<Weak<Source>>> = Mutex::new(Vec::new());
+static OPEN_REQUESTS: Mutex<Vec<Weak<Source>>> = Mutex::new(Vec::new());
 
 type Tunnel = (mpsc::Sender<WebUiChunk>, Streaming<WebUiChunk>);
 
 /// Returns when either side closes. After an error, the gateway responds with 503.
 pub async fn relay_to_manager(link: &LeaderLink, mut gateway: UnixStream, request: UiRequest) -> Result<()> {
-    let Some(_permit) = count_request(source_of(&request.browser.to_string())) else {
+    let Some(_permit) = try_acquire_permit(source_of(&request.browser.to_string())) else {
         return Ok(gateway.write_u8(REFUSED).await?);
     };
     let found = timeout(SEARCH_TIMEOUT, Box::pin(find_ui_manager(link))).await;
     let (sender, mut responses) = found.context("no manager serves the web UI")?;
-    gateway.write_u8(REACHED).await?;
+    gateway.write_u8(RESPONSE_OK).await?;
     let (reader, mut writer) = gateway.split();
     let upload = async {
         let mut chunks = ReaderStream::with_capacity(reader, CHUNK_BYTES);
@@ -63,8 +63,8 @@ pub async fn relay_to_manager(link: &LeaderLink, mut gateway: UnixStream, reques
 }
 
 /// Counts a request until the result is dropped; `None` at a limit.
-fn count_request(source: Source) -> Option<Arc<Source>> {
-    let mut open = OPEN.lock().unwrap_or_else(PoisonError::into_inner);
+fn try_acquire_permit(source: Source) -> Option<Arc<Source>> {
+    let mut open = OPEN_REQUESTS.lock().unwrap_or_else(PoisonError::into_inner);
     open.retain(|it| it.strong_count() > 0);
     let source_count = open.iter().filter_map(Weak::upgrade).filter(|it| **it == source).count();
     let permit =
@@ -80,7 +80,7 @@ async fn find_ui_manager(link: &LeaderLink) -> Tunnel {
         for manager in &managers {
             let opened = tokio::select! {
                 opened = open_ui_tunnel(link, manager) => opened,
-                () = wait_for_other_leader(link, &managers[0]) => break,
+                () = wait_for_leader_change(link, &managers[0]) => break,
             };
             match opened {
                 Ok(tunnel) => return tunnel,
@@ -91,7 +91,7 @@ async fn find_ui_manager(link: &LeaderLink) -> Tunnel {
     }
 }
 
-async fn wait_for_other_leader(link: &LeaderLink, leader: &ManagerAddr) {
+async fn wait_for_leader_change(link: &LeaderLink, leader: &ManagerAddr) {
     while (link.managers)().first().is_some_and(|first| first.node == leader.node) {
         sleep(RETRY_DELAY).await;
     }
@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn one_address_cannot_use_all_permits() {
-        let acquire = |address| count_request(source_of(address));
+        let acquire = |address| try_acquire_permit(source_of(address));
         let permits: Vec<_> = (0..REQUESTS_MAX).filter_map(|_| acquire("192.0.2.1")).collect();
         assert_eq!((permits.len(), acquire("192.0.2.2").is_some()), (SOURCE_REQUESTS_MAX, true));
         drop(permits);

@@ -80,7 +80,7 @@ impl RootCa {
 
 fn root_params(common: &str, cluster: &str, now: SystemTime) -> CertificateParams {
     let mut params = CertificateParams::default();
-    params.distinguished_name = name(common, cluster);
+    params.distinguished_name = distinguished_name(common, cluster);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params.not_before = (now - BACKDATE).into();
@@ -98,7 +98,7 @@ pub fn is_issued_by(cert_pem: &str, root_pem: &str) -> bool {
 }
 
 /// Generates a key and a certificate signing request for it, both in PEM.
-pub fn request() -> Result<(String, String)> {
+pub fn generate_key_and_csr() -> Result<(String, String)> {
     let key = KeyPair::generate().context("cannot generate a node key")?;
     let csr = CertificateParams::default().serialize_request(&key).context("cannot create a CSR")?;
     Ok((key.serialize_pem(), csr.pem().context("cannot encode the CSR")?))
@@ -171,7 +171,7 @@ pub fn pem_to_der(cert_pem: &str) -> Result<CertificateDer<'static>> {
 
 fn leaf_params(node: &str, cluster: &str, now: SystemTime, lifetime: Duration) -> Result<CertificateParams> {
     let mut params = CertificateParams::default();
-    params.distinguished_name = name(node, cluster);
+    params.distinguished_name = distinguished_name(node, cluster);
     params.subject_alt_names = vec![
         SanType::DnsName(server_name(node, cluster).try_into().context("invalid subject alternative name")?),
         SanType::DnsName(any_node_name(cluster).try_into().context("invalid subject alternative name")?),
@@ -189,10 +189,10 @@ fn leaf_params(node: &str, cluster: &str, now: SystemTime, lifetime: Duration) -
     Ok(params)
 }
 
-fn name(common: &str, organisation: &str) -> DistinguishedName {
+fn distinguished_name(common: &str, organization: &str) -> DistinguishedName {
     let mut name = DistinguishedName::new();
     name.push(DnType::CommonName, common);
-    name.push(DnType::OrganizationName, organisation);
+    name.push(DnType::OrganizationName, organization);
     name
 }
 
@@ -204,7 +204,7 @@ mod tests {
     fn the_certificate_subject_is_the_node_regardless_of_the_csr() {
         let now = SystemTime::now();
         let root = RootCa::generate("c1", now).unwrap();
-        let (_, csr) = request().unwrap();
+        let (_, csr) = generate_key_and_csr().unwrap();
         let pem = root.sign(&csr, "n1", "c1", now, Duration::from_secs(86_400)).unwrap();
         assert_eq!(parse_subject(&pem_to_der(&pem).unwrap()), Some(("c1".to_owned(), "n1".to_owned())));
         let valid = validity(&pem).unwrap();

@@ -11,9 +11,9 @@ use rswarm_control::model::SecretString;
 use rswarm_proto::secret::{encode_base36, random_bytes};
 use rswarm_raft::WrappingKey;
 
-const DISK_KEY: &str = "disk key";
-const PRIVATE_KEY: &str = "private key";
-const LOGINS: &str = "registry logins";
+const DISK_KEY_LABEL: &str = "disk key";
+const PRIVATE_KEY_LABEL: &str = "private key";
+const LOGINS_LABEL: &str = "registry logins";
 
 /// Generates an unlock key with 256 random bits.
 pub fn generate_unlock_key() -> SecretString {
@@ -52,8 +52,8 @@ impl DiskLock {
 
     /// The stored form of the disk key and a private key.
     pub(super) fn seal(&self, key_pem: &str) -> String {
-        let disk_key = derive(&self.unlock_key, DISK_KEY).wrap(DISK_KEY, &self.disk_key.0);
-        [disk_key, self.disk_key.wrap(PRIVATE_KEY, key_pem.as_bytes())]
+        let disk_key = derive(&self.unlock_key, DISK_KEY_LABEL).wrap(DISK_KEY_LABEL, &self.disk_key.0);
+        [disk_key, self.disk_key.wrap(PRIVATE_KEY_LABEL, key_pem.as_bytes())]
             .map(|part| STANDARD.encode(part))
             .join(".")
     }
@@ -61,19 +61,20 @@ impl DiskLock {
     /// Reverses [`Self::seal`]; `None` if the unlock key is wrong.
     pub(super) fn unseal(sealed: &str, unlock_key: &SecretString) -> Option<(Self, String)> {
         let (disk_key, private_key) = sealed.split_once('.')?;
-        let disk_key = derive(unlock_key, DISK_KEY).decrypt(DISK_KEY, &STANDARD.decode(disk_key).ok()?)?;
+        let disk_key =
+            derive(unlock_key, DISK_KEY_LABEL).decrypt(DISK_KEY_LABEL, &STANDARD.decode(disk_key).ok()?)?;
         let disk_key = WrappingKey(disk_key.try_into().ok()?);
-        let key_pem = disk_key.decrypt(PRIVATE_KEY, &STANDARD.decode(private_key).ok()?)?;
+        let key_pem = disk_key.decrypt(PRIVATE_KEY_LABEL, &STANDARD.decode(private_key).ok()?)?;
         Some((Self { unlock_key: unlock_key.clone(), disk_key }, String::from_utf8(key_pem).ok()?))
     }
 }
 
 impl LoginCipher for DiskLock {
     fn encrypt(&self, plaintext: &[u8]) -> Vec<u8> {
-        self.disk_key.wrap(LOGINS, plaintext)
+        self.disk_key.wrap(LOGINS_LABEL, plaintext)
     }
 
     fn decrypt(&self, bytes: &[u8]) -> Option<Vec<u8>> {
-        self.disk_key.decrypt(LOGINS, bytes)
+        self.disk_key.decrypt(LOGINS_LABEL, bytes)
     }
 }

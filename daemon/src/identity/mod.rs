@@ -197,7 +197,7 @@ mod tests {
         let now = SystemTime::now();
         let (cluster, node) = (ClusterId(7).to_string(), NodeId(9).to_string());
         let root = ca::RootCa::generate(&cluster, now).unwrap();
-        let (key_pem, csr) = ca::request().unwrap();
+        let (key_pem, csr) = ca::generate_key_and_csr().unwrap();
         let cert_pem = root.sign(&csr, &node, &cluster, now, Duration::from_secs(3600)).unwrap();
         let addr = "192.0.2.1:2377".to_owned();
         Identity {

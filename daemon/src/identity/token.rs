@@ -53,19 +53,19 @@ impl fmt::Debug for JoinToken {
     "invalid join token: expected {PREFIX}<{DIGEST_CHARS} characters>-<{SECRET_CHARS} characters>; \
      run `rswarm join-token worker` (or `manager`) on a manager to see it"
 )]
-pub struct NotAToken;
+pub struct InvalidJoinToken;
 
 impl FromStr for JoinToken {
-    type Err = NotAToken;
+    type Err = InvalidJoinToken;
 
-    fn from_str(text: &str) -> Result<Self, NotAToken> {
+    fn from_str(text: &str) -> Result<Self, InvalidJoinToken> {
         let (digest, secret) =
-            text.trim().strip_prefix(PREFIX).and_then(|rest| rest.split_once('-')).ok_or(NotAToken)?;
+            text.trim().strip_prefix(PREFIX).and_then(|rest| rest.split_once('-')).ok_or(InvalidJoinToken)?;
         let base36 = |text: &str, len: usize| {
             text.len() == len && text.bytes().all(|b| b.is_ascii_digit() || b.is_ascii_lowercase())
         };
         if !base36(digest, DIGEST_CHARS) || !base36(secret, SECRET_CHARS) {
-            return Err(NotAToken);
+            return Err(InvalidJoinToken);
         }
         Ok(Self { digest: digest.into(), secret: secret.into() })
     }
@@ -94,7 +94,7 @@ mod tests {
         for bad in
             ["", "SWMTKN-1-a-b", &good[1..], &good[..good.len() - 1], &good.to_uppercase(), "RSWTKN-1--"]
         {
-            assert_eq!(bad.parse::<JoinToken>(), Err(NotAToken), "{bad}");
+            assert_eq!(bad.parse::<JoinToken>(), Err(InvalidJoinToken), "{bad}");
         }
     }
 }

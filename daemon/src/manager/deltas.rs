@@ -23,7 +23,7 @@ use tokio::time::Instant;
 const RETAINED_MAX: usize = 32;
 /// More deltas are retained up to this age and total size. One round over thousands of sessions can outlast many small
 /// deltas, and if each session then needed a full resync, the next round would take even longer.
-const RECENT_MAX: (Duration, usize) = (Duration::from_secs(30), 16 << 20);
+const RETENTION_LIMITS: (Duration, usize) = (Duration::from_secs(30), 16 << 20);
 /// The maximum number of nodes that receive a large message concurrently.
 const LARGE_SENDS_MAX: usize = 16;
 /// The maximum number of nodes whose messages are prepared concurrently. This bounds how long the manager's other work
@@ -54,7 +54,7 @@ pub struct DeltaPublisher {
     /// The log index of the latest delta.
     published_index: watch::Sender<u64>,
     /// Held while a large message is sent to a node.
-    large_permits: Semaphore,
+    large_message_permits: Semaphore,
     /// Held while a node's messages are prepared.
     prepare_permits: Semaphore,
 }
@@ -139,12 +139,13 @@ impl DeltaPublisher {
             awaited_index: 0,
             retained_bytes: 0,
         };
-        let [large_permits, prepare_permits] = [LARGE_SENDS_MAX, CONCURRENT_PREPARES_MAX].map(Semaphore::new);
+        let [large_message_permits, prepare_permits] =
+            [LARGE_SENDS_MAX, CONCURRENT_PREPARES_MAX].map(Semaphore::new);
         Self {
             deltas: Mutex::new(deltas),
             delta_requested: Notify::new(),
             published_index,
-            large_permits,
+            large_message_permits,
             prepare_permits,
         }
     }
@@ -170,7 +171,7 @@ impl DeltaPublisher {
     /// Acquires a permit to send a large message.
     pub async fn acquire_permit(&self) -> Option<SemaphorePermit<'_>> {
         // The semaphore is never closed.
-        self.large_permits.acquire().await.ok()
+        self.large_message_permits.acquire().await.ok()
     }
 
     /// Acquires a permit to prepare a node's messages.
@@ -322,10 +323,11 @@ impl DeltaLog {
     /// Drops the oldest deltas, merging their affected nodes into the next delta. A session therefore needs no full
     /// resync unless a dropped delta changed tables.
     fn drop_oldest(&mut self) {
-        let is_old =
-            |delta: &Arc<TableDelta>| delta.parts.is_empty() || delta.published_at.elapsed() > RECENT_MAX.0;
+        let is_old = |delta: &Arc<TableDelta>| {
+            delta.parts.is_empty() || delta.published_at.elapsed() > RETENTION_LIMITS.0
+        };
         while self.retained.len() > RETAINED_MAX
-            && (self.retained_bytes > RECENT_MAX.1 || self.retained.front().is_some_and(is_old))
+            && (self.retained_bytes > RETENTION_LIMITS.1 || self.retained.front().is_some_and(is_old))
         {
             let (Some(old), Some(next)) = (self.retained.pop_front(), self.retained.pop_front()) else {
                 return;
@@ -551,7 +553,7 @@ mod tests {
             commit_delta(another, &[DirectoryPart::Nodes]);
         }
         assert!(tables.deltas_since(first.sequence).1.is_some(), "recent deltas are kept");
-        tokio::time::advance(RECENT_MAX.0 * 2).await;
+        tokio::time::advance(RETENTION_LIMITS.0 * 2).await;
         commit_delta(another, &[]);
         assert!(tables.deltas_since(first.sequence).1.is_none());
         assert!(tables.deltas_since(first.sequence + 1).1.is_none());

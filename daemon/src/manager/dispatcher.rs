@@ -73,7 +73,7 @@ impl PendingReports {
     }
 
     /// Requeues reports that could not be recorded, unless a newer one has arrived.
-    fn put_back(&self, reports: Vec<Report>) {
+    fn requeue(&self, reports: Vec<Report>) {
         self.put(reports, |existing, report| existing.observed >= report.observed);
     }
 
@@ -104,22 +104,22 @@ impl Default for PendingReports {
 
 /// Proposes the collected reports for as long as this manager is the leader.
 pub async fn propose_reports(cluster: Cluster, reports: PendingReports, stop: CancellationToken) {
-    let (mut gather, mut deferred) = (BATCH_WINDOW[0], DeferredReports::default());
+    let (mut batch_window, mut deferred) = (BATCH_WINDOW[0], DeferredReports::default());
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
             () = tokio::time::sleep(Duration::from_secs(1)), if !deferred.is_empty() => {}
-            () = reports.arrived.notified() => tokio::time::sleep(gather).await,
+            () = reports.arrived.notified() => tokio::time::sleep(batch_window).await,
         }
         let (mut proposed, state) = (0, cluster.state());
         let storable = deferred.release(state.feature_level(), |task| state.task(task).is_some());
         if !storable.is_empty() {
-            reports.put_back(storable);
+            reports.requeue(storable);
         }
         drop(state);
         loop {
             let batch = reports.take();
-            let is_all = batch.len() < BATCH_MAX;
+            let is_last_batch = batch.len() < BATCH_MAX;
             // Reports that change nothing do not belong in the log.
             let state = cluster.state();
             let batch: Vec<Report> = batch
@@ -137,16 +137,16 @@ pub async fn propose_reports(cluster: Cluster, reports: PendingReports, stop: Ca
                 };
                 if let Err(error) = committed {
                     tracing::warn!(%error, "cannot record the nodes' reports, trying again");
-                    reports.put_back(batch);
+                    reports.requeue(batch);
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
             }
             // Reports that arrive from now on wait for the next batch window.
-            if is_all {
+            if is_last_batch {
                 break;
             }
         }
-        gather = batch_window_after(proposed);
+        batch_window = batch_window_after(proposed);
     }
 }
 
@@ -194,7 +194,7 @@ impl pb::dispatcher_server::Dispatcher for Dispatcher {
             Some(pb::FromNode { what: Some(pb::from_node::What::Hello(hello)) }) => hello,
             _ => return Err(Status::invalid_argument("the first message of a session must be a hello")),
         };
-        let (follows_updates, (sender, receiver)) = (hello.follows_steps, mpsc::channel(16));
+        let (accepts_deltas, (sender, receiver)) = (hello.follows_steps, mpsc::channel(16));
         let mut admission = Box::pin(queue::admit(manager.clone(), leadership.clone(), node, hello));
         let early = tokio::time::timeout(queue::RESPONSE_DELAY_MAX, &mut admission).await.ok().transpose()?;
         crate::background::spawn(async move {
@@ -203,7 +203,7 @@ impl pb::dispatcher_server::Dispatcher for Dispatcher {
                 Some(opened) => Ok(opened),
                 None => tokio::select! {
                     opened = admission => opened,
-                    () = queue::keep_waiting((&manager, &leadership), node, (&mut incoming, &sender), &mut backlog) => return,
+                    () = queue::serve_queued_node((&manager, &leadership), node, (&mut incoming, &sender), &mut backlog) => return,
                 },
             };
             let (epoch, start_index) = match opened {
@@ -216,7 +216,7 @@ impl pb::dispatcher_server::Dispatcher for Dispatcher {
                 name: node.to_string(),
                 epoch,
                 start_index,
-                follows_updates,
+                accepts_deltas,
                 missed_delta: AtomicBool::new(false),
                 applied_generation: watch::channel(0).0,
                 manager,
@@ -429,7 +429,7 @@ struct Session {
     /// The index of the log entry that recorded the session.
     start_index: u64,
     /// `true` if the node receives deltas, `false` if it receives full tables.
-    follows_updates: bool,
+    accepts_deltas: bool,
     /// The node could not apply a delta, and needs the full directory.
     missed_delta: AtomicBool,
     /// The generation of the table that the node has applied.
@@ -479,7 +479,7 @@ mod tests {
         reports.add([report(1, Health::Healthy), report(2, Health::Healthy)]);
         let lost = reports.take();
         reports.add([report(1, Health::Unhealthy)]);
-        reports.put_back(lost);
+        reports.requeue(lost);
         assert_eq!(reports.take(), [report(1, Health::Unhealthy), report(2, Health::Healthy)]);
     }
 }

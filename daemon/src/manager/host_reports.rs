@@ -12,7 +12,7 @@ use tokio::sync::watch;
 /// The shortest time between two writes for one node, so that a flapping condition cannot flood the log.
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 /// Conditions beyond this number in one report are ignored.
-const REPORTED_MAX: usize = 2000;
+const CONDITIONS_PER_REPORT_MAX: usize = 2000;
 
 /// Records a node's report whenever it changes. Ends with the session.
 pub async fn record(cluster: &Cluster, node: NodeId, mut reports: watch::Receiver<pb::HostReport>) {
@@ -20,7 +20,7 @@ pub async fn record(cluster: &Cluster, node: NodeId, mut reports: watch::Receive
         loop {
             let pb::HostReport { routes, conditions, unlock_key_id } = reports.borrow_and_update().clone();
             let routes: Vec<Subnet> = routes.into_iter().filter_map(|route| route.try_into().ok()).collect();
-            let reported = conditions.into_iter().take(REPORTED_MAX);
+            let reported = conditions.into_iter().take(CONDITIONS_PER_REPORT_MAX);
             let reported: Vec<NodeCondition> = reported.filter_map(|wire| wire.try_into().ok()).collect();
             let state = cluster.state();
             let now = clock::cluster_time_after(state.cluster_time());

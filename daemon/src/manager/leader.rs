@@ -55,8 +55,8 @@ impl HeartbeatMonitor {
     /// with another leader, if any.
     pub fn new(now: Timestamp, leaderless: Option<Duration>, nodes: usize) -> Self {
         let now = now.after(RECONNECT_RATE.1 * nodes.saturating_sub(RECONNECT_RATE.0) as u32);
-        let are_away = leaderless.is_none_or(|leaderless| leaderless > LEADERLESS_THRESHOLD);
-        let since = if are_away { now.after(RECONNECT_GRACE) } else { now };
+        let needs_reconnect_grace = leaderless.is_none_or(|leaderless| leaderless > LEADERLESS_THRESHOLD);
+        let since = if needs_reconnect_grace { now.after(RECONNECT_GRACE) } else { now };
         Self {
             heartbeats: Mutex::new(Heartbeats::new(since)),
             wake: Notify::new(),
@@ -153,7 +153,7 @@ pub async fn run_leader(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, sto
         }
         // Runs on another thread, because it may take long and other calls must be served.
         let last_heartbeats = {
-            let mut last_heartbeats = heartbeats.lock_with_own_clock(&cluster, now);
+            let mut last_heartbeats = heartbeats.lock_and_record_leader_clock(&cluster, now);
             last_heartbeats.retain_members(&state);
             last_heartbeats.clone()
         };

@@ -23,12 +23,12 @@ const WAKE_REQUESTS_MAX: usize = 10_000;
 /// The load of the cluster, as far as this manager has learned it as leader.
 #[derive(Default)]
 pub struct LoadMonitor {
-    memory: Mutex<Memory>,
+    load_state: Mutex<LoadState>,
     wake_requested: Notify,
 }
 
 #[derive(Default)]
-struct Memory {
+struct LoadState {
     reports: LoadReports,
     autoscaler: Autoscaler,
     /// The cluster time of the last evaluation.
@@ -40,32 +40,32 @@ struct Memory {
 impl LoadMonitor {
     /// Replaces a node's report.
     pub fn record(&self, node: NodeId, report: LoadReport) {
-        let mut memory = self.lock();
-        let now = clock::cluster_time_after(memory.cluster_time);
-        memory.reports.record(node, report, now);
+        let mut load_state = self.lock();
+        let now = clock::cluster_time_after(load_state.cluster_time);
+        load_state.reports.record(node, report, now);
     }
 
     /// Requests a task for an idle service.
     pub fn wake(&self, service: ServiceId, client: String) {
-        let mut memory = self.lock();
-        if memory.wake_requests.len() < WAKE_REQUESTS_MAX {
-            memory.wake_requests.insert(service, client);
+        let mut load_state = self.lock();
+        if load_state.wake_requests.len() < WAKE_REQUESTS_MAX {
+            load_state.wake_requests.insert(service, client);
         }
         self.wake_requested.notify_one();
     }
 
     /// Reads the reports and the autoscaler's history.
     pub fn inspect<T>(&self, read: impl FnOnce(&LoadReports, &Autoscaler) -> T) -> T {
-        let memory = self.lock();
-        read(&memory.reports, &memory.autoscaler)
+        let load_state = self.lock();
+        read(&load_state.reports, &load_state.autoscaler)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Memory> {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, LoadState> {
+        self.load_state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Memory {
+impl LoadState {
     fn wake_services(&mut self, state: &State, now: Timestamp) -> Vec<Change> {
         let requests = std::mem::take(&mut self.wake_requests).into_iter();
         requests.filter_map(|(service, client)| self.autoscaler.wake(state, service, &client, now)).collect()

@@ -108,7 +108,7 @@ pub async fn keep_updated(cluster: Cluster, manager_list: watch::Sender<Arc<Mana
     let mut before: Option<Arc<State>> = None;
     let mut ticked = false;
     let mut previous_key = None;
-    let mut following = ReplicationLag::default();
+    let mut replication_lag = ReplicationLag::default();
     let mut ticks = tokio::time::interval(POLL_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -122,7 +122,7 @@ pub async fn keep_updated(cluster: Cluster, manager_list: watch::Sender<Arc<Mana
             .is_some_and(|before| state.shares_nodes_with(before) && version(&state) == version(before));
         let lagging = ticked.then(|| {
             let followers = cluster.log().followers();
-            let lagging = following.update_lagging(wall_ms(), now.committed, &followers);
+            let lagging = replication_lag.update_lagging(wall_ms(), now.committed, &followers);
             lagging.into_iter().map(|(member_id, since)| (member_id.0, since)).collect::<BTreeMap<_, _>>()
         });
         let lagging = lagging.unwrap_or_else(|| manager_list.borrow().lagging_since.clone());

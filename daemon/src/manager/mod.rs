@@ -305,10 +305,10 @@ async fn begin_leadership(
     let (manager_list_tx, manager_list) =
         watch::channel(Arc::new(manager_list::ManagerList::from_cluster(cluster)));
     let task_cluster = cluster.clone();
-    let roster_reconciler = supervisor::supervise("roster", stop.clone(), move || {
+    let manager_list_updater = supervisor::supervise("roster", stop.clone(), move || {
         manager_list::keep_updated(task_cluster.clone(), manager_list_tx.clone())
     });
-    tracker.spawn(stop.clone().run_until_cancelled_owned(roster_reconciler));
+    tracker.spawn(stop.clone().run_until_cancelled_owned(manager_list_updater));
     let leader_lease = leader_lease::LeaderLease::default();
     let (task_cluster, lease, until) = (cluster.clone(), leader_lease.clone(), stop.clone());
     let request = move || lease.clone().run(task_cluster.clone(), term, until.clone());

@@ -15,7 +15,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct ReplicationLag {
     /// The last committed entry at the previous check.
     target_index: u64,
-    seen: BTreeMap<RaftId, u64>,
+    last_caught_up_ms: BTreeMap<RaftId, u64>,
 }
 
 impl ReplicationLag {
@@ -27,12 +27,12 @@ impl ReplicationLag {
         followers: &[Follower],
     ) -> BTreeMap<RaftId, u64> {
         let target_index = std::mem::replace(&mut self.target_index, committed);
-        self.seen.retain(|id, _| followers.iter().any(|follower| follower.id == *id));
+        self.last_caught_up_ms.retain(|id, _| followers.iter().any(|follower| follower.id == *id));
         let mut lagging = BTreeMap::new();
         for follower in followers {
             let is_caught_up = follower.since_last_ack.is_some_and(|elapsed| elapsed < RESPONSE_TIMEOUT)
                 && follower.matched >= target_index;
-            let seen_at_ms = self.seen.entry(follower.id).or_insert(now_ms);
+            let seen_at_ms = self.last_caught_up_ms.entry(follower.id).or_insert(now_ms);
             if is_caught_up {
                 *seen_at_ms = now_ms;
             } else if now_ms.saturating_sub(*seen_at_ms) >= LAG_THRESHOLD.as_millis() as u64 {

@@ -127,13 +127,13 @@ impl Sessions {
 
     fn take(&mut self, node: NodeId) -> Option<NodeProgress> {
         let progress = self.by_node.remove(&node)?;
-        self.list(&progress).remove(&(progress.settled_index(), node));
+        self.set_containing(&progress).remove(&(progress.settled_index(), node));
         self.lagging_count -= usize::from(progress.is_behind());
         Some(progress)
     }
 
     fn put(&mut self, node: NodeId, progress: NodeProgress) {
-        self.list(&progress).insert((progress.settled_index(), node));
+        self.set_containing(&progress).insert((progress.settled_index(), node));
         self.lagging_count += usize::from(progress.is_behind());
         self.by_node.insert(node, progress);
     }
@@ -148,7 +148,7 @@ impl Sessions {
         });
     }
 
-    fn list(&mut self, progress: &NodeProgress) -> &mut BTreeSet<(u64, NodeId)> {
+    fn set_containing(&mut self, progress: &NodeProgress) -> &mut BTreeSet<(u64, NodeId)> {
         if progress.is_idle() { &mut self.idle } else { &mut self.busy }
     }
 

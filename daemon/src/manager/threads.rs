@@ -15,14 +15,14 @@ use tokio::task::JoinError;
 const NICE: i32 = -5;
 
 /// Two threads: one may be busy with large entries while the other sends heartbeats.
-static LOG_RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| start("log", 2));
-static LEADER_RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| start("leader", 1));
+static LOG_RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| build_priority_runtime("log", 2));
+static LEADER_RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| build_priority_runtime("leader", 1));
 /// One thread per CPU.
 static PORT_RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
     idle_memory::watch(&mut Builder::new_multi_thread()).thread_name("port").enable_all().build()
 });
 
-fn start(name: &str, threads: usize) -> io::Result<Runtime> {
+fn build_priority_runtime(name: &str, threads: usize) -> io::Result<Runtime> {
     let started = AtomicUsize::new(0);
     // On Linux, each thread has its own value, and the process ID names the main thread.
     let normal = getpriority_process(Some(getpid()))?;
@@ -45,7 +45,7 @@ pub async fn run_with_priority<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
     crate::background::spawn_blocking(|| {
-        let _first = PriorityGuard::begin();
+        let _priority = PriorityGuard::begin();
         work()
     })
     .await
@@ -95,7 +95,8 @@ mod tests {
 
     #[test]
     fn blocking_threads_do_not_inherit_the_priority() {
-        let (runtime, priority) = (start("test", 1).unwrap(), || getpriority_process(None).unwrap());
+        let (runtime, priority) =
+            (build_priority_runtime("test", 1).unwrap(), || getpriority_process(None).unwrap());
         let from_worker = runtime.spawn(async move { crate::background::spawn_blocking(priority).await });
         assert_eq!(runtime.block_on(from_worker).unwrap().unwrap(), priority());
     }

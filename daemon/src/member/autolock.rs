@@ -29,7 +29,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(30);
 const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Encrypts this machine's registry logins with a lock, or decrypts them.
-pub async fn protect_logins(host: &HostServices, lock: Option<DiskLock>) -> Result<()> {
+pub async fn set_login_encryption(host: &HostServices, lock: Option<DiskLock>) -> Result<()> {
     let Some(file) = host.registries.login_file.clone() else { return Ok(()) };
     let encryption = host.registries.login_encryption.clone();
     let cipher = lock.map(|lock| Box::new(lock) as Box<dyn LoginCipher>);
@@ -109,7 +109,7 @@ impl Member {
             Some(key) => self.lock_files(key).await?,
             None => self.unlock_files().await?,
         }
-        self.report_lock(effective_key_id(&self.state_dir, self.identity().lock.as_ref()).await);
+        self.report_unlock_key_id(effective_key_id(&self.state_dir, self.identity().lock.as_ref()).await);
         Ok(true)
     }
 
@@ -137,7 +137,7 @@ impl Member {
             None => identity.lock = Some(DiskLock::new(key)),
         })?;
         failpoint::abort_if_armed("autolock.saved");
-        protect_logins(&self.host_services, identity.lock.clone()).await?;
+        set_login_encryption(&self.host_services, identity.lock.clone()).await?;
         if is_log_locked(&self.state_dir).await {
             return Ok(());
         }
@@ -166,7 +166,7 @@ impl Member {
         });
         unwrapped.await??;
         failpoint::abort_if_armed("autolock.unwrapped");
-        protect_logins(&self.host_services, None).await?;
+        set_login_encryption(&self.host_services, None).await?;
         self.change_identity(|identity| identity.lock = None).map(drop)
     }
 }

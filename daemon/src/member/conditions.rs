@@ -47,9 +47,9 @@ impl Member {
     }
 
     /// Reports the fingerprint of the unlock key that protects this node's disk.
-    pub(super) fn report_lock(&self, unlock_key_id: String) {
+    pub(super) fn report_unlock_key_id(&self, unlock_key_id: String) {
         self.conditions.findings().unlock_key_id = unlock_key_id;
-        send(self);
+        send_host_report(self);
     }
 
     /// The networks that overlap the routes of this machine.
@@ -119,7 +119,7 @@ pub(super) async fn monitor_conditions(member: Arc<Member>) {
     let routes = routes::read().await.unwrap_or_default();
     member.conditions.findings().routes = routes;
     check_disks(member).await;
-    send(member);
+    send_host_report(member);
     publish(
         member,
         "cgroups",
@@ -175,7 +175,7 @@ async fn watch_host(member: &Member) {
         if let Some(routes) = routes::read().await {
             let before = std::mem::replace(&mut member.conditions.findings().routes, routes.clone());
             if before != routes {
-                send(member);
+                send_host_report(member);
             }
         }
         publish(member, "firewall", ports::firewall_conditions(&member.facts()).await);
@@ -245,11 +245,11 @@ fn publish(member: &Member, source: &'static str, mut conditions: Vec<NodeCondit
     if *current != conditions {
         *current = conditions;
         drop(findings);
-        send(member);
+        send_host_report(member);
     }
 }
 
-fn send(member: &Member) {
+fn send_host_report(member: &Member) {
     // The lock is held until the report is queued, so that an older report cannot overtake a newer one.
     let findings = member.conditions.findings();
     member.agent().report_host(pb::HostReport {

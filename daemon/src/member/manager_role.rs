@@ -66,7 +66,7 @@ impl Member {
             match order {
                 agent::AssignedRole::None => {}
                 agent::AssignedRole::Assigned(list) => {
-                    if let Err(error) = self.take_role(&list).await {
+                    if let Err(error) = self.apply_assigned_role(&list).await {
                         tracing::error!(error = format!("{error:#}"), "cannot switch to the assigned role");
                     }
                 }
@@ -190,7 +190,7 @@ impl Member {
         Ok(next)
     }
 
-    async fn take_role(&self, list: &pb::ManagerList) -> Result<()> {
+    async fn apply_assigned_role(&self, list: &pb::ManagerList) -> Result<()> {
         let _changing = self.role_change_lock.lock().await;
         if list.role() == pb::Role::Unspecified {
             // The list comes from a manager that is not the leader, and so cannot assign roles.
@@ -213,15 +213,15 @@ impl Member {
             identity.epoch = identity.epoch.max(list.epoch);
             identity.managers = list.managers.iter().map(Into::into).collect();
         })?;
-        let moves =
+        let changes_member_id =
             should_manage && is_managing && before.raft_id.is_some_and(|member_id| member_id != list.raft_id);
-        if moves {
+        if changes_member_id {
             tracing::info!(member_id = ?before.raft_id, "switching to a new Raft member ID");
             if let Some(manager) = self.manager.swap(None) {
                 manager.stop().await;
             }
         }
-        if moves || should_manage && !is_managing {
+        if changes_member_id || should_manage && !is_managing {
             tracing::info!(member_id = list.raft_id, "becoming a manager");
             // An existing log belongs to an earlier, abandoned member ID of this node.
             log_identity::claim_directory(&self.state_dir, list.raft_id)?;

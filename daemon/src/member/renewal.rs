@@ -75,7 +75,7 @@ impl Member {
     pub(super) async fn renew_once(&self) -> Result<()> {
         // One renewal at a time, so that an earlier certificate does not replace a later one.
         let _renewing = self.renewal_lock.lock().await;
-        let (key_pem, csr_pem) = ca::request()?;
+        let (key_pem, csr_pem) = ca::generate_key_and_csr()?;
         let issued = self.request_certificate(&csr_pem).await?;
         failpoint::abort_if_armed("renewal.issued");
         let subject = ca::parse_subject(&ca::pem_to_der(&issued.cert_pem)?);

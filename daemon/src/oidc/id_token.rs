@@ -24,7 +24,7 @@ pub(super) enum Nonce<'a> {
 pub(super) struct IdToken<'a> {
     header: Value,
     claims: Value,
-    signed: &'a str,
+    signing_input: &'a str,
     signature: Vec<u8>,
 }
 
@@ -32,12 +32,12 @@ impl<'a> IdToken<'a> {
     pub fn decode(text: &'a str) -> Result<Self, &'static str> {
         require(text.len() <= TOKEN_BYTES_MAX, "is too large (maximum 48 KiB)")?;
         let json = |part: &str| serde_json::from_slice::<Value>(&BASE64.decode(part).ok()?).ok();
-        let token = text.rsplit_once('.').and_then(|(signed, signature)| {
-            let (header, claims) = signed.split_once('.')?;
+        let token = text.rsplit_once('.').and_then(|(signing_input, signature)| {
+            let (header, claims) = signing_input.split_once('.')?;
             Some(Self {
                 header: json(header)?,
                 claims: json(claims)?,
-                signed,
+                signing_input,
                 signature: BASE64.decode(signature).ok()?,
             })
         });
@@ -66,9 +66,12 @@ impl<'a> IdToken<'a> {
         self.check_signature(keys)?;
         let (claims, client) = (self.claims, settings.client_id.as_str());
         require(claims["iss"] == settings.issuer, "is from another issuer")?;
-        let is_party =
+        let is_authorized_party =
             claims.get("azp").map_or(strings(&claims["aud"]).count() == 1, |party| party == client);
-        require(is_party && strings(&claims["aud"]).any(|it| it == client), "is for another audience")?;
+        require(
+            is_authorized_party && strings(&claims["aud"]).any(|it| it == client),
+            "is for another audience",
+        )?;
         let age =
             |key: &str| claims[key].as_f64().map(|at| now.0 as f64 / 1000.0 - at).ok_or("lacks a valid time");
         require(age("exp")? <= LEEWAY_SECONDS, "has expired")?;
@@ -98,7 +101,7 @@ impl<'a> IdToken<'a> {
         let integer =
             |name| Some(bytes(name)?.into_iter().skip_while(|byte| *byte == 0).collect::<Vec<u8>>());
         let rsa = || Some(RsaPublicKeyComponents { n: integer("n")?, e: integer("e")? });
-        let (message, claimed) = (self.signed.as_bytes(), &self.signature);
+        let (message, claimed) = (self.signing_input.as_bytes(), &self.signature);
         let result = match (algorithm, key["kty"].as_str()?, key["crv"].as_str()) {
             ("RS256", "RSA", _) => rsa()?.verify(&signature::RSA_PKCS1_2048_8192_SHA256, message, claimed),
             ("PS256", "RSA", _) => rsa()?.verify(&signature::RSA_PSS_2048_8192_SHA256, message, claimed),
@@ -133,7 +136,7 @@ mod tests {
         for (text, own) in &cases {
             let token = IdToken::decode(text).unwrap();
             assert!(cases.iter().all(|(_, key)| token.verify_with(key).is_some() == (key == own)), "{text}");
-            assert!(IdToken { signed: "other", ..token }.verify_with(own).is_none());
+            assert!(IdToken { signing_input: "other", ..token }.verify_with(own).is_none());
         }
     }
 }

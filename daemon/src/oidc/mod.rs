@@ -100,7 +100,7 @@ impl Provider {
         let mut form = vec![("code_verifier", request.code_verifier.as_str())];
         let nonce = match &request.credential {
             Some(Credential::IdToken(token)) => {
-                return Ok(self.user_of(&self.verify_id_token(token, Nonce::Required(&hash)).await?));
+                return Ok(self.user_from_claims(&self.verify_id_token(token, Nonce::Required(&hash)).await?));
             }
             Some(Credential::AuthorizationCode(code)) => {
                 form.extend([
@@ -142,7 +142,7 @@ impl Provider {
                 Err(error) => tracing::warn!("cannot read a user's groups: {error:#}"),
             }
         }
-        Ok(self.user_of(&claims))
+        Ok(self.user_from_claims(&claims))
     }
 
     async fn verify_id_token(&self, text: &str, nonce: Nonce<'_>) -> Result<Value, OidcError> {
@@ -170,7 +170,7 @@ impl Provider {
         claims.get(name).unwrap_or_else(|| name.split('.').fold(claims, |value, key| &value[key]))
     }
 
-    fn user_of(&self, claims: &Value) -> VerifiedUser {
+    fn user_from_claims(&self, claims: &Value) -> VerifiedUser {
         let display_name =
             ["email", "preferred_username", "name"].into_iter().find_map(|key| claims[key].as_str());
         let credential = LoginCredential::Oidc {

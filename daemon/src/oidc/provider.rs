@@ -39,7 +39,7 @@ pub struct Provider {
 struct KeyCache {
     keys: Arc<Vec<Value>>,
     fetched_at: Option<Instant>,
-    missed_at: Option<Instant>,
+    last_cache_miss_at: Option<Instant>,
 }
 
 impl Provider {
@@ -81,10 +81,10 @@ impl Provider {
         let mut cache = cache.with_context(|| format!("cannot get the keys of {}", self.settings.issuer))?;
         let is_within = |at: Option<Instant>, period| at.is_some_and(|at| at.elapsed() < period);
         if is_within(cache.fetched_at, KEYS_TTL) {
-            if is_within(cache.missed_at, REFRESH_INTERVAL) || are_sufficient(&cache.keys) {
+            if is_within(cache.last_cache_miss_at, REFRESH_INTERVAL) || are_sufficient(&cache.keys) {
                 return Ok(cache.keys.clone());
             }
-            cache.missed_at = Some(Instant::now());
+            cache.last_cache_miss_at = Some(Instant::now());
         }
         let url = endpoint(&self.discover().await?, "jwks_uri")?;
         let set = self.get_json(url.as_str(), None).await?;

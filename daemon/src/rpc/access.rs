@@ -15,7 +15,7 @@ pub(super) use identify::{IDENTITY_HEADER, TASK_HEADER, encode_identity};
 
 use super::rules::{Nodes, Rule};
 use crate::authentication::{authenticate_bearer, now, with_origin};
-use denials::Denials;
+use denials::DenialRecorder;
 use futures_util::future::BoxFuture;
 use http::HeaderValue;
 use http::request::Parts;
@@ -64,7 +64,7 @@ pub fn caller<T>(request: &tonic::Request<T>) -> Result<Arc<Caller>, Status> {
 
 /// The other end of a request's connection.
 pub fn peer<T>(request: &tonic::Request<T>) -> Result<Peer, Status> {
-    peer_in(request.extensions())
+    peer_from_extensions(request.extensions())
 }
 
 /// The node that has sent a request.
@@ -75,7 +75,7 @@ pub fn calling_node<T>(request: &tonic::Request<T>) -> Result<NodeId, Status> {
     }
 }
 
-fn peer_in(extensions: &http::Extensions) -> Result<Peer, Status> {
+fn peer_from_extensions(extensions: &http::Extensions) -> Result<Peer, Status> {
     extensions.get().cloned().ok_or_else(|| Status::internal("the connection has no peer identity"))
 }
 
@@ -109,7 +109,7 @@ where
             let (rule, denials) = match admit(&mut head, &*roles).await {
                 Ok(admitted) => admitted,
                 Err(status) => {
-                    if let Some(denials) = head.extensions.remove::<Denials>() {
+                    if let Some(denials) = head.extensions.remove::<DenialRecorder>() {
                         denials.record_unread(body, status.message().to_owned()).await;
                     }
                     return Ok(status.into_http());
@@ -141,9 +141,9 @@ where
     }
 }
 
-/// Authorizes a call, and adds its caller to the extensions. A denial that must be recorded adds its [`Denials`].
-async fn admit(head: &mut Parts, roles: &dyn Roles) -> Result<(Rule, Option<Denials>), Status> {
-    let (uri, peer) = (head.uri.clone(), peer_in(&head.extensions)?);
+/// Authorizes a call, and adds its caller to the extensions. A denial that must be recorded adds its [`DenialRecorder`].
+async fn admit(head: &mut Parts, roles: &dyn Roles) -> Result<(Rule, Option<DenialRecorder>), Status> {
+    let (uri, peer) = (head.uri.clone(), peer_from_extensions(&head.extensions)?);
     let path = uri.path();
     let rule = Rule::of(path).ok_or_else(|| Status::unimplemented(format!("unknown RPC method: {path}")))?;
     let claims = identify::Claims::take(&mut head.headers, &peer, roles);
@@ -167,15 +167,15 @@ async fn admit(head: &mut Parts, roles: &dyn Roles) -> Result<(Rule, Option<Deni
     let Some(action) = rule.action() else { return Ok((rule, None)) };
     // The first manager that a call reaches records its denial.
     let is_audited = !caller.is_cluster_admin() && !claims.is_forwarded() && roles.cluster_state().is_some();
-    let denials = is_audited.then(|| Denials::new(caller.clone(), action, path));
+    let denials = is_audited.then(|| DenialRecorder::new(caller.clone(), action, path));
     if let Err(rejection) = caller.require_in_scope(action) {
         if let Some(denials) = denials {
             head.extensions.insert(denials);
         }
-        return Err(denials::with_help(&rejection, &caller, action, path));
+        return Err(denials::permission_denied_with_help(&rejection, &caller, action, path));
     }
     if let Some(scope) = &caller.scope {
-        check_exists(scope, roles).await?;
+        check_namespace_exists(scope, roles).await?;
     }
     Ok((rule, denials))
 }
@@ -196,7 +196,7 @@ async fn authenticate(
         let grants = identity.grants.clone();
         return Ok(Caller::new(identity, grants));
     }
-    if let Some(confirmed) = freshness::confirm(roles).await? {
+    if let Some(confirmed) = freshness::ensure_current_state(roles).await? {
         head.extensions.insert(confirmed);
     }
     let state = roles.cluster_state().ok_or_else(freshness::not_a_manager)?;
@@ -231,13 +231,13 @@ fn select_scope(head: &mut Parts, identity: &Identity, rule: Rule) -> Result<Opt
     }
 }
 
-async fn check_exists(namespace: &str, roles: &dyn Roles) -> Result<(), Status> {
+async fn check_namespace_exists(namespace: &str, roles: &dyn Roles) -> Result<(), Status> {
     let is_missing = || roles.cluster_state().is_some_and(|state| !state.has_namespace(namespace));
     if !is_missing() {
         return Ok(());
     }
     // It may just have been created through another manager.
-    freshness::confirm(roles).await?;
+    freshness::ensure_current_state(roles).await?;
     if is_missing() {
         let help = "`rswarm --namespace '*' namespace ls` lists the namespaces";
         return Err(Status::not_found(format!("namespace {namespace} does not exist\nhelp: {help}")));

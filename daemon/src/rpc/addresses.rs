@@ -23,7 +23,7 @@ struct KnownAddress {
 }
 
 impl KnownAddress {
-    fn write(&mut self, addr: &str) {
+    fn update_recorded(&mut self, addr: &str) {
         if self.recorded != addr {
             addr.clone_into(&mut self.recorded);
             self.move_to(addr);
@@ -64,16 +64,16 @@ impl Addresses {
     /// Notes the address that the cluster state records for a node.
     pub fn set_recorded(&self, node: &str, addr: &str) {
         let mut nodes = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);
-        nodes.entry(node.to_owned()).or_default().write(addr);
+        nodes.entry(node.to_owned()).or_default().update_recorded(addr);
     }
 
-    /// Records that a node has moved to `now` from `written`, its address in the cluster state. The override lasts
+    /// Records that a node has moved to `new_addr` from `recorded_addr`, its address in the cluster state. The override lasts
     /// until the cluster state records another address.
-    pub fn record_move(&self, node: &str, written: &str, now: &str) {
+    pub fn record_move(&self, node: &str, recorded_addr: &str, new_addr: &str) {
         let mut nodes = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);
         let record = nodes.entry(node.to_owned()).or_default();
-        record.write(written);
-        record.move_to(now);
+        record.update_recorded(recorded_addr);
+        record.move_to(new_addr);
     }
 
     /// The address to dial for a node, given the possibly outdated address `known_addr`.

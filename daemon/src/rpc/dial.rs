@@ -58,7 +58,7 @@ pub struct Dialer {
     credentials: Arc<Credentials>,
     config: Arc<ClientConfig>,
     /// The TLS configuration for connection purposes that accept expired certificates.
-    expiry_tolerant: Arc<ClientConfig>,
+    expiry_tolerant_config: Arc<ClientConfig>,
     cluster: String,
     channels: Mutex<BTreeMap<(String, String, Purpose), Channel>>,
     addresses: Addresses,
@@ -73,11 +73,11 @@ impl Dialer {
     /// If the credentials do not yield a valid TLS configuration.
     pub fn new(credentials: Arc<Credentials>, cluster: String) -> Result<Self> {
         let config = tls::client(credentials.clone(), ALPN)?;
-        let expiry_tolerant = tls::manager_client_config(credentials.clone(), ALPN)?;
+        let expiry_tolerant_config = tls::manager_client_config(credentials.clone(), ALPN)?;
         Ok(Self {
             credentials,
             config,
-            expiry_tolerant,
+            expiry_tolerant_config,
             cluster,
             channels: Mutex::default(),
             addresses: Addresses::default(),
@@ -115,7 +115,7 @@ impl Dialer {
         let name = ServerName::try_from(ca::server_name(node, &self.cluster))
             .with_context(|| format!("{node} is not a valid node ID"))?;
         let channel = match purpose.allows_expired_certificates() {
-            true => lazy_channel(addr.to_owned(), name, self.expiry_tolerant.clone()),
+            true => lazy_channel(addr.to_owned(), name, self.expiry_tolerant_config.clone()),
             false => {
                 // The peer would treat the certificate as expired for the lifetime of the connection.
                 let credentials = self.credentials.clone();
@@ -141,7 +141,7 @@ impl Dialer {
             .context("the cluster ID is not a valid server name")?;
         let connect = async {
             let stream = TcpStream::connect(addr).await?;
-            TlsConnector::from(self.expiry_tolerant.clone()).connect(name, stream).await
+            TlsConnector::from(self.expiry_tolerant_config.clone()).connect(name, stream).await
         };
         let connected = tokio::time::timeout(CONNECT_TIMEOUT, connect).await;
         let stream = connected.with_context(|| format!("{addr} does not respond"))?;

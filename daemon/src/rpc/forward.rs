@@ -212,10 +212,12 @@ where
             loop {
                 let result = match finder.leader().await {
                     Ok(Leader::Me) => ForwardResult::BecameLeader,
-                    Ok(Leader::Other { node, channel }) => match options::check(&*finder, &call).await {
-                        Ok(()) => forward_to_leader(&*finder, &call, started_at, node, channel).await,
-                        Err(status) => ForwardResult::Lost(status),
-                    },
+                    Ok(Leader::Other { node, channel }) => {
+                        match options::check_supported(&*finder, &call).await {
+                            Ok(()) => forward_to_leader(&*finder, &call, started_at, node, channel).await,
+                            Err(status) => ForwardResult::Lost(status),
+                        }
+                    }
                     Err(status)
                         if may_be_masked && Reason::from_status(&status) == Some(Reason::NotManager) =>
                     {
@@ -305,7 +307,7 @@ async fn forward_to_leader(
                 Ok(response) if is_unavailable(&response) && call.can_retry(finder, started_at) => {
                     "leadership has just changed".into()
                 }
-                Ok(response) => return ForwardResult::Responded(older_leader::explain(response)),
+                Ok(response) => return ForwardResult::Responded(older_leader::explain_unknown_method(response)),
                 Err(error) => super::dial::root_cause(&error),
             },
             () = replaced => "it is unresponsive".into(),

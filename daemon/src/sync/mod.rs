@@ -7,7 +7,7 @@ mod reader;
 pub mod source;
 pub mod webhook;
 
-pub(crate) use reader::{Reader, SetChecks};
+pub(crate) use reader::{ApplySetChecks, Reader};
 
 use crate::clock;
 use crate::manager::Leadership;
@@ -28,7 +28,7 @@ const EVALUATION_INTERVAL: Duration = Duration::from_millis(500);
 const ROLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs the syncs during each of this member's terms as leader. Never returns.
-pub(crate) async fn run(member: Arc<Member>, checks: Arc<dyn SetChecks>) {
+pub(crate) async fn run(member: Arc<Member>, checks: Arc<dyn ApplySetChecks>) {
     loop {
         if let Some(mut terms) = member.manager().map(|manager| manager.watch_leadership()) {
             loop {

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep_until};
 /// How long a user may take to confirm a plan before the commit is downloaded again.
 const RETENTION: Duration = Duration::from_secs(120);
 
-static PLANNED: Mutex<Option<Planned>> = Mutex::new(None);
+static PLANNED_COMMIT: Mutex<Option<PlannedCommit>> = Mutex::new(None);
 
 /// All inputs of a fetch. They include the token, so a commit is never passed to a sync that could not fetch it.
 #[derive(PartialEq)]
@@ -18,7 +18,7 @@ pub(super) struct FetchKey {
     pub(super) allowed_signers: String,
 }
 
-struct Planned {
+struct PlannedCommit {
     key: FetchKey,
     commit: Commit,
     expires_at: Instant,
@@ -26,7 +26,7 @@ struct Planned {
 
 pub(super) fn keep(key: FetchKey, commit: Commit) {
     let expires_at = Instant::now() + RETENTION;
-    *planned() = Some(Planned { key, commit, expires_at });
+    *planned() = Some(PlannedCommit { key, commit, expires_at });
     tokio::spawn(async move {
         sleep_until(expires_at).await;
         planned().take_if(|it| it.expires_at <= expires_at);
@@ -37,6 +37,6 @@ pub(super) fn take(key: &FetchKey) -> Option<Commit> {
     planned().take_if(|it| it.key == *key).map(|it| it.commit)
 }
 
-fn planned() -> MutexGuard<'static, Option<Planned>> {
-    PLANNED.lock().unwrap_or_else(PoisonError::into_inner)
+fn planned() -> MutexGuard<'static, Option<PlannedCommit>> {
+    PLANNED_COMMIT.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 
 /// The number of failed polls in a row that is reported.
-const FAILURES_REPORTED: u32 = 3;
+const FAILURE_REPORT_THRESHOLD: u32 = 3;
 /// The shortest time between polls that webhooks cause.
 const WEBHOOK_INTERVAL: Duration = Duration::from_secs(2);
 /// The longest time between attempts for a new commit that is waiting, or after a failure that is not reported yet.
@@ -36,7 +36,7 @@ pub(super) async fn run(reader: &Reader, polls: &SyncPolls, sync: &GitSync) {
         // An outage is recorded once, even if its message varies.
         let is_recorded = error.as_ref().is_none_or(|it| it.kind == ErrorKind::Invalid)
             || is_requested
-            || failures == FAILURES_REPORTED;
+            || failures == FAILURE_REPORT_THRESHOLD;
         let error = error.map(|it| sanitize(&it.message)).unwrap_or_default();
         while is_recorded
             && matches!(
@@ -52,7 +52,7 @@ pub(super) async fn run(reader: &Reader, polls: &SyncPolls, sync: &GitSync) {
 
         let is_waiting =
             poller.fetched.as_ref().is_some_and(|it| it.result.is_ok() && it.at.elapsed() < RETRY_PERIOD);
-        let is_retry = is_waiting || (1..FAILURES_REPORTED).contains(&failures);
+        let is_retry = is_waiting || (1..FAILURE_REPORT_THRESHOLD).contains(&failures);
         let delay =
             with_jitter(if is_retry { sync.spec.interval.min(RETRY_INTERVAL) } else { sync.spec.interval });
         let now = clock::now();
@@ -81,10 +81,10 @@ struct Poller<'a> {
     reader: &'a Reader,
     name: &'a str,
     /// The newest commit while it is waiting or invalid, so that it is not downloaded again.
-    fetched: Option<Fetched>,
+    fetched: Option<FetchedCommit>,
 }
 
-struct Fetched {
+struct FetchedCommit {
     head: Head,
     at: Instant,
     result: Result<Checkout, SourceError>,
@@ -105,7 +105,7 @@ impl Poller<'_> {
             Some(cached) => cached,
             None => match reader.fetch(settings, &head, false).await {
                 Err(error) if error.kind != ErrorKind::Invalid => return Err(error),
-                result => Fetched { head: head.clone(), at: Instant::now(), result },
+                result => FetchedCommit { head: head.clone(), at: Instant::now(), result },
             },
         };
         let checkout = self.fetched.insert(fetched).result.as_ref().map_err(|error| SourceError {

@@ -7,22 +7,22 @@ use crate::member::Member;
 use crate::rpc::Connector;
 use futures_util::future::join_all;
 use rswarm_control::model::{DeclaredSet, GitSync, local_name, namespace_of, sibling};
-use rswarm_control::sync::{Blocker, Commit, STACKS_MAX, StackSource, conflicting_claim, needs_stack};
+use rswarm_control::sync::{Blocker, Commit, STACKS_MAX, StackSource, conflicting_claim, stack_needs_deploy};
 use rswarm_proto::v1 as pb;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
 /// These limit the child processes of all syncs. Each kind has its own limit, so that slow servers and builds do not
 /// hold up the rest.
-static FETCHES: Semaphore = Semaphore::const_new(8);
-static PARSERS: Semaphore = Semaphore::const_new(4);
-static BUILDERS: Semaphore = Semaphore::const_new(4);
+static FETCH_PERMITS: Semaphore = Semaphore::const_new(8);
+static PARSE_PERMITS: Semaphore = Semaphore::const_new(4);
+static BUILD_PERMITS: Semaphore = Semaphore::const_new(4);
 /// Each parser has its own checkout, so half as many read a commit above this size.
 const LARGE_COMMIT_BYTES: usize = 2 << 20;
 
 /// The steps that the API takes before it admits a deployment.
 #[tonic::async_trait]
-pub(crate) trait SetChecks: Send + Sync {
+pub(crate) trait ApplySetChecks: Send + Sync {
     /// Parses a set into `source`, and resolves its images.
     async fn resolve_set(
         &self,
@@ -38,7 +38,7 @@ pub(crate) trait SetChecks: Send + Sync {
 /// Reads repositories.
 pub(crate) struct Reader {
     pub(super) cluster: Cluster,
-    pub(super) checks: Arc<dyn SetChecks>,
+    pub(super) checks: Arc<dyn ApplySetChecks>,
     sources: Sources,
     connector: Connector,
 }
@@ -51,7 +51,7 @@ pub(crate) struct Checkout {
 }
 
 impl Reader {
-    pub(crate) fn new(member: &Member, cluster: Cluster, checks: Arc<dyn SetChecks>) -> Self {
+    pub(crate) fn new(member: &Member, cluster: Cluster, checks: Arc<dyn ApplySetChecks>) -> Self {
         let host = member.host_services();
         let (sources, connector) =
             (Sources::new(&host.config.cgroup_parent), host.task_sockets.connector().clone());
@@ -75,7 +75,7 @@ impl Reader {
         head: &Head,
         dry_run: bool,
     ) -> Result<Checkout, SourceError> {
-        let _permit = FETCHES.acquire().await;
+        let _permit = FETCH_PERMITS.acquire().await;
         let key = FetchKey {
             remote: remote(sync),
             head: head.clone(),
@@ -134,7 +134,7 @@ impl Reader {
         let blocker = stack_source.name.clone().err().or(conflict).map(Blocker::Invalid);
         let (mut stack, mut warnings) =
             (StackSource { path: stack_source.directory.clone(), name, set: None, blocker }, Vec::new());
-        if stack.blocker.is_none() && (dry_run || needs_stack(sync, &stack.name, &commit.id)) {
+        if stack.blocker.is_none() && (dry_run || stack_needs_deploy(sync, &stack.name, &commit.id)) {
             match self.prepare(sync, commit, &mut stack, dry_run).await {
                 Ok(stack_source) => warnings = stack_source,
                 Err(blocker) => stack.blocker = Some(blocker),
@@ -165,8 +165,10 @@ impl Reader {
                 .is_some_and(|it| it.set.compose.is_some()),
         };
         let permit = match options.build && !dry_run {
-            true => BUILDERS.acquire().await,
-            false => PARSERS.acquire_many(if commit.files.len() > LARGE_COMMIT_BYTES { 2 } else { 1 }).await,
+            true => BUILD_PERMITS.acquire().await,
+            false => {
+                PARSE_PERMITS.acquire_many(if commit.files.len() > LARGE_COMMIT_BYTES { 2 } else { 1 }).await
+            }
         };
         let api = self
             .connector

@@ -83,7 +83,7 @@ impl ControlSocket {
     /// The next message, with its connection. There is none once the other end has exited.
     pub(super) async fn receive_socket(&self) -> io::Result<(String, Option<UnixStream>)> {
         let (text, mut sockets) =
-            self.0.async_io(Interest::READABLE, |it| handover::take(it.as_fd())).await?;
+            self.0.async_io(Interest::READABLE, |it| handover::receive_with_fds(it.as_fd())).await?;
         let Some(socket) = sockets.pop().map(std::os::unix::net::UnixStream::from) else {
             return Ok((text, None));
         };

@@ -53,8 +53,8 @@ impl Build {
             }
             let kind = match self.output.message().await {
                 Ok(Some(output)) => output.kind,
-                Ok(None) => return interrupted(Status::aborted("the daemon stopped during the build")),
-                Err(status) => return interrupted(status),
+                Ok(None) => return failure_event(Status::aborted("the daemon stopped during the build")),
+                Err(status) => return failure_event(status),
             };
             if let Some(event) = kind.and_then(|kind| self.handle(kind)) {
                 return event;
@@ -89,7 +89,7 @@ impl Build {
     }
 }
 
-fn interrupted(status: Status) -> Event {
+fn failure_event(status: Status) -> Event {
     let error = pb::BuildDiagnostic { message: Failure::from(status).message, ..Default::default() };
     Event::Finished(Err(pb::BuildFailure { errors: vec![error], ..Default::default() }))
 }

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 /// A reply is sent once it has this size, which is also the most for one chunk. The daemon accepts 1 MiB.
 pub(super) const BATCH_BYTES: usize = 256 << 10;
 /// An upper bound for the encoding of an entry or a chunk, without its names or data.
-const ITEM_BYTES: usize = 80;
+const ITEM_OVERHEAD_BYTES: usize = 80;
 
 /// Everything that a client provides to a build.
 #[derive(Default)]
@@ -99,7 +99,7 @@ impl Replies {
     pub(super) async fn push_entry(&mut self, entry: pb::BuildContextEntry) -> Result<(), Failure> {
         let bytes = entry.path.len() + entry.link_target.len();
         self.batch.entries.push(entry);
-        self.count(bytes).await
+        self.add_size_and_flush_if_full(bytes).await
     }
 
     pub(super) async fn push_chunk(&mut self, mut rest: Bytes, ends_file: bool) -> Result<(), Failure> {
@@ -107,15 +107,15 @@ impl Replies {
             let bytes = rest.len().min(BATCH_BYTES);
             let data = rest.split_to(bytes);
             self.batch.chunks.push(pb::BuildFileChunk { data, is_last: ends_file && rest.is_empty() });
-            self.count(bytes).await?;
+            self.add_size_and_flush_if_full(bytes).await?;
             if rest.is_empty() {
                 return Ok(());
             }
         }
     }
 
-    async fn count(&mut self, bytes: usize) -> Result<(), Failure> {
-        self.batch_bytes += bytes + ITEM_BYTES;
+    async fn add_size_and_flush_if_full(&mut self, bytes: usize) -> Result<(), Failure> {
+        self.batch_bytes += bytes + ITEM_OVERHEAD_BYTES;
         if self.batch_bytes < BATCH_BYTES { Ok(()) } else { self.flush().await }
     }
 

@@ -60,13 +60,13 @@ impl View<'_> {
 
     fn config(&self, container: &Container, command: Command) -> Json {
         let spec = container.spec();
-        let of_image = |key: &str| self.image(container).and_then(|image| image.config[key].as_str());
+        let from_image = |key: &str| self.image(container).and_then(|image| image.config[key].as_str());
         let default = container.state.task.get(..12).unwrap_or(&container.state.task);
         let hostname = spec.and_then(|spec| spec.hostname.as_deref()).unwrap_or(default);
         let mut config = json!({
             "Hostname": hostname,
             "Domainname": spec.map_or("", |spec| spec.options.domainname.as_str()),
-            "User": spec.and_then(|spec| spec.user.as_deref()).or(of_image("User")).unwrap_or_default(),
+            "User": spec.and_then(|spec| spec.user.as_deref()).or(from_image("User")).unwrap_or_default(),
             "Tty": spec.is_some_and(|spec| spec.tty),
             "OpenStdin": spec.is_some_and(|spec| spec.options.stdin),
             "AttachStdin": false,
@@ -77,7 +77,7 @@ impl View<'_> {
             "Entrypoint": command.entrypoint,
             "Cmd": command.args,
             "Image": spec.map(|spec| spec.pinned_image()).unwrap_or_default(),
-            "WorkingDir": spec.and_then(|spec| spec.workdir.as_deref()).or(of_image("WorkingDir")).unwrap_or_default(),
+            "WorkingDir": spec.and_then(|spec| spec.workdir.as_deref()).or(from_image("WorkingDir")).unwrap_or_default(),
             "Labels": container.labels(&self.containers.node),
             "ExposedPorts": Ports::with_exposed(container, self.image(container)).names(),
         });
@@ -89,8 +89,8 @@ impl View<'_> {
 
     /// The image's health check, overridden by the settings of the spec.
     fn health_check(&self, container: &Container) -> Option<Json> {
-        let of_image = self.image(container).and_then(|image| image.config["Healthcheck"].as_object());
-        let mut check = of_image.cloned().unwrap_or_default();
+        let from_image = self.image(container).and_then(|image| image.config["Healthcheck"].as_object());
+        let mut check = from_image.cloned().unwrap_or_default();
         let spec_json = container.spec().map(|spec| Value::from(spec.health.keys()).to_json());
         check.extend(
             spec_json

@@ -31,11 +31,14 @@ const FILTERS: [&str; 16] = [
 
 pub(crate) async fn list(api: &Api, call: &Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &FILTERS)?;
-    filters.check("status", &["created", "restarting", "running", "removing", "paused", "exited", "dead"])?;
-    filters.check("health", &["starting", "healthy", "unhealthy", "none"])?;
-    filters.check_with("exited", |code| code.parse::<i32>().is_ok())?;
+    filters.validate_one_of(
+        "status",
+        &["created", "restarting", "running", "removing", "paused", "exited", "dead"],
+    )?;
+    filters.validate_one_of("health", &["starting", "healthy", "unhealthy", "none"])?;
+    filters.validate_with("exited", |code| code.parse::<i32>().is_ok())?;
     for name in ["expose", "publish"] {
-        filters.check_with(name, |range| ports::parse_filter(range).is_some())?;
+        filters.validate_with(name, |range| ports::parse_filter(range).is_some())?;
     }
     let (names, is_task) = (filters.names()?, filters.parse_bool("is-task")?);
     let limit = call.query("limit").parse::<usize>().ok().filter(|limit| *limit > 0);
@@ -59,7 +62,7 @@ pub(crate) async fn list(api: &Api, call: &Call) -> Result<Reply, Failure> {
         .collect();
     let images = Containers::images(&mut client, &matching).await;
     let view = View { containers: &containers, images: &images };
-    matching.retain(|container| passes_with_image(container, view.image(container), &filters));
+    matching.retain(|container| passes_image_filters(container, view.image(container), &filters));
     matching.sort_by_key(|container| std::cmp::Reverse(container.created_at_ms()));
     matching.truncate(limit.unwrap_or(usize::MAX));
     Ok(Reply::json(&matching.iter().map(|container| view.list_json(container)).collect()))
@@ -93,14 +96,14 @@ fn passes_filters(container: &Container, containers: &Containers, filters: &Filt
         && filters.passes("publish", |filter| ports::is_published(container, filter))
         && filters.values("annotation").is_empty()
         && filters.passes("isolation", |isolation| isolation == "default")
-        && filters.object_labels(&container.state.name, &container.labels(&containers.node))
+        && filters.matches_object_labels(&container.state.name, &container.labels(&containers.node))
 }
 
-fn passes_with_image(container: &Container, image: Option<&Image>, filters: &Filters) -> bool {
+fn passes_image_filters(container: &Container, image: Option<&Image>, filters: &Filters) -> bool {
     let reference = container.spec().map(ContainerSpec::pinned_image).unwrap_or_default();
     let has_id = |id: &str| image.is_some_and(|it| it.id.trim_start_matches("sha256:").starts_with(id));
     let is_ancestor = |name: &str| {
-        is_image(&reference, name) || name.len() >= 12 && has_id(name.trim_start_matches("sha256:"))
+        image_matches_name(&reference, name) || name.len() >= 12 && has_id(name.trim_start_matches("sha256:"))
     };
     filters.passes("ancestor", is_ancestor)
         && filters
@@ -108,7 +111,7 @@ fn passes_with_image(container: &Container, image: Option<&Image>, filters: &Fil
 }
 
 /// Whether an image has this name, with any tag if `name` has none.
-fn is_image(image: &str, name: &str) -> bool {
+fn image_matches_name(image: &str, name: &str) -> bool {
     image.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with([':', '@']))
 }
 

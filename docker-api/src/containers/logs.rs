@@ -44,7 +44,7 @@ pub(crate) async fn logs(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
     let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
     let details = container.spec().filter(|_| call.query_flag("details")).map(crate::log_attributes::encode);
     tokio::spawn(send_lines(lines, LineFormat { stdout, stderr, timestamps, tty, details }, sender));
-    Ok(Reply::stream(streams::kind(tty, call.version), receiver))
+    Ok(Reply::stream(streams::content_type(tty, call.version), receiver))
 }
 
 /// Sends lines until the log ends, or until the client disconnects.

@@ -85,7 +85,7 @@ impl Containers {
     }
 
     /// The containers on a network, by their IDs.
-    pub(crate) fn on_network(&self, network: &Network) -> Value {
+    pub(crate) fn endpoints_on_network(&self, network: &Network) -> Value {
         let endpoint = |container: &Container| {
             let addresses = &container.task.as_ref().filter(|_| container.is_running_or_paused())?.addresses;
             let (_, at) = addresses.iter().find(|(id, _)| *id == network.id)?;
@@ -102,9 +102,11 @@ impl Containers {
 
     fn find_by(&self, text: &str, ids: impl Fn(&Container) -> Vec<String>) -> Result<&Container, Failure> {
         let text = text.trim_start_matches('/');
-        let of_task =
+        let task_containers =
             self.all.iter().filter(|container| container.state.name == text && container.is_first());
-        match of_task.max_by_key(|container| (container.is_running_or_paused(), container.created_at_ms())) {
+        match task_containers
+            .max_by_key(|container| (container.is_running_or_paused(), container.created_at_ms()))
+        {
             Some(container) => Ok(container),
             None => find("container", text, &self.all, |container| (ids(container), vec![container.name()])),
         }

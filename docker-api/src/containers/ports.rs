@@ -87,10 +87,10 @@ fn protocol(port: &pb::PublishedPort) -> &'static str {
 
 /// Whether a container matches the `publish` filter, which names host ports such as `80`, `53/udp` or `8000-8080/tcp`.
 pub(super) fn is_published(container: &Container, filter: &str) -> bool {
-    let leads_here = |port: &pb::PublishedPort| {
+    let matches_host_port = |port: &pb::PublishedPort| {
         port.mode() == pb::PortMode::Host && port_matches_filter(filter, port.published, protocol(port))
     };
-    container.state.ports.iter().any(leads_here)
+    container.state.ports.iter().any(matches_host_port)
 }
 
 fn port_matches_filter(filter: &str, port: u32, protocol: &str) -> bool {

@@ -100,7 +100,7 @@ impl View<'_> {
         let image = self.image(container).map(|image| string_array(&image.config["Env"])).unwrap_or_default();
         let Some((task, spec)) = container.task.as_ref().zip(container.spec()) else { return image };
         let placeholders = Placeholders::new(task, &self.containers.node, &self.containers.hostname);
-        let is_own = |line: &String| {
+        let is_overridden = |line: &String| {
             let name = line.split('=').next().unwrap_or_default();
             spec.env.iter().any(|variable| variable.name == name)
         };
@@ -108,7 +108,7 @@ impl View<'_> {
             .env
             .iter()
             .map(|variable| format!("{}={}", variable.name, placeholders.expand(&variable.value)));
-        image.into_iter().filter(|line| !is_own(line)).chain(spec_env).collect()
+        image.into_iter().filter(|line| !is_overridden(line)).chain(spec_env).collect()
     }
 }
 
@@ -213,13 +213,14 @@ impl ContainerView for Container {
     }
 
     fn command(&self, image: Option<&Image>) -> Command {
-        let of_image = |name: &str| image.map(|image| string_array(&image.config[name])).unwrap_or_default();
+        let from_image =
+            |name: &str| image.map(|image| string_array(&image.config[name])).unwrap_or_default();
         let (entrypoint, args) = match self.spec() {
             Some(ContainerSpec { command, args, .. }) if !command.is_empty() => {
                 (command.clone(), args.clone())
             }
-            Some(ContainerSpec { args, .. }) if !args.is_empty() => (of_image("Entrypoint"), args.clone()),
-            _ => (of_image("Entrypoint"), of_image("Cmd")),
+            Some(ContainerSpec { args, .. }) if !args.is_empty() => (from_image("Entrypoint"), args.clone()),
+            _ => (from_image("Entrypoint"), from_image("Cmd")),
         };
         Command { entrypoint, args }
     }

@@ -29,7 +29,7 @@ pub(crate) async fn wait(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
     tokio::spawn(async move {
         let mut code = None;
         let result = loop {
-            match poll(&mut client, &task).await {
+            match poll_exit_code(&mut client, &task).await {
                 Ok(Some(exit)) if exit.is_none() || until_removed => code = exit.or(code),
                 Ok(exit) => break Ok(exit.flatten().or(code)),
                 Err(failure) => break Err(failure.message),
@@ -39,7 +39,7 @@ pub(crate) async fn wait(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
                 () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
             if let Some(exits) = &mut exits {
-                code = received_exit(exits.get_mut(), &task).or(code);
+                code = exit_code_from_events(exits.get_mut(), &task).or(code);
             }
         };
         let body = match result.and_then(|code| code.ok_or_else(|| "the container was removed".to_owned())) {
@@ -52,14 +52,14 @@ pub(crate) async fn wait(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
 }
 
 /// Returns `None` if the container is gone, `Some(None)` if it has not exited, and otherwise its exit code.
-async fn poll(client: &mut Client, task: &str) -> Result<Option<Option<i32>>, Failure> {
+async fn poll_exit_code(client: &mut Client, task: &str) -> Result<Option<Option<i32>>, Failure> {
     let containers = Containers::fetch(client).await?;
     let container = containers.all.iter().map(|it| &it.state).find(|it| it.task == task);
     Ok(container.map(|it| (it.state() == State::Exited).then_some(it.exit_code)))
 }
 
 /// The task's exit code, if it is among the events that have arrived.
-fn received_exit(events: &mut tonic::Streaming<crate::pb::EventBatch>, task: &str) -> Option<i32> {
+fn exit_code_from_events(events: &mut tonic::Streaming<crate::pb::EventBatch>, task: &str) -> Option<i32> {
     let batches = std::iter::from_fn(|| futures_util::FutureExt::now_or_never(events.message())?.ok()?);
     let attributes = batches.flat_map(|it| it.events).filter(|it| it.id == task).flat_map(|it| it.attributes);
     attributes.filter(|it| it.name == "exitCode").last()?.value.parse().ok()

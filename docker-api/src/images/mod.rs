@@ -9,7 +9,7 @@ use crate::{Api, Call, Client, Failure, Filters, Reply, pb};
 use http::StatusCode;
 use rswarm_formats::short::glob;
 use serde_json::{Value as Json, json};
-pub(crate) use view::{Image, for_version, layers_bytes};
+pub(crate) use view::{Image, adapt_to_api_version, layers_bytes};
 
 const FILTERS: [&str; 6] = ["before", "dangling", "label", "reference", "since", "until"];
 
@@ -56,7 +56,7 @@ pub(crate) async fn list(api: &Api, call: &Call) -> Result<Reply, Failure> {
         .filter(|image| before.is_none_or(|before| image.created_ms() < before))
         .filter(|image| dangling.is_none_or(|dangling| dangling == image.references().is_empty()))
         .filter(|image| passes_filters(image, &filters));
-    Ok(Reply::json(&rendered.map(|image| for_version(image.list_json(), call.version)).collect()))
+    Ok(Reply::json(&rendered.map(|image| adapt_to_api_version(image.list_json(), call.version)).collect()))
 }
 
 fn passes_filters(image: &Image, filters: &Filters) -> bool {
@@ -70,7 +70,7 @@ fn passes_filters(image: &Image, filters: &Filters) -> bool {
 
 pub(crate) async fn inspect(api: &Api, call: &Call, name: &str) -> Result<Reply, Failure> {
     let image = fetch_image(&mut api.client(), name).await?;
-    Ok(Reply::json(&for_version(image.inspect_json(), call.version)))
+    Ok(Reply::json(&adapt_to_api_version(image.inspect_json(), call.version)))
 }
 
 pub(crate) async fn history(api: &Api, name: &str) -> Result<Reply, Failure> {

@@ -106,7 +106,7 @@ impl Image {
 }
 
 /// Adapts an image to the client's API version: older clients read the size from `VirtualSize`.
-pub(crate) fn for_version(mut rendered: Json, version: (u32, u32)) -> Json {
+pub(crate) fn adapt_to_api_version(mut rendered: Json, version: (u32, u32)) -> Json {
     if version < (1, 44) {
         rendered["VirtualSize"] = rendered["Size"].clone();
     }
@@ -165,8 +165,8 @@ mod tests {
     #[test]
     fn older_clients_find_the_size_in_their_field() {
         let image = json!({ "Size": 7 });
-        assert_eq!(for_version(image.clone(), (1, 43)), json!({ "Size": 7, "VirtualSize": 7 }));
-        assert_eq!(for_version(image.clone(), (1, 44)), image);
+        assert_eq!(adapt_to_api_version(image.clone(), (1, 43)), json!({ "Size": 7, "VirtualSize": 7 }));
+        assert_eq!(adapt_to_api_version(image.clone(), (1, 44)), image);
     }
 
     #[test]

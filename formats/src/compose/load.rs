@@ -75,8 +75,9 @@ pub fn parse_yaml(bytes: &[u8]) -> Result<Vec<Node>, SyntaxError> {
 /// If the bytes are not valid YAML, or exceed a limit.
 pub fn parse_yaml_with_duplicates(bytes: &[u8]) -> Result<(Vec<Node>, Vec<SyntaxError>), SyntaxError> {
     let (text, mut duplicates) = (text::decode_text(bytes)?, Vec::new());
-    let (mut budget, mut marks) = Default::default();
-    let documents = yaml::parse_documents(&Arc::default(), &text, &mut budget, &mut marks, &mut duplicates)?;
+    let (mut budget, mut merge_tags) = Default::default();
+    let documents =
+        yaml::parse_documents(&Arc::default(), &text, &mut budget, &mut merge_tags, &mut duplicates)?;
     Ok((documents, duplicates))
 }
 
@@ -130,14 +131,14 @@ impl<'a> Loader<'a> {
             && self.needed_files.is_empty()
         {
             self.merge_tags.remove_reset(root);
-            disabled = self.select(root, options);
+            disabled = self.apply_profiles(root, options);
         }
         let is_refused = self.diagnostics.iter().any(|warning| warning.outcome == Outcome::Rejected);
         match root {
             _ if is_refused => LoadResult::Rejected(self.diagnostics),
             _ if !self.needed_files.is_empty() => LoadResult::Needs(self.needed_files),
             None => {
-                self.reject(&start(""), &[], "no Compose file specified".to_owned());
+                self.reject(&start_of_file(""), &[], "no Compose file specified".to_owned());
                 LoadResult::Rejected(self.diagnostics)
             }
             Some(root) => LoadResult::Done(Box::new(Project {
@@ -160,7 +161,8 @@ impl<'a> Loader<'a> {
     ) -> Option<Node> {
         let mut merged: Option<Node> = None;
         for name in names {
-            for mut tree in self.load_documents(name, &scope.folder, scope, &start(name)).unwrap_or_default()
+            for mut tree in
+                self.load_documents(name, &scope.folder, scope, &start_of_file(name)).unwrap_or_default()
             {
                 if let Some(includes) = take(&mut tree, "include") {
                     including.push(name.clone());
@@ -226,13 +228,13 @@ impl<'a> Loader<'a> {
             }
             paths::rebase_paths(folder, tree);
         }
-        documents.iter().all(|tree| self.is_project(tree)).then_some(documents)
+        documents.iter().all(|tree| self.check_project_shape(tree)).then_some(documents)
     }
 
     /// Whether the tree has the basic shape of a Compose file. Records an error if it does not.
-    fn is_project(&mut self, tree: &Node) -> bool {
+    fn check_project_shape(&mut self, tree: &Node) -> bool {
         let text = match &tree.value {
-            Value::Map(_) => return self.has_services(tree.get("services")),
+            Value::Map(_) => return self.check_services_shape(tree.get("services")),
             Value::Null => "the file is empty; it must contain at least `services:`",
             Value::Text { .. } | Value::List(_) => {
                 "not a Compose file; expected a top-level key such as `services:`"
@@ -242,7 +244,7 @@ impl<'a> Loader<'a> {
         false
     }
 
-    fn has_services(&mut self, services: Option<&Node>) -> bool {
+    fn check_services_shape(&mut self, services: Option<&Node>) -> bool {
         let Some(services) = services else { return true };
         if matches!(services.value, Value::Text { .. } | Value::List(_)) {
             let text =
@@ -294,12 +296,15 @@ impl<'a> Loader<'a> {
                 });
                 match expanded {
                     Ok(expanded) => {
-                        *quoted |= !write::is_plain(&expanded);
+                        *quoted |= !write::fits_plain_scalar(&expanded);
                         *text = expanded;
                     }
-                    Err(text) => {
-                        self.warn_at(&node.location, FieldPath(path.clone()), Outcome::Rejected, text)
-                    }
+                    Err(text) => self.add_diagnostic_once(
+                        &node.location,
+                        FieldPath(path.clone()),
+                        Outcome::Rejected,
+                        text,
+                    ),
                 }
                 self.used_variables.values.extend(used.values);
                 self.used_variables.required.extend(used.required);
@@ -307,7 +312,12 @@ impl<'a> Loader<'a> {
                     let text =
                         format!("the variable `{name}` is not set; `${{{name}:-value}}` gives it a default");
                     if self.used_variables.unset.insert(name) {
-                        self.warn_at(&node.location, FieldPath(path.clone()), Outcome::Noted, text);
+                        self.add_diagnostic_once(
+                            &node.location,
+                            FieldPath(path.clone()),
+                            Outcome::Noted,
+                            text,
+                        );
                     }
                 }
             }
@@ -358,10 +368,10 @@ impl<'a> Loader<'a> {
 
     fn add_diagnostic(&mut self, at: &Location, path: &[&str], outcome: Outcome, text: String) {
         let field_path = FieldPath(path.iter().map(|key| PathSegment::Key((*key).to_owned())).collect());
-        self.warn_at(at, field_path, outcome, text);
+        self.add_diagnostic_once(at, field_path, outcome, text);
     }
 
-    fn warn_at(&mut self, at: &Location, field_path: FieldPath, outcome: Outcome, text: String) {
+    fn add_diagnostic_once(&mut self, at: &Location, field_path: FieldPath, outcome: Outcome, text: String) {
         // An anchor can repeat the same text in many places, so report it only once.
         if self.reported.insert((at.file.clone(), at.line, text.clone())) {
             self.diagnostics.push(Diagnostic {
@@ -376,7 +386,7 @@ impl<'a> Loader<'a> {
 }
 
 /// The location of the start of a file.
-fn start(file: &str) -> Location {
+fn start_of_file(file: &str) -> Location {
     Location { file: file.into(), line: 1, column: 1 }
 }
 

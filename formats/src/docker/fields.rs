@@ -35,7 +35,7 @@ struct Diagnostics {
 
 /// Reads a whole object, and returns the result with any warnings.
 pub(super) fn read<T>(json: &Json, read: impl FnOnce(&mut Fields) -> T) -> Result<(T, Vec<Note>), Rejection> {
-    run(json, Diagnostics::default(), read).map(|(value, _, notes)| (value, notes))
+    parse_root(json, Diagnostics::default(), read).map(|(value, _, notes)| (value, notes))
 }
 
 /// Like [`read`], and also returns the object with its keys in their canonical case, without nulls and empty strings.
@@ -43,10 +43,10 @@ pub(super) fn read_canonical<T>(
     json: &Json,
     read: impl FnOnce(&mut Fields) -> T,
 ) -> Result<(T, Json, Vec<Note>), Rejection> {
-    run(json, Diagnostics { keeps_spelling: true, ..Diagnostics::default() }, read)
+    parse_root(json, Diagnostics { keeps_spelling: true, ..Diagnostics::default() }, read)
 }
 
-fn run<T>(
+fn parse_root<T>(
     json: &Json,
     diagnostics: Diagnostics,
     read: impl FnOnce(&mut Fields) -> T,
@@ -219,7 +219,7 @@ impl<'a> Fields<'a> {
     }
 
     /// An integer; `None` if it is 0.
-    pub(super) fn count<T: TryFrom<i128> + Default + PartialEq>(&mut self, key: &str) -> Option<T> {
+    pub(super) fn nonzero_number<T: TryFrom<i128> + Default + PartialEq>(&mut self, key: &str) -> Option<T> {
         self.number(key).filter(|number| *number != T::default())
     }
 

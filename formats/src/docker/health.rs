@@ -6,11 +6,11 @@ use rswarm_control::model::{GrpcProbe, HealthTest, HttpProbe, Probe, Readiness};
 
 // The format of Docker's API. Probes that Docker does not have are called `HTTP`, `HTTPS`, `GRPC` and `TCP`.
 impl_to_value! {
-    Probe => |probe| message(probe);
+    Probe => |probe| probe_to_test_args(probe);
     HealthTest => |test| match test {
         HealthTest::Image => Vec::new(),
         HealthTest::None => vec!["NONE".to_owned()],
-        HealthTest::Probe(probe) => message(probe),
+        HealthTest::Probe(probe) => probe_to_test_args(probe),
     };
 }
 
@@ -18,7 +18,7 @@ pub(super) fn render_readiness(spec: &Option<Readiness>) -> Struct {
     spec.as_ref().map_or_else(|| Struct::new(Readiness::KIND), Readiness::keys)
 }
 
-fn message(probe: &Probe) -> Vec<String> {
+fn probe_to_test_args(probe: &Probe) -> Vec<String> {
     match probe {
         Probe::Command(args) => std::iter::once("CMD".to_owned()).chain(args.iter().cloned()).collect(),
         Probe::Shell(line) => vec!["CMD-SHELL".into(), line.clone()],

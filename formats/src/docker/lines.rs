@@ -20,20 +20,20 @@ impl<'a> Lines<'a> {
     }
 
     /// The offset of the first non-whitespace byte at or after `at`.
-    pub(super) fn start(&self, at: usize) -> usize {
+    pub(super) fn skip_whitespace(&self, at: usize) -> usize {
         let rest = self.text.get(at..).unwrap_or_default();
         at + rest.iter().take_while(|byte| byte.is_ascii_whitespace()).count()
     }
 
     /// The byte offset of each item in the list that starts at offset `list`.
     pub(super) fn item_offsets(&self, list: usize) -> Vec<usize> {
-        let mut at = self.start(list + 1);
+        let mut at = self.skip_whitespace(list + 1);
         let mut items = Vec::new();
         while !matches!(self.text.get(at), None | Some(b']')) {
             items.push(at);
             at = self.value_end(at);
             if self.text.get(at) == Some(&b',') {
-                at = self.start(at + 1);
+                at = self.skip_whitespace(at + 1);
             }
         }
         items
@@ -52,15 +52,15 @@ impl<'a> Lines<'a> {
         match (step, self.text.get(at)?) {
             (PathSegment::Item(index), b'[') => self.item_offsets(at).get(*index).copied(),
             (PathSegment::Key(key), b'{') => {
-                let mut at = self.start(at + 1);
+                let mut at = self.skip_whitespace(at + 1);
                 while self.text.get(at) == Some(&b'"') {
                     let end = self.string_end(at);
                     let name: String = serde_json::from_slice(self.text.get(at..end)?).ok()?;
-                    let value = self.start(self.start(end) + 1);
+                    let value = self.skip_whitespace(self.skip_whitespace(end) + 1);
                     if name == *key {
                         return Some(value);
                     }
-                    at = self.start(self.value_end(value) + 1);
+                    at = self.skip_whitespace(self.value_end(value) + 1);
                 }
                 None
             }
@@ -108,7 +108,7 @@ mod tests {
     fn field_paths_map_to_line_numbers() {
         let text = "\n{\n \"a, }\\\"\": [1,\n {\"b\": \"]\"},\n {\"c\": 2,\n  \"b\": []}\n ],\n \"d\": {}}";
         let lines = Lines::new(text.as_bytes());
-        let root = lines.start(0);
+        let root = lines.skip_whitespace(0);
         let list = FieldPath::default().key("a, }\"");
         for (field_path, line) in [
             (FieldPath::default(), 2),

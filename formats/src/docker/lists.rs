@@ -17,7 +17,7 @@ pub fn parse_inspect_files(files: &Files) -> Declared {
         let lines = Lines::new(text);
         let mut values = serde_json::Deserializer::from_slice(text).into_iter::<Json>();
         loop {
-            let start = lines.start(values.byte_offset());
+            let start = lines.skip_whitespace(values.byte_offset());
             let Some(value) = values.next() else { break };
             let mut source = Source { file, lines: &lines, start, field_path: FieldPath::default() };
             match value {

@@ -17,7 +17,7 @@ pub fn render_cron_job(cron: &CronJob) -> Value {
         .with("KeepFailed", cron.spec.keep_failed)
         .with("AtMostOnce", cron.spec.at_most_once);
     let object = Struct::new("CronJob").with("Name", &cron.name);
-    with_origin(object, cron.version, cron.created_at, cron.declaration.as_ref())
+    with_metadata(object, cron.version, cron.created_at, cron.declaration.as_ref())
         .with("Spec", spec)
         .with("JobTemplate", super::service::spec(&cron.job))
         .with("Suspended", cron.suspended)
@@ -41,7 +41,7 @@ pub fn render_backup_policy(policy: &BackupPolicy) -> Value {
             .with("Error", &last.error)
     });
     let object = Struct::new("BackupPolicy").with("Volume", &policy.volume);
-    with_origin(object, policy.version, policy.created_at, policy.declaration.as_ref())
+    with_metadata(object, policy.version, policy.created_at, policy.declaration.as_ref())
         .with("Spec", render_backup_spec(&policy.spec, policy.volume.is_empty()))
         .with("Suspended", !policy.suspended.is_empty())
         .with_nonempty("SuspendedReason", &policy.suspended)
@@ -111,7 +111,7 @@ fn render_result(result: &BackupResult) -> Struct {
         .with("Snapshots", Vec::from_iter(snapshots))
 }
 
-fn with_origin(object: Struct, version: u64, created_at: WallTime, set: Option<&Declaration>) -> Struct {
+fn with_metadata(object: Struct, version: u64, created_at: WallTime, set: Option<&Declaration>) -> Struct {
     object
         .with("Version", Struct::new("Version").with("Index", version))
         .with("CreatedAt", time(created_at))

@@ -97,7 +97,7 @@ fn render_attachments(task: &TaskSpec, endpoint: &EndpointSpec) -> Vec<Struct> {
         joined.with_nonempty("IPv4Address", task.addresses.get(id).map(ToString::to_string))
     };
     let host = || Struct::new("NetworkAttachmentConfig").with("Target", HOST_NETWORK);
-    task.networks.iter().map(network).chain(task.is_on_host().then(host)).collect()
+    task.networks.iter().map(network).chain(task.uses_host_network().then(host)).collect()
 }
 
 pub(super) fn main_container(containers: &[ContainerSpec]) -> Option<Value> {

@@ -46,7 +46,7 @@ const SERVER_SET_KEYS: [&str; 18] = [
 ];
 
 /// The settings whose defaults a client gets with `insertDefaults`.
-const DEFAULTS: [&str; 4] = [
+const INSERT_DEFAULTS_POINTERS: [&str; 4] = [
     "/UpdateConfig",
     "/RollbackConfig",
     "/TaskTemplate/RestartPolicy",
@@ -70,7 +70,7 @@ pub fn record(
     let files: Vec<&Json> =
         FILE_POINTERS.iter().filter_map(|path| sent.pointer(path)?.as_array()).flatten().collect();
     let mut spelling = Spelling {
-        omits_networks: spec.task.networks.is_empty() && !spec.task.is_on_host(),
+        omits_networks: spec.task.networks.is_empty() && !spec.task.uses_host_network(),
         omits_digest: sent
             .pointer(IMAGE_POINTER)
             .and_then(Json::as_str)
@@ -87,7 +87,7 @@ pub fn record(
     // Settings that this client does not know are not compared, so they stay visible.
     let mut differences = Vec::new();
     if let Some(sent_spec) = parse_to_spec(&sent, AbsentKeys::Default) {
-        compare("", &to_json(sparse_spec(&sent_spec)), &sent, &mut differences);
+        collect_differences("", &to_json(sparse_spec(&sent_spec)), &sent, &mut differences);
     }
     if !differences.is_empty() {
         spelling.differences = json!(differences).to_string();
@@ -141,8 +141,8 @@ fn with_port_names(endpoint: &Struct, spelling: &Spelling) -> Option<Struct> {
     for (path, _, name) in differences {
         if let Some(path) = path.strip_prefix("/EndpointSpec").filter(|path| path.ends_with("/Name")) {
             let json = json.get_or_insert_with(|| to_json(endpoint.clone()));
-            set(json, &format!("/Spec{path}"), name.clone());
-            set(json, path, name);
+            set_at_pointer(json, &format!("/Spec{path}"), name.clone());
+            set_at_pointer(json, path, name);
         }
     }
     Some(Struct::from_json("Endpoint", json?.to_string().into()))
@@ -151,7 +151,9 @@ fn with_port_names(endpoint: &Struct, spelling: &Spelling) -> Option<Struct> {
 fn render(spec: &ServiceSpec, spelling: &Spelling, view: ClientView) -> Json {
     let mut json = apply_spelling(spec, &spelling.differences);
     let full = to_json(full_spec(spec));
-    for (path, defaults) in DEFAULTS.iter().filter_map(|path| Some((path, full.pointer(path)?))) {
+    for (path, defaults) in
+        INSERT_DEFAULTS_POINTERS.iter().filter_map(|path| Some((path, full.pointer(path)?)))
+    {
         match (json.pointer_mut(path), defaults) {
             // Terraform's provider crashes on an empty restart policy, which Docker never returns.
             (Some(Json::Object(given)), Json::Object(defaults)) => {
@@ -160,29 +162,29 @@ fn render(spec: &ServiceSpec, spelling: &Spelling, view: ClientView) -> Json {
                     given.entry(key).or_insert_with(|| value.clone());
                 }
             }
-            (None, _) if view.with_defaults => set(&mut json, path, defaults.clone()),
+            (None, _) if view.with_defaults => set_at_pointer(&mut json, path, defaults.clone()),
             _ => {}
         }
     }
     let implicit = view.default_network.map(|id| json!([{ "Target": id.to_string() }]));
     if spelling.omits_networks && json.pointer(NETWORKS_POINTER) == implicit.as_ref() {
-        set(&mut json, NETWORKS_POINTER, Json::Null);
+        set_at_pointer(&mut json, NETWORKS_POINTER, Json::Null);
     }
     if let Some(container) = spec.task.containers.first().filter(|_| spelling.omits_digest) {
-        set(&mut json, IMAGE_POINTER, container.image.as_str().into());
+        set_at_pointer(&mut json, IMAGE_POINTER, container.image.as_str().into());
     }
     if spelling.omits_platforms {
-        set(&mut json, PLATFORMS_POINTER, Json::Null);
+        set_at_pointer(&mut json, PLATFORMS_POINTER, Json::Null);
     }
     for path in FILE_POINTERS.into_iter().filter(|_| spelling.omits_versions) {
         for file in json.pointer_mut(path).and_then(Json::as_array_mut).into_iter().flatten() {
-            set(file, "/Version", Json::Null);
+            set_at_pointer(file, "/Version", Json::Null);
         }
     }
     if spelling.has_legacy_networks && view.with_legacy_networks {
         let networks = json.pointer(NETWORKS_POINTER).cloned().unwrap_or_default();
-        set(&mut json, "/Networks", networks);
-        set(&mut json, NETWORKS_POINTER, Json::Null);
+        set_at_pointer(&mut json, "/Networks", networks);
+        set_at_pointer(&mut json, NETWORKS_POINTER, Json::Null);
     }
     json
 }
@@ -205,7 +207,7 @@ fn keep_resolved_image(spec: &mut ServiceSpec, spelling: &Spelling, before: &Ser
 fn resolve_networks(sent: &mut Json, network_id: impl Fn(&str) -> Option<NetworkId>) {
     let lists = [NETWORKS_POINTER, "/Networks"].map(|path| {
         let list = sent.pointer(path).and_then(Json::as_array).cloned().unwrap_or_default();
-        set(sent, path, Json::Null);
+        set_at_pointer(sent, path, Json::Null);
         list
     });
     let Some(mut networks) = lists.into_iter().find(|list| !list.is_empty()) else { return };
@@ -214,27 +216,27 @@ fn resolve_networks(sent: &mut Json, network_id: impl Fn(&str) -> Option<Network
             network["Target"] = id.to_string().into();
         }
     }
-    set(sent, NETWORKS_POINTER, networks.into());
+    set_at_pointer(sent, NETWORKS_POINTER, networks.into());
 }
 
-fn compare(path: &str, model: &Json, sent: &Json, differences: &mut Vec<Difference>) {
+fn collect_differences(path: &str, model: &Json, sent: &Json, differences: &mut Vec<Difference>) {
     match (model, sent) {
         _ if model == sent => {}
-        (Json::Object(of_model), Json::Object(of_client)) => {
-            for key in of_model.keys().chain(of_client.keys()).collect::<BTreeSet<_>>() {
+        (Json::Object(model_fields), Json::Object(sent_fields)) => {
+            for key in model_fields.keys().chain(sent_fields.keys()).collect::<BTreeSet<_>>() {
                 let is_filled_in = SERVER_SET_KEYS.contains(&key.as_str())
                     || model[key] == json!({})
                     || path.is_empty() && key == "Name";
-                if of_client.contains_key(key) || !is_filled_in {
+                if sent_fields.contains_key(key) || !is_filled_in {
                     // Escape the key for use in a JSON pointer (RFC 6901).
                     let path = format!("{path}/{}", key.replace('~', "~0").replace('/', "~1"));
-                    compare(&path, &model[key], &sent[key], differences);
+                    collect_differences(&path, &model[key], &sent[key], differences);
                 }
             }
         }
         (Json::Array(model), Json::Array(sent)) if model.len() == sent.len() => {
             for (index, (model, sent)) in model.iter().zip(sent).enumerate() {
-                compare(&format!("{path}/{index}"), model, sent, differences);
+                collect_differences(&format!("{path}/{index}"), model, sent, differences);
             }
         }
         // An empty platform list means no platforms, which `Spelling` records with a flag.
@@ -252,7 +254,7 @@ fn apply_spelling(spec: &ServiceSpec, differences: &str) -> Json {
         return canonical;
     }
     let mut respelled = canonical.clone();
-    differences.into_iter().for_each(|(path, _, sent)| set(&mut respelled, &path, sent));
+    differences.into_iter().for_each(|(path, _, sent)| set_at_pointer(&mut respelled, &path, sent));
     // A value's meaning can depend on adjacent fields, which another client may have changed.
     let parse = |json| parse_to_spec(json, AbsentKeys::Kept(spec));
     if parse(&respelled).is_some_and(|sent_spec| Some(sent_spec) == parse(&canonical)) {
@@ -274,7 +276,7 @@ fn to_json(spec: Struct) -> Json {
 }
 
 /// Sets the value at a JSON pointer if its parent exists. Null removes a key.
-fn set(json: &mut Json, path: &str, value: Json) {
+fn set_at_pointer(json: &mut Json, path: &str, value: Json) {
     let Some((parent, key)) = path.rsplit_once('/') else { return };
     let key = key.replace("~1", "/").replace("~0", "~");
     match json.pointer_mut(parent) {

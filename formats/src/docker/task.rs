@@ -81,7 +81,7 @@ pub fn state(observed: Observed) -> &'static str {
 }
 
 fn status(task: &Task, service: Option<&Service>) -> Struct {
-    let is_begun = task.observed >= Observed::Ready && task.observed != Observed::Rejected;
+    let has_container = task.observed >= Observed::Ready && task.observed != Observed::Rejected;
     let container = || {
         Struct::new("ContainerStatus")
             .with("ContainerID", container_id(task.id))
@@ -108,7 +108,7 @@ fn status(task: &Task, service: Option<&Service>) -> Struct {
         .with("State", state)
         .with("Message", crate::terminal::escape(message))
         .with_nonempty("Err", crate::terminal::escape(&error(task)))
-        .with_nonempty("ContainerStatus", is_begun.then(container))
+        .with_nonempty("ContainerStatus", has_container.then(container))
         .with_nonempty("Containers", containers.collect::<Vec<_>>())
         .with(
             "PortStatus",

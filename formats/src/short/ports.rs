@@ -41,8 +41,12 @@ pub(crate) fn port_pairs(published: &str, targets: &str) -> Result<Vec<(Option<u
     let published = parse_range(published)?;
     match (published.len(), targets.len()) {
         (_, 1) => Ok(published.map(|published| (Some(published), *targets.start())).collect()),
-        (these, those) if these == those => Ok(published.map(Some).zip(targets).collect()),
-        (these, those) => Err(format!("cannot map {these} published ports to {those} container ports")),
+        (published_count, target_count) if published_count == target_count => {
+            Ok(published.map(Some).zip(targets).collect())
+        }
+        (published_count, target_count) => {
+            Err(format!("cannot map {published_count} published ports to {target_count} container ports"))
+        }
     }
 }
 

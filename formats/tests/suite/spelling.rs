@@ -28,7 +28,7 @@ fn submit(request: &Json, before: Option<&ServiceSpec>) -> ServiceSpec {
     spelling::record(&mut spec, sent, before, |name| name.parse().ok());
     let has_chosen_platforms = spec.has_chosen_platforms();
     let task = Arc::make_mut(&mut spec.task);
-    if task.networks.is_empty() && !task.is_on_host() {
+    if task.networks.is_empty() && !task.uses_host_network() {
         task.networks.push(DEFAULT_NETWORK);
     }
     let container = &mut task.containers[0];

@@ -2,7 +2,7 @@
 
 use rswarm_gateway::table::{Certificate, HttpChallenge, Service, Table, Task};
 use rswarm_gateway::{
-    ClientTimeouts, ConnectRequest, Connector, DaemonClient, Gateway, REACHED, UNREACHABLE,
+    ClientTimeouts, ConnectRequest, Connector, DaemonClient, Gateway, RESPONSE_OK, UNREACHABLE,
 };
 use rswarm_routes::{BasicAuth, Middleware, Route};
 use rustls::RootCertStore;
@@ -207,7 +207,7 @@ async fn a_request_for_an_unreachable_task_is_retried_with_the_next_table() {
     let daemon = UnixListener::bind(&socket).expect("a socket");
     let mut table =
         Table { services: vec![service("web", vec![route("a.test", 80)], 1)], ..Table::default() };
-    let gateway = Gateway::new(Connector::Daemon(DaemonClient::at(socket)), ClientTimeouts::default());
+    let gateway = Gateway::new(Connector::Daemon(DaemonClient::new(socket)), ClientTimeouts::default());
     let listener = start_listener(gateway, &table, false).await;
     let next = Task { network: 1, address: Ipv4Addr::new(127, 0, 0, 2) };
     let serve = async {
@@ -216,7 +216,7 @@ async fn a_request_for_an_unreachable_task_is_retried_with_the_next_table() {
             let mut line = String::new();
             stream.read_line(&mut line).await.expect("a line");
             if serde_json::from_str::<ConnectRequest>(&line).expect("a call").task == next {
-                stream.write_u8(REACHED).await.expect("it listens");
+                stream.write_u8(RESPONSE_OK).await.expect("it listens");
                 header(&mut stream).await.expect("a request");
                 stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.expect("it listens");
                 return;

@@ -31,7 +31,10 @@ pub(super) async fn update(call: &mut Call) -> Result<Response> {
             "the node has been modified; read it again and retry",
         ));
     }
-    let request = pb::UpdateNodeRequest { node: node.id.to_string(), ..changes(&old, &new, &node.labels)? };
+    let request = pb::UpdateNodeRequest {
+        node: node.id.to_string(),
+        ..build_update_request(&old, &new, &node.labels)?
+    };
     if !call.is_dry_run() {
         call.client.control.update_node(request).await?;
         let state = call.view().await?;
@@ -41,7 +44,7 @@ pub(super) async fn update(call: &mut Call) -> Result<Response> {
 }
 
 /// `own_labels` are those that a user has set; the others describe the machine.
-fn changes(old: &Object, new: &Object, own_labels: &Labels) -> Result<pb::UpdateNodeRequest> {
+fn build_update_request(old: &Object, new: &Object, own_labels: &Labels) -> Result<pb::UpdateNodeRequest> {
     for (section, writable) in
         [("metadata", ["labels", "resourceVersion"]), ("spec", ["unschedulable", "taints"])]
     {

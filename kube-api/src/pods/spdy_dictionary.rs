@@ -1,7 +1,7 @@
 //! The zlib dictionary for SPDY/3 header blocks, a constant of the protocol.
 
 /// Strings that are each preceded by their length.
-const PREFIXED: &str = "\
+const LENGTH_PREFIXED_WORDS: &str = "\
     options,head,post,put,delete,trace,accept,accept-charset,accept-encoding,accept-language,accept-ranges,a\
     ge,allow,authorization,cache-control,connection,content-base,content-encoding,content-language,content-l\
     ength,content-location,content-md5,content-range,content-type,date,etag,expect,expires,from,host,if-matc\
@@ -9,7 +9,7 @@ const PREFIXED: &str = "\
     a,proxy-authenticate,proxy-authorization,range,referer,retry-after,server,te,trailer,transfer-encoding,u\
     pgrade,user-agent,vary,via,warning,www-authenticate,method,get,status,200 OK,version,HTTP/1.1,url,public\
     ,set-cookie,keep-alive,origin";
-const PLAIN: &str = "\
+const UNPREFIXED_TEXT: &str = "\
     100101201202205206300302303304305306307402405406407408409410411412413414415416417502504505203 Non-Author\
     itative Information204 No Content301 Moved Permanently400 Bad Request401 Unauthorized403 Forbidden404 No\
     t Found500 Internal Server Error501 Not Implemented503 Service UnavailableJan Feb Mar Apr May Jun Jul Au\
@@ -18,7 +18,8 @@ const PLAIN: &str = "\
     late,sdchcharset=utf-8charset=iso-8859-1,utf-,*,enq=0.";
 
 pub(super) fn build() -> Vec<u8> {
-    let prefixed =
-        PREFIXED.split(',').flat_map(|it| (it.len() as u32).to_be_bytes().into_iter().chain(it.bytes()));
-    prefixed.chain(PLAIN.bytes()).collect()
+    let prefixed = LENGTH_PREFIXED_WORDS
+        .split(',')
+        .flat_map(|it| (it.len() as u32).to_be_bytes().into_iter().chain(it.bytes()));
+    prefixed.chain(UNPREFIXED_TEXT.bytes()).collect()
 }

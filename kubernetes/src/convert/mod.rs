@@ -61,7 +61,7 @@ struct Converter<'a> {
 
 impl<'a> Converter<'a> {
     /// The objects of a kind in the namespace of `referrer`.
-    fn of_kind(&self, referrer: &Field<'_>, kind: &str) -> Vec<&'a Object> {
+    fn objects_of_kind(&self, referrer: &Field<'_>, kind: &str) -> Vec<&'a Object> {
         self.by_kind.get(&[referrer.object.namespace(), kind]).cloned().unwrap_or_default()
     }
 

@@ -19,7 +19,7 @@ impl<'a> Converter<'a> {
             self.publish(port, &port["hostPort"], &port["containerPort"], Some("host"));
         }
         let labels = template.at("metadata.labels");
-        for service in self.of_kind(template, "Service") {
+        for service in self.objects_of_kind(template, "Service") {
             let required = &service.0["spec"]["selector"];
             if required.is_null() || !selector::contains_all(required, &labels) {
                 continue;
@@ -61,7 +61,7 @@ impl<'a> Converter<'a> {
 
     /// Adds the Ingress paths that lead to a Service's port.
     fn add_routes(&mut self, port: &Field<'a>, target: &Value) {
-        let ingresses = self.of_kind(port, "Ingress");
+        let ingresses = self.objects_of_kind(port, "Ingress");
         for rule in ingresses.iter().flat_map(|it| it.at("spec.rules").list()) {
             for path in rule.at("http.paths").list() {
                 let backend = path.at("backend.service");

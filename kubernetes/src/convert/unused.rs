@@ -6,7 +6,7 @@ use crate::object::Field;
 use serde_json::Value;
 
 /// Fields that only identify or describe an object.
-const DESCRIPTIVE: &str = "apiVersion kind metadata selector revisionHistoryLimit serviceName imagePullPolicy \
+const DESCRIPTIVE_FIELDS: &str = "apiVersion kind metadata selector revisionHistoryLimit serviceName imagePullPolicy \
     terminationMessagePath terminationMessagePolicy ingressClassName";
 
 /// Defaults that need no counterpart.
@@ -20,7 +20,7 @@ impl Converter<'_> {
     /// Warns once for each largest part of `field` of which nothing was used.
     pub(super) fn warn_about_unused(&mut self, field: &Field<'_>, key: &str) {
         let field_key = (field.object.key(), field.path.clone());
-        if self.used.contains(&field_key) || is_trivial(key, field) {
+        if self.used.contains(&field_key) || needs_no_conversion(key, field) {
             return;
         }
         let mut following = self
@@ -36,12 +36,12 @@ impl Converter<'_> {
     }
 }
 
-fn is_trivial(key: &str, value: &Value) -> bool {
+fn needs_no_conversion(key: &str, value: &Value) -> bool {
     let is_default =
         |text: &str| DEFAULTS.split_whitespace().any(|it| it.split_once('=') == Some((key, text)));
-    DESCRIPTIVE.split_whitespace().any(|it| it == key)
+    DESCRIPTIVE_FIELDS.split_whitespace().any(|it| it == key)
         || match value {
-            Value::Object(_) => value.entries().all(|(key, it)| is_trivial(key, it)),
+            Value::Object(_) => value.entries().all(|(key, it)| needs_no_conversion(key, it)),
             Value::Array(items) => items.is_empty(),
             Value::String(text) => is_default(text),
             other => is_default(&other.to_string()),

@@ -78,7 +78,7 @@ impl<'a> Converter<'a> {
     }
 
     fn add_autoscaler(&mut self, object: &'a Object) {
-        for autoscaler in self.of_kind(&object.root(), "HorizontalPodAutoscaler") {
+        for autoscaler in self.objects_of_kind(&object.root(), "HorizontalPodAutoscaler") {
             let (spec, target) = (autoscaler.at("spec"), autoscaler.at("spec.scaleTargetRef"));
             if target["kind"] != object.kind() || target["name"] != object.name() {
                 continue;

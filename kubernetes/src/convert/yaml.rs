@@ -10,7 +10,7 @@ pub(super) fn render(value: &Value) -> String {
     let mut out = String::new();
     for (prefix, child) in entries.chain(value.items().iter().map(|it| ("-".to_owned(), it))) {
         let (header, body) = match child {
-            Value::String(text) if is_block(text) => (" |".to_owned(), text.clone()),
+            Value::String(text) if fits_literal_block(text) => (" |".to_owned(), text.clone()),
             Value::String(text) => (format!(" {}", quote(text)), String::new()),
             _ => match render(child) {
                 body if body.is_empty() => (format!(" {child}"), body),
@@ -30,7 +30,7 @@ pub(super) fn render(value: &Value) -> String {
 }
 
 /// Whether a literal block without indicators preserves the text.
-fn is_block(text: &str) -> bool {
+fn fits_literal_block(text: &str) -> bool {
     text.strip_suffix('\n').is_some_and(|it| !it.is_empty() && it == it.trim())
         && text.chars().all(|it| it.is_ascii_graphic() || " \t\n".contains(it))
 }

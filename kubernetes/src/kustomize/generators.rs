@@ -22,12 +22,12 @@ pub(super) fn generate(
         for entry in file.list(key) {
             let new = generate_item(loader, file, &entry, kind)?;
             let key = new.object.key();
-            let mut existing = Vec::from_iter(items.iter_mut().filter(|item| item.is_known_as(&key)));
+            let mut existing = Vec::from_iter(items.iter_mut().filter(|item| item.has_or_had_key(&key)));
             let fail = |reason: &str| Err(file.error(&entry, format!("{key} {reason}")));
             match (entry["behavior"].text(), &mut existing[..]) {
                 ("" | "create", []) => items.push(new),
                 ("" | "create", _) => return fail("already exists; set `behavior` to merge or replace"),
-                (behavior, [old]) => absorb(old, new, behavior == "merge"),
+                (behavior, [old]) => merge_or_replace(old, new, behavior == "merge"),
                 _ => return fail("must exist exactly once to be merged or replaced"),
             }
         }
@@ -80,7 +80,7 @@ fn generate_item(
     }
     let mut needs_hash = true;
     for options in [&file.object.0["generatorOptions"], &entry["options"]] {
-        loader.charge(options.to_string().len())?;
+        loader.charge_bytes(options.to_string().len())?;
         add_metadata(&mut object, options);
         needs_hash &= !options["disableNameSuffixHash"].is_true();
         if options["immutable"].is_true() {
@@ -124,7 +124,7 @@ fn read_data(
     Ok(data)
 }
 
-fn absorb(old: &mut Item, new: Item, keeps_data: bool) {
+fn merge_or_replace(old: &mut Item, new: Item, keeps_data: bool) {
     let (old_object, new_object) = (&mut old.object.0, &new.object.0);
     if let Some(fields) = old_object.as_object_mut() {
         fields.retain(|key, _| key == "metadata" || keeps_data && (key == "data" || key == "binaryData"));

@@ -31,8 +31,9 @@ impl Item {
         self.former_keys.iter().cloned().chain([self.object.key()])
     }
 
-    pub fn is_known_as(&self, target: &ObjectKey) -> bool {
-        let has_namespace = |key: &ObjectKey| or_default(&key.namespace) == or_default(&target.namespace);
+    pub fn has_or_had_key(&self, target: &ObjectKey) -> bool {
+        let has_namespace =
+            |key: &ObjectKey| namespace_or_default(&key.namespace) == namespace_or_default(&target.namespace);
         self.object.kind() == target.kind
             && self
                 .keys()
@@ -40,7 +41,7 @@ impl Item {
     }
 }
 
-pub(super) fn or_default(namespace: &str) -> &str {
+pub(super) fn namespace_or_default(namespace: &str) -> &str {
     if namespace.is_empty() { "default" } else { namespace }
 }
 

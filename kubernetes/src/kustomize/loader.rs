@@ -57,7 +57,7 @@ impl<'a> Loader<'a> {
         Self { files, reader, bytes: 0 }
     }
 
-    pub fn charge(&mut self, bytes: usize) -> Result<(), String> {
+    pub fn charge_bytes(&mut self, bytes: usize) -> Result<(), String> {
         self.bytes = self.bytes.saturating_add(bytes);
         match self.bytes {
             ..=BYTES_MAX => Ok(()),
@@ -80,12 +80,12 @@ impl<'a> Loader<'a> {
             return Err(format!("{name}: expected one YAML document"));
         };
         let file = Kustomization { directory: directory.to_owned(), object: Object(value), source };
-        shape::check(&file.object.root(), &|field, reason| file.error(field, reason))?;
+        shape::check_kustomization(&file.object.root(), &|field, reason| file.error(field, reason))?;
         Ok(file)
     }
 
     /// The kustomization that an entry names, unless it names a file.
-    pub fn nested(
+    pub fn load_nested(
         &mut self,
         file: &Kustomization,
         entry: &Field<'_>,
@@ -139,7 +139,7 @@ impl<'a> Loader<'a> {
 
     fn read(&mut self, path: &Path) -> Result<(String, Vec<u8>), String> {
         let bytes = self.files.read(path)?;
-        self.charge(bytes.len() + FILE_COST_BYTES)?;
+        self.charge_bytes(bytes.len() + FILE_COST_BYTES)?;
         Ok((self.files.display(path), bytes))
     }
 }

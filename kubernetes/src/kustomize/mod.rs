@@ -52,7 +52,7 @@ fn accumulate(
     }
     let parents = [parents, std::slice::from_ref(&file.directory)].concat();
     for entry in [file.list("resources"), file.list("bases")].concat() {
-        match loader.nested(file, &entry)? {
+        match loader.load_nested(file, &entry)? {
             Some(base) if base.is_component() => return Err(file.error(&entry, "list it under `components`")),
             Some(base) => {
                 let mut own = Vec::new();
@@ -65,7 +65,7 @@ fn accumulate(
     reject_duplicates(items)?;
     generators::generate(loader, file, items)?;
     for entry in file.list("components") {
-        let component = loader.nested(file, &entry)?.filter(Kustomization::is_component);
+        let component = loader.load_nested(file, &entry)?.filter(Kustomization::is_component);
         let component =
             component.ok_or_else(|| file.error(&entry, "expected a directory of `kind: Component`"))?;
         accumulate(loader, &component, &parents, items)?;
@@ -75,7 +75,7 @@ fn accumulate(
     let metadata =
         ["labels", "commonLabels", "commonAnnotations", "images", "namePrefix", "nameSuffix", "namespace"];
     let bytes: usize = metadata.iter().map(|key| file.object.0[key].to_string().len()).sum();
-    loader.charge(bytes.saturating_mul(items.len()))?;
+    loader.charge_bytes(bytes.saturating_mul(items.len()))?;
     for item in items.iter_mut() {
         transformers::set_namespace(item, file.object.0["namespace"].text());
         transformers::add_affixes(item, &file.object.0);

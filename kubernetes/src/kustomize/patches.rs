@@ -1,6 +1,6 @@
 //! Strategic merge patches and JSON patches, and the objects that they select.
 
-use super::item::{Item, or_default};
+use super::item::{Item, namespace_or_default};
 use super::loader::{Kustomization, Loader};
 use crate::json::{Json as _, object_mut, remove};
 use crate::object::{Field, Object, ObjectKey};
@@ -38,7 +38,7 @@ fn apply_one(
     let (patch_key, mut patch) = (patch.key(), patch.0);
     let target = entry.at("target").present().map(|target| Target::new(&target)).transpose()?;
     let is_selected =
-        |item: &Item| target.as_ref().map_or_else(|| item.is_known_as(&patch_key), |it| it.matches(item));
+        |item: &Item| target.as_ref().map_or_else(|| item.has_or_had_key(&patch_key), |it| it.matches(item));
     match items.iter().filter(|item| is_selected(item)).count() {
         _ if target.is_some() => {}
         _ if patch.is_array() => return Err("a JSON patch needs a `target`".into()),
@@ -70,7 +70,7 @@ fn apply_one(
             _ => patch::strategic(&key.kind, &mut item.object.0, &patch),
         };
         patched.map_err(|reason| format!("cannot patch {key}: {reason}"))?;
-        loader.charge(item.object.0.to_string().len().saturating_sub(bytes))?;
+        loader.charge_bytes(item.object.0.to_string().len().saturating_sub(bytes))?;
         if item.object.key() != key {
             item.former_keys.push(key);
         }
@@ -128,7 +128,7 @@ impl Target {
             && self.group.is_match(group)
             && self.version.is_match(version)
             && keys.iter().any(|key| self.name.is_match(&key.name))
-            && keys.iter().any(|key| self.namespace.is_match(or_default(&key.namespace)))
+            && keys.iter().any(|key| self.namespace.is_match(namespace_or_default(&key.namespace)))
             && selector::matches(&self.labels, object.labels())
             && selector::matches(&self.annotations, &object.0["metadata"]["annotations"])
     }

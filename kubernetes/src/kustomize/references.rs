@@ -1,6 +1,6 @@
 //! Updates the references to objects that a build has renamed.
 
-use super::item::{Item, is_namespaced, or_default, visit};
+use super::item::{Item, is_namespaced, namespace_or_default, visit};
 use crate::json::Json as _;
 use crate::object::{ObjectKey, join_path};
 use serde_json::Value;
@@ -85,10 +85,13 @@ fn find_target(
     let kind = if kind.is_empty() { reference["kind"].text() } else { kind };
     let namespace = reference["namespace"].as_str();
     let is_visible = |item: &&Item| {
-        let own = or_default(item.object.namespace());
-        let is_near = own == or_default(referrer.object.namespace()) || Some(own) == namespace;
-        (is_near || !is_namespaced(kind) || !is_namespaced(referrer.object.kind()))
-            && namespace.is_none_or(|expected| item.keys().any(|key| or_default(&key.namespace) == expected))
+        let own = namespace_or_default(item.object.namespace());
+        let is_in_namespace =
+            own == namespace_or_default(referrer.object.namespace()) || Some(own) == namespace;
+        (is_in_namespace || !is_namespaced(kind) || !is_namespaced(referrer.object.kind()))
+            && namespace.is_none_or(|expected| {
+                item.keys().any(|key| namespace_or_default(&key.namespace) == expected)
+            })
     };
     let had_name = |item: &&Item| item.former_keys.iter().any(|key| key.name == name && key.kind == kind);
     let mut candidates = Vec::from_iter(items.iter().filter(had_name).filter(is_visible));

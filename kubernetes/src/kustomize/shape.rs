@@ -1,7 +1,7 @@
 //! The keys of a kustomization and their types, so that none is silently ignored.
 
 use crate::object::Field;
-use Shape::{Any, Count, Flag, List, Map, Struct, Text, Unsupported, Word};
+use Shape::{Any, Count, Flag, List, Map, OneOf, Struct, Text, Unsupported};
 use rswarm_control::spelling::typo_hint;
 
 pub(super) const USE_KUSTOMIZE: &str = "run `kustomize build DIRECTORY | rswarm apply -f - --stack NAME`";
@@ -9,7 +9,7 @@ pub(super) const USE_KUSTOMIZE: &str = "run `kustomize build DIRECTORY | rswarm 
 enum Shape {
     Any,
     Text,
-    Word(&'static str),
+    OneOf(&'static str),
     Flag,
     Count,
     Map,
@@ -21,7 +21,7 @@ enum Shape {
 const OPTIONS: Shape = Struct(&[("labels annotations", Map), ("disableNameSuffixHash immutable", Flag)]);
 const GENERATOR: Shape = Struct(&[
     ("name namespace type env", Text),
-    ("behavior", Word("create merge replace")),
+    ("behavior", OneOf("create merge replace")),
     ("literals files envs", List(&Text)),
     ("options", OPTIONS),
 ]);
@@ -33,7 +33,7 @@ const PATCH: Shape = Struct(&[
 const LABELS: Shape =
     Struct(&[("pairs", Map), ("includeSelectors includeTemplates", Flag), ("fields", Unsupported)]);
 const KUSTOMIZATION: Shape = Struct(&[
-    ("kind", Word("Kustomization Component")),
+    ("kind", OneOf("Kustomization Component")),
     ("apiVersion namespace namePrefix nameSuffix", Text),
     // Objects are applied at once, so their order has no effect.
     ("metadata sortOptions", Any),
@@ -49,13 +49,13 @@ const KUSTOMIZATION: Shape = Struct(&[
     ("helmChartInflationGenerator helmCharts helmGlobals validators vars", Unsupported),
 ]);
 
-type Locate<'a> = &'a dyn Fn(&Field<'_>, String) -> String;
+type ErrorFormatter<'a> = &'a dyn Fn(&Field<'_>, String) -> String;
 
-pub(super) fn check(root: &Field<'_>, locate: Locate<'_>) -> Result<(), String> {
+pub(super) fn check_kustomization(root: &Field<'_>, locate: ErrorFormatter<'_>) -> Result<(), String> {
     check_field(root, &KUSTOMIZATION, locate)
 }
 
-fn check_field(field: &Field<'_>, shape: &Shape, locate: Locate<'_>) -> Result<(), String> {
+fn check_field(field: &Field<'_>, shape: &Shape, locate: ErrorFormatter<'_>) -> Result<(), String> {
     let expect = |is_valid: bool, expected: &str| match is_valid {
         true => Ok(()),
         false => Err(locate(field, format!("expected {expected}"))),
@@ -64,7 +64,9 @@ fn check_field(field: &Field<'_>, shape: &Shape, locate: Locate<'_>) -> Result<(
         _ if field.is_null() => Ok(()),
         Any => Ok(()),
         Text => expect(field.is_string(), "a string; a number needs quotes"),
-        Word(words) => expect(words.split(' ').any(|word| word == field.text()), &words.replace(' ', " or ")),
+        OneOf(words) => {
+            expect(words.split(' ').any(|word| word == field.text()), &words.replace(' ', " or "))
+        }
         Flag => expect(field.is_boolean(), "true or false"),
         Count => expect(field.is_u64(), "a whole number"),
         Map | Struct(_) if !field.is_object() => expect(false, "a mapping"),

@@ -41,7 +41,7 @@ impl FieldSet {
     }
 
     pub(super) fn parse(value: &Value) -> Option<Self> {
-        let mut set = Self::parse_within(value, 0)?;
+        let mut set = Self::parse_at_depth(value, 0)?;
         set.is_member = false;
         Some(set)
     }
@@ -115,7 +115,7 @@ impl FieldSet {
     }
 
     fn compare(node: Node, old: Option<&Value>, new: &Value) -> Self {
-        if !node.divides(new) {
+        if !node.is_granular(new) {
             return Self { is_member: old != Some(new), ..Self::default() };
         }
         let (old_parts, parts) = (old.map(|it| node.parts(it)).unwrap_or_default(), node.parts(new));
@@ -158,7 +158,7 @@ impl FieldSet {
         self
     }
 
-    fn parse_within(value: &Value, depth: usize) -> Option<Self> {
+    fn parse_at_depth(value: &Value, depth: usize) -> Option<Self> {
         let entries = value.as_object().filter(|_| depth <= DEPTH_MAX)?;
         let mut set = Self { is_member: entries.is_empty() || entries.contains_key("."), ..Self::default() };
         for (name, child) in entries.iter().filter(|(name, _)| *name != ".") {
@@ -168,7 +168,7 @@ impl FieldSet {
                 (prefix @ ("k:" | "v:"), text) => format!("{prefix}{}", text.parse::<Value>().ok()?),
                 _ => return None,
             };
-            set.children.insert(name, Self::parse_within(child, depth + 1)?);
+            set.children.insert(name, Self::parse_at_depth(child, depth + 1)?);
         }
         Some(set)
     }

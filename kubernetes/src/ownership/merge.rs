@@ -21,7 +21,7 @@ pub(super) fn prune(node: Node, value: &mut Value, before: Option<&FieldSet>, ow
                 return true;
             };
             // A struct takes its defaults with it. A collection may have entries that nobody owns.
-            let is_collection = inner.divides(entry)
+            let is_collection = inner.is_granular(entry)
                 && (!matches!(inner, Node::Struct(_)) || ["metadata", "spec"].contains(&key.as_str()));
             let is_released = owned.is_none() && (before.is_some() || is_dependent_default(node, key));
             prune(inner, entry, before, owned);

@@ -33,7 +33,7 @@ impl Node {
     }
 
     /// Whether a value is divided here. One of the wrong type is not, so that validation gets to see it.
-    pub(super) fn divides(self, value: &Value) -> bool {
+    pub(super) fn is_granular(self, value: &Value) -> bool {
         match self {
             Self::Atomic => false,
             Self::Struct(_) | Self::Map(_) => value.is_object(),

@@ -32,7 +32,7 @@ pub fn strategic(kind: &str, target: &mut Value, patch: &Value) -> Result<(), St
 /// If the patch is too large.
 pub fn merge(target: &mut Value, patch: &Value) -> Result<(), String> {
     Budget(BYTES_MAX).charge(patch, 0)?;
-    *target = merged(target.take(), patch);
+    *target = apply_merge_patch(target.take(), patch);
     Ok(())
 }
 
@@ -53,13 +53,13 @@ pub fn json(target: &mut Value, patch: &Value) -> Result<(), String> {
     Ok(())
 }
 
-fn merged(target: Value, patch: &Value) -> Value {
+fn apply_merge_patch(target: Value, patch: &Value) -> Value {
     let Some(patch) = patch.as_object() else { return patch.clone() };
     let mut entries = into_object(target);
     for (key, value) in patch {
         let old = entries.remove(key).unwrap_or_default();
         if !value.is_null() {
-            entries.insert(key.clone(), merged(old, value));
+            entries.insert(key.clone(), apply_merge_patch(old, value));
         }
     }
     entries.into()

@@ -4,7 +4,7 @@ use super::Budget;
 use crate::json::Json;
 use serde_json::Value;
 
-const MISSING: &str = "the path does not exist";
+const PATH_NOT_FOUND: &str = "the path does not exist";
 
 pub(super) fn apply(target: &mut Value, operation: &Value, budget: &mut Budget) -> Result<(), String> {
     let pointer = |key: &str| {
@@ -39,16 +39,16 @@ pub(super) fn apply(target: &mut Value, operation: &Value, budget: &mut Budget) 
         }
         (Value::Array(items), key) if key == "-" => items.push(value),
         (Value::Array(items), key) => items.insert(index(&key, items.len() + 1)?, value),
-        _ => return Err(MISSING.into()),
+        _ => return Err(PATH_NOT_FOUND.into()),
     }
     Ok(())
 }
 
 fn remove(target: &mut Value, path: &str, budget: &mut Budget) -> Result<Value, String> {
     match parent(target, path, budget)? {
-        (Value::Object(entries), key) => Ok(entries.remove(&key).ok_or(MISSING)?),
+        (Value::Object(entries), key) => Ok(entries.remove(&key).ok_or(PATH_NOT_FOUND)?),
         (Value::Array(items), key) => Ok(items.remove(index(&key, items.len())?)),
-        _ => Err(MISSING.into()),
+        _ => Err(PATH_NOT_FOUND.into()),
     }
 }
 
@@ -58,8 +58,8 @@ fn parent<'a>(
     path: &str,
     budget: &mut Budget,
 ) -> Result<(&'a mut Value, String), String> {
-    let (parent, key) = path.rsplit_once('/').ok_or(MISSING)?;
-    let parent = target.pointer_mut(parent).ok_or(MISSING)?;
+    let (parent, key) = path.rsplit_once('/').ok_or(PATH_NOT_FOUND)?;
+    let parent = target.pointer_mut(parent).ok_or(PATH_NOT_FOUND)?;
     // Inserting or removing an item moves the others.
     budget.spend(parent.items().len())?;
     Ok((parent, key.replace("~1", "/").replace("~0", "~")))

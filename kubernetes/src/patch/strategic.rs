@@ -11,7 +11,7 @@ const RETAIN_KEYS: &str = "$retainKeys";
 const DELETE_FROM_LIST: &str = "$deleteFromPrimitiveList/";
 const SET_ORDER: &str = "$setElementOrder/";
 /// How often a list may repeat a key. Each repetition processes the whole item again.
-const REPEATS_MAX: usize = 32;
+const DUPLICATE_KEYS_MAX: usize = 32;
 
 /// Patches a struct or map. `type_name` is empty if it has no schema.
 pub(super) fn merge_object(
@@ -89,8 +89,8 @@ fn merge_list(field: &FieldSchema, old: Value, patch: &[Value], order: &[Value])
     };
     let deleted = BTreeSet::from_iter(patch.iter().filter(|it| it[PATCH] == "delete").map(identify));
     items.retain(|it| !deleted.contains(&identify(it)));
-    if patch.len() > positions(patch).len() + REPEATS_MAX {
-        return Err(format!("`{name}` repeats more than {REPEATS_MAX} items"));
+    if patch.len() > positions(patch).len() + DUPLICATE_KEYS_MAX {
+        return Err(format!("`{name}` repeats more than {DUPLICATE_KEYS_MAX} items"));
     }
     let (existing, old_count) = (positions(&items), items.len());
     for item in patch.iter().filter(|it| !is_marker(it)) {

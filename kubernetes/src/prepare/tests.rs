@@ -109,7 +109,7 @@ fn the_manual_lists_the_supported_fields() {
         );
     }
     for resource in resource::ALL {
-        if let Handling::Ignored(reason) = resource.handling {
+        if let KindSupport::Ignored(reason) = resource.handling {
             page += &format!("| {} | all | warning: {reason} |\n", resource.kind);
         }
     }

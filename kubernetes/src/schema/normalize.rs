@@ -22,12 +22,17 @@ const HINTS_MAX: usize = 20;
 /// which are reported with the given severity.
 pub fn normalize(object: &mut Object, unknown_fields: Option<Severity>, diagnostics: &mut Diagnostics) {
     let root = table::root_type(object.api_version(), object.kind());
-    let mut walk =
-        Walk { key: object.key(), unknown_fields, diagnostics, ancestors: Vec::new(), unknown_count: 0 };
-    walk.check_item(Type::Struct(root), &mut object.0, "");
+    let mut normalizer = Normalizer {
+        key: object.key(),
+        unknown_fields,
+        diagnostics,
+        ancestors: Vec::new(),
+        unknown_count: 0,
+    };
+    normalizer.check_item(Type::Struct(root), &mut object.0, "");
 }
 
-struct Walk<'a> {
+struct Normalizer<'a> {
     key: ObjectKey,
     unknown_fields: Option<Severity>,
     diagnostics: &'a mut Diagnostics,
@@ -36,7 +41,7 @@ struct Walk<'a> {
     unknown_count: usize,
 }
 
-impl Walk<'_> {
+impl Normalizer<'_> {
     fn check_struct(&mut self, name: &'static str, entries: &mut Map<String, Value>, path: &str) {
         self.ancestors.push((name, path.to_owned()));
         entries.retain(|key, value| {

@@ -21,13 +21,13 @@ pub fn decode_protobuf(body: &[u8]) -> Result<Value, String> {
 }
 
 #[derive(Clone, Copy)]
-enum Wire<'a> {
+enum WireValue<'a> {
     Absent,
     Varint(u64),
     Bytes(&'a [u8]),
 }
 
-impl<'a> Wire<'a> {
+impl<'a> WireValue<'a> {
     fn integer(self) -> Option<i64> {
         match self {
             Self::Absent => Some(0),
@@ -67,8 +67,8 @@ struct Decoder {
 
 impl Decoder {
     fn decode_envelope(&mut self, body: &[u8]) -> Option<Value> {
-        let [type_meta, raw] = Wire::Bytes(body.strip_prefix(b"k8s\0")?).fields()?;
-        let [api_version, kind] = type_meta.fields()?.map(Wire::text);
+        let [type_meta, raw] = WireValue::Bytes(body.strip_prefix(b"k8s\0")?).fields()?;
+        let [api_version, kind] = type_meta.fields()?.map(WireValue::text);
         let root = table::root_type(api_version?, kind?);
         if root == UNSTRUCTURED || table::fields(root).all(|it| it.number == 0) {
             return None;
@@ -103,7 +103,7 @@ impl Decoder {
         Some(object)
     }
 
-    fn decode(&mut self, expected: Type, wire: Wire<'_>) -> Option<Value> {
+    fn decode(&mut self, expected: Type, wire: WireValue<'_>) -> Option<Value> {
         Some(match expected {
             Type::String => wire.text()?.into(),
             Type::Bool => (wire.integer()? != 0).into(),
@@ -126,11 +126,11 @@ impl Decoder {
 }
 
 /// Kubernetes' messages have no fixed-width or packed fields.
-fn read_field<'a>(rest: &mut &'a [u8]) -> Option<(u64, Wire<'a>)> {
+fn read_field<'a>(rest: &mut &'a [u8]) -> Option<(u64, WireValue<'a>)> {
     let (tag, value) = (read_varint(rest)?, read_varint(rest)?);
     let wire = match tag & 7 {
-        0 => Wire::Varint(value),
-        2 => Wire::Bytes(rest.split_off(..usize::try_from(value).ok()?)?),
+        0 => WireValue::Varint(value),
+        2 => WireValue::Bytes(rest.split_off(..usize::try_from(value).ok()?)?),
         _ => return None,
     };
     Some((tag >> 3, wire))

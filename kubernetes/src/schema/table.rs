@@ -4,19 +4,25 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-const TEXT: &str = concat!(include_str!("types.txt"), include_str!("custom_types.txt"));
+const SCHEMA_TEXT: &str = concat!(include_str!("types.txt"), include_str!("custom_types.txt"));
 
 /// The type of a kind of which only the metadata is known.
 pub(crate) const UNSTRUCTURED: &str = "Unstructured";
 
 static TYPES: LazyLock<BTreeMap<&str, Vec<FieldSchema>>> = LazyLock::new(|| {
-    let lines: BTreeMap<_, _> =
-        TEXT.lines().filter(|it| !it.starts_with(['#', '@'])).filter_map(|it| it.split_once(' ')).collect();
+    let lines: BTreeMap<_, _> = SCHEMA_TEXT
+        .lines()
+        .filter(|it| !it.starts_with(['#', '@']))
+        .filter_map(|it| it.split_once(' '))
+        .collect();
     lines.keys().map(|name| (*name, parse_fields(&lines, name))).collect()
 });
 
 static KINDS: LazyLock<Vec<[&str; 3]>> = LazyLock::new(|| {
-    TEXT.lines().filter_map(|it| Vec::from_iter(it.strip_prefix("@ ")?.split(' ')).try_into().ok()).collect()
+    SCHEMA_TEXT
+        .lines()
+        .filter_map(|it| Vec::from_iter(it.strip_prefix("@ ")?.split(' ')).try_into().ok())
+        .collect()
 });
 
 #[derive(Clone, Copy, Debug)]

@@ -14,7 +14,7 @@ pub(super) fn values<'a>(object: &'a Value, paths: &str) -> Vec<&'a Value> {
     paths.split(' ').flat_map(|path| path.split('.').fold(vec![object], step)).collect()
 }
 
-pub(super) fn joined(object: &Value, paths: &str) -> String {
+pub(super) fn join_values(object: &Value, paths: &str) -> String {
     join(
         values(object, paths).into_iter().map(|it| it.as_str().map_or_else(|| it.to_string(), str::to_owned)),
     )
@@ -69,7 +69,7 @@ pub(super) fn restarts(pod: &Value, _: Timestamp) -> String {
 }
 
 pub(super) fn pod_status(pod: &Value, _: Timestamp) -> String {
-    let reason = |container: &Value| joined(container, "state.waiting.reason state.terminated.reason");
+    let reason = |container: &Value| join_values(container, "state.waiting.reason state.terminated.reason");
     let (phase, init) = (pod["status"]["phase"].text(), pod["status"]["initContainerStatuses"].items());
     let main = pod["status"]["containerStatuses"].items().iter().map(reason).find(|it| !it.is_empty());
     let unfinished = init.iter().position(|it| !it["ready"].is_true());
@@ -94,13 +94,13 @@ pub(super) fn job_duration(job: &Value, now: Timestamp) -> String {
 
 pub(super) fn service_ports(service: &Value, _: Timestamp) -> String {
     let describe = |port: &Value| {
-        format!("{}/{}", joined(port, "port nodePort").replace(',', ":"), port["protocol"].text())
+        format!("{}/{}", join_values(port, "port nodePort").replace(',', ":"), port["protocol"].text())
     };
     join(service["spec"]["ports"].items().iter().map(describe))
 }
 
 pub(super) fn endpoints(object: &Value, _: Timestamp) -> String {
-    const SHOWN_MAX: usize = 3;
+    const LISTED_ENDPOINTS_MAX: usize = 3;
     let mut endpoints = Vec::new();
     for subset in object["subsets"].items() {
         for port in values(subset, "ports.port") {
@@ -108,13 +108,17 @@ pub(super) fn endpoints(object: &Value, _: Timestamp) -> String {
         }
     }
     match endpoints.len() {
-        ..=SHOWN_MAX => endpoints.join(","),
-        count => format!("{} + {} more...", endpoints[..SHOWN_MAX].join(","), count - SHOWN_MAX),
+        ..=LISTED_ENDPOINTS_MAX => endpoints.join(","),
+        count => format!(
+            "{} + {} more...",
+            endpoints[..LISTED_ENDPOINTS_MAX].join(","),
+            count - LISTED_ENDPOINTS_MAX
+        ),
     }
 }
 
 pub(super) fn access_modes(object: &Value, _: Timestamp) -> String {
-    joined(object, "spec.accessModes").replace("Many", "X").replace(char::is_lowercase, "")
+    join_values(object, "spec.accessModes").replace("Many", "X").replace(char::is_lowercase, "")
 }
 
 pub(super) fn node_status(node: &Value, _: Timestamp) -> String {
@@ -137,7 +141,7 @@ pub(super) fn targets(autoscaler: &Value, _: Timestamp) -> String {
     join(values(autoscaler, "spec.metrics.resource").into_iter().map(|it| {
         match it["target"]["averageUtilization"].as_u64() {
             Some(percent) => format!("{}: {percent}%", it["name"].text()),
-            None => format!("{}: {}", it["name"].text(), joined(it, "target.averageValue")),
+            None => format!("{}: {}", it["name"].text(), join_values(it, "target.averageValue")),
         }
     }))
 }

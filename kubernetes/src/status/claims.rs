@@ -12,7 +12,7 @@ use serde_json::json;
 use std::collections::BTreeSet;
 
 /// The claims of the pods of StatefulSets, and of their former pods that have left a volume.
-pub(crate) fn slot_claims(state: &State, namespace: Option<&str>, set: Option<&str>) -> Vec<Object> {
+pub(crate) fn stateful_set_claims(state: &State, namespace: Option<&str>, set: Option<&str>) -> Vec<Object> {
     let (mut volumes, mut claims) = (list_volumes(state), Vec::new());
     volumes.retain(|it| {
         !it.is_deleted() && (!it.copies.is_empty() || it.volume.as_ref().is_some_and(|it| it.generation != 0))
@@ -47,7 +47,7 @@ pub(crate) fn slot_claims(state: &State, namespace: Option<&str>, set: Option<&s
     claims
 }
 
-pub(super) fn complete_claim(state: &State, claim: &mut Object) {
+pub(super) fn fill_claim_status(state: &State, claim: &mut Object) {
     let (name, spec) = (qualify(claim.namespace(), claim.name()), &claim.0["spec"]);
     let volume = state
         .manifests_in("")
@@ -63,7 +63,7 @@ pub(super) fn complete_claim(state: &State, claim: &mut Object) {
     meta::set(claim, "spec", "volumeName", volume.map(|it| it.name.as_str()));
 }
 
-pub(super) fn complete_volume(state: &State, volume: &mut Object) {
+pub(super) fn fill_volume_status(state: &State, volume: &mut Object) {
     let holder = state.manifest("", VOLUME, volume.name()).map_or("", |it| &it.claim);
     let phase = match state.manifest(namespace_of(holder), CLAIM, local_name(holder)) {
         _ if holder.is_empty() => "Available",

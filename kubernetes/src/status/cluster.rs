@@ -28,8 +28,13 @@ pub(super) fn address(node: &Node) -> Option<String> {
 
 pub(super) fn node(state: &State, node: &Node) -> Object {
     let (name, machine) = (node_name(state, node), &node.description);
-    let mut object =
-        meta::derived("Node", ("", &name), &node.id.to_string(), node.meta.created_at, node.meta.version);
+    let mut object = meta::derived_object(
+        "Node",
+        ("", &name),
+        &node.id.to_string(),
+        node.meta.created_at,
+        node.meta.version,
+    );
     let arch = match machine.arch.as_str() {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
@@ -89,12 +94,15 @@ pub(super) fn node(state: &State, node: &Node) -> Object {
 
 /// The cluster's namespaces. `default` exists even without a record.
 pub(super) fn namespaces(state: &State) -> impl Iterator<Item = Object> {
-    let founded_at = state.cluster().map(|it| it.meta.created_at).unwrap_or_default();
+    let cluster_created_at = state.cluster().map(|it| it.meta.created_at).unwrap_or_default();
     let recorded = state.namespaces().map(|it| (it.name.as_str(), it.created_at, it.created_index));
-    [(DEFAULT_NAMESPACE, founded_at, 0)].into_iter().chain(recorded).map(|(name, created_at, index)| {
-        let mut object = meta::derived("Namespace", ("", name), &index.to_string(), created_at, index);
-        meta::set(&mut object, "metadata.labels", "kubernetes.io/metadata.name", name);
-        meta::set_section(&mut object, "spec", json!({}));
-        object
-    })
+    [(DEFAULT_NAMESPACE, cluster_created_at, 0)].into_iter().chain(recorded).map(
+        |(name, created_at, index)| {
+            let mut object =
+                meta::derived_object("Namespace", ("", name), &index.to_string(), created_at, index);
+            meta::set(&mut object, "metadata.labels", "kubernetes.io/metadata.name", name);
+            meta::set_section(&mut object, "spec", json!({}));
+            object
+        },
+    )
 }

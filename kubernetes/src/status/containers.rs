@@ -9,14 +9,14 @@ use serde_json::{Value, json};
 
 /// Whether a task's main containers have been started.
 pub(super) fn is_initialized(task: &Task) -> bool {
-    reported(task, 0).state != ContainerState::Waiting
+    reported_status(task, 0).state != ContainerState::Waiting
 }
 
 /// The `ContainerStatus` of the container with this name. `is_final` says that the pod ends with its task, and
 /// `previous` is the attempt that the task retries.
 pub(super) fn status(task: &Task, previous: Option<&Task>, name: &str, is_final: bool) -> Option<Value> {
     let index = (0..task.spec.containers.len()).find(|index| container_name(&task.spec, *index) == name)?;
-    let (spec, status) = (&task.spec.containers[index], reported(task, index));
+    let (spec, status) = (&task.spec.containers[index], reported_status(task, index));
     let start = task
         .history
         .iter()
@@ -83,7 +83,7 @@ pub(super) fn status(task: &Task, previous: Option<&Task>, name: &str, is_final:
 }
 
 /// A container's status. A task that does not run as a group reports only its own.
-fn reported(task: &Task, index: usize) -> ContainerStatus {
+fn reported_status(task: &Task, index: usize) -> ContainerStatus {
     let mut status = task.status.containers.get(index).cloned().unwrap_or_else(|| ContainerStatus {
         state: match task.observed >= Observed::Starting && task.observed != Observed::Rejected {
             true => ContainerState::Running,

@@ -2,7 +2,7 @@
 
 use super::meta::{self, condition};
 use super::revisions::REVISION_ANNOTATION;
-use super::workload::{Workload, hash_of, revision_name};
+use super::workload::{Workload, revision_name, template_hash_of};
 use crate::json::Json;
 use crate::object::Object;
 use crate::translate::labels;
@@ -35,7 +35,8 @@ pub(super) fn with_status(workload: &Workload<'_>) -> Object {
         }),
         "StatefulSet" => {
             let latest = workload.revisions.last().map_or("", |it| it.hash.as_str());
-            let mut hashes = workload.tasks.iter().map(|task| hash_of(&task.spec).unwrap_or_default());
+            let mut hashes =
+                workload.tasks.iter().map(|task| template_hash_of(&task.spec).unwrap_or_default());
             let current = hashes.find(|hash| *hash != latest).unwrap_or(latest);
             // Clients take equal revisions as the end of a rollout, but a changed ConfigMap keeps the template.
             let suffix = if current == latest && updated < pods { "-outdated" } else { "" };
@@ -90,6 +91,7 @@ fn deployment_conditions(workload: &Workload<'_>, ready: usize, is_complete: boo
         None => condition("Progressing", true, "ReplicaSetUpdated", "", since),
     };
     let reason = if is_available { "MinimumReplicasAvailable" } else { "MinimumReplicasUnavailable" };
-    let blocked = workload.blocked().map(|why| condition("ReplicaFailure", true, "FailedCreate", why, since));
+    let blocked =
+        workload.blocked_reason().map(|why| condition("ReplicaFailure", true, "FailedCreate", why, since));
     json!([condition("Available", is_available, reason, "", since), progressing, blocked])
 }

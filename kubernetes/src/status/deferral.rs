@@ -8,7 +8,7 @@ use rswarm_control::state::State;
 use serde_json::Value;
 
 /// Reports the workloads that use deferred values as not yet observed, which kubectl and Helm check first.
-pub(super) fn hold_back(state: &State, workloads: &mut [Object]) {
+pub(super) fn mark_deferred_as_unobserved(state: &State, workloads: &mut [Object]) {
     for source in state.manifests().filter(|it| it.deferred_at.is_some()) {
         for workload in workloads.iter_mut().filter(|it| it.namespace() == source.namespace) {
             if refers_to(&workload.at("spec.template.spec"), source) {

@@ -34,7 +34,7 @@ pub(super) fn list(state: &State, scope: Scope<'_>) -> Vec<Object> {
             events.push(event(&workload.object, "Scaled", &message, (decision.at, service.meta.version)));
         }
         for task in &workload.tasks {
-            add_task_events(state, task, &pods::identify(&workload, task), &mut events);
+            add_task_events(state, task, &pods::pod_stub(&workload, task), &mut events);
         }
     }
     events
@@ -74,7 +74,7 @@ fn event(involved_object: &Object, reason: &str, message: &str, (at, index): (Ti
     let name = format!("{}.{index:010x}{identity:.8}", involved_object.name());
     let namespace =
         meta::non_empty(involved_object.namespace()).unwrap_or(rswarm_control::model::DEFAULT_NAMESPACE);
-    let mut event = meta::derived("Event", (namespace, &name), &identity, at, index);
+    let mut event = meta::derived_object("Event", (namespace, &name), &identity, at, index);
     for (key, value) in [
         ("involvedObject", meta::reference(involved_object)),
         ("type", if NORMAL_REASONS.contains(&reason) { "Normal" } else { "Warning" }.into()),

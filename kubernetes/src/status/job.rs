@@ -1,7 +1,7 @@
 //! The status of a Job.
 
 use super::meta::{condition, time};
-use super::workload::{Workload, is_lost};
+use super::workload::{Workload, is_on_lost_node};
 use rswarm_control::convergence::{self, ConvergenceStatus};
 use rswarm_control::model::{Desired, Observed, Service, Task};
 use serde_json::{Value, json};
@@ -13,12 +13,16 @@ pub(super) fn status(workload: &Workload<'_>) -> Value {
     let tasks = Vec::from_iter(
         state.tasks_of(service.id).filter(|it| it.spec_version == service.spec_version).map(|it| &**it),
     );
-    let terminating =
-        workload.tasks.iter().filter(|it| it.is_live() && !it.is_wanted() && !is_lost(state, it)).count();
+    let terminating = workload
+        .tasks
+        .iter()
+        .filter(|it| it.is_live() && !it.is_wanted() && !is_on_lost_node(state, it))
+        .count();
     let ended_at = tasks.iter().map(|task| task.status.at).fold(service.version_since, Ord::max);
     let is_suspended = workload.object.0["spec"]["suspend"] == true;
-    let is_complete = progress.completed >= progress.replicas && !is_suspended && !service.is_gated();
-    let mut failed = failed_pods(workload, service, &tasks);
+    let is_complete =
+        progress.completed >= progress.replicas && !is_suspended && !service.is_waiting_for_dependencies();
+    let mut failed = failed_pod_count(workload, service, &tasks);
     let conditions = if is_suspended {
         vec![condition("Suspended", true, "JobSuspended", "", service.spec_since)]
     } else if is_complete {
@@ -26,19 +30,24 @@ pub(super) fn status(workload: &Workload<'_>) -> Value {
             .map(|it| condition(it, true, "CompletionsReached", "", ended_at))
             .into()
     } else if progress.status == ConvergenceStatus::GivenUp {
-        let is_late = service.job_deadline_at().is_some_and(|due| Some(due) <= service.expired_at);
-        let reason = if is_late { "DeadlineExceeded" } else { "BackoffLimitExceeded" };
+        let is_past_deadline = service.job_deadline_at().is_some_and(|due| Some(due) <= service.expired_at);
+        let reason = if is_past_deadline { "DeadlineExceeded" } else { "BackoffLimitExceeded" };
         let message = progress.stuck_task.map_or_else(
             || {
-                if is_late { "the job passed its deadline" } else { "the job reached its backoff limit" }
-                    .into()
+                if is_past_deadline {
+                    "the job passed its deadline"
+                } else {
+                    "the job reached its backoff limit"
+                }
+                .into()
             },
             |it| it.message,
         );
         let since = service.expired_at.unwrap_or(ended_at);
         // A pod that never started, or that was deleted, leaves no task to count.
         let policy = &service.spec.task.restart;
-        let retries = policy.max_attempts.filter(|_| policy.shares_attempts && !policy.in_place && !is_late);
+        let retries =
+            policy.max_attempts.filter(|_| policy.shares_attempts && !policy.in_place && !is_past_deadline);
         failed = failed.max(retries.unwrap_or(0) as usize + 1);
         let target = condition("FailureTarget", true, reason, &message, since);
         let last =
@@ -66,7 +75,7 @@ pub(super) fn is_failed_pod(task: &Task) -> bool {
 }
 
 /// As in Kubernetes, a restarted container is not a failed pod, but a pod that the Job's failure has stopped is.
-fn failed_pods(workload: &Workload<'_>, service: &Service, tasks: &[&Task]) -> usize {
+fn failed_pod_count(workload: &Workload<'_>, service: &Service, tasks: &[&Task]) -> usize {
     let failed = match service.spec.task.restart.in_place {
         true => tasks.iter().filter(|it| is_failed_pod(it)).count(),
         false => convergence::failed_attempt_count(workload.state, service) as usize,

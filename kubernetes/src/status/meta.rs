@@ -34,7 +34,7 @@ pub(super) fn stored(state: &State, manifest: &Manifest) -> Object {
 }
 
 /// A derived object with only its metadata. `identity` tells it apart from earlier objects with its name.
-pub(super) fn derived(
+pub(super) fn derived_object(
     kind: &str,
     (namespace, name): (&str, &str),
     identity: &str,

@@ -20,7 +20,7 @@ mod table;
 mod tests;
 mod workload;
 
-pub(crate) use claims::slot_claims;
+pub(crate) use claims::stateful_set_claims;
 pub use cluster::{find_node, node_name};
 pub use native::container_name;
 pub use pods::{find_task, pod_name};
@@ -71,17 +71,21 @@ fn select(state: &State, kind: &str, scope: Scope<'_>) -> Vec<Object> {
             );
         }
         "PersistentVolumeClaim" => {
-            objects.extend(slot_claims(state, scope.namespace, None));
-            objects.iter_mut().for_each(|it| claims::complete_claim(state, it));
+            objects.extend(stateful_set_claims(state, scope.namespace, None));
+            objects.iter_mut().for_each(|it| claims::fill_claim_status(state, it));
         }
-        "PersistentVolume" => objects.iter_mut().for_each(|it| claims::complete_volume(state, it)),
-        "Deployment" | "StatefulSet" | "DaemonSet" => deferral::hold_back(state, &mut objects),
+        "PersistentVolume" => objects.iter_mut().for_each(|it| claims::fill_volume_status(state, it)),
+        "Deployment" | "StatefulSet" | "DaemonSet" => {
+            deferral::mark_deferred_as_unobserved(state, &mut objects)
+        }
         "CronJob" => objects.extend(state.cron_jobs().filter_map(|job| native::cron_job(state, job))),
         "Node" => objects.extend(state.nodes().map(|node| cluster::node(state, node))),
         "Namespace" => objects.extend(cluster::namespaces(state)),
         "Event" => objects.extend(events::list(state, list_scope)),
         "Endpoints" | "EndpointSlice" => objects.extend(endpoints(state, kind, list_scope)),
-        "Service" | "Ingress" | "HTTPRoute" => objects.iter_mut().for_each(|it| network::complete(state, it)),
+        "Service" | "Ingress" | "HTTPRoute" => {
+            objects.iter_mut().for_each(|it| network::fill_status(state, it))
+        }
         _ => {}
     }
     objects.retain(|it| scope.contains(it.namespace(), it.name()));

@@ -43,8 +43,13 @@ pub(super) fn manifest_of<'a>(state: &'a State, kinds: &[&str], name: &str) -> O
 pub(super) fn workload(state: &State, service: &Service) -> Object {
     let (spec, kind) = (&service.spec, kind(&service.spec));
     let name = (namespace_of(&spec.name), local_name(&spec.name));
-    let mut object =
-        meta::derived(kind, name, &service.id.to_string(), service.meta.created_at, service.meta.version);
+    let mut object = meta::derived_object(
+        kind,
+        name,
+        &service.id.to_string(),
+        service.meta.created_at,
+        service.meta.version,
+    );
     meta::set(&mut object, "metadata", "generation", service.revision);
     meta::set(&mut object, "metadata", "labels", json!(spec.labels));
     let rolling = json!({"type": "RollingUpdate"});
@@ -72,7 +77,8 @@ pub(super) fn cron_job(state: &State, job: &CronJob) -> Option<Object> {
         return None;
     }
     let name = (namespace_of(&job.name), local_name(&job.name));
-    let mut object = meta::derived("CronJob", name, &job.name, Timestamp(job.created_at.0), job.version);
+    let mut object =
+        meta::derived_object("CronJob", name, &job.name, Timestamp(job.created_at.0), job.version);
     let policy = match job.spec.overlap {
         Overlap::Allow => "Allow",
         Overlap::Replace => "Replace",

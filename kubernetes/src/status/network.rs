@@ -14,9 +14,9 @@ use std::net::SocketAddr;
 const ADDRESSES_MAX: usize = 16;
 
 /// Adds the allocated values and the status to a stored object.
-pub(super) fn complete(state: &State, object: &mut Object) {
+pub(super) fn fill_status(state: &State, object: &mut Object) {
     let status = match object.kind() {
-        "Service" => complete_service(state, object),
+        "Service" => fill_service_addresses(state, object),
         "Ingress" => load_balancer(state, Node::serves_http),
         "HTTPRoute" => {
             let metadata = &object.0["metadata"];
@@ -67,7 +67,7 @@ pub(super) fn endpoint_slices(service: &Object, pods: &[Object]) -> Vec<Object> 
     subsets(service, pods).enumerate().map(slice).collect()
 }
 
-fn complete_service(state: &State, object: &mut Object) -> Value {
+fn fill_service_addresses(state: &State, object: &mut Object) -> Value {
     let vip = cluster_ip_holder(state, object.namespace(), object.name())
         .and_then(|it| it.endpoint.named_vips.get(object.name())?.get(it.spec.task.networks.first()?));
     let spec = object_mut(&mut object.0, "spec");

@@ -1,7 +1,7 @@
 //! Tasks as Pods.
 
 use super::meta::{self, Scope, condition, non_empty, time};
-use super::workload::{self, Workload, hash_of, is_lost, revision_name};
+use super::workload::{self, Workload, is_on_lost_node, revision_name, template_hash_of};
 use super::{cluster, containers, native};
 use crate::json::Json;
 use crate::object::Object;
@@ -14,12 +14,16 @@ use std::sync::Arc;
 /// The task that a pod stands for.
 pub fn find_task<'a>(state: &'a State, namespace: &str, pod: &str) -> Option<&'a Arc<Task>> {
     let workloads = Workload::list(state, workload::KINDS, Scope { namespace: Some(namespace), name: None });
-    workloads.iter().find_map(|it| it.tasks.iter().copied().find(|task| name_in(it, task) == pod))
+    workloads
+        .iter()
+        .find_map(|it| it.tasks.iter().copied().find(|task| pod_name_in_workload(it, task) == pod))
 }
 
 /// The name of a task's pod.
 pub fn pod_name(state: &State, task: &Task) -> String {
-    match hash_of(&task.spec).and_then(|_| native::manifest_of(state, workload::KINDS, &task.service_name)) {
+    match template_hash_of(&task.spec)
+        .and_then(|_| native::manifest_of(state, workload::KINDS, &task.service_name))
+    {
         Some(manifest) => name(&manifest.kind, &manifest.name, task),
         None => {
             let kind = state.service(task.service).map_or("", |it| native::kind(&it.spec));
@@ -32,20 +36,27 @@ pub fn pod_name(state: &State, task: &Task) -> String {
 pub(super) fn list(workload: &Workload<'_>, name: Option<&str>) -> Vec<Object> {
     if workload.object.kind() == "Pod" && workload.tasks.is_empty() {
         let mut pod = workload.object.clone();
-        meta::set_section(&mut pod, "status", json!({"phase": "Pending", "message": workload.blocked()}));
+        meta::set_section(
+            &mut pod,
+            "status",
+            json!({"phase": "Pending", "message": workload.blocked_reason()}),
+        );
         return vec![pod];
     }
-    let tasks = workload.tasks.iter().filter(|task| name.is_none_or(|name| name_in(workload, task) == name));
+    let tasks = workload
+        .tasks
+        .iter()
+        .filter(|task| name.is_none_or(|name| pod_name_in_workload(workload, task) == name));
     tasks.filter_map(|task| Some(pod(workload, workload.service?, task))).collect()
 }
 
 /// A task's pod with at least its name and UID.
-pub(super) fn identify(workload: &Workload<'_>, task: &Task) -> Object {
+pub(super) fn pod_stub(workload: &Workload<'_>, task: &Task) -> Object {
     if workload.object.kind() == "Pod" {
         return workload.object.clone();
     }
-    let name = name_in(workload, task);
-    meta::derived(
+    let name = pod_name_in_workload(workload, task);
+    meta::derived_object(
         "Pod",
         (workload.object.namespace(), &name),
         &task.id.to_string(),
@@ -54,7 +65,7 @@ pub(super) fn identify(workload: &Workload<'_>, task: &Task) -> Object {
     )
 }
 
-fn name_in(workload: &Workload<'_>, task: &Task) -> String {
+fn pod_name_in_workload(workload: &Workload<'_>, task: &Task) -> String {
     name(workload.object.kind(), workload.object.name(), task)
 }
 
@@ -67,7 +78,7 @@ fn name(kind: &str, workload: &str, task: &Task) -> String {
 }
 
 fn pod(workload: &Workload<'_>, service: &Service, task: &Task) -> Object {
-    let (state, mut pod) = (workload.state, identify(workload, task));
+    let (state, mut pod) = (workload.state, pod_stub(workload, task));
     if workload.object.kind() != "Pod" {
         apply_template(&mut pod, workload, service, task);
         let stop = task
@@ -84,7 +95,7 @@ fn pod(workload: &Workload<'_>, service: &Service, task: &Task) -> Object {
     meta::set(&mut pod, "spec", "nodeName", node.map(|node| cluster::node_name(state, node)));
     let host_ip = node.and_then(|node| cluster::address(node));
     let own_ip = task.addresses.first().map(|(_, address)| address.to_string());
-    let pod_ip = own_ip.or(host_ip.clone().filter(|_| task.spec.is_on_host()));
+    let pod_ip = own_ip.or(host_ip.clone().filter(|_| task.spec.uses_host_network()));
     let is_final =
         service.spec.mode.is_job() || service.may_complete() && task.observed == Observed::Completed;
     let previous = (task.failures > 0).then(|| previous_attempt(state, task)).flatten();
@@ -97,7 +108,7 @@ fn pod(workload: &Workload<'_>, service: &Service, task: &Task) -> Object {
             .filter(|container_statuses| !container_statuses.is_empty() && task.node.is_some())
     };
     let phase = match task.observed {
-        _ if task.is_live() && is_lost(state, task) => "Unknown",
+        _ if task.is_live() && is_on_lost_node(state, task) => "Unknown",
         Observed::Completed if is_final => "Succeeded",
         _ if is_final && !task.is_live() => "Failed",
         Observed::Rejected => "Pending",
@@ -129,7 +140,8 @@ fn previous_attempt<'a>(state: &'a State, task: &Task) -> Option<&'a Task> {
 /// Adds the spec, the labels and the controller.
 fn apply_template(pod: &mut Object, workload: &Workload<'_>, service: &Service, task: &Task) {
     let (owner, name) = (&workload.object, pod.name().to_owned());
-    let revision = workload.manifest.and_then(|_| workload.revisions.iter().rfind(|it| it.has(task)));
+    let revision =
+        workload.manifest.and_then(|_| workload.revisions.iter().rfind(|it| it.matches_task(task)));
     let template =
         revision.map_or_else(|| native::template(&service.spec, &task.spec), |it| it.template.clone());
     for key in ["labels", "annotations"] {
@@ -137,7 +149,7 @@ fn apply_template(pod: &mut Object, workload: &Workload<'_>, service: &Service, 
     }
     meta::set_section(pod, "spec", template["spec"].clone());
     meta::set_controller(pod, owner);
-    let hash = hash_of(&task.spec).unwrap_or_default();
+    let hash = template_hash_of(&task.spec).unwrap_or_default();
     match owner.kind() {
         "Deployment" => meta::set_controller(
             pod,
@@ -149,7 +161,7 @@ fn apply_template(pod: &mut Object, workload: &Workload<'_>, service: &Service, 
         }
         _ => {}
     }
-    let labels = labels::of_controller(owner.kind(), owner.name(), hash, &task.slot.to_string());
+    let labels = labels::controller_labels(owner.kind(), owner.name(), hash, &task.slot.to_string());
     labels.iter().for_each(|(key, value)| meta::set(pod, "metadata.labels", key, non_empty(value)));
 }
 

@@ -6,7 +6,7 @@ use super::workload::{self, Workload, service_of};
 use crate::json::Json;
 use crate::object::Object;
 use crate::quantity::number_or_percentage;
-use crate::quota::{Inventory, Measure, native_resource};
+use crate::quota::{Inventory, QuotaMetric, native_resource};
 use crate::{selector, translate};
 use rswarm_control::model::qualify;
 use rswarm_control::state::State;
@@ -18,10 +18,12 @@ pub(super) fn add_status(state: &State, object: &mut Object) {
     let (status, version) = match object.kind() {
         "Namespace" if object.at("metadata.deletionTimestamp").is_null() => (json!({"phase": "Active"}), 0),
         "Namespace" => (json!({"phase": "Terminating"}), 0),
-        "ResourceQuota" => (quota(state, object), 0),
-        "PodDisruptionBudget" => budget(state, object),
+        "ResourceQuota" => (quota_status(state, object), 0),
+        "PodDisruptionBudget" => disruption_budget_status(state, object),
         "CronJob" => cron_job(state, object).unwrap_or((json!({}), 0)),
-        "HorizontalPodAutoscaler" => autoscaler(state, object).unwrap_or((json!({"desiredReplicas": 0}), 0)),
+        "HorizontalPodAutoscaler" => {
+            autoscaler_status(state, object).unwrap_or((json!({"desiredReplicas": 0}), 0))
+        }
         _ => return,
     };
     meta::set_section(object, "status", status);
@@ -43,7 +45,7 @@ fn cron_job(state: &State, object: &Object) -> Option<(Value, u64)> {
     Some((status, job.history.iter().filter_map(runs).map(|it| it.meta.version).fold(job.version, u64::max)))
 }
 
-fn autoscaler(state: &State, object: &Object) -> Option<(Value, u64)> {
+fn autoscaler_status(state: &State, object: &Object) -> Option<(Value, u64)> {
     let service = service_of(state, object.namespace(), object.at("spec.scaleTargetRef.name").text())?;
     let counts = convergence::task_counts(state, service);
     let scaled_at = service.last_scale_decision().map(|it| time(it.at));
@@ -51,7 +53,7 @@ fn autoscaler(state: &State, object: &Object) -> Option<(Value, u64)> {
     Some((status, service.meta.version))
 }
 
-fn budget(state: &State, object: &Object) -> (Value, u64) {
+fn disruption_budget_status(state: &State, object: &Object) -> (Value, u64) {
     let (spec, mut expected, mut healthy, mut version) = (&object.0["spec"], 0_u32, 0_u32, 0);
     for workload in
         Workload::list(state, workload::KINDS, Scope { namespace: Some(object.namespace()), name: None })
@@ -80,10 +82,10 @@ fn budget(state: &State, object: &Object) -> (Value, u64) {
     (status, version)
 }
 
-fn quota(state: &State, object: &Object) -> Value {
+fn quota_status(state: &State, object: &Object) -> Value {
     let (hard, demand) = (&object.0["spec"]["hard"], namespaces::demand(state, object.namespace()));
     let inventory = Inventory::new(state, state.manifests_in(object.namespace()).map(|it| &**it));
-    let used = |key: &str| match (Measure::of(key), native_resource(key)) {
+    let used = |key: &str| match (QuotaMetric::of(key), native_resource(key)) {
         (Some(measure), _) => Some(measure.format(inventory.usage(measure))),
         (_, Some(resource)) if resource.is_cpu() => cpu_quantity(demand[resource]),
         (_, Some(resource)) if resource.is_bytes() => byte_quantity(demand[resource]),

@@ -9,9 +9,9 @@ pub(super) const REVISION_ANNOTATION: &str = "deployment.kubernetes.io/revision"
 
 pub(super) fn replica_sets(workload: &Workload<'_>) -> Vec<Object> {
     let replica_set = |(age, revision): (usize, &Revision<'_>)| {
-        let mut object = record(workload, "ReplicaSet", revision);
-        let pods = workload.count(|task| revision.has(task));
-        let ready = workload.count(|task| revision.has(task) && workload.is_ready(task));
+        let mut object = revision_object(workload, "ReplicaSet", revision);
+        let pods = workload.count(|task| revision.matches_task(task));
+        let ready = workload.count(|task| revision.matches_task(task) && workload.is_ready(task));
         // A changed ConfigMap keeps the template, and Helm waits only for the latest ReplicaSet to be observed and ready.
         let is_observed = age > 0 || workload.count(|task| workload.is_updated(task)) == pods;
         let replicas = if age == 0 { workload.desired_count() } else { pods };
@@ -37,7 +37,7 @@ pub(super) fn replica_sets(workload: &Workload<'_>) -> Vec<Object> {
 
 pub(super) fn controller_revisions(workload: &Workload<'_>) -> Vec<Object> {
     let controller_revision = |revision: &Revision<'_>| {
-        let mut object = record(workload, "ControllerRevision", revision);
+        let mut object = revision_object(workload, "ControllerRevision", revision);
         meta::set_section(&mut object, "revision", revision.number.into());
         meta::set_section(&mut object, "data", json!({"spec": {"template": revision.template}}));
         meta::set(&mut object, "data.spec.template", "$patch", "replace");
@@ -46,7 +46,7 @@ pub(super) fn controller_revisions(workload: &Workload<'_>) -> Vec<Object> {
     workload.revisions.iter().rev().map(controller_revision).collect()
 }
 
-fn record(workload: &Workload<'_>, kind: &str, revision: &Revision<'_>) -> Object {
+fn revision_object(workload: &Workload<'_>, kind: &str, revision: &Revision<'_>) -> Object {
     let mut object =
         workload.child(kind, &revision_name(workload.object.name(), &revision.hash), revision.created_at);
     meta::set(&mut object, "metadata", "labels", revision.template["metadata"]["labels"].clone());

@@ -1,7 +1,7 @@
 //! The columns that `kubectl get` and k9s show for each kind.
 
 use self::Cell::{Age, Computed, Count, Flag, Labels, Length, Ratio, Text};
-use super::cells::{self, joined, or_none, values};
+use super::cells::{self, join_values, or_none, values};
 use crate::json::Json;
 use crate::object::Object;
 use crate::resource::Resource;
@@ -79,7 +79,7 @@ const TABLES: &[(&str, &[Column])] = &[
     ("Namespace", &[NAME, PHASE, AGE]),
     ("Node", &[NAME, ("Status", Computed(cells::node_status)), ("Roles", Computed(cells::node_roles)), AGE,
         ("Version", Text("status.nodeInfo.kubeletVersion")),
-        ("+Internal-IP", Computed(|it, _| joined(&it["status"]["addresses"][0], "address"))),
+        ("+Internal-IP", Computed(|it, _| join_values(&it["status"]["addresses"][0], "address"))),
         ("+Kernel-Version", Text("status.nodeInfo.kernelVersion"))]),
     ("Event", &[("Last Seen", Age("lastTimestamp")), ("Type", Text("type")), ("Reason", Text("reason")),
         ("Object", Computed(|it, _| cells::reference(&it["involvedObject"]).to_lowercase())), ("Message", Text("message")),
@@ -132,7 +132,7 @@ impl Cell {
                     .sum::<usize>()
                     .into();
             }
-            Text(path) => joined(object, path),
+            Text(path) => join_values(object, path),
             Flag(path) => if first(path).is_true() { "True" } else { "False" }.into(),
             Ratio(part, total) => {
                 format!("{}/{}", first(part).as_i64().unwrap_or(0), first(total).as_i64().unwrap_or(1))

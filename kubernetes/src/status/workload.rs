@@ -46,7 +46,7 @@ impl<'a> Workload<'a> {
         let list_scope = Scope { name: None, ..scope };
         for manifest in list_scope.manifests(state).filter(|it| KINDS.contains(&it.kind.as_str())) {
             let service = service_of(state, &manifest.namespace, &manifest.name)
-                .filter(|it| hash_of(&it.spec.task).is_some());
+                .filter(|it| template_hash_of(&it.spec.task).is_some());
             translated.extend(service.map(|it| it.id));
             if kinds.contains(&manifest.kind.as_str()) && scope.contains(&manifest.namespace, &manifest.name)
             {
@@ -89,7 +89,7 @@ impl<'a> Workload<'a> {
                 state.tasks_of(service.id).map(|task| task.meta.version).fold(service.meta.version, u64::max);
             meta::raise_version(&mut object, version);
             if revisions.is_empty() {
-                let hash = hash_of(&service.desired_spec().task).unwrap_or_default().to_owned();
+                let hash = template_hash_of(&service.desired_spec().task).unwrap_or_default().to_owned();
                 let template = object.pod_template().map(|it| it.value.clone()).unwrap_or_default();
                 let (number, created_at) = (service.spec_version, service.meta.created_at);
                 revisions.push(Revision { number, hash, template, change_cause: "", created_at });
@@ -99,7 +99,7 @@ impl<'a> Workload<'a> {
     }
 
     /// Why the latest spec is not in effect, if it is not.
-    pub(super) fn blocked(&self) -> Option<&'a str> {
+    pub(super) fn blocked_reason(&self) -> Option<&'a str> {
         meta::non_empty(&self.manifest?.blocked)
     }
 
@@ -118,14 +118,14 @@ impl<'a> Workload<'a> {
     }
 
     pub(super) fn is_ready(&self, task: &Task) -> bool {
-        task.is_wanted() && task.is_serving() && !is_lost(self.state, task)
+        task.is_wanted() && task.is_serving() && !is_on_lost_node(self.state, task)
     }
 
     /// Whether a task runs the latest template, with the latest configuration.
     pub(super) fn is_updated(&self, task: &Task) -> bool {
         let node = task.node.and_then(|node| self.state.node(node)).map(|node| &**node);
-        self.blocked().is_none()
-            && self.revisions.last().is_some_and(|latest| latest.has(task))
+        self.blocked_reason().is_none()
+            && self.revisions.last().is_some_and(|latest| latest.matches_task(task))
             && self.service.is_some_and(|it| it.pending.is_none() && convergence::is_current(it, task, node))
     }
 
@@ -139,7 +139,7 @@ impl<'a> Workload<'a> {
     /// An object that belongs to the workload.
     pub(super) fn child(&self, kind: &str, name: &str, created_at: Timestamp) -> Object {
         let owner = &self.object;
-        meta::derived(
+        meta::derived_object(
             kind,
             (owner.namespace(), name),
             owner.at("metadata.uid").text(),
@@ -150,13 +150,13 @@ impl<'a> Workload<'a> {
 }
 
 impl Revision<'_> {
-    pub(super) fn has(&self, task: &Task) -> bool {
-        hash_of(&task.spec).unwrap_or_default() == self.hash
+    pub(super) fn matches_task(&self, task: &Task) -> bool {
+        template_hash_of(&task.spec).unwrap_or_default() == self.hash
     }
 }
 
 /// The hash of the pod template that a spec was translated from, if it was.
-pub(super) fn hash_of(spec: &TaskSpec) -> Option<&str> {
+pub(super) fn template_hash_of(spec: &TaskSpec) -> Option<&str> {
     spec.containers.first()?.labels.get(TEMPLATE_HASH_LABEL).map(String::as_str)
 }
 
@@ -169,7 +169,7 @@ pub(super) fn service_of<'a>(state: &'a State, namespace: &str, workload: &str) 
     state.service_by_name(&qualify(namespace, &translate::service_name(workload))).map(|it| &**it)
 }
 
-pub(super) fn is_lost(state: &State, task: &Task) -> bool {
+pub(super) fn is_on_lost_node(state: &State, task: &Task) -> bool {
     task.node.is_some_and(|node| state.node(node).is_none_or(|node| node.status.is_lost()))
 }
 
@@ -192,7 +192,7 @@ fn visible_tasks<'a>(state: &'a State, service: &Service, kind: &str) -> Vec<&'a
                 && task.is_wanted()
                 && !matches!(kind, "Pod" | "StatefulSet" | "Job")
         });
-        tasks.retain(|task| task.is_live() && !is_lost(state, task));
+        tasks.retain(|task| task.is_live() && !is_on_lost_node(state, task));
         visible.extend(failed.filter(|_| {
             !tasks.is_empty() && tasks.iter().all(|task| task.spec_version != service.spec_version)
         }));

@@ -36,7 +36,7 @@ impl<'a> Context<'a> {
     }
 
     /// The objects of a kind, by name.
-    pub fn of_kind(&self, kind: &str) -> Vec<&'a Object> {
+    pub fn objects_of_kind(&self, kind: &str) -> Vec<&'a Object> {
         self.objects.get(kind).map(|objects| objects.values().copied().collect()).unwrap_or_default()
     }
 

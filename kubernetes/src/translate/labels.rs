@@ -14,13 +14,13 @@ const TEMPLATE_HASH: &str = "pod-template-hash";
 const REVISION_HASH: &str = "controller-revision-hash";
 
 /// The labels that selectors can only test for existence.
-pub(super) const OPAQUE: [&str; 3] =
+pub(super) const OPAQUE_LABELS: [&str; 3] =
     ["controller-uid", "batch.kubernetes.io/controller-uid", "pod-template-generation"];
 /// Stands for an unknown value. It is not a valid label value.
 const UNKNOWN: &str = "?";
 
 /// The labels that the controller of a workload adds to the pod with this template hash and ordinal.
-pub(crate) fn of_controller(
+pub(crate) fn controller_labels(
     kind: &str,
     name: &str,
     hash: &str,
@@ -40,7 +40,7 @@ pub(crate) fn of_controller(
 }
 
 /// The labels that selectors see on a pod. Without an ordinal, it stands for the pods that no selector names.
-pub(super) fn for_selectors(
+pub(super) fn selectable_labels(
     kind: &str,
     name: &str,
     template: &Value,
@@ -50,13 +50,14 @@ pub(super) fn for_selectors(
     let mut metadata = serde_json::json!({"labels": template["metadata"]["labels"]});
     let labels = object_mut(&mut metadata, "labels");
     let (kind, name) = if kind == "CronJob" { ("Job", UNKNOWN) } else { (kind, name) };
-    for (key, value) in of_controller(kind, name, hash, &ordinal.map_or(UNKNOWN.into(), |it| it.to_string()))
+    for (key, value) in
+        controller_labels(kind, name, hash, &ordinal.map_or(UNKNOWN.into(), |it| it.to_string()))
     {
         labels[key] = value.into();
     }
     let opaque = match kind {
-        "Job" => &OPAQUE[..2],
-        "DaemonSet" => &OPAQUE[2..],
+        "Job" => &OPAQUE_LABELS[..2],
+        "DaemonSet" => &OPAQUE_LABELS[2..],
         _ => &[],
     };
     opaque.iter().for_each(|key| labels[*key] = UNKNOWN.into());
@@ -67,7 +68,7 @@ pub(super) fn for_selectors(
 pub(super) fn matches_template(selector: &Value, template: &Field<'_>) -> bool {
     let is_added = |key: &str| {
         [JOB_NAME, LEGACY_JOB_NAME, POD_NAME, POD_INDEX, TEMPLATE_HASH, REVISION_HASH].contains(&key)
-            || OPAQUE.contains(&key)
+            || OPAQUE_LABELS.contains(&key)
     };
     let keys = selector["matchExpressions"].items().iter().map(|it| it["key"].text());
     if !keys.chain(selector["matchLabels"].entries().map(|(key, _)| key.as_str())).any(is_added) {
@@ -76,6 +77,6 @@ pub(super) fn matches_template(selector: &Value, template: &Field<'_>) -> bool {
     let owner = template.object;
     selector::matches(
         selector,
-        &for_selectors(owner.kind(), owner.name(), template, &template_hash(template), None),
+        &selectable_labels(owner.kind(), owner.name(), template, &template_hash(template), None),
     )
 }

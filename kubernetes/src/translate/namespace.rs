@@ -5,7 +5,7 @@ use crate::diagnostic::Diagnostics;
 use crate::json::Json;
 use crate::object::{Field, Object};
 use crate::quantity;
-use crate::quota::{Measure, native_resource};
+use crate::quota::{QuotaMetric, native_resource};
 use crate::support::{Support, applied, rejected, warned, whole};
 use rswarm_control::model::{AccessRole, Namespace, Resources};
 use std::collections::BTreeMap;
@@ -36,14 +36,15 @@ pub(crate) struct Settings {
 impl Settings {
     pub(crate) fn new(context: &Context<'_>, diagnostics: &mut Diagnostics) -> Self {
         let mut settings = Self::default();
-        for (name, amount) in context.of_kind("ResourceQuota").iter().flat_map(|it| it.at("spec.hard").map())
+        for (name, amount) in
+            context.objects_of_kind("ResourceQuota").iter().flat_map(|it| it.at("spec.hard").map())
         {
             settings.add_quota(name, &amount, diagnostics);
         }
-        for item in context.of_kind("LimitRange").iter().flat_map(|it| it.at("spec.limits").list()) {
+        for item in context.objects_of_kind("LimitRange").iter().flat_map(|it| it.at("spec.limits").list()) {
             settings.add_limits(&item, diagnostics);
         }
-        for binding in context.of_kind("RoleBinding") {
+        for binding in context.objects_of_kind("RoleBinding") {
             let granted = granted_roles(binding);
             if granted.len() < binding.0["subjects"].items().len() {
                 diagnostics.warn(&binding.at("subjects"), "only a User or Group that is bound to the ClusterRole `view`, `edit` or `admin` gets access");
@@ -71,8 +72,8 @@ impl Settings {
     }
 
     fn add_quota(&mut self, name: &str, amount: &Field<'_>, diagnostics: &mut Diagnostics) {
-        let measure = Measure::of(name);
-        if measure == Some(Measure::Objects(None)) {
+        let measure = QuotaMetric::of(name);
+        if measure == Some(QuotaMetric::Objects(None)) {
             diagnostics.warn(amount, "has no effect: rswarm has no objects of this kind");
         }
         let Some(resource) = native_resource(name) else {
@@ -95,7 +96,7 @@ impl Settings {
         for (key, resources) in ["min", "defaultRequest", "default", "max"].into_iter().zip(&mut self.limits)
         {
             for (name, field) in item.at(key).map() {
-                let (known, amount) = match (item["type"].text(), name) {
+                let (current, amount) = match (item["type"].text(), name) {
                     ("Container", "cpu") => (&mut resources.nano_cpus, quantity::nanos(&field)),
                     ("Container", "memory") => (&mut resources.memory_bytes, quantity::units(&field)),
                     _ => {
@@ -104,7 +105,8 @@ impl Settings {
                     }
                 };
                 let amount = amount.unwrap_or(u64::MAX);
-                *known = if key == "min" || *known == 0 { amount.max(*known) } else { amount.min(*known) };
+                *current =
+                    if key == "min" || *current == 0 { amount.max(*current) } else { amount.min(*current) };
             }
         }
     }

@@ -140,7 +140,7 @@ pub(super) fn term_constraints(term: &Field<'_>) -> Result<Vec<Constraint>, &'st
 }
 
 /// The constraints that hold if either list holds. That is expressible if they differ in the values of one `In`.
-pub(super) fn either(
+pub(super) fn union_constraints(
     mut one: Vec<Constraint>,
     other: Vec<Constraint>,
 ) -> Result<Vec<Constraint>, &'static str> {
@@ -164,7 +164,7 @@ pub(super) fn either(
 
 fn node_affinity(affinity: &Field<'_>, placement: &mut Placement, diagnostics: &mut Diagnostics) {
     let terms = affinity.at(REQUIRED).at("nodeSelectorTerms");
-    match terms.list().iter().map(term_constraints).reduce(|one, other| either(one?, other?)) {
+    match terms.list().iter().map(term_constraints).reduce(|one, other| union_constraints(one?, other?)) {
         Some(Ok(constraints)) if constraints.is_empty() => {
             diagnostics.error(&terms, "an empty term matches no node")
         }
@@ -228,7 +228,10 @@ fn priority(context: &Context<'_>, pod: &Field<'_>, diagnostics: &mut Diagnostic
     let name = pod.at("priorityClassName");
     let class = match name.text() {
         "system-node-critical" | "system-cluster-critical" => return (PRIORITY_MAX, true),
-        "" => context.of_kind("PriorityClass").into_iter().find(|class| class.0["globalDefault"].is_true()),
+        "" => context
+            .objects_of_kind("PriorityClass")
+            .into_iter()
+            .find(|class| class.0["globalDefault"].is_true()),
         name => context.get("PriorityClass", name),
     };
     if class.is_none() && !name.is_null() {

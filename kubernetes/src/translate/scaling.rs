@@ -34,7 +34,7 @@ pub(super) fn translate(
     workloads: &mut [Workload<'_>],
     diagnostics: &mut Diagnostics,
 ) {
-    for autoscaler in context.of_kind("HorizontalPodAutoscaler") {
+    for autoscaler in context.objects_of_kind("HorizontalPodAutoscaler") {
         let target = autoscaler.at("spec.scaleTargetRef");
         match workloads
             .iter_mut()
@@ -49,7 +49,7 @@ pub(super) fn translate(
             }
         }
     }
-    for budget in context.of_kind("PodDisruptionBudget").iter().map(|it| it.at("spec")) {
+    for budget in context.objects_of_kind("PodDisruptionBudget").iter().map(|it| it.at("spec")) {
         let is_selected = |it: &&mut Workload<'_>| {
             !it.service.spec.mode.is_job() && matches_template(&budget["selector"], &it.template)
         };

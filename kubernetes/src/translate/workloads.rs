@@ -171,7 +171,7 @@ fn update_config(spec: &Field<'_>, service: &ServiceSpec) -> UpdateConfig {
     let (order, parallelism) = match amount("maxSurge", true) {
         _ if service.ordering().is_some() => (UpdateOrder::StopFirst, 1),
         _ if strategy["type"] == "Recreate" => (UpdateOrder::StopFirst, 0),
-        surge if surge > 0 && !service.task.is_on_host() => (UpdateOrder::StartFirst, surge),
+        surge if surge > 0 && !service.task.uses_host_network() => (UpdateOrder::StartFirst, surge),
         _ => (UpdateOrder::StopFirst, amount("maxUnavailable", false).max(1)),
     };
     UpdateConfig {

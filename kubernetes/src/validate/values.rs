@@ -32,7 +32,7 @@ pub(super) fn check_name(object: &Object, diagnostics: &mut Diagnostics) {
 }
 
 pub(super) fn check(type_name: &str, name: &str, field: &Field<'_>, diagnostics: &mut Diagnostics) {
-    if let Some(choices) = choices(type_name, name) {
+    if let Some(choices) = allowed_values(type_name, name) {
         let values = if field.is_array() { field.list() } else { vec![field.clone()] };
         for value in
             values.iter().filter(|it| !it.text().is_empty() && choices.split(' ').all(|c| c != it.text()))
@@ -47,7 +47,7 @@ pub(super) fn check(type_name: &str, name: &str, field: &Field<'_>, diagnostics:
             );
         }
     }
-    if let Some((number, (min, max))) = field.as_i64().zip(range(name))
+    if let Some((number, (min, max))) = field.as_i64().zip(allowed_range(name))
         && !(min..=max).contains(&number)
     {
         diagnostics.error(field, format!("must be between {min} and {max}"));
@@ -87,7 +87,7 @@ pub(super) fn check(type_name: &str, name: &str, field: &Field<'_>, diagnostics:
     diagnostics.error(field, format!("invalid value: {problem}"));
 }
 
-fn choices(type_name: &str, field: &str) -> Option<&'static str> {
+fn allowed_values(type_name: &str, field: &str) -> Option<&'static str> {
     Some(match (type_name, field) {
         (_, "imagePullPolicy") => "Always IfNotPresent Never",
         (_, "restartPolicy") if type_name != "ContainerResizePolicy" => "Always OnFailure Never",
@@ -119,7 +119,7 @@ fn choices(type_name: &str, field: &str) -> Option<&'static str> {
     })
 }
 
-fn range(field: &str) -> Option<(i64, i64)> {
+fn allowed_range(field: &str) -> Option<(i64, i64)> {
     const MAX: i64 = i32::MAX as i64;
     Some(match field {
         "port" | "containerPort" | "hostPort" | "targetPort" | "endPort" | "number" => (1, 65_535),
@@ -172,18 +172,18 @@ fn is_key_character(c: char) -> bool {
     c.is_ascii_alphanumeric() || "-_.".contains(c)
 }
 
-fn is_word(text: &str, is_allowed: impl Fn(char) -> bool) -> bool {
+fn is_valid_token(text: &str, is_allowed: impl Fn(char) -> bool) -> bool {
     let is_edge = |c: char| c.is_ascii_alphanumeric();
     text.starts_with(is_edge) && text.ends_with(is_edge) && text.chars().all(is_allowed)
 }
 
 fn is_label_value(text: &str) -> bool {
-    text.len() <= 63 && is_word(text, is_key_character)
+    text.len() <= 63 && is_valid_token(text, is_key_character)
 }
 
 fn is_subdomain(text: &str) -> bool {
     text.len() <= 253
-        && text.split('.').all(|part| is_word(part, |c| matches!(c, 'a'..='z' | '0'..='9' | '-')))
+        && text.split('.').all(|part| is_valid_token(part, |c| matches!(c, 'a'..='z' | '0'..='9' | '-')))
 }
 
 fn is_dns_label(text: &str) -> bool {

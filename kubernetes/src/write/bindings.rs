@@ -23,19 +23,21 @@ impl Planner<'_> {
         let local = BTreeSet::from_iter(local.into_iter().map(|it| it.name));
         for claim in &mut claims {
             let local_name = qualify(claim.namespace(), &volume_name(claim.name()));
-            let is_of_slot = objects.iter().any(|it| {
+            let is_stateful_set_claim = objects.iter().any(|it| {
                 it.namespace() == claim.namespace() && claims::template_of(it, claim.name()).is_some()
             });
-            let bound_volume = volumes.iter().find(|it| is_bound(it, self.holder(it), claim));
+            let bound_volume = volumes.iter().find(|it| is_bound(it, self.bound_claim_name(it), claim));
             // A PersistentVolume that appears later must not hide the data that a claim already has.
             let is_local = || {
-                is_of_slot || local.contains(&local_name) || !active_users(self.state, &local_name).is_empty()
+                is_stateful_set_claim
+                    || local.contains(&local_name)
+                    || !active_users(self.state, &local_name).is_empty()
             };
             let is_explicit = !claim.at("spec.volumeName").text().is_empty();
             let bound = bound_volume
-                .or_else(|| self.free_volume(claim, &volumes).filter(|_| is_explicit || !is_local()));
+                .or_else(|| self.find_unbound_volume(claim, &volumes).filter(|_| is_explicit || !is_local()));
             if let Some(old) = self.stored(&claim.key()).map(|it| stored::parse(it)) {
-                let previous_volume = volumes.iter().find(|it| is_bound(it, self.holder(it), &old));
+                let previous_volume = volumes.iter().find(|it| is_bound(it, self.bound_claim_name(it), &old));
                 let is_redirected = is_explicit && old.at("spec.volumeName").text().is_empty() && is_local();
                 if previous_volume.map_or(is_redirected, |it| Some(it) != bound) {
                     self.plan.diagnostics.error(
@@ -43,7 +45,7 @@ impl Planner<'_> {
                         "a bound claim cannot change its volume; create another claim",
                     );
                 }
-            } else if self.submitted.contains(&claim.key()) && !is_of_slot {
+            } else if self.submitted.contains(&claim.key()) && !is_stateful_set_claim {
                 let data_source = bound_volume.map(|it| it.key().to_string()).or_else(|| {
                     (bound.is_none() && local.contains(&local_name)).then(|| format!("volume {local_name}"))
                 });
@@ -54,12 +56,12 @@ impl Planner<'_> {
                 }
             }
             if let Some(volume) = bound {
-                self.set_holder(volume, qualify(claim.namespace(), claim.name()));
+                self.set_bound_claim(volume, qualify(claim.namespace(), claim.name()));
                 object_mut(&mut claim.0, "spec")["volumeName"] = volume.name().into();
             }
         }
-        for volume in volumes.iter_mut().filter(|it| !self.holder(it).is_empty()) {
-            let reference = claims::reference(self.holder(volume));
+        for volume in volumes.iter_mut().filter(|it| !self.bound_claim_name(it).is_empty()) {
+            let reference = claims::reference(self.bound_claim_name(volume));
             object_mut(&mut volume.0, "spec")["claimRef"] = reference;
         }
         objects.extend(volumes.into_iter().chain(claims));
@@ -74,7 +76,8 @@ impl Planner<'_> {
         if *policy != "Retain" {
             self.plan.diagnostics.warn(&policy, "the files of a PersistentVolume are always retained");
         }
-        let (holder, old) = (self.holder(volume), self.stored(&volume.key()).map(|it| stored::parse(it)));
+        let (holder, old) =
+            (self.bound_claim_name(volume), self.stored(&volume.key()).map(|it| stored::parse(it)));
         let key = ObjectKey {
             namespace: namespace_of(holder).into(),
             kind: CLAIM.into(),
@@ -82,7 +85,7 @@ impl Planner<'_> {
         };
         let claim = self.manifests.get(&key).map(|it| stored::parse(it));
         let Some(claim) = claim.filter(|claim| old.is_some_and(|old| is_bound(&old, holder, claim))) else {
-            return self.set_holder(volume, String::new());
+            return self.set_bound_claim(volume, String::new());
         };
         if !is_bound(volume, holder, &claim)
             || !volume.at("spec.claimRef").is_null() && !is_reserved_for(volume, &claim.0)
@@ -93,9 +96,9 @@ impl Planner<'_> {
     }
 
     /// The volume that a claim names, or that is reserved for it, or else the first that satisfies it.
-    fn free_volume<'v>(&self, claim: &Object, volumes: &'v [Object]) -> Option<&'v Object> {
+    fn find_unbound_volume<'v>(&self, claim: &Object, volumes: &'v [Object]) -> Option<&'v Object> {
         let may_bind = self.caller.can(Action::WriteStack, claim.namespace());
-        let free = || volumes.iter().filter(|it| may_bind && self.holder(it).is_empty());
+        let free = || volumes.iter().filter(|it| may_bind && self.bound_claim_name(it).is_empty());
         let is_reserved = |it: &&Object| is_reserved_for(it, &claim.0);
         match claim.at("spec.volumeName").text() {
             "" => free().find(is_reserved).or_else(|| free().find(|it| claims::satisfies(it, &claim.0))),
@@ -105,11 +108,11 @@ impl Planner<'_> {
         }
     }
 
-    fn holder(&self, volume: &Object) -> &str {
+    fn bound_claim_name(&self, volume: &Object) -> &str {
         self.manifests.get(&volume.key()).map_or("", |it| &it.claim)
     }
 
-    fn set_holder(&mut self, volume: &Object, claim: String) {
+    fn set_bound_claim(&mut self, volume: &Object, claim: String) {
         if let Some(manifest) = self.manifests.get_mut(&volume.key()).filter(|it| it.claim != claim) {
             Arc::make_mut(manifest).claim = claim;
         }

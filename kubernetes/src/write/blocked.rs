@@ -23,7 +23,7 @@ impl<'a> Planner<'a> {
                 Some(revision) => *template = revision.json.parse().ok()?,
                 None => {
                     object_mut(template, "metadata")["labels"] = spec.labels.clone().into_iter().collect();
-                    object_mut(template, "spec")["hostNetwork"] = spec.task.is_on_host().into();
+                    object_mut(template, "spec")["hostNetwork"] = spec.task.uses_host_network().into();
                 }
             }
             Some(object)

@@ -12,9 +12,9 @@ use crate::status;
 use crate::translate::service_name;
 use rswarm_control::admission::{Done, Rejection, Request, VolumeAction, preview_batch};
 use rswarm_control::model::{Manifest, local_name, namespace_of, qualify};
-use rswarm_control::namespaces::lasting_objects;
+use rswarm_control::namespaces::describe_removal_blockers;
 use rswarm_control::state::State;
-use rswarm_control::volumes::{active_users, has_work, list_volumes, native_users};
+use rswarm_control::volumes::{active_users, has_work, list_volumes, non_kubernetes_users};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,7 @@ const RETENTION_HOURS: u64 = 24;
 const NAMES_MAX: usize = 10;
 
 /// Something that uses a claim or a PersistentVolume.
-pub(super) fn find_user(state: &State, key: &ObjectKey) -> Option<String> {
+pub(super) fn find_storage_consumer(state: &State, key: &ObjectKey) -> Option<String> {
     if key.kind == VOLUME {
         return bound_claim(state, key).map(|it| format!("the claim {}", qualify(&it.namespace, &it.name)));
     }
@@ -47,7 +47,7 @@ pub(super) fn find_user(state: &State, key: &ObjectKey) -> Option<String> {
     workload
         .map(|it| key_of(it).to_string())
         .or_else(|| active_users(state, &volume).pop_first())
-        .or_else(|| native_users(state, &volume).pop_first())
+        .or_else(|| non_kubernetes_users(state, &volume).pop_first())
 }
 
 impl Planner<'_> {
@@ -62,7 +62,7 @@ impl Planner<'_> {
         let is_guarded = write.deletes_volumes && self.manifests.contains_key(key);
         if is_guarded
             && key.kind == CLAIM
-            && let Some(user) = native_users(state, &volume_of(key)).first()
+            && let Some(user) = non_kubernetes_users(state, &volume_of(key)).first()
         {
             return Err(Rejection::FailedPrecondition(format!(
                 "{key} holds the data of {user}, which has no manifest; remove that or its mount first, or keep the data with `rswarm delete -f`"
@@ -70,7 +70,7 @@ impl Planner<'_> {
         }
         match key.kind.as_str() {
             "Namespace" if is_guarded => return self.delete_namespace(key),
-            CLAIM | VOLUME if is_guarded => match find_user(state, key) {
+            CLAIM | VOLUME if is_guarded => match find_storage_consumer(state, key) {
                 Some(user) => {
                     let minutes = DELETION_TIMEOUT.as_secs() / 60;
                     self.warn(key, format!("{user} uses it, so it is deleted only if that is deleted or scaled down within {minutes} minutes; apply it again to cancel"));
@@ -101,12 +101,14 @@ impl Planner<'_> {
     }
 
     /// Stores the claims of the StatefulSets that are gone, because nothing else remembers their labels.
-    pub(super) fn keep_slot_claims(&mut self, namespaces: &BTreeSet<String>) {
+    pub(super) fn retain_stateful_set_claims(&mut self, namespaces: &BTreeSet<String>) {
         let write = self.write;
         let before = write.baseline.as_deref().unwrap_or(self.state);
-        for set in namespaces.iter().filter(|it| !write.empties(it)).flat_map(|it| before.manifests_in(it)) {
+        for set in
+            namespaces.iter().filter(|it| !write.empties_namespace(it)).flat_map(|it| before.manifests_in(it))
+        {
             if set.kind == "StatefulSet" && !self.manifests.contains_key(&key_of(set)) {
-                let mut claims = status::slot_claims(before, Some(&set.namespace), Some(&set.name));
+                let mut claims = status::stateful_set_claims(before, Some(&set.namespace), Some(&set.name));
                 claims.retain(|claim| write.deletions.iter().all(|it| it.0 != claim.key()));
                 claims.into_iter().for_each(|it| self.store_derived(it));
             }
@@ -129,9 +131,9 @@ impl Planner<'_> {
     fn delete_namespace(&mut self, key: &ObjectKey) -> Result<(), Rejection> {
         let (state, name) = (self.state, &key.name);
         self.mark_deleted(key);
-        if !self.write.is_due {
-            self.check_lasting_objects(key)?;
-            return self.check_data(key);
+        if !self.write.is_follow_up {
+            self.check_no_native_objects(key)?;
+            return self.check_no_claims_with_data(key);
         }
         let claimed = BTreeSet::from_iter(claims_of(state, name).iter().map(volume_of));
         for entry in list_volumes(state).into_iter().filter(|it| namespace_of(&it.name) == name) {
@@ -146,13 +148,14 @@ impl Planner<'_> {
         Ok(())
     }
 
-    fn check_lasting_objects(&self, namespace: &ObjectKey) -> Result<(), Rejection> {
+    fn check_no_native_objects(&self, namespace: &ObjectKey) -> Result<(), Rejection> {
         let (state, name, deletions) = (self.state, &namespace.name, vec![(namespace.clone(), None)]);
-        let write = Write { is_due: true, deletes_volumes: true, deletions, ..Write::default() };
+        let write = Write { is_follow_up: true, deletes_volumes: true, deletions, ..Write::default() };
         let mut steps = super::plan(state, self.caller, &write, self.now, self.wall)?.steps;
         // The service that uses a volume is a better reason than the volume.
         steps.iter_mut().for_each(|it| it.is_optional = true);
-        match lasting_objects(&preview_batch(state, self.caller, &steps, self.now)?, name).as_str() {
+        match describe_removal_blockers(&preview_batch(state, self.caller, &steps, self.now)?, name).as_str()
+        {
             "" => Ok(()),
             others => Err(Rejection::FailedPrecondition(format!(
                 "namespace {name} has {others}, which no Kubernetes object declares; remove them first with the rswarm command"
@@ -161,7 +164,7 @@ impl Planner<'_> {
     }
 
     /// Volumes cannot outlive their namespace, so it can be deleted only once each claim with data has been.
-    fn check_data(&mut self, namespace: &ObjectKey) -> Result<(), Rejection> {
+    fn check_no_claims_with_data(&mut self, namespace: &ObjectKey) -> Result<(), Rejection> {
         let (state, name) = (self.state, &namespace.name);
         let mut volumes = list_volumes(state);
         volumes.retain(|it| namespace_of(&it.name) == name && !it.is_external());
@@ -173,12 +176,12 @@ impl Planner<'_> {
         if !claims_with_data.is_empty() {
             return Err(Rejection::FailedPrecondition(format!(
                 "namespace {name} has claims with data: {}; to erase it, first run `kubectl delete pvc --all -n {name} --wait=false`",
-                list(claims_with_data.iter().map(|it| &it.name))
+                format_names(claims_with_data.iter().map(|it| &it.name))
             )));
         }
         volumes.retain(|it| !it.copies.is_empty());
         if !volumes.is_empty() {
-            let names = list(volumes.iter().map(|it| &it.name));
+            let names = format_names(volumes.iter().map(|it| &it.name));
             self.warn(
                 namespace,
                 format!("the data of its deleted claims can no longer be recovered: {names}"),
@@ -194,7 +197,7 @@ impl Planner<'_> {
     }
 
     fn mark_deleted(&mut self, key: &ObjectKey) {
-        if let Some(manifest) = self.manifests.get_mut(key).filter(|_| !self.write.is_due) {
+        if let Some(manifest) = self.manifests.get_mut(key).filter(|_| !self.write.is_follow_up) {
             Arc::make_mut(manifest).deleted_at = Some(self.now);
         }
         self.plan.outcomes.push((key.clone(), Some(Done::Updated)));
@@ -226,7 +229,9 @@ impl Planner<'_> {
 /// The claims of a namespace, including those of StatefulSets.
 fn claims_of(state: &State, namespace: &str) -> BTreeSet<ObjectKey> {
     let stored = state.manifests_in(namespace).filter(|it| it.kind == CLAIM).map(|it| key_of(it));
-    stored.chain(status::slot_claims(state, Some(namespace), None).into_iter().map(|it| it.key())).collect()
+    stored
+        .chain(status::stateful_set_claims(state, Some(namespace), None).into_iter().map(|it| it.key()))
+        .collect()
 }
 
 fn bound_claim(state: &State, volume: &ObjectKey) -> Option<ObjectKey> {
@@ -239,7 +244,7 @@ fn volume_of(claim: &ObjectKey) -> String {
     qualify(&claim.namespace, &volume_name(&claim.name))
 }
 
-fn list<'a>(names: impl ExactSizeIterator<Item = &'a String>) -> String {
+fn format_names<'a>(names: impl ExactSizeIterator<Item = &'a String>) -> String {
     let overflow_notice = (names.len() > NAMES_MAX).then(|| format!("and {} more", names.len() - NAMES_MAX));
     Vec::from_iter(names.take(NAMES_MAX).cloned().chain(overflow_notice)).join(", ")
 }

@@ -16,7 +16,7 @@ use std::sync::Arc;
 pub(super) const API_OWNER: &str = "kubernetes-api";
 
 /// The sets of a namespace, by their manifests' owner and whether they are deployed with an editor's permissions.
-type Sets = BTreeMap<(String, bool), DeclaredSet>;
+type ApplySets = BTreeMap<(String, bool), DeclaredSet>;
 
 impl Planner<'_> {
     pub(super) fn deploy(
@@ -28,14 +28,14 @@ impl Planner<'_> {
         for workload in &mut workloads {
             workload.service.spec.name = qualify(namespace, &workload.service.spec.name);
         }
-        let mut steps = self.removed_workloads(namespace, &workloads);
+        let mut steps = self.workload_removal_steps(namespace, &workloads);
         // A frontend that comes or goes exchanges ports and routes with its backends, so these cannot wait.
         let deployed =
             self.state.services().map(|it| &it.spec).filter(|it| namespace_of(&it.name) == namespace);
         let may_defer = self.write.may_defer
             && frontends(deployed) == frontends(workloads.iter().map(|it| &it.service.spec));
         let is_deferring = self.defer_values(namespace, may_defer);
-        let (mut sets, mut last) = (Sets::new(), Vec::new());
+        let (mut sets, mut last) = (ApplySets::new(), Vec::new());
         for workload in workloads {
             self.declare_workload(workload, is_deferring, &mut sets, &mut last);
         }
@@ -72,7 +72,7 @@ impl Planner<'_> {
         Ok([steps, last].concat())
     }
 
-    fn removed_workloads(&self, namespace: &str, workloads: &[Workload<'_>]) -> Vec<BatchStep> {
+    fn workload_removal_steps(&self, namespace: &str, workloads: &[Workload<'_>]) -> Vec<BatchStep> {
         let desired = BTreeSet::from_iter(workloads.iter().map(|it| &it.service.spec.name));
         let is_gone = |name: &String, declaration: &Option<Declaration>| {
             is_translated(declaration.as_ref(), namespace)
@@ -104,7 +104,7 @@ impl Planner<'_> {
         &mut self,
         workload: Workload<'_>,
         is_deferring: bool,
-        sets: &mut Sets,
+        sets: &mut ApplySets,
         last: &mut Vec<BatchStep>,
     ) {
         let Workload { object, template, mut service, cron, autoscale, .. } = workload;
@@ -183,7 +183,7 @@ impl Planner<'_> {
         &mut self,
         content: &Content<'_>,
         is_deferring: bool,
-        sets: &mut Sets,
+        sets: &mut ApplySets,
     ) -> Result<(), Rejection> {
         let key = content.object.key();
         let (kind, name) = (content.kind, qualify(&key.namespace, &content.name));

@@ -1,7 +1,7 @@
 //! The work that earlier writes have left to the leader. It follows from timestamps in the manifests, so any leader
 //! can do it.
 
-use super::deletion::find_user;
+use super::deletion::find_storage_consumer;
 use super::{Write, key_of};
 use rswarm_control::admission::Request;
 use rswarm_control::model::Manifest;
@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long changed values wait for further writes.
-const DEFERRAL: Duration = Duration::from_secs(2);
+const ROLLOUT_DELAY: Duration = Duration::from_secs(2);
 /// How long a deleted namespace keeps its objects, as in Kubernetes. `kubectl delete -f` still expects to find them.
-const NAMESPACE_DELAY: Duration = Duration::from_secs(5);
+const NAMESPACE_DELETION_DELAY: Duration = Duration::from_secs(5);
 /// The deletion of an object that stays in use for this long is canceled, so that a forgotten one never takes data.
 pub(super) const DELETION_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -36,22 +36,23 @@ pub fn due_follow_ups(state: &State, now: Timestamp) -> BTreeMap<String, FollowU
     let mut due = BTreeMap::new();
     for manifest in state.manifests() {
         let Manifest { namespace, kind, name, .. } = &**manifest;
-        if manifest.deferred_at.is_some_and(|at| has_passed(at, DEFERRAL, now)) {
+        if manifest.deferred_at.is_some_and(|at| has_passed(at, ROLLOUT_DELAY, now)) {
             let write = Write { namespace: namespace.clone(), ..leader_write() };
             due.insert(format!("roll out the values of {namespace}"), FollowUp::Write(Box::new(write)));
         }
         due.extend(
-            deletion(state, manifest, now).map(|it| (format!("delete {kind} {namespace}/{name}"), it)),
+            deletion_follow_up(state, manifest, now)
+                .map(|it| (format!("delete {kind} {namespace}/{name}"), it)),
         );
     }
     due
 }
 
-fn deletion(state: &State, manifest: &Manifest, now: Timestamp) -> Option<FollowUp> {
+fn deletion_follow_up(state: &State, manifest: &Manifest, now: Timestamp) -> Option<FollowUp> {
     let (since, key) = (manifest.deleted_at?, key_of(manifest));
     let request = |request| Some(FollowUp::Request(Box::new(request)));
     if key.kind == "Namespace" {
-        if !has_passed(since, NAMESPACE_DELAY, now) {
+        if !has_passed(since, NAMESPACE_DELETION_DELAY, now) {
             return None;
         }
         if state.manifests_in(&key.name).next().is_none() && remaining_objects(state, &key.name).is_empty() {
@@ -60,7 +61,7 @@ fn deletion(state: &State, manifest: &Manifest, now: Timestamp) -> Option<Follow
     } else if has_passed(since, DELETION_TIMEOUT, now) {
         let put = vec![Manifest { deleted_at: None, ..manifest.clone() }];
         return request(Request::WriteManifests { namespace: key.namespace, put, remove: Vec::new() });
-    } else if find_user(state, &key).is_some() {
+    } else if find_storage_consumer(state, &key).is_some() {
         return None;
     }
     let deletions = vec![(key, Some(manifest.version))];
@@ -73,7 +74,7 @@ fn deletion(state: &State, manifest: &Manifest, now: Timestamp) -> Option<Follow
 }
 
 fn leader_write() -> Write {
-    Write { author: "rswarm".into(), is_due: true, ..Write::default() }
+    Write { author: "rswarm".into(), is_follow_up: true, ..Write::default() }
 }
 
 /// A start that lies far ahead comes from a clock that has been corrected since.

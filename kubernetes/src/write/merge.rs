@@ -45,7 +45,7 @@ impl Planner<'_> {
         }
         let named_namespaces = write.named_namespaces();
         let is_unwanted = |key: &ObjectKey, owner: &str| {
-            write.empties(&key.namespace)
+            write.empties_namespace(&key.namespace)
                 || write.prune
                     && !owner.is_empty()
                     && local_name(owner) == write.stack
@@ -58,7 +58,7 @@ impl Planner<'_> {
         for key in Vec::from_iter(unwanted.map(|(key, _)| key.clone())) {
             self.delete(key);
         }
-        self.keep_slot_claims(namespaces);
+        self.retain_stateful_set_claims(namespaces);
         let has_policy =
             self.manifests.keys().any(|it| it.kind == "NetworkPolicy" && namespaces.contains(&it.namespace));
         for (key, manifest) in self.manifests.iter().filter(|(key, _)| !self.submitted.contains(key)) {
@@ -102,9 +102,9 @@ impl Planner<'_> {
             self.resolve_values(&mut object, old.as_ref());
         }
         let manager = write.field_manager.as_ref();
-        let rendered = manager.and_then(|_| self.shown(&key));
+        let rendered = manager.and_then(|_| self.rendered_object(&key));
         let ownership = manager.map(|it| {
-            Ownership::begin(it, self.live(old.as_ref().or(rendered.as_ref())), &mut object, self.now)
+            Ownership::begin(it, self.live_object(old.as_ref().or(rendered.as_ref())), &mut object, self.now)
         });
         release_node_ports(&mut object, rendered.as_ref());
         if key.kind == "Secret" {
@@ -173,7 +173,7 @@ impl Planner<'_> {
         self.record_template(&object, &mut manifest);
         let mut saved = object.clone();
         if key.kind == "Secret" {
-            secrets::refer_to_payloads(&mut saved, &manifest);
+            secrets::replace_values_with_payload_refs(&mut saved, &manifest);
         }
         self.plan.saved_objects.push(saved);
         let outcome =
@@ -210,14 +210,14 @@ impl Planner<'_> {
     }
 
     /// An object as clients read it, if they can write it.
-    fn shown(&self, key: &ObjectKey) -> Option<Object> {
+    fn rendered_object(&self, key: &ObjectKey) -> Option<Object> {
         let is_writable = self.stored(key).is_some() || ["Namespace", CLAIM].contains(&key.kind.as_str());
         let resource = Resource::for_kind(&key.kind).filter(|_| is_writable)?;
         status::get(self.state, resource, &key.namespace, &key.name)
     }
 
     /// What an apply is merged into. Operators scale a workload without changing its manifest.
-    fn live(&self, old: Option<&Object>) -> Object {
+    fn live_object(&self, old: Option<&Object>) -> Object {
         let mut live = old.cloned().unwrap_or_default();
         let service = self.state.service_by_name(&qualify(live.namespace(), &service_name(live.name())));
         let count =

@@ -63,7 +63,7 @@ pub struct Write {
     /// Whether deleted claims and namespaces take their volumes with them.
     pub deletes_volumes: bool,
     /// Whether this is a [`FollowUp`].
-    pub is_due: bool,
+    pub is_follow_up: bool,
     /// What happens to unknown fields.
     pub validation: FieldValidation,
     /// Whether the objects come from [`Plan::saved_objects`].
@@ -154,8 +154,8 @@ impl Write {
     }
 
     /// Whether all objects of a namespace are deleted now.
-    fn empties(&self, namespace: &str) -> bool {
-        (self.is_due || !self.deletes_volumes)
+    fn empties_namespace(&self, namespace: &str) -> bool {
+        (self.is_follow_up || !self.deletes_volumes)
             && self.deletions.iter().any(|(it, _)| it.kind == "Namespace" && it.name == namespace)
     }
 

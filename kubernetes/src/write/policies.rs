@@ -7,7 +7,7 @@ use crate::json::Json;
 use crate::object::Object;
 use crate::pod_security::Standard;
 use crate::quantity::units;
-use crate::quota::{Inventory, Measure};
+use crate::quota::{Inventory, QuotaMetric};
 use crate::translate::{Context, TEMPLATE_HASH_LABEL};
 use rswarm_control::admission::Rejection;
 use rswarm_control::model::Manifest;
@@ -41,7 +41,7 @@ impl Planner<'_> {
     }
 
     pub(super) fn check_quotas(&self, context: &Context<'_>) -> Result<(), Rejection> {
-        let (quotas, namespace) = (context.of_kind("ResourceQuota"), context.namespace);
+        let (quotas, namespace) = (context.objects_of_kind("ResourceQuota"), context.namespace);
         if quotas.is_empty() || self.submitted.iter().all(|it| it.namespace != namespace) {
             return Ok(());
         }
@@ -50,7 +50,7 @@ impl Planner<'_> {
         let after = Inventory::new(self.state, after);
         for quota in quotas {
             for (key, limit) in quota.at("spec.hard").map() {
-                let Some(measure) = Measure::of(key) else { continue };
+                let Some(measure) = QuotaMetric::of(key) else { continue };
                 let (used, requested) = (before.usage(measure), after.usage(measure));
                 if requested > used && units(&limit).is_some_and(|limit| requested > limit) {
                     return Err(Rejection::FailedPrecondition(format!(

@@ -11,7 +11,7 @@ use rswarm_control::model::Manifest;
 use serde_json::Value;
 
 /// Precedes a payload's ID in a plan file. It is not valid base64.
-const UPLOADED: &str = "payload:";
+const PAYLOAD_REF_PREFIX: &str = "payload:";
 const HELM_RECORD_TYPE: &str = "helm.sh/release.v1";
 
 pub(super) fn is_helm_record(object: &Object) -> bool {
@@ -47,9 +47,9 @@ pub(super) fn has_placeholder(object: &Object) -> bool {
 }
 
 /// Replaces the values of a Secret with references, for a plan file.
-pub(super) fn refer_to_payloads(secret: &mut Object, manifest: &Manifest) {
+pub(super) fn replace_values_with_payload_refs(secret: &mut Object, manifest: &Manifest) {
     for (key, value) in entries_mut(&mut secret.0, "data") {
-        *value = manifest.values.get(key).map(|id| format!("{UPLOADED}{id}")).into();
+        *value = manifest.values.get(key).map(|id| format!("{PAYLOAD_REF_PREFIX}{id}")).into();
     }
 }
 
@@ -69,7 +69,7 @@ impl Planner<'_> {
         }
         let state = self.state;
         for (key, value) in entries_mut(&mut secret.0, "data") {
-            let id = value.text().strip_prefix(UPLOADED).filter(|_| self.write.is_saved);
+            let id = value.text().strip_prefix(PAYLOAD_REF_PREFIX).filter(|_| self.write.is_saved);
             let payload = id.and_then(|it| it.parse::<PayloadId>().ok()).and_then(|id| state.payload(id));
             // IDs can be guessed, so a reference must be to the key's own value or to the caller's upload.
             let stored_id = self.stored(&object).and_then(|it| it.values.get(key));

@@ -27,7 +27,7 @@ impl Labels {
     }
 
     /// Adds the labels that users have given to an object of this kind.
-    fn with_all(self, kind: &str, labels: &model::Labels) -> Self {
+    fn with_user_labels(self, kind: &str, labels: &model::Labels) -> Self {
         labels.iter().fold(self, |result, (key, value)| {
             let key = key.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
             result.with(&format!("{kind}_label_{key}"), value)
@@ -43,7 +43,7 @@ impl Labels {
             .with("service_id", service.id.to_string())
             .with("service_name", &spec.name)
             .with("service_mode", mode)
-            .with_all("service", &spec.labels);
+            .with_user_labels("service", &spec.labels);
         // Prometheus creates a target per published port. Here, the metrics port is the only target.
         let published = service.endpoint.ports.iter().filter(|published| published.protocol == Protocol::Tcp);
         if let Some(published) = published.min_by_key(|published| Some(published.target) != port) {
@@ -71,7 +71,7 @@ impl Labels {
             .with("task_state", state(task.observed))
             .with("task_desired_state", desired_state(task));
         match task.spec.containers.first() {
-            Some(container) => labels.with_all("container", &container.labels),
+            Some(container) => labels.with_user_labels("container", &container.labels),
             None => labels,
         }
     }
@@ -82,7 +82,7 @@ impl Labels {
             .with("network_scope", "swarm")
             .with("network_internal", network.internal.to_string())
             .with("network_ingress", "false")
-            .with_all("network", &network.labels)
+            .with_user_labels("network", &network.labels)
     }
 
     pub(super) fn with_node(self, node: &Node) -> Self {
@@ -94,7 +94,7 @@ impl Labels {
             .with("node_availability", node.availability.name())
             .with("node_platform_os", &node.description.os)
             .with("node_platform_architecture", &node.description.arch)
-            .with_all("node", &node.labels)
+            .with_user_labels("node", &node.labels)
     }
 
     /// Adds the discovery labels for a scrape target that is a node.

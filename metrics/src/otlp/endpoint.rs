@@ -45,16 +45,16 @@ impl OtlpEndpoint {
     pub(super) async fn send(&self, kind: &str, message: Vec<u8>) -> Result<Option<String>> {
         let server = self.url.host().unwrap_or_default();
         let posted = self.post_message(kind, message).await;
-        let Some(objection) = posted.with_context(|| format!("cannot export {kind} to {server}"))? else {
+        let Some(rejection) = posted.with_context(|| format!("cannot export {kind} to {server}"))? else {
             return Ok(None);
         };
-        tracing::warn!(kind, reason = objection.reason, "the OTLP endpoint objected to an export");
-        Ok(objection
+        tracing::warn!(kind, reason = rejection.reason, "the OTLP endpoint objected to an export");
+        Ok(rejection
             .is_loss
             .then(|| format!("{server} has rejected {kind} as invalid, so they were dropped")))
     }
 
-    async fn post_message(&self, kind: &str, message: Vec<u8>) -> Result<Option<Objection>> {
+    async fn post_message(&self, kind: &str, message: Vec<u8>) -> Result<Option<DataRejection>> {
         let mut url = self.url.clone().into_parts();
         let path = self.url.path().trim_end_matches('/');
         url.path_and_query = Some(format!("{path}/v1/{kind}").parse()?);
@@ -67,7 +67,7 @@ impl OtlpEndpoint {
 }
 
 /// A server's complaint about the data of an export.
-struct Objection {
+struct DataRejection {
     reason: String,
     /// False for a mere warning.
     is_loss: bool,
@@ -75,15 +75,15 @@ struct Objection {
 
 /// Fails unless the server has accepted the data or has objected to it. OTLP would also drop the data after a status
 /// such as 401 or 404, but that is a fault of the configuration, and audit records must outlast it.
-fn check_response(status: StatusCode, body: &[u8]) -> Result<Option<Objection>> {
+fn check_response(status: StatusCode, body: &[u8]) -> Result<Option<DataRejection>> {
     if matches!(status.as_u16(), 400 | 413 | 422) {
         let ErrorResponse { message } = ErrorResponse::decode(body).unwrap_or_default();
-        return Ok(Some(Objection { reason: format!("{status}: {message:.500}"), is_loss: true }));
+        return Ok(Some(DataRejection { reason: format!("{status}: {message:.500}"), is_loss: true }));
     }
     ensure!(status.is_success(), "the server responded with {status}");
     let partial = ExportResponse::decode(body).unwrap_or_default().partial_success;
     let partial = partial.filter(|partial| *partial != PartialSuccess::default());
-    Ok(partial.map(|PartialSuccess { rejected, message }| Objection {
+    Ok(partial.map(|PartialSuccess { rejected, message }| DataRejection {
         reason: format!("{rejected} items rejected: {message:.500}"),
         is_loss: rejected > 0,
     }))
@@ -116,14 +116,14 @@ mod tests {
     fn only_data_that_is_itself_rejected_is_dropped() {
         let check = |status, body: &[u8]| check_response(StatusCode::from_u16(status).unwrap(), body);
         assert!([302, 401, 403, 404, 429, 500, 503].into_iter().all(|status| check(status, b"").is_err()));
-        for (status, body, objection) in [
+        for (status, body, rejection) in [
             (200, "", None),
             (200, "\x0a\x00", None),
             (200, "\x0a\x07\x08\x02\x12\x03old", Some("2 items rejected: old")),
             (400, "\x08\x03\x12\x03bad", Some("400 Bad Request: bad")),
             (413, "<html>", Some("413 Payload Too Large: ")),
         ] {
-            assert_eq!(check(status, body.as_bytes()).unwrap().map(|it| it.reason).as_deref(), objection);
+            assert_eq!(check(status, body.as_bytes()).unwrap().map(|it| it.reason).as_deref(), rejection);
         }
     }
 

@@ -53,7 +53,7 @@ pub(super) fn metrics(snapshot: &MetricsSnapshot) -> Metrics {
         let Some(usage) = &container.state.usage else { continue };
         let labels = container.labels(&containers.node);
         let label = |name: &str| labels.get(name).map_or("", String::as_str);
-        let of_container = attributes([
+        let container_attributes = attributes([
             ("container.id", &container.id),
             ("container.name", &container.name()),
             ("container.image.name", container.spec().map_or("", |spec| spec.image.as_str())),
@@ -62,7 +62,7 @@ pub(super) fn metrics(snapshot: &MetricsSnapshot) -> Metrics {
             ("rswarm.task.id", container.task_id()),
             ("rswarm.stack.name", &container.state.owner),
         ]);
-        let resource = Resource { attributes: [of_container, attributes(host)].concat() };
+        let resource = Resource { attributes: [container_attributes, attributes(host)].concat() };
         metrics.add(resource, usage_metrics("container", usage, container.state.started_at_ns, at_ns));
     }
     if let Some(cluster) = &snapshot.cluster {

@@ -51,7 +51,7 @@ async fn export(endpoint: OtlpEndpoint, daemon: PathBuf, problems: watch::Sender
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (metrics, audit, now) = (Metrics::new(daemon), AuditCursor::default(), now_ms());
     let mut exporter = Exporter { metrics, endpoint, audit, events_since_ms: now, rollouts_since_ms: now };
-    let mut health = Health::default();
+    let mut health = RecentLosses::default();
     loop {
         rounds.tick().await;
         let current = health.record(exporter.export_once().await, Instant::now());
@@ -64,15 +64,15 @@ async fn export(endpoint: OtlpEndpoint, daemon: PathBuf, problems: watch::Sender
 }
 
 /// The result of exporting one signal: an error if it is to be sent again, or else the loss, if there was one.
-type Outcome = Result<Option<String>>;
+type ExportResult = Result<Option<String>>;
 
 /// When each kind of loss last occurred.
 #[derive(Default)]
-struct Health(BTreeMap<String, Instant>);
+struct RecentLosses(BTreeMap<String, Instant>);
 
-impl Health {
+impl RecentLosses {
     /// Records a round's outcomes, and returns the problems to report.
-    fn record(&mut self, outcomes: Vec<Outcome>, now: Instant) -> BTreeSet<String> {
+    fn record(&mut self, outcomes: Vec<ExportResult>, now: Instant) -> BTreeSet<String> {
         let mut problems = BTreeSet::new();
         for outcome in outcomes {
             match outcome {
@@ -97,7 +97,7 @@ struct Exporter {
 
 impl Exporter {
     /// Sends the metrics, and on the leader also the new audit records, events and rollouts.
-    async fn export_once(&mut self) -> Vec<Outcome> {
+    async fn export_once(&mut self) -> Vec<ExportResult> {
         let snapshot = match MetricsSnapshot::collect(&self.metrics).await {
             Ok(snapshot) => snapshot,
             Err(error) => return vec![Err(error.into())],
@@ -121,7 +121,7 @@ impl Exporter {
         outcomes
     }
 
-    async fn export_events(&mut self, status: &pb::StatusResponse, until_ms: u64) -> Outcome {
+    async fn export_events(&mut self, status: &pb::StatusResponse, until_ms: u64) -> ExportResult {
         let (until_ms, mut loss) = (until_ms.max(self.events_since_ms), None);
         let events = events_since(&self.metrics, self.events_since_ms, until_ms).await?;
         if !events.is_empty() {
@@ -137,7 +137,7 @@ impl Exporter {
         status: &pb::StatusResponse,
         services: &[pb::Service],
         until_ms: u64,
-    ) -> Outcome {
+    ) -> ExportResult {
         let (until_ms, mut loss) = (until_ms.max(self.rollouts_since_ms), None);
         let finished = rollouts::finished_rollouts(services, &(self.rollouts_since_ms..until_ms));
         if !finished.is_empty() {

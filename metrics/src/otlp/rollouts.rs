@@ -60,15 +60,15 @@ fn task_spans(trace: &[u8], parent: u64, task: &pb::Task, end_ms: u64) -> Vec<Sp
         .collect();
     let Some((_, begin_ms)) = states.first().copied() else { return Vec::new() };
     let startup_end = states.iter().find(|(state, _)| *state >= Observed::Running);
-    let over_ms = startup_end.map_or(end_ms, |(_, at_ms)| *at_ms);
+    let startup_end_ms = startup_end.map_or(end_ms, |(_, at_ms)| *at_ms);
     let failed = matches!(task.observed(), Observed::Failed | Observed::Rejected | Observed::Orphaned);
     let reason = task.status.as_ref().map_or("", |status| status.error.as_str());
     let task_span = Span {
         attributes: attributes([("rswarm.task.id", &task.id), ("host.id", &task.node)]),
         status: Some(Status { message: reason.to_owned(), code: if failed { 2 } else { 1 } }),
-        ..span(trace, id, Some(parent), name(task), begin_ms..over_ms)
+        ..span(trace, id, Some(parent), name(task), begin_ms..startup_end_ms)
     };
-    let end_times = states.iter().skip(1).map(|(_, at_ms)| *at_ms).chain([over_ms]);
+    let end_times = states.iter().skip(1).map(|(_, at_ms)| *at_ms).chain([startup_end_ms]);
     let phases = states.iter().zip(end_times).take_while(|((state, _), _)| *state < Observed::Running);
     let phases = (1..).zip(phases).map(|(number, ((state, at_ms), end_ms))| {
         let phase_id = id.wrapping_add(number);

@@ -1,7 +1,7 @@
 //! Tests the OTLP requests for the small cluster that the other metrics tests use.
 
 use super::messages::{Attribute, Metric, Point, Resource};
-use super::{Health, LOSS_REPORT_PERIOD, events, measured, rollouts};
+use super::{LOSS_REPORT_PERIOD, RecentLosses, events, measured, rollouts};
 use crate::tests::facts;
 use expect_test::expect;
 use rswarm_control::{ServiceId, TaskId};
@@ -130,7 +130,7 @@ fn a_rollout_is_one_trace_with_its_tasks() {
 
 #[test]
 fn a_failure_is_reported_while_it_lasts_and_a_loss_for_an_hour() {
-    let (mut health, start) = (Health::default(), tokio::time::Instant::now());
+    let (mut health, start) = (RecentLosses::default(), tokio::time::Instant::now());
     let mut record = |outcomes, at| Vec::from_iter(health.record(outcomes, at));
     let failure = || Err(anyhow::anyhow!("401"));
     assert_eq!(record(vec![failure(), failure(), Ok(Some("dropped".into()))], start), ["401", "dropped"]);

@@ -86,7 +86,7 @@ pub fn candidates(port: &PublishedPort) -> impl Iterator<Item = &Backend> {
 }
 
 /// The backends that a connection to a published port may try first.
-pub fn first_choices(port: &PublishedPort, suspects: &BTreeSet<NodeId>) -> Vec<Backend> {
+pub fn preferred_backends(port: &PublishedPort, suspects: &BTreeSet<NodeId>) -> Vec<Backend> {
     let mut usable =
         usable_backends(&Vec::from_iter(candidates(port).cloned()), suspects, |it| Some(it.node.clone()));
     if let Some(split) = port.split.as_ref().filter(|split| split.percent >= 100)
@@ -99,7 +99,7 @@ pub fn first_choices(port: &PublishedPort, suspects: &BTreeSet<NodeId>) -> Vec<B
 
 /// Which of the numbers below 100 select a canary at a virtual IP. They are spread out, and a greater weight only adds
 /// numbers.
-pub fn canary_numbers(percent: u8) -> impl Iterator<Item = u32> {
+pub fn canary_buckets(percent: u8) -> impl Iterator<Item = u32> {
     (0..100).filter(move |number| (number * 61 + 50) % 100 < u32::from(percent))
 }
 
@@ -114,7 +114,7 @@ fn client_bucket(client: IpAddr) -> u32 {
 }
 
 /// The number of hash buckets over which clients with affinity are spread.
-const BUCKETS: u32 = 1024;
+const AFFINITY_BUCKETS: u32 = 1024;
 
 /// The backend of each bucket, for services with client affinity (rendezvous hashing). A client's bucket depends only
 /// on its address, and a bucket's backend only on the set of backends: all nodes agree, nothing is stored, and adding
@@ -123,7 +123,7 @@ pub fn assign_buckets(backends: &BTreeSet<Ipv4Addr>) -> Vec<Ipv4Addr> {
     let best = |bucket| {
         backends.iter().copied().max_by_key(|backend| (rendezvous_weight(bucket, *backend), *backend))
     };
-    (0..BUCKETS).filter_map(best).collect()
+    (0..AFFINITY_BUCKETS).filter_map(best).collect()
 }
 
 /// A pseudo-random weight that is the same on all nodes (the finalizer of SplitMix64).

@@ -18,7 +18,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// A dial is abandoned after this long, because QUIC's own retransmissions back off exponentially.
 const DIAL_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The maximum number of connections kept for a peer that redials without closing its earlier connections.
-const ESTABLISHED_MAX: usize = 4;
+const PEER_CONNECTIONS_MAX: usize = 4;
 
 /// An event of a peer or of one of its connections. `C` is the connection ID type.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -193,7 +193,7 @@ impl<C: Copy + Eq> PeerState<C> {
     }
 
     fn adopt_connection(&mut self, connection: C, now: Instant, actions: &mut Vec<Action<C>>) {
-        if self.established.len() == ESTABLISHED_MAX {
+        if self.established.len() == PEER_CONNECTIONS_MAX {
             actions.push(Action::Close(self.established.remove(0)));
         }
         self.established.push(connection);

@@ -70,11 +70,11 @@ impl DrainingTasks {
         });
         let left = self.removed.iter().map(|(key, (node, _))| (*key, node.clone()));
         for (key, node) in drains.chain(left) {
-            let arrives = before.remove(&key).unwrap_or_else(|| {
+            let flush_deadline = before.remove(&key).unwrap_or_else(|| {
                 self.newly_draining.push((key, node));
                 now + IN_FLIGHT_TIMEOUT
             });
-            self.leaving.insert(key, arrives);
+            self.leaving.insert(key, flush_deadline);
         }
         self.tasks = tasks;
     }
@@ -87,8 +87,8 @@ impl DrainingTasks {
 
     /// Records that all packets sent to this task before it started leaving have arrived.
     pub fn record_flushed(&mut self, key: &DrainingTask, now: Instant) {
-        if let Some(arrives) = self.leaving.get_mut(key) {
-            *arrives = now.min(*arrives);
+        if let Some(flush_deadline) = self.leaving.get_mut(key) {
+            *flush_deadline = now.min(*flush_deadline);
         }
     }
 
@@ -113,11 +113,11 @@ impl DrainingTasks {
 
     /// The next deadline of any task.
     pub fn next_deadline(&self) -> Option<Instant> {
-        let arrives = self
+        let flush_deadline = self
             .leaving
             .values()
             .filter(|arrived| self.updated_at.is_some_and(|updated_at| **arrived > updated_at));
-        self.removed.values().map(|(_, until)| until).chain(arrives).min().copied()
+        self.removed.values().map(|(_, until)| until).chain(flush_deadline).min().copied()
     }
 }
 

@@ -26,18 +26,20 @@ impl ExitedTasks {
         (network, address): (NetworkId, Ipv4Addr),
         now: Instant,
     ) -> bool {
-        let its_own = table.endpoints.iter().any(|endpoint| {
+        let belongs_to_reporter = table.endpoints.iter().any(|endpoint| {
             endpoint.network == network && endpoint.address == address && endpoint.node == *reporter
         });
-        its_own
-            && is_used(table, network, address)
+        belongs_to_reporter
+            && is_backend_address(table, network, address)
             && self.0.insert((network, address), now + CONFIRMATION_TIMEOUT).is_none()
     }
 
     /// Drops exit reports that are older than [`CONFIRMATION_TIMEOUT`], or whose address is no longer in `table` and so
     /// can be reused by another task.
     pub fn prune(&mut self, table: &Table, now: Instant) {
-        self.0.retain(|(network, address), until| *until > now && is_used(table, *network, *address));
+        self.0.retain(|(network, address), until| {
+            *until > now && is_backend_address(table, *network, *address)
+        });
     }
 
     /// `table` without new connections to the exited tasks. Packets of existing connections are still routed.
@@ -65,7 +67,7 @@ impl ExitedTasks {
     }
 }
 
-fn is_used(table: &Table, network: NetworkId, address: Ipv4Addr) -> bool {
+fn is_backend_address(table: &Table, network: NetworkId, address: Ipv4Addr) -> bool {
     let by_service = table
         .services
         .iter()

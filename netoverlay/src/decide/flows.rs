@@ -23,7 +23,7 @@ pub struct Flows<T, S> {
     flows: HashMap<SocketAddr, Flow<T>>,
     sources: HashMap<IpAddr, Source<S>>,
     /// Sources with evictable flows, sorted so that the last has the most flows. Ties go to the oldest flow.
-    ranks: BTreeSet<(usize, Reverse<u64>, IpAddr)>,
+    eviction_order: BTreeSet<(usize, Reverse<u64>, IpAddr)>,
     /// The number of flows created so far.
     count: u64,
 }
@@ -43,7 +43,7 @@ struct Source<S> {
 }
 
 impl<S> Source<S> {
-    fn rank(&self, source: IpAddr) -> Option<(usize, Reverse<u64>, IpAddr)> {
+    fn eviction_rank(&self, source: IpAddr) -> Option<(usize, Reverse<u64>, IpAddr)> {
         let (first, _) = self.evictable.first_key_value()?;
         Some((self.evictable.len(), Reverse(*first), source))
     }
@@ -52,7 +52,13 @@ impl<S> Source<S> {
 impl<T, S: Default> Flows<T, S> {
     /// A table without flows.
     pub fn new(limits: Limits) -> Self {
-        Self { limits, flows: HashMap::new(), sources: HashMap::new(), ranks: BTreeSet::new(), count: 0 }
+        Self {
+            limits,
+            flows: HashMap::new(),
+            sources: HashMap::new(),
+            eviction_order: BTreeSet::new(),
+            count: 0,
+        }
     }
 
     /// The flow of a client.
@@ -117,7 +123,7 @@ impl<T, S: Default> Flows<T, S> {
         } else if self.flows.len() < self.limits.flows {
             return true;
         } else {
-            match self.ranks.last() {
+            match self.eviction_order.last() {
                 Some((count_max, _, victim)) if *count_max > evictable => *victim,
                 Some(_) => source,
                 None => return false,
@@ -140,15 +146,15 @@ impl<T, S: Default> Flows<T, S> {
     /// Updates a source and its rank. A source without flows is removed.
     fn update_source(&mut self, address: IpAddr, change: impl FnOnce(&mut Source<S>)) {
         let source = self.sources.entry(address).or_default();
-        let before = source.rank(address);
+        let before = source.eviction_rank(address);
         change(source);
-        let after = source.rank(address);
+        let after = source.eviction_rank(address);
         if source.flows == 0 {
             self.sources.remove(&address);
         }
         if before != after {
-            before.map(|rank| self.ranks.remove(&rank));
-            self.ranks.extend(after);
+            before.map(|rank| self.eviction_order.remove(&rank));
+            self.eviction_order.extend(after);
         }
     }
 }
@@ -249,7 +255,7 @@ mod tests {
         flows.remove_flow(client(1, 1), 1);
         assert_eq!(flows.get(client(1, 1)), Some(&2));
         flows.remove_flow(client(1, 1), 2);
-        assert!(flows.is_empty() && flows.sources.is_empty() && flows.ranks.is_empty());
+        assert!(flows.is_empty() && flows.sources.is_empty() && flows.eviction_order.is_empty());
     }
 
     proptest! {
@@ -266,9 +272,9 @@ mod tests {
                 prop_assert!(flows.len() <= 8);
                 prop_assert_eq!(flows.sources.values().map(|source| source.flows).sum::<usize>(), flows.len());
                 prop_assert!(flows.sources.values().all(|source| (1..=4).contains(&source.flows)));
-                let ranks: BTreeSet<_> =
-                    flows.sources.iter().filter_map(|(address, source)| source.rank(*address)).collect();
-                prop_assert_eq!(&ranks, &flows.ranks);
+                let eviction_order: BTreeSet<_> =
+                    flows.sources.iter().filter_map(|(address, source)| source.eviction_rank(*address)).collect();
+                prop_assert_eq!(&eviction_order, &flows.eviction_order);
             }
         }
     }

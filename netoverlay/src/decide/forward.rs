@@ -151,11 +151,11 @@ impl Routes {
 
     /// The peer an outgoing packet goes to.
     pub fn route_outgoing(&self, network: NetworkId, packet: &[u8]) -> Result<Slot, DropReason> {
-        self.outgoing_by_headers(network, packet, packet.len())
+        self.route_outgoing_by_headers(network, packet, packet.len())
     }
 
     /// Like [`Routes::route_outgoing`], but `packet` need only contain the headers. `length` is the full packet length.
-    pub fn outgoing_by_headers(
+    pub fn route_outgoing_by_headers(
         &self,
         network: NetworkId,
         packet: &[u8],

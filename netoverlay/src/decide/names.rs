@@ -83,7 +83,7 @@ struct NameEntry {
 
 /// What a name resolves to.
 #[derive(Debug, PartialEq)]
-enum Found {
+enum LookupResult {
     Addresses(Vec<Ipv4Addr>),
     Cname(Name),
 }
@@ -175,10 +175,10 @@ impl NameTable {
             return Resolution::Ignore;
         }
         let [query] = request.queries.as_slice() else {
-            return finish(&request, ResponseCode::FormErr, vec![], transport);
+            return build_response(&request, ResponseCode::FormErr, vec![], transport);
         };
         if request.metadata.op_code != OpCode::Query {
-            return finish(&request, ResponseCode::NotImp, vec![], transport);
+            return build_response(&request, ResponseCode::NotImp, vec![], transport);
         }
         if query.query_class() != DNSClass::IN {
             return Resolution::Forward;
@@ -197,10 +197,10 @@ impl NameTable {
                 Some(mut name) => {
                     name.set_fqdn(true);
                     let record = Record::from_rdata(query.name().clone(), TTL, RData::PTR(PTR(name)));
-                    finish(&request, ResponseCode::NoError, vec![record], transport)
+                    build_response(&request, ResponseCode::NoError, vec![record], transport)
                 }
                 None if nets().any(|net| net.network.contains(address)) => {
-                    finish(&request, ResponseCode::NXDomain, vec![], transport)
+                    build_response(&request, ResponseCode::NXDomain, vec![], transport)
                 }
                 None => Resolution::Forward,
             };
@@ -208,16 +208,16 @@ impl NameTable {
         if query.query_type() == RecordType::SRV
             && let Some((code, records)) = self.resolve_srv(networks, query.name(), rotation)
         {
-            return finish(&request, code, records, transport);
+            return build_response(&request, code, records, transport);
         }
         let mut chain = CnameChain::default();
         let addresses = loop {
-            match self.find(networks, &key(&chain.last_name(query).to_utf8())) {
-                Some(Found::Addresses(addresses)) => break addresses,
-                Some(Found::Cname(_)) if chain.is_full() => {
-                    return finish(&request, ResponseCode::ServFail, vec![], transport);
+            match self.find(networks, &normalize_name(&chain.last_name(query).to_utf8())) {
+                Some(LookupResult::Addresses(addresses)) => break addresses,
+                Some(LookupResult::Cname(_)) if chain.is_full() => {
+                    return build_response(&request, ResponseCode::ServFail, vec![], transport);
                 }
-                Some(Found::Cname(target)) => chain.targets.push(target),
+                Some(LookupResult::Cname(target)) => chain.targets.push(target),
                 None if chain.targets.is_empty() => return Resolution::Forward,
                 None => return Resolution::FollowCname(chain),
             }
@@ -237,7 +237,12 @@ impl NameTable {
         let records = addresses
             .into_iter()
             .map(|address| Record::from_rdata(chain.last_name(query).clone(), TTL, RData::A(A(address))));
-        finish(&request, ResponseCode::NoError, chain.records(query).chain(records).collect(), transport)
+        build_response(
+            &request,
+            ResponseCode::NoError,
+            chain.records(query).chain(records).collect(),
+            transport,
+        )
     }
 
     /// The namespace of a container with these addresses. If its service is gone, only an unshared network shows it.
@@ -251,7 +256,7 @@ impl NameTable {
     }
 
     /// Looks up a name for a container with these addresses.
-    fn find(&self, networks: &[(NetworkId, Ipv4Addr)], name: &str) -> Option<Found> {
+    fn find(&self, networks: &[(NetworkId, Ipv4Addr)], name: &str) -> Option<LookupResult> {
         self.search(networks, name, |networks, namespace, name| self.find_in(networks, namespace, name))
     }
 
@@ -281,13 +286,18 @@ impl NameTable {
         })
     }
 
-    fn find_in(&self, networks: &[(NetworkId, Ipv4Addr)], namespace: &str, name: &str) -> Option<Found> {
+    fn find_in(
+        &self,
+        networks: &[(NetworkId, Ipv4Addr)],
+        namespace: &str,
+        name: &str,
+    ) -> Option<LookupResult> {
         let nets = || networks.iter().filter_map(|(id, address)| Some((self.nets.get(id)?, address)));
         let is_self = |(net, address): &(&NetworkNames, &Ipv4Addr)| {
             net.entries(namespace, name).any(|it| it.is_task_name && it.addresses.contains(address))
         };
         if let Some((_, address)) = nets().find(is_self) {
-            return Some(Found::Addresses(vec![*address]));
+            return Some(LookupResult::Addresses(vec![*address]));
         }
         let client_stack = nets().find_map(|(net, address)| net.stacks.get(address));
         let ranked = nets().enumerate().flat_map(|(position, (net, _))| {
@@ -300,11 +310,11 @@ impl NameTable {
         let best = ranked.iter().map(|(rank, _)| rank).min()?;
         let entries = || ranked.iter().filter(|(rank, _)| rank == best).map(|(_, entry)| *entry);
         Some(match entries().find_map(|entry| entry.cname.clone()) {
-            Some(target) => Found::Cname(target),
+            Some(target) => LookupResult::Cname(target),
             None => {
                 // Services can share a virtual IP.
                 let mut seen = HashSet::new();
-                Found::Addresses(
+                LookupResult::Addresses(
                     entries()
                         .flat_map(|entry| &entry.addresses)
                         .copied()
@@ -318,7 +328,7 @@ impl NameTable {
 
 impl NetworkNames {
     fn add(&mut self, name: &str, owner: &Owner, is_task_name: bool, addresses: &[Ipv4Addr]) {
-        let entries = self.addresses.entry(key(name)).or_default();
+        let entries = self.addresses.entry(normalize_name(name)).or_default();
         match entries.iter_mut().find(|it| it.owner == *owner && it.is_task_name == is_task_name) {
             Some(existing) => {
                 let new: Vec<_> =
@@ -356,13 +366,13 @@ fn split_namespace(name: &str) -> (&str, &str) {
 /// A SERVFAIL response.
 pub fn servfail_response(query_bytes: &[u8]) -> Option<Vec<u8>> {
     let request = Message::from_vec(query_bytes).ok()?;
-    match finish(&request, ResponseCode::ServFail, vec![], Transport::Udp) {
+    match build_response(&request, ResponseCode::ServFail, vec![], Transport::Udp) {
         Resolution::Reply(bytes) => Some(bytes),
         Resolution::Forward | Resolution::FollowCname(_) | Resolution::Ignore => None,
     }
 }
 
-fn key(name: &str) -> String {
+fn normalize_name(name: &str) -> String {
     name.trim_end_matches('.').to_lowercase()
 }
 
@@ -378,7 +388,12 @@ fn parse_reverse_name(name: &Name) -> Option<Ipv4Addr> {
     }
 }
 
-fn finish(request: &Message, code: ResponseCode, records: Vec<Record>, transport: Transport) -> Resolution {
+fn build_response(
+    request: &Message,
+    code: ResponseCode,
+    records: Vec<Record>,
+    transport: Transport,
+) -> Resolution {
     let mut response = Message::response(request.metadata.id, request.metadata.op_code);
     response.metadata.recursion_desired = request.metadata.recursion_desired;
     response.metadata.recursion_available = true;
@@ -550,7 +565,7 @@ mod tests {
         ] {
             assert_eq!(
                 table.find(&[(net(BLUE), at(client))], name),
-                expected.map(|last| Found::Addresses(vec![at(last)])),
+                expected.map(|last| LookupResult::Addresses(vec![at(last)])),
                 "{name} from {client}"
             );
         }
@@ -623,7 +638,7 @@ mod tests {
             let found = found.iter().copied().map(at).collect();
             assert_eq!(
                 names.find(&[(net(BLUE), at(from))], name),
-                Some(Found::Addresses(found)),
+                Some(LookupResult::Addresses(found)),
                 "{name} from {from}"
             );
         }

@@ -63,7 +63,7 @@ pub fn blocking_chain<'a>(tables: &'a [Table], hook: u32, packet: &Packet) -> Op
 
 /// The possible results of a chain, other than a drop.
 #[derive(Debug, Clone, Copy, Default)]
-struct Outcome {
+struct ChainOutcome {
     may_accept: bool,
     may_return: bool,
 }
@@ -71,19 +71,19 @@ struct Outcome {
 struct ChainEvaluator<'a> {
     table: &'a Table,
     packet: &'a Packet,
-    visited: BTreeMap<&'a str, Outcome>,
+    visited: BTreeMap<&'a str, ChainOutcome>,
 }
 
 impl<'a> ChainEvaluator<'a> {
-    fn evaluate_chain(&mut self, name: &'a str) -> Outcome {
-        const UNKNOWN: Outcome = Outcome { may_accept: true, may_return: true };
+    fn evaluate_chain(&mut self, name: &'a str) -> ChainOutcome {
+        const UNKNOWN: ChainOutcome = ChainOutcome { may_accept: true, may_return: true };
         if let Some(outcome) = self.visited.get(name) {
             return *outcome;
         }
         // A listing that was taken during a change may lack chains, or contain a loop.
         let Some(chain) = self.table.chains.get(name) else { return UNKNOWN };
         self.visited.insert(name, UNKNOWN);
-        let mut outcome = Outcome::default();
+        let mut outcome = ChainOutcome::default();
         let falls_through = chain.rules.iter().all(|rule| {
             let (matched, verdicts) = rule::evaluate(rule, self.packet, &self.table.sets);
             let mut continues = matched != Match::Yes || verdicts.is_empty();
@@ -98,7 +98,7 @@ impl<'a> ChainEvaluator<'a> {
     }
 
     /// Adds the effect of a verdict to `outcome`; `true` if the packet may reach the next rule.
-    fn apply_verdict(&mut self, verdict: &'a Verdict, outcome: &mut Outcome) -> bool {
+    fn apply_verdict(&mut self, verdict: &'a Verdict, outcome: &mut ChainOutcome) -> bool {
         match verdict {
             Verdict::Continue => return true,
             Verdict::Drop => {}

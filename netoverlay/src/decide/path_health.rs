@@ -10,7 +10,7 @@ const LOST_PACKETS_MIN: u64 = 3;
 const LOSS_PERCENT_MIN: u64 = 2;
 /// How long the MTU must stay too small before it is reported. After a burst of loss, QUIC falls back to its smallest
 /// packets for a minute.
-const SMALL_MTU_MIN: Duration = Duration::from_secs(75);
+const SMALL_MTU_REPORT_DELAY: Duration = Duration::from_secs(75);
 
 /// The counters of a working connection.
 #[derive(Debug, Clone, Copy)]
@@ -58,7 +58,8 @@ impl PathHealth {
 
     /// Whether the path's MTU has stayed too small.
     pub fn has_small_mtu(&self, now: Instant) -> bool {
-        self.mtu_too_small_since.is_some_and(|since| now.saturating_duration_since(since) >= SMALL_MTU_MIN)
+        self.mtu_too_small_since
+            .is_some_and(|since| now.saturating_duration_since(since) >= SMALL_MTU_REPORT_DELAY)
     }
 }
 

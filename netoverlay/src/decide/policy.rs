@@ -30,7 +30,7 @@ pub struct Policy {
     /// Whether the network denies by default, so that addresses without rules accept no connections.
     pub isolated: bool,
     /// Whether connections to virtual IPs are checked again once their task is known, because its rules may differ.
-    pub checks_translated: bool,
+    pub rechecks_after_dnat: bool,
 }
 
 /// A connection, described by its first packet.
@@ -75,7 +75,7 @@ impl Policy {
                 let key = allowed.map(|_| Arc::<str>::from(format!("{}.{index}", service.name)));
                 subset_keys.extend(subset.tasks.iter().map(|task| (*task, key.clone())));
                 policy.rules.extend(key.zip(allowed.map(|it| it.iter().cloned().collect())));
-                policy.checks_translated |= own.is_some() || allowed.is_some();
+                policy.rechecks_after_dnat |= own.is_some() || allowed.is_some();
             }
             let name: Arc<str> = service.name.as_str().into();
             policy.rules.extend(own.map(|it| (name.clone(), it.iter().cloned().collect())));
@@ -92,7 +92,7 @@ impl Policy {
             }
         }
         // A shared virtual IP accepts what any of its services allows, and the chosen task's rules apply afterward.
-        policy.checks_translated |= has_shared_vip && !policy.protected_addresses.is_empty();
+        policy.rechecks_after_dnat |= has_shared_vip && !policy.protected_addresses.is_empty();
         for key in open_vips.iter().filter_map(|vip| policy.protected_addresses.remove(vip)) {
             policy.rules.remove(&key);
         }
@@ -144,12 +144,12 @@ impl Policy {
         let Some(service) = self.protected_addresses.get(&connection.destination) else {
             return !self.isolated;
         };
-        let is_meant = |allow: &AllowRule| {
+        let matches_connection = |allow: &AllowRule| {
             let port = allow.port.map(|(protocol, port)| (protocol_number(protocol), port));
             self.members.get(&allow.service).is_some_and(|members| members.contains(&connection.source))
                 && port.is_none_or(|port| port == (connection.protocol, connection.port))
         };
-        self.rules.get(service).is_some_and(|rules| rules.iter().any(is_meant))
+        self.rules.get(service).is_some_and(|rules| rules.iter().any(matches_connection))
     }
 
     /// Whether an existing connection must be closed because it is no longer allowed. A connection of a task that is

@@ -8,7 +8,7 @@ pub const VIRTIO_HEADER_LEN: usize = 10;
 /// Flag: the transport checksum covers the pseudo header only.
 pub const FLAG_PARTIAL_CHECKSUM: u8 = 1;
 /// Longest header this module copies: IPv4 without options and TCP with all of them, in bytes.
-const HEADER_MAX: usize = 80;
+const COALESCED_HEADER_BYTES_MAX: usize = 80;
 /// The maximum header length of a packet to segment: IPv4 and TCP with all their options, in bytes.
 pub const HEADERS_MAX: usize = 120;
 /// The maximum number of packets that are coalesced into one.
@@ -88,13 +88,13 @@ impl<'p> Headers<'p> {
         };
         let layout = Layout::parse(packet).ok_or(Malformed)?;
         let size = usize::from(u16::from_ne_bytes([virtio[4], virtio[5]]));
-        let is_sound = layout.protocol == expected_protocol
+        let is_valid = layout.protocol == expected_protocol
             && size != 0
             && layout.headers_len <= HEADERS_MAX
             && layout.headers_len + size <= usize::from(u16::MAX);
         let headers =
             Self { bytes: &packet[..layout.headers_len], ip: layout.ip, protocol: expected_protocol, size };
-        if is_sound { Ok(Some(headers)) } else { Err(Malformed) }
+        if is_valid { Ok(Some(headers)) } else { Err(Malformed) }
     }
 
     /// The lengths of the packet's parts.
@@ -107,10 +107,10 @@ impl<'p> Headers<'p> {
         into.copy_from_slice(self.bytes);
         let transport = low16(into.len() - self.ip + part);
         let id = u16::from_be_bytes([into[4], into[5]]);
-        put(into, 2, low16(self.ip) + transport);
-        put(into, 4, id.wrapping_add(low16(index)));
+        write_u16_be(into, 2, low16(self.ip) + transport);
+        write_u16_be(into, 4, id.wrapping_add(low16(index)));
         write_ip_checksum(&mut into[..self.ip]);
-        let pseudo = pseudo_sum(into, self.protocol, transport);
+        let pseudo = pseudo_header_sum(into, self.protocol, transport);
         let l4 = &mut into[self.ip..];
         if self.protocol == TCP {
             let sequence = u32::from_be_bytes([l4[4], l4[5], l4[6], l4[7]]);
@@ -122,10 +122,10 @@ impl<'p> Headers<'p> {
             if index != 0 {
                 l4[13] &= !CWR;
             }
-            put(l4, 16, pseudo);
+            write_u16_be(l4, 16, pseudo);
         } else {
-            put(l4, 4, transport);
-            put(l4, 6, pseudo);
+            write_u16_be(l4, 4, transport);
+            write_u16_be(l4, 6, pseudo);
         }
     }
 }
@@ -156,7 +156,7 @@ pub fn split(read: &[u8], mut emit: impl FnMut(u8, &[u8], &[u8])) -> Result<(), 
 /// Coalesces consecutive packets of one flow into super-packets for the device, preserving their order.
 #[derive(Debug)]
 pub struct Coalescer<'p> {
-    header: [u8; VIRTIO_HEADER_LEN + HEADER_MAX],
+    header: [u8; VIRTIO_HEADER_LEN + COALESCED_HEADER_BYTES_MAX],
     /// Length of the headers of the packet being built, virtio excluded.
     headers: usize,
     parts: Vec<&'p [u8]>,
@@ -170,7 +170,7 @@ pub struct Coalescer<'p> {
 impl Default for Coalescer<'_> {
     fn default() -> Self {
         Self {
-            header: [0; VIRTIO_HEADER_LEN + HEADER_MAX],
+            header: [0; VIRTIO_HEADER_LEN + COALESCED_HEADER_BYTES_MAX],
             headers: 0,
             parts: Vec::new(),
             size: 0,
@@ -186,7 +186,7 @@ impl<'p> Coalescer<'p> {
     pub fn push(&mut self, flags: u8, packet: &'p [u8], mut write: impl FnMut(&[u8], &[&[u8]])) {
         let Some((headers, tcp)) = coalescable_header(flags, packet) else {
             self.flush(&mut write);
-            write(&virtio_for(flags, packet), &[packet]);
+            write(&virtio_header_for(flags, packet), &[packet]);
             return;
         };
         let (head, payload) = packet.split_at(headers);
@@ -227,20 +227,20 @@ impl<'p> Coalescer<'p> {
         }
         let (virtio, head) = self.header[..VIRTIO_HEADER_LEN + self.headers].split_at_mut(VIRTIO_HEADER_LEN);
         let tcp = head[9] == TCP;
-        virtio.copy_from_slice(&virtio_partial(20, tcp));
+        virtio.copy_from_slice(&partial_checksum_virtio_header(20, tcp));
         if self.parts.len() > 1 {
             virtio[1] = if tcp { GSO_TCPV4 } else { GSO_UDP_L4 };
             virtio[2..4].copy_from_slice(&low16(self.headers).to_ne_bytes());
             virtio[4..6].copy_from_slice(&low16(self.size).to_ne_bytes());
             let transport = low16(self.headers - 20 + self.total);
-            put(head, 2, transport + 20);
+            write_u16_be(head, 2, transport + 20);
             write_ip_checksum(&mut head[..20]);
-            let pseudo = pseudo_sum(head, head[9], transport);
+            let pseudo = pseudo_header_sum(head, head[9], transport);
             if tcp {
-                put(head, 36, pseudo);
+                write_u16_be(head, 36, pseudo);
             } else {
-                put(head, 24, transport);
-                put(head, 26, pseudo);
+                write_u16_be(head, 24, transport);
+                write_u16_be(head, 26, pseudo);
             }
         }
         write(&self.header[..VIRTIO_HEADER_LEN + self.headers], &self.parts);
@@ -287,21 +287,21 @@ fn coalescable_header(flags: u8, packet: &[u8]) -> Option<(usize, bool)> {
         UDP if usize::from(u16::from_be_bytes([packet[24], packet[25]])) == packet.len() - 20 => false,
         _ => return None,
     };
-    (layout.headers_len <= HEADER_MAX && packet.len() > layout.headers_len)
+    (layout.headers_len <= COALESCED_HEADER_BYTES_MAX && packet.len() > layout.headers_len)
         .then_some((layout.headers_len, tcp))
 }
 
 /// The virtio header for a single packet.
-fn virtio_for(flags: u8, packet: &[u8]) -> [u8; VIRTIO_HEADER_LEN] {
+fn virtio_header_for(flags: u8, packet: &[u8]) -> [u8; VIRTIO_HEADER_LEN] {
     match Layout::parse(packet) {
         Some(layout) if flags & FLAG_PARTIAL_CHECKSUM != 0 && matches!(layout.protocol, TCP | UDP) => {
-            virtio_partial(layout.ip, layout.protocol == TCP)
+            partial_checksum_virtio_header(layout.ip, layout.protocol == TCP)
         }
         _ => [0; VIRTIO_HEADER_LEN],
     }
 }
 
-fn virtio_partial(ip: usize, tcp: bool) -> [u8; VIRTIO_HEADER_LEN] {
+fn partial_checksum_virtio_header(ip: usize, tcp: bool) -> [u8; VIRTIO_HEADER_LEN] {
     let mut virtio = [0; VIRTIO_HEADER_LEN];
     virtio[0] = NEEDS_CSUM;
     virtio[6..8].copy_from_slice(&low16(ip).to_ne_bytes());
@@ -309,7 +309,7 @@ fn virtio_partial(ip: usize, tcp: bool) -> [u8; VIRTIO_HEADER_LEN] {
     virtio
 }
 
-fn put(bytes: &mut [u8], at: usize, value: u16) {
+fn write_u16_be(bytes: &mut [u8], at: usize, value: u16) {
     bytes[at..at + 2].copy_from_slice(&value.to_be_bytes());
 }
 
@@ -342,12 +342,12 @@ pub(super) fn checksum(bytes: &[u8]) -> u16 {
 
 /// Writes the checksum of an IPv4 header.
 pub(super) fn write_ip_checksum(header: &mut [u8]) {
-    put(header, 10, 0);
+    write_u16_be(header, 10, 0);
     let checksum = checksum(header);
-    put(header, 10, checksum);
+    write_u16_be(header, 10, checksum);
 }
 
-fn pseudo_sum(header: &[u8], protocol: u8, length: u16) -> u16 {
+fn pseudo_header_sum(header: &[u8], protocol: u8, length: u16) -> u16 {
     fold_checksum(checksum_sum(&header[12..20], u32::from(protocol) + u32::from(length)))
 }
 
@@ -372,15 +372,15 @@ mod tests {
             packet[33] = flags;
             packet[40..].fill(1);
         } else {
-            put(&mut packet, 24, (8 + payload.len()) as u16);
+            write_u16_be(&mut packet, 24, (8 + payload.len()) as u16);
         }
         packet.extend_from_slice(payload);
         let length = packet.len() as u16;
-        put(&mut packet, 2, length);
+        write_u16_be(&mut packet, 2, length);
         write_ip_checksum(&mut packet[..20]);
-        let pseudo = pseudo_sum(&packet, packet[9], length - 20);
-        put(&mut packet, if tcp { 36 } else { 26 }, pseudo);
-        let mut read = virtio_partial(20, tcp).to_vec();
+        let pseudo = pseudo_header_sum(&packet, packet[9], length - 20);
+        write_u16_be(&mut packet, if tcp { 36 } else { 26 }, pseudo);
+        let mut read = partial_checksum_virtio_header(20, tcp).to_vec();
         if payload.len() > usize::from(size) {
             read[1] = if tcp { GSO_TCPV4 } else { GSO_UDP_L4 };
             read[2..4].copy_from_slice(&((20 + l4) as u16).to_ne_bytes());
@@ -428,7 +428,7 @@ mod tests {
             assert_eq!(*flags, FLAG_PARTIAL_CHECKSUM);
             assert_eq!(fold_checksum(checksum_sum(&packet[..20], 0)), 0xffff);
             assert_eq!(usize::from(u16::from_be_bytes([packet[2], packet[3]])), packet.len());
-            let pseudo = pseudo_sum(packet, TCP, (packet.len() - 20) as u16);
+            let pseudo = pseudo_header_sum(packet, TCP, (packet.len() - 20) as u16);
             assert_eq!(packet[36..38], pseudo.to_be_bytes());
         }
         assert_eq!(packets[0].1[33] & PSH, 0);

@@ -18,8 +18,8 @@ pub fn build_icmp_error(packet: &[u8], gateway: Ipv4Addr, mtu: u16) -> Option<Ve
     let header: &[u8; IP_HEADER_LEN] = packet.first_chunk()?;
     let length = usize::from(header[0] & 15) * 4;
     let later_fragment = header[6] & 0x1f != 0 || header[7] != 0;
-    let is_report = header[9] == ICMP && !matches!(packet.get(length), Some(0 | 8));
-    if header[0] >> 4 != 4 || length < IP_HEADER_LEN || later_fragment || is_report {
+    let is_icmp_error = header[9] == ICMP && !matches!(packet.get(length), Some(0 | 8));
+    if header[0] >> 4 != 4 || length < IP_HEADER_LEN || later_fragment || is_icmp_error {
         return None;
     }
     let quoted = &packet[..packet.len().min(length + QUOTED_BYTES)];

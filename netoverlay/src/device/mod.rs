@@ -43,7 +43,7 @@ impl Error {
     }
 
     /// Whether the object to be created already exists.
-    pub fn is_present(&self) -> bool {
+    pub fn already_exists(&self) -> bool {
         self.errno() == Some(libc::EEXIST)
     }
 }

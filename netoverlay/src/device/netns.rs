@@ -29,11 +29,11 @@ impl Netns {
     /// Creates a namespace and pins it at `path`, creating missing parent directories.
     /// Fails with `EEXIST` if a namespace is pinned there; a plain file left by a crash is reused.
     pub fn create(path: &Path) -> Result<Self> {
-        Self::create_with(path, &[])
+        Self::create_with_sysctls(path, &[])
     }
 
     /// Like [`Netns::create`], but applies these sysctls before the namespace becomes visible.
-    pub fn create_with(path: &Path, settings: &[(&str, &str)]) -> Result<Self> {
+    pub fn create_with_sysctls(path: &Path, settings: &[(&str, &str)]) -> Result<Self> {
         let failed =
             |source: io::Error| Error::new("create a network namespace", describe_location(path), source);
         if is_pinned(path) {
@@ -43,7 +43,7 @@ impl Netns {
             fs::create_dir_all(parent).map_err(failed)?;
         }
         fs::OpenOptions::new().create(true).append(true).open(path).map_err(failed)?;
-        on_thread("netns-create", || {
+        run_on_new_thread("netns-create", || {
             unshare(CloneFlags::CLONE_NEWNET)?;
             for (key, value) in settings {
                 write_sysctl(key, value)?;
@@ -62,7 +62,7 @@ impl Netns {
     /// Creates an unpinned namespace, which is destroyed when its last handle and socket are closed.
     pub fn anonymous() -> Result<Self> {
         let location = "a scratch netns";
-        let file = on_thread("netns-create", || {
+        let file = run_on_new_thread("netns-create", || {
             unshare(CloneFlags::CLONE_NEWNET)?;
             fs::File::open("/proc/thread-self/ns/net")
         });
@@ -84,13 +84,13 @@ impl Netns {
 
     /// Opens the namespace pinned at `path`, creating it if necessary.
     pub fn open_or_create(path: &Path) -> Result<Self> {
-        Self::ensure_with(path, &[])
+        Self::open_or_create_with_sysctls(path, &[])
     }
 
     /// Like [`Netns::open_or_create`], but applies these sysctls to a new namespace. An existing one is left unchanged.
-    pub fn ensure_with(path: &Path, settings: &[(&str, &str)]) -> Result<Self> {
+    pub fn open_or_create_with_sysctls(path: &Path, settings: &[(&str, &str)]) -> Result<Self> {
         match Self::open(path) {
-            Err(error) if error.is_missing() => Self::create_with(path, settings),
+            Err(error) if error.is_missing() => Self::create_with_sysctls(path, settings),
             opened => opened,
         }
     }
@@ -125,7 +125,7 @@ impl Netns {
     ///
     /// Blocks the caller, and propagates a panic in `operation`.
     pub fn run<T: Send>(&self, operation: impl FnOnce() -> T + Send) -> Result<T> {
-        on_thread("netns", || {
+        run_on_new_thread("netns", || {
             setns(&*self.file, CloneFlags::CLONE_NEWNET)?;
             Ok(operation())
         })
@@ -203,7 +203,7 @@ fn write_sysctl(key: &str, value: &str) -> io::Result<()> {
 }
 
 /// Runs `operation` on a dedicated thread, and joins it.
-fn on_thread<T: Send>(name: &str, operation: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+fn run_on_new_thread<T: Send>(name: &str, operation: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     thread::scope(|scope| {
         let worker = thread::Builder::new().name(name.to_owned()).spawn_scoped(scope, operation)?;
         match worker.join() {

@@ -28,9 +28,9 @@ const TUN_F_USO6: libc::c_ulong = 0x40;
 
 #[allow(missing_docs)]
 mod calls {
-    use super::Request;
+    use super::IfReq;
 
-    nix::ioctl_write_ptr_bad!(tun_set_iff, nix::request_code_write!(b'T', 202, 4), Request);
+    nix::ioctl_write_ptr_bad!(tun_set_iff, nix::request_code_write!(b'T', 202, 4), IfReq);
     nix::ioctl_write_int_bad!(tun_set_persist, nix::request_code_write!(b'T', 203, 4));
     nix::ioctl_write_int_bad!(tun_set_offload, nix::request_code_write!(b'T', 208, 4));
     nix::ioctl_write_ptr_bad!(tun_set_vnet_hdr_size, nix::request_code_write!(b'T', 216, 4), libc::c_int);
@@ -38,7 +38,7 @@ mod calls {
 
 /// The part of the kernel's `struct ifreq` that TUN reads.
 #[repr(C)]
-struct Request {
+struct IfReq {
     name: [u8; NAME_LEN_MAX + 1],
     flags: i16,
     rest: [u8; 22],
@@ -90,7 +90,7 @@ fn open_queue(name: &str, options: Options) -> io::Result<OwnedFd> {
     let fd = file.as_raw_fd();
     let kind = if options.ethernet { IFF_TAP } else { IFF_TUN };
     let mut request =
-        Request { name: [0; NAME_LEN_MAX + 1], flags: kind | IFF_NO_PI | IFF_VNET_HDR, rest: [0; 22] };
+        IfReq { name: [0; NAME_LEN_MAX + 1], flags: kind | IFF_NO_PI | IFF_VNET_HDR, rest: [0; 22] };
     request.name[..name.len()].copy_from_slice(name.as_bytes());
     if options.queues > 1 {
         request.flags |= IFF_MULTI_QUEUE;

@@ -3,7 +3,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use super::blocking;
+use super::run_blocking_in_netns;
 use crate::device::{
     Result,
     conntrack::Conntrack,
@@ -48,7 +48,7 @@ pub async fn missing_features() -> Result<Vec<MissingFeature>> {
         ("veth", "container interfaces", true, links.create_veth("veth0", 1500, "veth1", &scratch).await),
         ("bridge", "benchmarks", false, links.ensure_bridge("bridge0").await),
     ];
-    results.extend(blocking(&scratch, |scratch| Ok(try_devices_and_rules(scratch))).await?);
+    results.extend(run_blocking_in_netns(&scratch, |scratch| Ok(try_devices_and_rules(scratch))).await?);
     let missing = results.into_iter().filter_map(|(module, purpose, required, result)| {
         Some(MissingFeature { module, purpose, required, error: format_error_chain(&result.err()?) })
     });
@@ -72,10 +72,10 @@ fn try_devices_and_rules(scratch: &Netns) -> Vec<FeatureProbe> {
         }
     };
     let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
-    let balance = |pick| Statement::Dnat(Target::Of(pick, vec![address], None));
+    let balance = |pick| Statement::Dnat(Target::OneOf(pick, vec![address], None));
     let (filter, nat) = ((ChainKind::Filter, Hook::Prerouting), (ChainKind::Nat, Hook::Prerouting));
     let rules = [
-        ("nft_ct", "connection tracking", true, filter, Statement::AnyOf(Field::CtState, ct::NEW)),
+        ("nft_ct", "connection tracking", true, filter, Statement::AnyBitSet(Field::CtState, ct::NEW)),
         (
             "nft_socket",
             "published ports",

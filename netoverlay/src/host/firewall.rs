@@ -3,9 +3,9 @@
 use std::{fmt, net::IpAddr};
 
 use super::{
-    blocking,
     exceptions::{has_legacy_filter, iptables_rules},
     interfaces::{self, Interface},
+    run_blocking_in_netns,
 };
 use crate::{
     decide::packet_filter::{self, Expression, HOOK_FORWARD, HOOK_INPUT, Packet, Table, Verdict},
@@ -73,7 +73,7 @@ impl Firewall {
     /// Reads the rules of `host`.
     pub async fn read(host: &Netns) -> Result<Self> {
         let interfaces = interfaces::list(&Links::open(host)?).await?;
-        blocking(host, |host| {
+        run_blocking_in_netns(host, |host| {
             let nft = Nft::open(host)?;
             let mut tables = nft.rules()?;
             tables.retain(|table| !table.name.starts_with("rswarm"));
@@ -254,11 +254,11 @@ fn firewalld_zone<'a>(table: &'a Table, interface: &str) -> Option<&'a str> {
         let (Expression::Verdict(Verdict::Goto(target) | Verdict::Jump(target)), conditions) = rule.split_last()? else {
             return None;
         };
-        let names_it = |condition: &Expression| {
+        let matches_interface = |condition: &Expression| {
             matches!(condition, Expression::Compare { value, .. } if value.split(|byte| *byte == 0).next() == Some(interface.as_bytes()))
         };
         let zone = target.strip_prefix("filter_IN_").filter(|zone| !zone.starts_with("policy_"))?;
-        (conditions.is_empty() || conditions.iter().any(names_it)).then_some(zone)
+        (conditions.is_empty() || conditions.iter().any(matches_interface)).then_some(zone)
     })
 }
 

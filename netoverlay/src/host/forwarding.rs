@@ -23,7 +23,7 @@ use crate::{
 
 const TABLE: &str = "rswarm";
 /// An empty nftables table that older versions created to record that they had enabled host-wide forwarding.
-const INHERITED_TABLE: &str = "rswarm_forward_was_off";
+const LEGACY_FORWARDING_MARKER_TABLE: &str = "rswarm_forward_was_off";
 const IP_FORWARD_SYSCTL: &str = "net/ipv4/ip_forward";
 const OWN_FORWARDING_VALUE: &str = "2";
 
@@ -38,7 +38,7 @@ pub(super) fn sync(
 ) -> Result<()> {
     let find = |name: &str| tables.iter().find(|table| table.family == "ip" && table.name == name);
     let is_wanted = interfaces.iter().any(Interface::is_uplink);
-    let is_recorded = find(INHERITED_TABLE).is_some();
+    let is_recorded = find(LEGACY_FORWARDING_MARKER_TABLE).is_some();
     *inherited = (*inherited || is_recorded) && host.sysctl(IP_FORWARD_SYSCTL)? != "0";
     let has_virtual_interfaces =
         interfaces.iter().any(|interface| interface.is_external() && !is_physical(interface));
@@ -50,8 +50,10 @@ pub(super) fn sync(
     }
     *inherited &= is_wanted;
     match (is_recorded, *inherited) {
-        (true, false) => nft.remove(Family::Ip, INHERITED_TABLE)?,
-        (false, true) => nft.replace(&Ruleset { tables: vec![Table::new(Family::Ip, INHERITED_TABLE)] })?,
+        (true, false) => nft.remove(Family::Ip, LEGACY_FORWARDING_MARKER_TABLE)?,
+        (false, true) => {
+            nft.replace(&Ruleset { tables: vec![Table::new(Family::Ip, LEGACY_FORWARDING_MARKER_TABLE)] })?
+        }
         _ => {}
     }
 
@@ -71,7 +73,8 @@ pub(super) fn sync(
     }
     // The filter is installed before forwarding is enabled, and stays until it is disabled.
     if is_wanted {
-        let guard = if *inherited { guard_physical(interfaces) } else { guard_marked(&marked) };
+        let guard =
+            if *inherited { drop_rules_between_physical(interfaces) } else { drop_rules_for_marked(&marked) };
         ensure_table(nft, build_table(guard), find(TABLE))?;
     }
     for interface in marked {
@@ -110,7 +113,7 @@ fn has_foreign_nat(tables: &[packet_filter::Table]) -> bool {
 }
 
 /// Rules that drop other forwarded traffic from the interfaces that rswarm marked for forwarding.
-fn guard_marked(marked: &[&Interface]) -> Vec<Rule> {
+fn drop_rules_for_marked(marked: &[&Interface]) -> Vec<Rule> {
     let rule = |interface: &&Interface| {
         let name = || Value::Link(interface.link.name.clone());
         let mut rule = vec![Statement::Is(Field::InputLink, name())];
@@ -124,7 +127,7 @@ fn guard_marked(marked: &[&Interface]) -> Vec<Rule> {
 
 /// Rules that drop traffic between physical interfaces. Needed when an older version enabled host-wide forwarding,
 /// which must stay on because other programs might rely on it by now.
-fn guard_physical(interfaces: &[Interface]) -> Vec<Rule> {
+fn drop_rules_between_physical(interfaces: &[Interface]) -> Vec<Rule> {
     let physical = interfaces.iter().filter(|interface| interface.is_external() && is_physical(interface));
     let names: Vec<Value> = physical.map(|interface| Value::Link(interface.link.name.clone())).collect();
     let pairs =
@@ -142,7 +145,7 @@ fn guard_physical(interfaces: &[Interface]) -> Vec<Rule> {
 fn build_table(mut guard: Vec<Rule>) -> Table {
     let mut table = masquerade_table(TABLE, Statement::Within(Field::IpSource, POOL.into(), POOL_PREFIX_LEN));
     if !guard.is_empty() {
-        let is_reply = Statement::AnyOf(Field::CtState, ct::ESTABLISHED | ct::RELATED);
+        let is_reply = Statement::AnyBitSet(Field::CtState, ct::ESTABLISHED | ct::RELATED);
         // A connection that started while another program had flushed the rules must not continue.
         let to_uplink = Statement::Within(Field::IpDestination, POOL.into(), POOL_PREFIX_LEN);
         guard.insert(0, Rule(vec![to_uplink, is_reply, Statement::Verdict(Verdict::Accept)]));

@@ -69,7 +69,7 @@ pub(super) struct Interface {
 
 impl Interface {
     pub fn has_address(&self, address: IpAddr) -> bool {
-        self.addresses.iter().any(|(its, _)| *its == address)
+        self.addresses.iter().any(|(assigned, _)| *assigned == address)
     }
 
     pub fn is_uplink(&self) -> bool {
@@ -78,7 +78,9 @@ impl Interface {
 
     /// Whether it connects the host to an IPv4 network other than the overlay's.
     pub fn is_external(&self) -> bool {
-        self.link.name != "lo" && !self.is_uplink() && self.addresses.iter().any(|(its, _)| its.is_ipv4())
+        self.link.name != "lo"
+            && !self.is_uplink()
+            && self.addresses.iter().any(|(assigned, _)| assigned.is_ipv4())
     }
 }
 

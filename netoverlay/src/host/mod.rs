@@ -20,7 +20,7 @@ pub(crate) use watch::{HostState, HostWatch};
 use crate::device::{Error, Result, netns::Netns};
 
 /// Runs blocking work inside `netns`, without blocking the runtime.
-async fn blocking<T: Send + 'static>(
+async fn run_blocking_in_netns<T: Send + 'static>(
     netns: &Netns,
     work: impl FnOnce(&Netns) -> Result<T> + Send + 'static,
 ) -> Result<T> {

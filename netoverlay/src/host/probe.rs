@@ -8,7 +8,9 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use super::{BlockedTraffic, Firewall, HostRules, blocking, firewall::iptables_egress_fix, interfaces};
+use super::{
+    BlockedTraffic, Firewall, HostRules, firewall::iptables_egress_fix, interfaces, run_blocking_in_netns,
+};
 use crate::{
     device::{Result, format_error_chain, link::Links, netns::Netns},
     network::uplink::{POOL, POOL_PREFIX_LEN, Uplink},
@@ -72,7 +74,7 @@ pub async fn probe_egress(target: SocketAddr, timeout: Duration) -> Result<Egres
         if let Err(error) = rules.sync_exceptions().await {
             tracing::debug!(error = format_error_chain(&error), "probing without firewall exceptions");
         }
-        compare(&host, &scratch, target, timeout).await
+        compare_host_and_container(&host, &scratch, target, timeout).await
     }
     .await;
     uplink.remove(None).await?;
@@ -83,8 +85,13 @@ pub async fn probe_egress(target: SocketAddr, timeout: Duration) -> Result<Egres
     probed
 }
 
-async fn compare(host: &Netns, scratch: &Netns, target: SocketAddr, timeout: Duration) -> Result<Egress> {
-    let from = |netns| blocking(netns, move |_| Ok(try_connect(target, timeout)));
+async fn compare_host_and_container(
+    host: &Netns,
+    scratch: &Netns,
+    target: SocketAddr,
+    timeout: Duration,
+) -> Result<Egress> {
+    let from = |netns| run_blocking_in_netns(netns, move |_| Ok(try_connect(target, timeout)));
     let (from_host, from_container) = tokio::try_join!(from(host), from(scratch))?;
     let Err(error) = from_container else { return Ok(Egress::Reachable) };
     let is_rejection = |error: &io::Error| error.kind() == io::ErrorKind::ConnectionRefused;

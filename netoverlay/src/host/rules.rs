@@ -4,8 +4,9 @@
 use std::io;
 
 use super::{
-    blocking, exceptions, forwarding,
+    exceptions, forwarding,
     interfaces::{self, Interface},
+    run_blocking_in_netns,
 };
 use crate::{
     decide::packet_filter::{Chain, Table},
@@ -39,7 +40,7 @@ impl HostRules {
     /// Installs, repairs or removes the exceptions in the host's firewall. This can take seconds.
     pub async fn sync_exceptions(&mut self) -> Result<()> {
         self.run_step(|rules, _, tables, interfaces| {
-            let synced = rules.exceptions(tables, interfaces);
+            let synced = rules.update_firewalls(tables, interfaces);
             synced.map_err(|source| crate::device::Error::new("update the firewall", "the host", source))
         })
         .await
@@ -58,7 +59,7 @@ impl HostRules {
         let interfaces = interfaces::list(&Links::open(&self.host)?).await?;
         let mut rules = self.clone();
         let result;
-        (*self, result) = blocking(&self.host, move |host| {
+        (*self, result) = run_blocking_in_netns(&self.host, move |host| {
             let nft = Nft::open(host)?;
             let result = step(&mut rules, &nft, &nft.rules()?, &interfaces);
             Ok((rules, result))
@@ -67,7 +68,7 @@ impl HostRules {
         result
     }
 
-    fn exceptions(&mut self, tables: &[Table], interfaces: &[Interface]) -> io::Result<()> {
+    fn update_firewalls(&mut self, tables: &[Table], interfaces: &[Interface]) -> io::Result<()> {
         let find = |family: &str, name: &str| {
             tables.iter().find(|table| table.family == family && table.name == name)
         };

@@ -37,7 +37,7 @@ pub(crate) struct HostWatch {
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Part {
+enum RuleGroup {
     Forwarding,
     Exceptions,
 }
@@ -50,7 +50,7 @@ impl HostWatch {
         tracker: &TaskTracker,
         stop: &CancellationToken,
     ) -> Self {
-        let requests = [Part::Forwarding, Part::Exceptions].map(|part| {
+        let requests = [RuleGroup::Forwarding, RuleGroup::Exceptions].map(|part| {
             let (sender, mut requests) = mpsc::channel(4);
             let (host, state, stop) = (host.clone(), state.clone(), stop.clone());
             tracker.spawn(stop.run_until_cancelled_owned(async move {
@@ -77,7 +77,7 @@ impl HostWatch {
 }
 
 async fn maintain(
-    part: Part,
+    part: RuleGroup,
     host: &Netns,
     state: &watch::Sender<HostState>,
     requests: &mut mpsc::Receiver<oneshot::Sender<()>>,
@@ -89,8 +89,8 @@ async fn maintain(
     let (mut reply, mut last_error) = (None::<oneshot::Sender<()>>, None);
     loop {
         let result = match part {
-            Part::Forwarding => rules.sync_forwarding().await,
-            Part::Exceptions => rules.sync_exceptions().await,
+            RuleGroup::Forwarding => rules.sync_forwarding().await,
+            RuleGroup::Exceptions => rules.sync_exceptions().await,
         };
         let error = result.err().map(|error| format_error_chain(&error));
         if let Some(error) = error.as_ref().filter(|_| error != last_error) {
@@ -99,11 +99,11 @@ async fn maintain(
         last_error = error;
         let mut polls = changes.is_err();
         match part {
-            Part::Forwarding => {
+            RuleGroup::Forwarding => {
                 polls |= last_error.is_some();
                 state.send_modify(|state| state.forwarding_error.clone_from(&last_error));
             }
-            Part::Exceptions => {
+            RuleGroup::Exceptions => {
                 let firewall = Arc::new(Firewall::read(host).await.unwrap_or_default());
                 polls |= firewall.has_legacy();
                 state.send_modify(|state| state.firewall = firewall);
@@ -123,7 +123,7 @@ async fn maintain(
         tokio::select! {
             Some(request) = requests.recv() => reply = Some(request),
             _ = tokio::time::timeout(if polls { POLL_INTERVAL } else { RESYNC_INTERVAL }, changed) => {}
-            () = legacy_filter_loaded(), if matches!(part, Part::Exceptions) && !polls => {}
+            () = legacy_filter_loaded(), if matches!(part, RuleGroup::Exceptions) && !polls => {}
         }
     }
 }

@@ -42,7 +42,7 @@ pub struct RelayedStream(Stream);
 
 /// Why a connection to a task failed.
 #[derive(Debug, thiserror::Error)]
-pub enum ReachError {
+pub enum TaskConnectError {
     /// The port is not a routed port in the table.
     #[error("no route to this task and port")]
     Unknown,
@@ -60,7 +60,7 @@ pub enum ReachError {
     RemoteRefused,
 }
 
-impl ReachError {
+impl TaskConnectError {
     /// `true` if the task refused the connection, `false` if the task is currently unreachable.
     pub fn is_rejection(&self) -> bool {
         match self {
@@ -112,29 +112,29 @@ impl Ingress {
         &self,
         network: NetworkId,
         task: SocketAddrV4,
-    ) -> Result<TaskConnection, ReachError> {
+    ) -> Result<TaskConnection, TaskConnectError> {
         let mut view = self.view.clone();
         // Wait for routes: a restarted daemon has none yet, but the running gateway still sends requests.
         let has_routes =
             view.wait_for(|view| routed_ports(&view.table, network, task.port()).next().is_some());
         let _ = timeout(CONNECT_TIMEOUT, has_routes).await;
-        let node = node_of(&self.view.borrow().table, network, task).ok_or(ReachError::Unknown)?;
+        let node = node_of(&self.view.borrow().table, network, task).ok_or(TaskConnectError::Unknown)?;
         if let Some(connected) = self.connect_directly(network, task).await {
             return Ok(TaskConnection::Local(connected));
         }
         let client = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         if node == self.node {
             let connected = timeout(CONNECT_TIMEOUT, self.connector.connect(network, client, task)).await;
-            return Ok(TaskConnection::Local(connected.map_err(|_| ReachError::Timeout)??));
+            return Ok(TaskConnection::Local(connected.map_err(|_| TaskConnectError::Timeout)??));
         }
         let request = Request { protocol: Protocol::Tcp, network, target: task, client };
         let opened = timeout(CONNECT_TIMEOUT, self.open_remote_stream(&node, request))
             .await
-            .map_err(|_| ReachError::Timeout)?;
+            .map_err(|_| TaskConnectError::Timeout)?;
         let stream = opened.map_err(|error| match error {
-            Unreachable::Open(error) => ReachError::NodeUnreachable(error),
+            Unreachable::Open(error) => TaskConnectError::NodeUnreachable(error),
             Unreachable::Reset(_) | Unreachable::Refused | Unreachable::NotPublished => {
-                ReachError::RemoteRefused
+                TaskConnectError::RemoteRefused
             }
         })?;
         Ok(TaskConnection::Remote(RelayedStream(stream)))

@@ -97,12 +97,12 @@ struct ClientAddresses {
 
 /// The nodes and tasks that are not tried again for a client.
 #[derive(Default)]
-struct Excluded {
+struct ExcludedBackends {
     nodes: BTreeSet<NodeId>,
     tasks: BTreeSet<Ipv4Addr>,
 }
 
-impl Excluded {
+impl ExcludedBackends {
     fn contains(&self, backend: &Backend) -> bool {
         self.nodes.contains(&backend.node) || self.tasks.contains(&backend.address)
     }
@@ -162,12 +162,12 @@ impl Ingress {
         let _ = client.set_nodelay(true);
         let _ = socket2::SockRef::from(&client).set_tcp_keepalive(&KEEPALIVE);
         let Ok(to) = client.local_addr() else { return reset(&client) };
-        let call = ClientAddresses { from, to };
-        let mut excluded = Excluded::default();
+        let addresses = ClientAddresses { from, to };
+        let mut excluded = ExcludedBackends::default();
         // Keep the slow connection as a fallback: its node might just be distant or busy.
         let mut last = None;
         let upstream = loop {
-            let (backend, mut upstream) = match self.find(call, port, &excluded).await {
+            let (backend, mut upstream) = match self.connect_any_backend(addresses, port, &excluded).await {
                 Ok(found) => found,
                 Err(why) => match last.take() {
                     Some(upstream) => break upstream,
@@ -177,10 +177,10 @@ impl Ingress {
                     }
                 },
             };
-            if !self.has_other(port, &backend, &excluded) {
+            if !self.can_fail_over(port, &backend, &excluded) {
                 break upstream;
             }
-            match self.first_event_of(&client, &backend.node, &mut upstream).await {
+            match self.wait_for_first_event(&client, &backend.node, &mut upstream).await {
                 FirstEvent::Data => break upstream,
                 FirstEvent::Unresponsive => {
                     tracing::debug!(port = port.port, %from, peer = %backend.node, "node became unresponsive before the first byte; trying another task");
@@ -198,7 +198,7 @@ impl Ingress {
     }
 
     /// Whether any task other than `backend` is not excluded. If there is none, the client stays with `backend`.
-    fn has_other(&self, port: Binding, backend: &Backend, excluded: &Excluded) -> bool {
+    fn can_fail_over(&self, port: Binding, backend: &Backend, excluded: &ExcludedBackends) -> bool {
         let view = self.view.borrow();
         let mut candidates = view.port(Protocol::Tcp, port).into_iter().flat_map(balance::candidates);
         excluded.nodes.len() + excluded.tasks.len() < FAILOVERS_MAX
@@ -207,7 +207,12 @@ impl Ingress {
 
     /// Waits for the first byte of either side, or until the task is lost. If it is lost before the first
     /// byte, another task can take the connection over.
-    async fn first_event_of(&self, client: &TcpStream, node: &NodeId, upstream: &mut Upstream) -> FirstEvent {
+    async fn wait_for_first_event(
+        &self,
+        client: &TcpStream,
+        node: &NodeId,
+        upstream: &mut Upstream,
+    ) -> FirstEvent {
         let Stream { receiver, round_trip, .. } = match upstream {
             Upstream::Remote(stream) => stream,
             Upstream::Local(task) => {
@@ -266,15 +271,15 @@ impl Ingress {
     }
 
     /// Finds a task that accepts the connection, even while a change replaces all backends of the port at once.
-    async fn find(
+    async fn connect_any_backend(
         &self,
-        call: ClientAddresses,
+        addresses: ClientAddresses,
         port: Binding,
-        excluded: &Excluded,
+        excluded: &ExcludedBackends,
     ) -> Result<(Backend, Upstream), String> {
         let deadline = Instant::now() + TABLE_SKEW_MAX;
         loop {
-            match self.try_backends(call, port, excluded).await {
+            match self.try_backends(addresses, port, excluded).await {
                 Err(error) if error.has_table_skew && Instant::now() < deadline => {}
                 result => return result.map_err(|error| error.reason),
             }
@@ -286,9 +291,9 @@ impl Ingress {
     /// response, the next one is tried in parallel.
     async fn try_backends(
         &self,
-        call: ClientAddresses,
+        addresses: ClientAddresses,
         port: Binding,
-        excluded: &Excluded,
+        excluded: &ExcludedBackends,
     ) -> Result<(Backend, Upstream), FailedAttempt> {
         let mut updates = self.view.clone();
         let view = updates.borrow_and_update().clone();
@@ -297,7 +302,7 @@ impl Ingress {
         };
         let rotation = self.rotation.fetch_add(1, Ordering::Relaxed);
         let order = || -> VecDeque<Backend> {
-            let order = balance::backend_order(published, call.from.ip(), rotation, &view.suspects);
+            let order = balance::backend_order(published, addresses.from.ip(), rotation, &view.suspects);
             order.into_iter().filter(|backend| !excluded.contains(backend)).collect()
         };
         let mut waiting = order();
@@ -309,7 +314,7 @@ impl Ingress {
         loop {
             if attempts.is_empty() || Instant::now() >= next_at {
                 if let Some(backend) = waiting.pop_front() {
-                    attempts.push(self.connect_backend(published, backend, call));
+                    attempts.push(self.connect_backend(published, backend, addresses));
                     next_at = Instant::now() + ATTEMPT_DELAY;
                 } else if attempts.is_empty() {
                     let was_disconnected = errors.iter().any(|error| error.was_disconnected);
@@ -349,17 +354,17 @@ impl Ingress {
         &self,
         port: &PublishedPort,
         backend: Backend,
-        call: ClientAddresses,
+        addresses: ClientAddresses,
     ) -> Result<(Backend, Upstream), FailedAttempt> {
         let target = port.target(&backend);
         let error = |reason: &dyn std::fmt::Display| {
             FailedAttempt::new(format!("{target} on {}: {reason}", backend.node))
         };
         let mut upstream = if backend.node == self.node {
-            let task = self.connector.connect(port.network, call.from, target).await;
+            let task = self.connector.connect(port.network, addresses.from, target).await;
             Upstream::Local(task.map_err(|source| error(&source))?)
         } else {
-            let (network, client) = (port.network, call.from);
+            let (network, client) = (port.network, addresses.from);
             let request = Request { protocol: Protocol::Tcp, network, target, client };
             let stream = self.open_remote_stream(&backend.node, request).await;
             Upstream::Remote(stream.map_err(|source| {
@@ -370,7 +375,7 @@ impl Ingress {
         };
         if port.proxy_protocol {
             // Send the PROXY header immediately, because a task that speaks first waits for it.
-            let header = proxy::encode_header(call.from, call.to).into();
+            let header = proxy::encode_header(addresses.from, addresses.to).into();
             upstream.send_bytes(header).await.map_err(|source| error(&source))?;
         }
         Ok((backend, upstream))

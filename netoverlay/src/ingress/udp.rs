@@ -24,7 +24,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    DATAGRAM_BYTES, Ingress,
+    Ingress, QUEUED_DATAGRAM_BYTES_MAX,
     port_socket::PortSocket,
     stream_header::{CONNECTED, Request},
 };
@@ -46,9 +46,9 @@ const FLOW_LIMITS: Limits = Limits { flows: 4096, per_source: 1024 };
 /// The maximum number of queued datagrams per flow; more are dropped.
 const QUEUE_MAX: usize = 64;
 /// The maximum bytes queued per client address: a share of the node's limit.
-const BYTES_PER_SOURCE_MAX: usize = DATAGRAM_BYTES / 8;
+const BYTES_PER_SOURCE_MAX: usize = QUEUED_DATAGRAM_BYTES_MAX / 8;
 /// The overhead that is charged per datagram, in addition to its length.
-const DATAGRAM_COST: usize = 128;
+const DATAGRAM_OVERHEAD_BYTES: usize = 128;
 const DATAGRAM_MAX: usize = 1 << 16;
 /// Bytes before each datagram in a stream: its length.
 const LENGTH_PREFIX_LEN: usize = 2;
@@ -100,7 +100,8 @@ impl AsRef<[u8]> for QueuedDatagram {
 impl Flow {
     /// Queues a datagram, if the budgets allow it.
     fn try_enqueue(&self, data: &[u8], shared: &Arc<Semaphore>) {
-        let cost = u32::try_from(DATAGRAM_COST + data.len()).expect("a datagram is shorter than 4 GiB");
+        let cost =
+            u32::try_from(DATAGRAM_OVERHEAD_BYTES + data.len()).expect("a datagram is shorter than 4 GiB");
         let (Ok(flow_permit), Ok(shared)) =
             (self.budget.0.clone().try_acquire_many_owned(cost), shared.clone().try_acquire_many_owned(cost))
         else {
@@ -126,13 +127,13 @@ impl Ingress {
         let mut view = self.view.clone();
         let (tasks, _) = watch::channel(PortBackends::for_port(&view.borrow_and_update(), port));
         // Each flow reports its end once.
-        let (closed_sender, mut endings) = mpsc::unbounded_channel();
+        let (closed_sender, mut closed_flows) = mpsc::unbounded_channel();
         let mut buffer = vec![0; DATAGRAM_MAX];
         loop {
             let received = tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
-                Some((client, number)) = endings.recv() => {
+                Some((client, number)) = closed_flows.recv() => {
                     flows.remove_flow(client, number);
                     continue;
                 }
@@ -253,7 +254,7 @@ impl Ingress {
         if sender.send(Bytes::from_static(&[CONNECTED])).await.is_err() {
             return;
         }
-        let mut requests = Datagrams { receiver, bytes: BytesMut::new() };
+        let mut requests = DatagramReader { receiver, bytes: BytesMut::new() };
         let mut idle_at = Instant::now() + IDLE_TIMEOUT;
         loop {
             tokio::select! {
@@ -288,7 +289,7 @@ struct PortBackends {
 impl PortBackends {
     fn for_port(view: &View, port: Binding) -> Self {
         let Some(published) = view.port(Protocol::Udp, port) else { return Self::default() };
-        let usable = balance::first_choices(published, &view.suspects);
+        let usable = balance::preferred_backends(published, &view.suspects);
         Self { listed: balance::candidates(published).cloned().collect(), usable }
     }
 }
@@ -318,7 +319,7 @@ async fn relay_local(client: Client<'_>, mut waiting: mpsc::Receiver<Bytes>, tas
 /// Relays datagrams between a client and a task on another node.
 async fn relay_remote(client: Client<'_>, mut waiting: mpsc::Receiver<Bytes>, stream: Stream) {
     let Stream { mut sender, receiver, .. } = stream;
-    let mut responses = Datagrams { receiver, bytes: BytesMut::new() };
+    let mut responses = DatagramReader { receiver, bytes: BytesMut::new() };
     let mut idle_at = Instant::now() + IDLE_TIMEOUT;
     loop {
         tokio::select! {
@@ -380,12 +381,12 @@ fn encode_frame(data: &[u8]) -> Bytes {
 }
 
 /// Reads length-prefixed datagrams from a stream.
-struct Datagrams {
+struct DatagramReader {
     receiver: Receiver,
     bytes: BytesMut,
 }
 
-impl Datagrams {
+impl DatagramReader {
     /// The next datagram; `None` at EOF. Cancel-safe.
     async fn next(&mut self) -> Result<Option<Bytes>, Reset> {
         loop {
@@ -410,7 +411,7 @@ mod tests {
 
     #[test]
     fn queued_datagrams_are_limited_per_address_and_in_total_and_release_their_budget() {
-        let all = Arc::new(Semaphore::new(DATAGRAM_BYTES));
+        let all = Arc::new(Semaphore::new(QUEUED_DATAGRAM_BYTES_MAX));
         let largest = vec![7; 65_507];
         let budget = ByteBudget::default();
         let mut queues = vec![];
@@ -421,7 +422,7 @@ mod tests {
             (0..3).for_each(|_| flow.try_enqueue(&largest, &all));
             queues.push(queue);
         }
-        let taken = DATAGRAM_BYTES - all.available_permits();
+        let taken = QUEUED_DATAGRAM_BYTES_MAX - all.available_permits();
         assert!((BYTES_PER_SOURCE_MAX - 70_000..=BYTES_PER_SOURCE_MAX).contains(&taken), "{taken}");
         let held: usize = queues.iter().map(mpsc::Receiver::len).sum();
         assert!(held * largest.len() <= BYTES_PER_SOURCE_MAX, "{held} datagrams");
@@ -445,6 +446,6 @@ mod tests {
         drop(first);
         assert_eq!(all.available_permits(), before, "a part of it is still somewhere");
         drop((part, others, queues));
-        assert_eq!(all.available_permits(), DATAGRAM_BYTES);
+        assert_eq!(all.available_permits(), QUEUED_DATAGRAM_BYTES_MAX);
     }
 }

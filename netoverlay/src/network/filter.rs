@@ -61,7 +61,7 @@ impl Vip {
     }
 
     /// Whether a new connection to the same port and task would reach the same container port.
-    fn maps_port_of(&self, task: Ipv4Addr, Connection { original, reply, .. }: &Connection) -> bool {
+    fn port_mapping_matches(&self, task: Ipv4Addr, Connection { original, reply, .. }: &Connection) -> bool {
         let mapping = (original.protocol, original.destination_port, reply.source_port);
         // The map of a task that has left is no longer known.
         self.ports_of(task)
@@ -121,7 +121,7 @@ pub(super) fn build_table(spec: &Spec, backends: &Backends) -> Table {
         // Match only the first packet, because connections to draining tasks stay open.
         Rule(vec![
             Statement::In(vec![Field::IpDestination], "empty".to_owned()),
-            Statement::AnyOf(Field::CtState, ct::NEW),
+            Statement::AnyBitSet(Field::CtState, ct::NEW),
             Statement::Verdict(Verdict::Goto("refuse".to_owned())),
         ]),
     ];
@@ -134,7 +134,7 @@ pub(super) fn build_table(spec: &Spec, backends: &Backends) -> Table {
     table.chains.push(Chain::base(
         "translate",
         Base::new(ChainKind::Nat, Hook::Prerouting, priority::DSTNAT),
-        vec![Rule(vec![Statement::VerdictOf(vec![Field::IpDestination], "vips".to_owned())])],
+        vec![Rule(vec![Statement::VerdictMap(vec![Field::IpDestination], "vips".to_owned())])],
     ));
     // During a table replacement, a packet can hit the old rules with empty maps and keep its virtual IP as the
     // destination. Conntrack would then pin the connection, including retransmissions, to that dead address. Drop such
@@ -151,7 +151,7 @@ pub(super) fn build_table(spec: &Spec, backends: &Backends) -> Table {
         "hairpins",
         Base::new(ChainKind::Nat, Hook::Postrouting, priority::SRCNAT),
         vec![Rule(vec![
-            Statement::AnyOf(Field::CtStatus, ct::DNAT),
+            Statement::AnyBitSet(Field::CtStatus, ct::DNAT),
             Statement::In(vec![Field::IpSource, Field::IpDestination], "hairpin".to_owned()),
             Statement::Snat(spec.gateway.into()),
         ])],
@@ -214,17 +214,19 @@ impl<'a> ConntrackRules<'a> {
             return false;
         }
         let is_retained =
-            self.vips.get(&destination).filter(|vip| vip.maps_port_of(task, connection)).is_some_and(|vip| {
-                vip.backends.contains(&task)
-                    || (vip.draining.contains(&task)
-                        && (!vip.closed.contains(&task)
-                            || (connection.has_reply && connection.original.protocol != UDP)))
-            });
+            self.vips.get(&destination).filter(|vip| vip.port_mapping_matches(task, connection)).is_some_and(
+                |vip| {
+                    vip.backends.contains(&task)
+                        || (vip.draining.contains(&task)
+                            && (!vip.closed.contains(&task)
+                                || (connection.has_reply && connection.original.protocol != UDP)))
+                },
+            );
         (connection.dnat && !is_retained)
             || (self.is_between_tasks(source, destination) && {
                 let (protocol, port) = (connection.original.protocol, connection.original.destination_port);
                 self.policy.must_close(NewConnection { source, destination, protocol, port })
-                    || self.policy.checks_translated
+                    || self.policy.rechecks_after_dnat
                         && self.policy.must_close(NewConnection {
                             source,
                             destination: task,

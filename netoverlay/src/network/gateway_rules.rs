@@ -71,7 +71,7 @@ pub(super) fn add(table: &mut Table, ports: &GatewayPorts) {
         vec![Rule(vec![
             // Established connections stay open.
             Statement::Is(Field::Protocol, Value::Byte(TCP)),
-            Statement::AnyOf(Field::TcpFlags, tcp_flags::SYN),
+            Statement::AnyBitSet(Field::TcpFlags, tcp_flags::SYN),
             Statement::In(vec![Field::IpSource], "gateway".to_owned()),
             Statement::Verdict(Verdict::Goto("from-gateway".to_owned())),
         ])],

@@ -70,29 +70,29 @@ pub(super) fn add(table: &mut Table, spec: &Spec, policy: &Policy) -> Vec<Rule> 
         "middle",
         vec![
             Rule(vec![
-                Statement::AnyOf(Field::TcpFlags, tcp_flags::SYN),
+                Statement::AnyBitSet(Field::TcpFlags, tcp_flags::SYN),
                 Statement::Verdict(Verdict::Return),
             ]),
             deny_rule(),
         ],
     ));
-    let unknown = || Statement::AnyOf(Field::CtState, UNTRACKED_STATES);
-    if policy.checks_translated {
-        let guarded = Statement::VerdictOf(vec![Field::IpDestination], "guarded".to_owned());
+    let unknown = || Statement::AnyBitSet(Field::CtState, UNTRACKED_STATES);
+    if policy.rechecks_after_dnat {
+        let guarded = Statement::VerdictMap(vec![Field::IpDestination], "guarded".to_owned());
         table.chains.push(Chain::base(
             "translated",
             Base::new(ChainKind::Filter, Hook::Forward, priority::FILTER),
-            vec![Rule(vec![Statement::AnyOf(Field::CtStatus, ct::DNAT), unknown(), guarded])],
+            vec![Rule(vec![Statement::AnyBitSet(Field::CtStatus, ct::DNAT), unknown(), guarded])],
         ));
     }
     let mut rules = vec![
         Rule(vec![
-            Statement::AnyOf(Field::CtState, ct::NEW),
+            Statement::AnyBitSet(Field::CtState, ct::NEW),
             Statement::Is(Field::Protocol, Value::Byte(TCP)),
             Statement::In(vec![Field::IpSource], "closed".to_owned()),
             Statement::Verdict(Verdict::Jump("middle".to_owned())),
         ]),
-        Rule(vec![unknown(), Statement::VerdictOf(vec![Field::IpDestination], "guarded".to_owned())]),
+        Rule(vec![unknown(), Statement::VerdictMap(vec![Field::IpDestination], "guarded".to_owned())]),
     ];
     if policy.isolated {
         let gateway = Statement::IsNot(Field::IpDestination, Value::Address(spec.gateway.into()));
@@ -144,7 +144,7 @@ mod tests {
             allow("x", None),
         ]);
         let policy = Policy {
-            checks_translated: false,
+            rechecks_after_dnat: false,
             protected_addresses: BTreeMap::from([
                 (ip(20), "db".into()),
                 (ip(101), "db".into()),

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{error_context, forget_connections_to, remove_with_links};
+use super::{delete_conntrack_entries_to, error_context, remove_with_links};
 use crate::device::{
     Result,
     conntrack::{TCP, UDP},
@@ -19,7 +19,7 @@ use crate::device::{
 };
 
 /// The address of the containers' DNS server.
-pub const NAME_SERVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
+pub const DNS_SERVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 
 /// The table that redirects DNS queries to our sockets.
 const DNS_TABLE: &str = "rswarm_dns";
@@ -46,7 +46,7 @@ impl Sandbox {
     /// Creates the namespace of container `id` pinned at `pin`, or adopts an existing one. `id` must never be reused
     /// on this node, because links are named after it.
     pub async fn open_or_create(id: &str, pin: &Path) -> Result<Self> {
-        let netns = Netns::ensure_with(
+        let netns = Netns::open_or_create_with_sysctls(
             pin,
             &[
                 ("net/ipv4/ping_group_range", &format!("0 {}", max_mapped_gid())),
@@ -84,14 +84,14 @@ impl Sandbox {
         &self.links
     }
 
-    /// Opens DNS sockets inside the namespace, and redirects packets for port 53 of [`NAME_SERVER`] to them. Port 53
+    /// Opens DNS sockets inside the namespace, and redirects packets for port 53 of [`DNS_SERVER`] to them. Port 53
     /// itself stays free for the container's own DNS server. A repeated call, such as by a new daemon, replaces the
     /// sockets unless the old sockets are passed in `inherited`.
     pub fn open_dns(&self, inherited: Option<DnsSockets>) -> Result<DnsSockets> {
         let is_inherited = inherited.is_some();
         let open = || -> io::Result<DnsSockets> {
-            let udp = UdpSocket::bind((NAME_SERVER, 0))?;
-            let tcp = TcpListener::bind((NAME_SERVER, 0))?;
+            let udp = UdpSocket::bind((DNS_SERVER, 0))?;
+            let tcp = TcpListener::bind((DNS_SERVER, 0))?;
             udp.set_nonblocking(true)?;
             tcp.set_nonblocking(true)?;
             Ok(DnsSockets { udp, tcp })
@@ -113,7 +113,7 @@ impl Sandbox {
         nft.replace(&Ruleset { tables: vec![table] })?;
         // Deleting conntrack entries scans all namespaces, so skip it for a new namespace, which has no entries.
         if had_dns_table && !is_inherited {
-            forget_connections_to(&self.netns, NAME_SERVER)?;
+            delete_conntrack_entries_to(&self.netns, DNS_SERVER)?;
         }
         Ok(sockets)
     }
@@ -136,9 +136,9 @@ fn parse_max_gid(map: &str) -> Option<u32> {
 
 fn dns_table(udp_port: u16, tcp_port: u16) -> Table {
     let redirect = |protocol, port| {
-        let to = SocketAddrV4::new(NAME_SERVER, port);
+        let to = SocketAddrV4::new(DNS_SERVER, port);
         Rule(vec![
-            Statement::Is(Field::IpDestination, Value::Address(NAME_SERVER.into())),
+            Statement::Is(Field::IpDestination, Value::Address(DNS_SERVER.into())),
             Statement::Is(Field::Protocol, Value::Byte(protocol)),
             Statement::Is(Field::DestinationPort, Value::Port(53)),
             Statement::Dnat(Target::One((*to.ip()).into(), Some(to.port()))),

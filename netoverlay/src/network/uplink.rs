@@ -7,7 +7,7 @@ use std::{
     net::{IpAddr, Ipv4Addr},
 };
 
-use super::{error_context, short_name};
+use super::{error_context, hashed_link_name};
 use crate::device::{
     Error, Result,
     link::{Links, Route},
@@ -51,7 +51,7 @@ impl Uplink {
         host.ensure_veth(&name, mtu, NETWORK_SIDE_LINK, network_links).await?;
         let (host_end, near_end) = match link_addresses(&host, &name).await? {
             Some(pair) => pair,
-            None => self.free_pair(&host, from_end).await?,
+            None => self.find_free_address_pair(&host, from_end).await?,
         };
         host.ensure_address(&name, host_end.into(), 31).await?;
         network_links.ensure_address(NETWORK_SIDE_LINK, near_end.into(), 31).await?;
@@ -76,10 +76,10 @@ impl Uplink {
 
     /// The name of the host's end.
     pub fn link_name(&self) -> String {
-        short_name(HOST_PREFIX, &self.id)
+        hashed_link_name(HOST_PREFIX, &self.id)
     }
 
-    async fn free_pair(&self, host: &Links, from_end: bool) -> Result<(Ipv4Addr, Ipv4Addr)> {
+    async fn find_free_address_pair(&self, host: &Links, from_end: bool) -> Result<(Ipv4Addr, Ipv4Addr)> {
         let mut used = BTreeSet::new();
         for link in host.list().await? {
             if is_uplink(&link.name) {

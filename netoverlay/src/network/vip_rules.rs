@@ -41,9 +41,9 @@ pub(super) fn add(table: &mut Table, vip: &Vip) -> Vec<Rule> {
                     let name = format!("share-{}-{protocol}-{port}-{target}", vip.address);
                     let elements = Elements::Keys((0..count).map(|it| vec![Value::Number(it)]).collect());
                     table.sets.push(Set { name: name.clone(), key: vec![Field::Mark], elements });
-                    rule.push(Statement::PickIn(pick, remaining, name));
+                    rule.push(Statement::SelectionInSet(pick, remaining, name));
                 }
-                rule.push(Statement::Dnat(Target::Of(pick, targets(&tasks), Some(target))));
+                rule.push(Statement::Dnat(Target::OneOf(pick, targets(&tasks), Some(target))));
                 rules.push(Rule(rule));
                 remaining -= count;
             }
@@ -56,11 +56,14 @@ pub(super) fn add(table: &mut Table, vip: &Vip) -> Vec<Rule> {
             if !vip.backends.is_disjoint(&split.canaries) && !vip.backends.is_subset(&split.canaries) =>
         {
             let name = format!("canary-{}", vip.address);
-            let numbers = balance::canary_numbers(split.percent).map(|number| vec![Value::Number(number)]);
+            let numbers = balance::canary_buckets(split.percent).map(|number| vec![Value::Number(number)]);
             let elements = Elements::Keys(numbers.collect());
             table.sets.push(Set { name: name.clone(), key: vec![Field::Mark], elements });
             vec![
-                (Some(Statement::PickIn(pick, 100, name)), targets(&(&vip.backends & &split.canaries))),
+                (
+                    Some(Statement::SelectionInSet(pick, 100, name)),
+                    targets(&(&vip.backends & &split.canaries)),
+                ),
                 (None, targets(&(&vip.backends - &split.canaries))),
             ]
         }
@@ -68,7 +71,7 @@ pub(super) fn add(table: &mut Table, vip: &Vip) -> Vec<Rule> {
     };
     let rules = |matches: Vec<Statement>, port: Option<u16>| {
         sides.iter().map(move |(share, tasks)| {
-            let dnat = Statement::Dnat(Target::Of(pick, tasks.clone(), port));
+            let dnat = Statement::Dnat(Target::OneOf(pick, tasks.clone(), port));
             Rule(matches.iter().chain(share).cloned().chain([dnat]).collect())
         })
     };

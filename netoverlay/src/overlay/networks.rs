@@ -53,7 +53,7 @@ impl Networks {
 
     /// Chooses the network, source and destination for a client's connection to a container. A connection that keeps
     /// the client's address must use the network of the container's default route, because replies follow that route.
-    fn path(
+    fn select_route(
         &self,
         id: NetworkId,
         client: SocketAddr,
@@ -76,7 +76,7 @@ impl Networks {
 
 impl Connect for Networks {
     fn connect(&self, network: NetworkId, client: SocketAddr, target: SocketAddrV4) -> Connecting {
-        let path = self.path(network, client, target);
+        let path = self.select_route(network, client, target);
         Box::pin(async move {
             let (network, source, target) = path?;
             network.connect_from(source, target).await
@@ -89,7 +89,7 @@ impl Connect for Networks {
         client: SocketAddr,
         target: SocketAddrV4,
     ) -> io::Result<std::net::UdpSocket> {
-        let (network, source, target) = self.path(network, client, target)?;
+        let (network, source, target) = self.select_route(network, client, target)?;
         network.transparent_udp_socket(source, target)
     }
 

@@ -19,7 +19,7 @@ use crate::{
 /// A peer is reported after it has acknowledged nothing for this long: longer than a restart takes.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(5);
 /// For how long a restart of the data thread is reported.
-const RESTART_REPORTED_FOR: Duration = Duration::from_secs(3600);
+const RESTART_REPORT_PERIOD: Duration = Duration::from_secs(3600);
 /// The port used to check whether the firewall blocks egress.
 const HTTPS: u16 = 443;
 
@@ -95,7 +95,7 @@ type PortVerdicts = BTreeMap<(Protocol, u16), Option<BlockedTraffic>>;
 
 /// Turns successive observations into problems.
 #[derive(Debug, Default)]
-pub(super) struct Monitor {
+pub(super) struct ProblemMonitor {
     paths: BTreeMap<NodeId, PathHealth>,
     /// Cached port verdicts for one firewall snapshot, because a service can publish thousands of ports.
     verdicts: (Arc<Firewall>, PortVerdicts),
@@ -103,7 +103,7 @@ pub(super) struct Monitor {
     restarts: Option<(u64, Instant)>,
 }
 
-impl Monitor {
+impl ProblemMonitor {
     pub fn problems(&mut self, observation: &Observation, now: Instant) -> Vec<Problem> {
         let mut problems = self.path_problems(observation, now);
         let unreachable = observation
@@ -126,7 +126,7 @@ impl Monitor {
         if observation.restarts > self.restarts.map_or(0, |(count, _)| count) {
             self.restarts = Some((observation.restarts, now));
         }
-        if self.restarts.is_some_and(|(_, at)| now.saturating_duration_since(at) < RESTART_REPORTED_FOR) {
+        if self.restarts.is_some_and(|(_, at)| now.saturating_duration_since(at) < RESTART_REPORT_PERIOD) {
             problems.push(Problem {
                 kind: ProblemKind::DataThreadRestarted,
                 message: "the overlay's data thread failed and restarted, which reset connections to published ports".into(),

@@ -114,7 +114,7 @@ impl Reconciler {
             );
         }
         let mut part = Supervised::new("networks");
-        while part.run_catching_panic(self.listen(&mut calls, &mut inbox)).await {
+        while part.run_catching_panic(self.run_event_loop(&mut calls, &mut inbox)).await {
             // Reconciliation completes any interrupted work.
             self.reconcile_at = Instant::now();
         }
@@ -126,7 +126,7 @@ impl Reconciler {
         }
     }
 
-    async fn listen(&mut self, calls: &mut mpsc::Receiver<Call>, inbox: &mut Inbox) {
+    async fn run_event_loop(&mut self, calls: &mut mpsc::Receiver<Call>, inbox: &mut Inbox) {
         loop {
             let pruned_at = [
                 self.exited_tasks.next_deadline(),
@@ -138,11 +138,11 @@ impl Reconciler {
             tokio::select! {
                 () = self.stop.cancelled() => break,
                 call = calls.recv() => match call {
-                    Some(call) => self.serve(call).await,
+                    Some(call) => self.handle_call(call).await,
                     None => break,
                 },
                 event = inbox.peers.recv() => match event {
-                    Some(event) => self.handle(event).await,
+                    Some(event) => self.handle_peer_event(event).await,
                     None => {
                         tracing::error!("the overlay's data thread exited; stopping the overlay");
                         break;
@@ -163,7 +163,7 @@ impl Reconciler {
         }
     }
 
-    async fn serve(&mut self, call: Call) {
+    async fn handle_call(&mut self, call: Call) {
         // The caller may have stopped waiting.
         match call {
             Call::Apply(table, reply) => drop(reply.send(self.apply(table).await)),
@@ -251,8 +251,8 @@ impl Reconciler {
         let endpoints = self.desired.endpoints.iter().filter(|endpoint| endpoint.node == self.node);
         let local_addresses: BTreeSet<_> =
             endpoints.map(|endpoint| (endpoint.network, endpoint.address)).collect();
-        let is_over = |entry| !local_addresses.contains(entry) && !self.released_addresses.contains(entry);
-        let expired = self.retired.iter().filter(|(_, addresses)| addresses.iter().all(is_over));
+        let is_unused = |entry| !local_addresses.contains(entry) && !self.released_addresses.contains(entry);
+        let expired = self.retired.iter().filter(|(_, addresses)| addresses.iter().all(is_unused));
         for name in expired.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
             if let Err(error) = self.remove_sandbox(&name).await {
                 tracing::warn!(
@@ -346,7 +346,7 @@ impl Reconciler {
         Ok(result?)
     }
 
-    async fn handle(&mut self, event: peer::Event) {
+    async fn handle_peer_event(&mut self, event: peer::Event) {
         let mut suspects = (*self.view.borrow().suspects).clone();
         let changed = match &event {
             peer::Event::Suspect(node) => suspects.insert(node.clone()),
@@ -483,11 +483,11 @@ impl Reconciler {
         }
         for (node, addresses) in by_node {
             let (mesh, stop, arrived) = (self.mesh.clone(), self.stop.clone(), self.flushed.clone());
-            let is_here = node == self.node;
+            let is_local_node = node == self.node;
             self.tracker.spawn(async move {
                 let settled = async {
                     // Local packets are delivered synchronously, so a local task needs no barrier.
-                    is_here || mesh.flush_barrier(&node).await
+                    is_local_node || mesh.flush_barrier(&node).await
                 };
                 tokio::select! {
                     () = stop.cancelled() => {}

@@ -212,7 +212,7 @@ enum Command {
     RemoveDevice(NetworkId),
     Open(NodeId, oneshot::Sender<Result<Stream, OpenError>>),
     Stream(stream::Key),
-    Ask(NodeId, PingKind, oneshot::Sender<()>),
+    Ping(NodeId, PingKind, oneshot::Sender<()>),
     Barrier(NodeId, mpsc::Sender<bool>),
     Status(oneshot::Sender<Vec<PeerStatus>>),
     Stop,
@@ -297,7 +297,7 @@ impl Mesh {
 
     async fn send_ping(&self, node: NodeId, ping_kind: PingKind) -> bool {
         let (reply, response) = oneshot::channel();
-        self.0.wake.send(Command::Ask(node, ping_kind, reply));
+        self.0.wake.send(Command::Ping(node, ping_kind, reply));
         response.await.is_ok()
     }
 

@@ -46,7 +46,7 @@ const OFFER_RETRY_DELAY: Duration = Duration::from_millis(100);
 const OFFER_BACKOFF_STEPS: u32 = 7;
 /// After this many attempts, a new key is offered: the peer might have accepted and then lost the old key, and never
 /// accepts the same offer twice.
-const OFFERED_MAX: u32 = 3;
+const OFFER_ATTEMPTS_MAX: u32 = 3;
 
 /// A non-QUIC datagram, classified by its header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,7 +68,7 @@ pub enum OuterPacket {
 }
 
 /// Whether a datagram is not QUIC's.
-pub fn is_foreign(datagram: &[u8]) -> bool {
+pub fn is_non_quic(datagram: &[u8]) -> bool {
     datagram.first().is_some_and(|first| first & 0xc0 == 0)
 }
 
@@ -155,9 +155,9 @@ struct SealingKey {
 #[derive(Debug, PartialEq, Eq)]
 pub enum DueOffer {
     /// Resend the previous offer.
-    Again(KeyOffer),
+    Resend(KeyOffer),
     /// Offer a new key.
-    Another,
+    NewKey,
 }
 
 /// The keys of one connection, in both directions.
@@ -214,7 +214,7 @@ impl PacketKeys {
 
     /// Accepts a key offer from the peer. Stale offers are rejected, because accepting a duplicate would reuse packet
     /// numbers with the same key. Returns whether the new key replaces an earlier key.
-    pub fn take_offer(&mut self, connection: &Connection, offer: &KeyOffer, now: Instant) -> bool {
+    pub fn accept_offer(&mut self, connection: &Connection, offer: &KeyOffer, now: Instant) -> bool {
         self.take(offer, now, || Key::derive(connection, !connection.side(), offer))
     }
 
@@ -223,7 +223,7 @@ impl PacketKeys {
             .is_none_or(|accepted| (1..1 << 31).contains(&offer.index.wrapping_sub(accepted)))
     }
 
-    /// Like [`PacketKeys::take_offer`], with a function that derives the key.
+    /// Like [`PacketKeys::accept_offer`], with a function that derives the key.
     pub fn take(&mut self, offer: &KeyOffer, now: Instant, key: impl FnOnce() -> Option<Key>) -> bool {
         if self.is_newer(offer)
             && let Some(key) = key()
@@ -330,11 +330,11 @@ impl PacketKeys {
             return None;
         }
         self.needs_offer = false;
-        if used > 0 || self.offer_count >= OFFERED_MAX {
-            return Some(DueOffer::Another);
+        if used > 0 || self.offer_count >= OFFER_ATTEMPTS_MAX {
+            return Some(DueOffer::NewKey);
         }
         (self.offered_at, self.offer_count) = (Some(now), self.offer_count.saturating_add(1));
-        Some(DueOffer::Again(newest.offer))
+        Some(DueOffer::Resend(newest.offer))
     }
 
     /// Removes an expired key; returns its number.
@@ -398,7 +398,7 @@ mod tests {
     fn sealed(from: &mut PacketKeys, packet: &[u8]) -> Vec<u8> {
         let mut out = vec![];
         assert!(from.seal([b"head", b"", packet], &mut out));
-        assert!(is_foreign(&out));
+        assert!(is_non_quic(&out));
         out
     }
 
@@ -483,18 +483,18 @@ mod tests {
             let now = now + Duration::from_millis(ms);
             to.record_quic_datagram();
             match to.due_offer(now) {
-                Some(DueOffer::Again(again)) => {
+                Some(DueOffer::Resend(again)) => {
                     assert_eq!(again, offer(7));
                     repeated += 1;
                 }
-                Some(DueOffer::Another) => {
+                Some(DueOffer::NewKey) => {
                     others += 1;
                     to.add(key(1), offer(7 + others), now);
                 }
                 None => {}
             }
         }
-        assert_eq!(repeated, OFFERED_MAX - 1);
+        assert_eq!(repeated, OFFER_ATTEMPTS_MAX - 1);
         let repeated = repeated + others;
         assert!((5..15).contains(&repeated), "{repeated} times a minute");
     }
@@ -506,14 +506,14 @@ mod tests {
         let (early, late) = (sealed(&mut from, b"early"), sealed(&mut from, b"late"));
         open(&mut to, &early, now).unwrap();
         assert_eq!(to.due_offer(now + OFFER_RETRY_DELAY), None);
-        assert_eq!(to.due_offer(now + RENEW_AFTER), Some(DueOffer::Another), "in time");
+        assert_eq!(to.due_offer(now + RENEW_AFTER), Some(DueOffer::NewKey), "in time");
         let (mut other, mut bypass) = pair(now);
         open(&mut bypass, &sealed(&mut other, b""), now).unwrap();
         bypass.record_quic_datagram();
         assert_eq!(bypass.due_offer(now), None, "not at once: what was under way is no sign");
         assert_eq!(
             bypass.due_offer(now + OFFER_RETRY_DELAY),
-            Some(DueOffer::Another),
+            Some(DueOffer::NewKey),
             "the other side has lost it"
         );
 
@@ -542,8 +542,8 @@ mod tests {
             assert!(at < now + KEY_LIFETIME, "never another");
             to.record_quic_datagram();
             match to.due_offer(at) {
-                Some(DueOffer::Again(offer)) => assert!(!from.take(&offer, at, || Some(key(1)))),
-                Some(DueOffer::Another) => break at,
+                Some(DueOffer::Resend(offer)) => assert!(!from.take(&offer, at, || Some(key(1)))),
+                Some(DueOffer::NewKey) => break at,
                 None => {}
             }
             assert!(!from.can_seal(at), "none is taken twice");

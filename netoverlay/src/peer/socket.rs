@@ -70,24 +70,29 @@ impl Udp {
         for (forced, fallback) in
             [(libc::SO_RCVBUFFORCE, libc::SO_RCVBUF), (libc::SO_SNDBUFFORCE, libc::SO_SNDBUF)]
         {
-            if set(&socket, libc::SOL_SOCKET, forced, BUFFER_BYTES).is_err() {
+            if set_socket_option(&socket, libc::SOL_SOCKET, forced, BUFFER_BYTES).is_err() {
                 // Without `CAP_NET_ADMIN`, the kernel caps the size at the system limit.
-                set(&socket, libc::SOL_SOCKET, fallback, BUFFER_BYTES)?;
+                set_socket_option(&socket, libc::SOL_SOCKET, fallback, BUFFER_BYTES)?;
             }
         }
         // QUIC probes the path MTU; the kernel must neither fragment nor trust a forged ICMP error.
-        set(&socket, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, libc::IP_PMTUDISC_PROBE)?;
+        set_socket_option(&socket, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, libc::IP_PMTUDISC_PROBE)?;
         let is_wildcard = libc::c_int::from(address.ip().is_unspecified());
         if address.is_ipv4() {
-            set(&socket, libc::IPPROTO_IP, libc::IP_PKTINFO, is_wildcard)?;
+            set_socket_option(&socket, libc::IPPROTO_IP, libc::IP_PKTINFO, is_wildcard)?;
         } else {
             socket.set_only_v6(false)?;
-            set(&socket, libc::IPPROTO_IPV6, libc::IPV6_MTU_DISCOVER, libc::IPV6_PMTUDISC_PROBE)?;
-            set(&socket, libc::IPPROTO_IPV6, libc::IPV6_RECVPKTINFO, is_wildcard)?;
+            set_socket_option(
+                &socket,
+                libc::IPPROTO_IPV6,
+                libc::IPV6_MTU_DISCOVER,
+                libc::IPV6_PMTUDISC_PROBE,
+            )?;
+            set_socket_option(&socket, libc::IPPROTO_IPV6, libc::IPV6_RECVPKTINFO, is_wildcard)?;
         }
         // Kernels before 5.0 have neither offload; then each datagram takes its own call.
-        let _ = set(&socket, libc::SOL_UDP, libc::UDP_GRO, 1);
-        let segments = set(&socket, libc::SOL_UDP, libc::UDP_SEGMENT, 0).is_ok();
+        let _ = set_socket_option(&socket, libc::SOL_UDP, libc::UDP_GRO, 1);
+        let segments = set_socket_option(&socket, libc::SOL_UDP, libc::UDP_SEGMENT, 0).is_ok();
         socket.set_nonblocking(true)?;
         socket.bind(&address.into())?;
         Ok(Self {
@@ -228,7 +233,7 @@ impl Udp {
                 header = libc::CMSG_NXTHDR(&raw const message, header);
             }
         }
-        let Some(mut remote) = address(&from) else { return Ok(None) };
+        let Some(mut remote) = to_socket_addr(&from) else { return Ok(None) };
         remote.set_ip(remote.ip().to_canonical());
         Ok(Some(Received { length, segment: segment.clamp(1, length.max(1)), path: Path { remote, local } }))
     }
@@ -266,7 +271,12 @@ fn write_cmsg<T: Copy>(control: &mut [u64], level: libc::c_int, kind: libc::c_in
     }
 }
 
-fn set(socket: &Socket, level: libc::c_int, option: libc::c_int, value: libc::c_int) -> io::Result<()> {
+fn set_socket_option(
+    socket: &Socket,
+    level: libc::c_int,
+    option: libc::c_int,
+    value: libc::c_int,
+) -> io::Result<()> {
     // SAFETY: the pointer and length describe `value`.
     let result = unsafe {
         libc::setsockopt(
@@ -280,7 +290,7 @@ fn set(socket: &Socket, level: libc::c_int, option: libc::c_int, value: libc::c_
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
-fn address(from: &libc::sockaddr_storage) -> Option<SocketAddr> {
+fn to_socket_addr(from: &libc::sockaddr_storage) -> Option<SocketAddr> {
     match libc::c_int::from(from.ss_family) {
         libc::AF_INET => {
             // SAFETY: the family says which type the storage holds, and the storage is large enough for all.

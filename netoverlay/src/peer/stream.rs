@@ -101,7 +101,7 @@ impl Drop for Sender {
 pub struct Receiver {
     channel: Option<mpsc::Receiver<Result<Option<Bytes>, Reset>>>,
     shared: Arc<Shared>,
-    ended: bool,
+    is_eof: bool,
     put_back: Option<Bytes>,
 }
 
@@ -111,14 +111,14 @@ impl Receiver {
         if let Some(data) = self.put_back.take() {
             return Ok(Some(data));
         }
-        if self.ended {
+        if self.is_eof {
             return Ok(None);
         }
         let item = self.channel.as_mut().ok_or(Reset)?.recv().await.unwrap_or(Err(Reset));
         if self.shared.held_back.swap(false, Ordering::AcqRel) {
             self.shared.notify();
         }
-        self.ended = matches!(item, Ok(None));
+        self.is_eof = matches!(item, Ok(None));
         item
     }
 
@@ -167,7 +167,7 @@ pub(super) fn stream_pair(
         Arc::new(Shared { key, wake, notified: AtomicBool::new(false), held_back: AtomicBool::new(false) });
     let stream = Stream {
         sender: Sender { channel: Some(out), shared: shared.clone() },
-        receiver: Receiver { channel: Some(incoming), shared: shared.clone(), ended: false, put_back: None },
+        receiver: Receiver { channel: Some(incoming), shared: shared.clone(), is_eof: false, put_back: None },
         round_trip,
     };
     (stream, DriverStream { to_app: Some(to_app), from_app: Some(from_app), pending: None, shared })

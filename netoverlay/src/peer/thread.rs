@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 use self::{
     barriers::Barriers,
     frames::{Frames, Read},
-    link::{Link, TrackedConnection, transmit_out},
+    link::{Link, TrackedConnection, send_transmit},
     outgoing::Batch,
     peers::{CODE_DONE, Peer},
     restart::Failure,
@@ -97,7 +97,7 @@ pub(super) struct Driver {
     next_key: u32,
     random: SystemRandom,
     /// When the last "unknown key" message was sent.
-    unknown_at: Option<Instant>,
+    unknown_key_sent_at: Option<Instant>,
     serial: u64,
     devices: FastMap<NetworkId, OwnedFd>,
     barriers: Barriers,
@@ -110,7 +110,7 @@ pub(super) struct Driver {
     batch: Batch,
     /// The buffers for the segments of a large packet.
     frames: Frames,
-    refusals_from: Option<Instant>,
+    rejection_reported_at: Option<Instant>,
     /// Whether there is more to send, so that the thread does not sleep.
     busy: bool,
 }
@@ -135,11 +135,11 @@ impl Driver {
         let (server, client) = tls::quic_configs(&config.server, &config.client, config.underlay)?;
         let endpoint = Arc::new(tls::endpoint_config(config.reset_key, config.underlay));
         let quic = Quic { endpoint, server, client };
-        Ok(Self::begin(config, quic, socket, wake, counters, events, accepted))
+        Ok(Self::from_parts(config, quic, socket, wake, counters, events, accepted))
     }
 
     /// Creates a driver without connections, routes or devices.
-    fn begin(
+    fn from_parts(
         config: Config,
         quic: Quic,
         socket: Udp,
@@ -170,7 +170,7 @@ impl Driver {
             keys: FastMap::default(),
             next_key: u32::from_ne_bytes(next_key),
             random,
-            unknown_at: None,
+            unknown_key_sent_at: None,
             serial: 0,
             devices: FastMap::default(),
             barriers: Barriers::default(),
@@ -180,7 +180,7 @@ impl Driver {
             out: Vec::with_capacity(1 << 17),
             batch: Batch::default(),
             frames: Frames::default(),
-            refusals_from: None,
+            rejection_reported_at: None,
             busy: false,
         }
     }
@@ -306,7 +306,7 @@ impl Driver {
                         link.drive_stream(key.id);
                     }
                 }
-                Command::Ask(node, ping_kind, reply) => self.ping_peer(&node, ping_kind, reply, now),
+                Command::Ping(node, ping_kind, reply) => self.ping_peer(&node, ping_kind, reply, now),
                 Command::Barrier(node, reply) => self.send_barrier(&node, reply),
                 Command::Status(reply) => {
                     let _ = reply.send(self.status(now));
@@ -335,7 +335,7 @@ impl Driver {
             if incoming.may_retry()
                 && let Ok(transmit) = self.endpoint.retry(incoming, &mut self.out)
             {
-                transmit_out(&self.socket, &transmit, &self.out);
+                send_transmit(&self.socket, &transmit, &self.out);
             }
             return;
         }
@@ -343,7 +343,7 @@ impl Driver {
             Ok((handle, connection)) => self.add_link(handle, connection, now),
             Err(error) => {
                 if let Some(transmit) = error.response {
-                    transmit_out(&self.socket, &transmit, &self.out);
+                    send_transmit(&self.socket, &transmit, &self.out);
                 }
                 self.record_rejection(from, error.cause.to_string(), now);
             }
@@ -367,7 +367,7 @@ impl Driver {
                 keys: PacketKeys::default(),
                 mtu_probed_at: now,
                 needs_mtu_probe: false,
-                update_at: None,
+                key_update_at: None,
             },
         );
     }
@@ -388,7 +388,7 @@ impl Driver {
                     }
                 };
                 #[cfg(test)]
-                restart::inject_panic(restart::FROM_CONTAINER, &buffer[..length]);
+                restart::inject_panic(restart::CONTAINER_PANIC_SUFFIX, &buffer[..length]);
                 // The packet exceeds the path MTU, so its sender gets an ICMP error.
                 if let Some(packet_max) = self.send(network, &buffer[..length], now)
                     && let Some(gateway) = self.routes.gateway(network)
@@ -419,7 +419,7 @@ impl Driver {
             }
             if link.connection.is_dirty() {
                 while let Some(event) = self.links.get_mut(&handle).and_then(|link| link.connection.poll()) {
-                    self.link_event(handle, event, now);
+                    self.handle_link_event(handle, event, now);
                 }
                 self.take_datagrams(handle, now);
             }
@@ -461,11 +461,11 @@ impl Driver {
             match datagram::read(&datagram) {
                 Ok(Datagram::Padding) => {}
                 Ok(Datagram::Offer(offer)) => {
-                    if link.keys.take_offer(&link.connection, &offer, now) {
+                    if link.keys.accept_offer(&link.connection, &offer, now) {
                         link.schedule_key_update(now);
                     }
                 }
-                Ok(Datagram::Barrier(mark)) => self.barriers.take(handle, mark),
+                Ok(Datagram::Barrier(mark)) => self.barriers.receive(handle, mark),
                 Ok(Datagram::Packet { .. }) => {
                     link.keys.record_quic_datagram();
                     arrived.push((slot, datagram));

@@ -141,7 +141,7 @@ pub fn sealed(bytes: &[u8]) {
                 let packet = vec![which; usize::from(which)];
                 let mut datagram = vec![];
                 if from.can_seal(now) && from.seal([b"", &packet, &[]], &mut datagram) {
-                    assert!(seal::is_foreign(&datagram));
+                    assert!(seal::is_non_quic(&datagram));
                     assert!(
                         sent.iter()
                             .all(|(other, ..)| other[..SEALED_HEADER_LEN] != datagram[..SEALED_HEADER_LEN]),

@@ -72,7 +72,7 @@ fn a_namespace_is_pinned_opened_and_removed() {
     let Some(pins) = Pins::new() else { return };
     let path = pins.path("deep/er/one");
     let netns = Netns::create(&path).unwrap();
-    assert!(Netns::create(&path).unwrap_err().is_present());
+    assert!(Netns::create(&path).unwrap_err().already_exists());
     assert!(Netns::open(&path).unwrap().is_same(&netns));
     assert!(!Netns::current().unwrap().is_same(&netns));
     assert!(Netns::open_or_create(&path).unwrap().is_same(&netns));
@@ -164,7 +164,7 @@ async fn a_name_in_use_is_an_error_that_says_so() {
     let two = pins.netns("two");
     here.create_veth("taken", 1400, "first", &two).await.unwrap();
     let error = here.create_veth("taken", 1400, "second", &two).await.unwrap_err();
-    assert!(error.is_present());
+    assert!(error.already_exists());
     assert!(error.to_string().starts_with("cannot create veth taken with peer second in netns"), "{error}");
 }
 
@@ -1023,12 +1023,12 @@ fn every_statement_is_understood_by_the_kernel() {
                 rule(&[S::Counter, S::IsNot(Field::OutputLink, Value::Link("lo".into())), S::SetMark(7)]),
                 rule(&[S::Is(Field::Mark, Value::Number(7)), S::CtMarkFromMark]),
                 rule(&[S::Is(Field::CtMark, Value::Number(7)), S::MarkFromCt, S::SetCtMark(9)]),
-                rule(&[S::AnyOf(Field::CtState, nft::ct::ESTABLISHED), S::Verdict(Verdict::Accept)]),
+                rule(&[S::AnyBitSet(Field::CtState, nft::ct::ESTABLISHED), S::Verdict(Verdict::Accept)]),
                 rule(&[S::Is(Field::CtDirection, Value::Byte(1)), S::Verdict(Verdict::Drop)]),
                 rule(&[S::Within(destination, address, 12), S::In(wide.clone(), "wide".into()), S::Counter]),
                 rule(&[tcp.clone(), S::NotIn(wide, "wide".into()), S::Reject(RejectWith::TcpReset)]),
-                rule(&[tcp.clone(), S::AnyOf(Field::TcpFlags, 2), S::ClampMss]),
-                rule(&[S::VerdictOf(vec![Field::InputLink], "links".into())]),
+                rule(&[tcp.clone(), S::AnyBitSet(Field::TcpFlags, 2), S::ClampMss]),
+                rule(&[S::VerdictMap(vec![Field::InputLink], "links".into())]),
                 rule(&[S::Is(Field::SourcePort, Value::Port(1)), S::Reject(RejectWith::Prohibited)]),
                 rule(&[S::Reject(RejectWith::PortUnreachable)]),
             ],
@@ -1042,9 +1042,9 @@ fn every_statement_is_understood_by_the_kernel() {
                 nat(Hook::Prerouting),
                 vec![
                     rule(&[tcp.clone(), S::Dnat(Target::One(address, Some(53)))]),
-                    rule(&[S::Dnat(Target::Of(TargetSelection::RoundRobin, many.clone(), None))]),
-                    rule(&[S::Dnat(Target::Of(TargetSelection::Random, vec![address], None))]),
-                    rule(&[S::Dnat(Target::Of(TargetSelection::BySource, many, None))]),
+                    rule(&[S::Dnat(Target::OneOf(TargetSelection::RoundRobin, many.clone(), None))]),
+                    rule(&[S::Dnat(Target::OneOf(TargetSelection::Random, vec![address], None))]),
+                    rule(&[S::Dnat(Target::OneOf(TargetSelection::BySource, many, None))]),
                     rule(&[tcp.clone(), S::Redirect(80)]),
                 ],
             ));
@@ -1052,7 +1052,7 @@ fn every_statement_is_understood_by_the_kernel() {
                 "out",
                 nat(Hook::Postrouting),
                 vec![
-                    rule(&[S::AnyOf(Field::CtStatus, nft::ct::DNAT), S::Snat(address)]),
+                    rule(&[S::AnyBitSet(Field::CtStatus, nft::ct::DNAT), S::Snat(address)]),
                     rule(&[S::Masquerade]),
                 ],
             ));

@@ -58,7 +58,7 @@ pub fn extract(page: &str, text: &str) -> Vec<Code> {
         };
         if let Some(opened) = line.strip_prefix("```") {
             language = if language.is_none() { Some(opened) } else { None };
-        } else if let Some(line) = script(language, line, !continued.is_empty()) {
+        } else if let Some(line) = shell_input(language, line, !continued.is_empty()) {
             match line.strip_suffix('\\') {
                 Some(beginning) => continued.push_str(beginning),
                 None => snippets.push(code(&(std::mem::take(&mut continued) + line), true)),
@@ -71,7 +71,7 @@ pub fn extract(page: &str, text: &str) -> Vec<Code> {
 }
 
 /// The part of a line that a reader types: all of it in a script, and what follows the prompt in a transcript.
-fn script<'a>(language: Option<&str>, line: &'a str, is_continued: bool) -> Option<&'a str> {
+fn shell_input<'a>(language: Option<&str>, line: &'a str, is_continued: bool) -> Option<&'a str> {
     match language? {
         "sh" => Some(line),
         "console" if is_continued => Some(line),

@@ -127,7 +127,7 @@ impl CliDefinition {
             return Vec::new();
         }
         let (line, comment) =
-            if code.is_script { without_comment(&code.text) } else { (code.text.as_str(), "") };
+            if code.is_script { split_comment(&code.text) } else { (code.text.as_str(), "") };
         let mut errors: Vec<String> = self.unknown_options(comment.split_whitespace()).collect();
         for words in commands(line, code.is_script) {
             let words: Vec<&str> = words.iter().map(String::as_str).collect();
@@ -191,7 +191,7 @@ impl CliDefinition {
 }
 
 /// A line of a script, and the comment at its end.
-fn without_comment(line: &str) -> (&str, &str) {
+fn split_comment(line: &str) -> (&str, &str) {
     line.match_indices('#')
         .map(|(at, _)| line.split_at(at))
         .find(|(before, _)| before.is_empty() || before.ends_with(' '))

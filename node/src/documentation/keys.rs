@@ -8,9 +8,9 @@ use std::fs;
 /// The sources that print objects, or declare their fields.
 const SOURCES: [&str; 3] = ["cli/src", "control/src", "formats/src"];
 /// The second heading of tables whose rows list keys.
-const HEADINGS: [&str; 2] = ["columns", "keys"];
+const KEY_COLUMN_HEADINGS: [&str; 2] = ["columns", "keys"];
 /// The words between the keys in such rows.
-const PROSE: [&str; 7] = ["also", "and", "for", "or", "their", "variants", "with"];
+const IGNORED_WORDS: [&str; 7] = ["also", "and", "for", "or", "their", "variants", "with"];
 
 #[test]
 fn the_documentation_names_only_keys_that_exist() {
@@ -69,7 +69,7 @@ fn keys_in_page(page: &str) -> Vec<(usize, &str)> {
         let mut keys: Vec<&str> = keys_in_templates(line);
         match cell {
             None => is_table_of_keys = false,
-            Some(cell) if HEADINGS.contains(&cell) => is_table_of_keys = true,
+            Some(cell) if KEY_COLUMN_HEADINGS.contains(&cell) => is_table_of_keys = true,
             Some(cell) if is_table_of_keys => keys.extend(keys_in_row(cell)),
             Some(_) => {}
         }
@@ -96,7 +96,7 @@ fn keys_in_templates(line: &str) -> Vec<&str> {
 fn keys_in_row(cell: &str) -> impl Iterator<Item = &str> {
     let texts = cell.split('`').step_by(2);
     let tokens = texts.flat_map(|text| text.split(|c: char| c != '…' && !is_key_char(c)));
-    tokens.filter(|word| !word.is_empty() && !PROSE.contains(word))
+    tokens.filter(|word| !word.is_empty() && !IGNORED_WORDS.contains(word))
 }
 
 /// Whether a code span looks like a key: `Troubles`, but not `NAME` or `json`.

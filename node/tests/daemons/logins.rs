@@ -40,7 +40,10 @@ fn anonymously<T: Send>(node: &Node<'_>, action: impl AsyncFnOnce(Client) -> T +
 }
 
 fn new_request() -> pb::LogInRequest {
-    pb::LogInRequest { csr_pem: rswarm::identity::ca::request().unwrap().1, ..Default::default() }
+    pb::LogInRequest {
+        csr_pem: rswarm::identity::ca::generate_key_and_csr().unwrap().1,
+        ..Default::default()
+    }
 }
 
 fn log_in(

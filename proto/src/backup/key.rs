@@ -29,7 +29,7 @@ pub struct BackupKey([u8; 32]);
 #[error(
     "this is not a recovery key: expected {PREFIX} and {KEY_CHARS} characters, as `rswarm backup` printed it"
 )]
-pub struct NotAKey;
+pub struct ParseKeyError;
 
 impl BackupKey {
     /// A new random key.
@@ -108,17 +108,20 @@ impl fmt::Debug for BackupKey {
 }
 
 impl FromStr for BackupKey {
-    type Err = NotAKey;
+    type Err = ParseKeyError;
 
-    fn from_str(text: &str) -> Result<Self, NotAKey> {
-        let digits =
-            text.trim().strip_prefix(PREFIX).filter(|digits| digits.len() == KEY_CHARS).ok_or(NotAKey)?;
+    fn from_str(text: &str) -> Result<Self, ParseKeyError> {
+        let digits = text
+            .trim()
+            .strip_prefix(PREFIX)
+            .filter(|digits| digits.len() == KEY_CHARS)
+            .ok_or(ParseKeyError)?;
         let mut key = [0u8; 32];
         for digit in digits.bytes() {
             let digit = match digit {
                 b'0'..=b'9' => digit - b'0',
                 b'a'..=b'z' => digit - b'a' + 10,
-                _ => return Err(NotAKey),
+                _ => return Err(ParseKeyError),
             };
             let mut carry = u32::from(digit);
             for byte in key.iter_mut().rev() {
@@ -127,7 +130,7 @@ impl FromStr for BackupKey {
                 carry >>= 8;
             }
             if carry != 0 {
-                return Err(NotAKey);
+                return Err(ParseKeyError);
             }
         }
         Ok(Self(key))
@@ -151,7 +154,7 @@ mod tests {
         let good = BackupKey([7; 32]).to_string();
         let large = format!("{PREFIX}{}", "z".repeat(KEY_CHARS));
         for bad in ["", &good[1..], &good[..good.len() - 1], &good.to_uppercase(), &large] {
-            assert_eq!(bad.parse::<BackupKey>(), Err(NotAKey), "{bad}");
+            assert_eq!(bad.parse::<BackupKey>(), Err(ParseKeyError), "{bad}");
         }
     }
 

@@ -38,7 +38,7 @@ const LAST_CHUNK_FLAG: u32 = 1 << 31;
 pub enum InvalidBackup {
     /// The file does not begin with the magic number.
     #[error("this is not a backup made by `rswarm backup`")]
-    Foreign,
+    NotABackup,
     /// The file was written by a newer version, and might contain data that this version would lose.
     #[error(
         "the backup was written by rswarm {0}, and this is rswarm {VERSION}: restore it with {0} or newer"
@@ -54,7 +54,7 @@ pub enum InvalidBackup {
     },
     /// The file is incomplete.
     #[error("the backup is truncated at byte {0}; use another copy of it")]
-    Cut(u64),
+    Truncated(u64),
     /// The key belongs to another backup.
     #[error("wrong recovery key for this backup")]
     WrongKey,
@@ -97,7 +97,7 @@ impl Preamble {
         let mut from = CountingReader { reader: from, offset: 0 };
         let mut bytes = vec![0; MAGIC.len() + 4];
         let magic_result = from.fill(&mut bytes[..MAGIC.len()]);
-        anyhow::ensure!(bytes.starts_with(MAGIC), InvalidBackup::Foreign);
+        anyhow::ensure!(bytes.starts_with(MAGIC), InvalidBackup::NotABackup);
         magic_result?;
         from.fill(&mut bytes[MAGIC.len()..])?;
         let length = u32::from_le_bytes(bytes[MAGIC.len()..].try_into().expect("four bytes")) as usize;
@@ -151,10 +151,10 @@ fn nonce(chunk: u64) -> Nonce {
 /// # Errors
 /// If writing to `to` fails.
 pub fn write(state: &State, header: BackupHeader, key: &BackupKey, to: &mut dyn Write) -> io::Result<()> {
-    write_with(state, header, key, crate::secret::random_bytes::<16>(), to)
+    write_with_salt(state, header, key, crate::secret::random_bytes::<16>(), to)
 }
 
-fn write_with(
+fn write_with_salt(
     state: &State,
     header: BackupHeader,
     key: &BackupKey,
@@ -251,7 +251,7 @@ pub fn read(from: &mut dyn Read, key: &BackupKey) -> Result<(BackupHeader, State
         chunk: Vec::new(),
         plaintext_range: 0..0,
         count: 0,
-        ended: false,
+        is_last_chunk: false,
     };
     let state = store::read_snapshot(&mut chunks).map_err(|error| chunks.to_backup_error(error))?;
     chunks.finish()?;
@@ -265,7 +265,7 @@ struct ChunkDecryptor<'a> {
     chunk: Vec<u8>,
     plaintext_range: std::ops::Range<usize>,
     count: u64,
-    ended: bool,
+    is_last_chunk: bool,
 }
 
 impl ChunkDecryptor<'_> {
@@ -283,7 +283,7 @@ impl ChunkDecryptor<'_> {
         self.reader.fill(&mut self.chunk)?;
         let opened = self.key.open_in_place(nonce(self.count), Aad::from([last.into()]), &mut self.chunk);
         let plaintext_len = opened.map_err(|_| damaged("a chunk failed authentication"))?.len();
-        (self.plaintext_range, self.ended) = (0..plaintext_len, last);
+        (self.plaintext_range, self.is_last_chunk) = (0..plaintext_len, last);
         self.count += 1;
         Ok(())
     }
@@ -307,7 +307,7 @@ impl ChunkDecryptor<'_> {
         match error.get_ref().and_then(|inner| inner.downcast_ref::<InvalidBackup>()) {
             Some(unusable) => unusable.clone().into(),
             None if error.kind() == io::ErrorKind::UnexpectedEof => {
-                InvalidBackup::Cut(self.reader.offset).into()
+                InvalidBackup::Truncated(self.reader.offset).into()
             }
             None => anyhow::Error::new(error).context("cannot read the backup"),
         }
@@ -317,7 +317,7 @@ impl ChunkDecryptor<'_> {
 impl Read for ChunkDecryptor<'_> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         while self.plaintext_range.is_empty() {
-            if self.ended {
+            if self.is_last_chunk {
                 return Ok(0);
             }
             self.read_chunk()?;
@@ -342,7 +342,7 @@ impl CountingReader<'_> {
         let mut filled = 0;
         while filled < out.len() {
             match self.reader.read(&mut out[filled..]) {
-                Ok(0) => return Err(InvalidBackup::Cut(self.offset).into()),
+                Ok(0) => return Err(InvalidBackup::Truncated(self.offset).into()),
                 Ok(read) => {
                     filled += read;
                     self.offset += read as u64;

@@ -193,7 +193,7 @@ fn no_bit_can_be_changed_and_no_byte_cut_off_unnoticed() {
         let output = cut.downcast_ref::<InvalidBackup>();
         let output = output.or_else(|| cut.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref());
         assert!(
-            matches!(output, Some(InvalidBackup::Cut(_) | InvalidBackup::Foreign)),
+            matches!(output, Some(InvalidBackup::Truncated(_) | InvalidBackup::NotABackup)),
             "a cut at {at}: {cut:#}"
         );
     }

@@ -36,7 +36,7 @@ impl OnWire<Option<String>> for OnChange {
 }
 
 /// Implements a redacting `Debug` for messages that contain secret data.
-macro_rules! opaque {
+macro_rules! impl_redacted_debug {
     ($($message:ident),+) => {$(
         impl fmt::Debug for pb::$message {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -45,5 +45,13 @@ macro_rules! opaque {
         }
     )+};
 }
-opaque!(Payload, PayloadChunk, AddPayloadRequest, BackupSource, BackupDestination, SyncSecrets, WebhookCall);
-opaque!(KubernetesObject, ReceiverSpec, AddReceiverRequest);
+impl_redacted_debug!(
+    Payload,
+    PayloadChunk,
+    AddPayloadRequest,
+    BackupSource,
+    BackupDestination,
+    SyncSecrets,
+    WebhookCall
+);
+impl_redacted_debug!(KubernetesObject, ReceiverSpec, AddReceiverRequest);

@@ -28,7 +28,7 @@ macro_rules! convert {
             fn from(value: &$name) -> Self {
                 let kind = match value {$(
                     $name::$variant { $(0: $content)? $($field),* } => $module::$kinds::$variant(
-                        alternative!($module::$variant ($($content)?) $(($field $($part)*))*)
+                        encode_variant!($module::$variant ($($content)?) $(($field $($part)*))*)
                     ),
                 )+};
                 Self { $kind: Some(kind) }
@@ -59,7 +59,7 @@ macro_rules! convert {
 }
 
 /// Converts an enum variant to its message: the wrapped value's message, or a message with the variant's fields.
-macro_rules! alternative {
+macro_rules! encode_variant {
     ($module:ident::$message:ident ($content:ident)) => { $content.to_wire() };
     ($module:ident::$message:ident ()) => { $module::$message {} };
     ($module:ident::$message:ident () $(($($field:ident)+))+) => {{

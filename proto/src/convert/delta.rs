@@ -123,7 +123,7 @@ impl OnWire<Vec<pb::TableRows>> for Vec<(NetworkAddress, TaskEntry)> {
                     };
                     (group, 0, 0)
                 });
-            group.address_steps.push(address_step(last_address, *address));
+            group.address_steps.push(address_delta(last_address, *address));
             group.nodes.push(node);
             group.tasks.extend(has_id.then_some(task.0));
             group.slot_steps.push(slot.wrapping_sub(std::mem::replace(last_slot, slot)).cast_signed());
@@ -235,11 +235,11 @@ impl OnWire<Vec<pb::TableRows>> for Vec<NetworkAddress> {
 
 fn address_steps(addresses: &[Ipv4Addr]) -> Vec<i32> {
     let mut last = 0;
-    addresses.iter().map(|address| address_step(&mut last, *address)).collect()
+    addresses.iter().map(|address| address_delta(&mut last, *address)).collect()
 }
 
 /// Returns the delta from `last` to this address, and updates `last`.
-fn address_step(last: &mut u32, address: Ipv4Addr) -> i32 {
+fn address_delta(last: &mut u32, address: Ipv4Addr) -> i32 {
     let address = u32::from(address);
     address.wrapping_sub(std::mem::replace(last, address)).cast_signed()
 }

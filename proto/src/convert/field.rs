@@ -27,7 +27,7 @@ pub(crate) fn field<M: OnWire<W>, W>(name: &str, wire: W) -> Result<M, Invalid> 
 }
 
 /// Implements [`OnWire`] for types whose wire form is the type itself.
-macro_rules! plain {
+macro_rules! impl_wire_identity {
     ($($type:ty),+) => {$(
         impl OnWire<$type> for $type {
             fn to_wire(&self) -> Self {
@@ -40,10 +40,10 @@ macro_rules! plain {
         }
     )+};
 }
-plain!(bool, i32, u32, u64, String);
+impl_wire_identity!(bool, i32, u32, u64, String);
 
 /// Implements [`OnWire`] for types that are encoded as strings. An empty string is a missing value.
-macro_rules! texts {
+macro_rules! impl_wire_string {
     ($($type:ty),+) => {$(
         impl OnWire<String> for $type {
             fn to_wire(&self) -> String {
@@ -69,12 +69,12 @@ macro_rules! texts {
         }
     )+};
 }
-texts!(ClusterId, ContentId, NetworkId, NodeId, PayloadId, ServiceId, TaskId);
-texts!(NamedEndpoint, TaskSelector);
-texts!(AddressBlock, Constraint, IpAddr, Ipv4Addr, PlacementPreference, Subnet, Taint, Toleration);
+impl_wire_string!(ClusterId, ContentId, NetworkId, NodeId, PayloadId, ServiceId, TaskId);
+impl_wire_string!(NamedEndpoint, TaskSelector);
+impl_wire_string!(AddressBlock, Constraint, IpAddr, Ipv4Addr, PlacementPreference, Subnet, Taint, Toleration);
 
 /// Implements [`OnWire`] for types that are encoded as numbers, given a conversion function for each direction.
-macro_rules! numbers {
+macro_rules! impl_wire_number {
     ($($type:ty = $wire:ty: $to:expr, $from:expr;)+) => {$(
         impl OnWire<$wire> for $type {
             fn to_wire(&self) -> $wire {
@@ -89,7 +89,7 @@ macro_rules! numbers {
         }
     )+};
 }
-numbers! {
+impl_wire_number! {
     Ipv4Addr = u32: u32::from, Ipv4Addr::from;
     // Durations beyond 584 years are sent as that maximum.
     Duration = u64: |time| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX), Duration::from_nanos;
@@ -108,7 +108,7 @@ numbers! {
 }
 
 /// Implements [`OnWire`] for integer types that are smaller than any Protobuf type.
-macro_rules! small {
+macro_rules! impl_wire_small_int {
     ($($type:ty),+) => {$(
         impl OnWire<u32> for $type {
             fn to_wire(&self) -> u32 {
@@ -122,7 +122,7 @@ macro_rules! small {
         }
     )+};
 }
-small!(u8, u16);
+impl_wire_small_int!(u8, u16);
 
 impl OnWire<String> for SecretString {
     fn to_wire(&self) -> String {
@@ -145,7 +145,7 @@ impl OnWire<String> for Box<str> {
 }
 
 /// Implements [`OnWire`] for smart pointers, which are encoded as their contents.
-macro_rules! pointers {
+macro_rules! impl_wire_pointer {
     ($($pointer:ident),+) => {$(
         impl<M: OnWire<W>, W> OnWire<W> for $pointer<M> {
             fn to_wire(&self) -> W {
@@ -158,7 +158,7 @@ macro_rules! pointers {
         }
     )+};
 }
-pointers!(Arc, Box);
+impl_wire_pointer!(Arc, Box);
 
 impl<M: OnWire<W>, W> OnWire<Option<W>> for Option<M> {
     fn to_wire(&self) -> Option<W> {

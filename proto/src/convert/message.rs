@@ -135,7 +135,7 @@ macro_rules! choices {
                 $(if wire == 0 {
                     return Ok(Self::$default());
                 })?
-                let known = <$wire>::try_from(wire).map_err(|_| $crate::Problem::UnknownChoice(wire))?;
+                let known = <$wire>::try_from(wire).map_err(|_| $crate::Problem::UnknownEnumValue(wire))?;
                 Self::try_from(known).map_err($crate::Invalid::from)
             }
         }

@@ -50,7 +50,7 @@ pub enum Problem {
     Missing,
     /// The number of an enum value is unknown; the sender may be newer.
     #[error("has the unknown value {0}; the sender may be running a newer version")]
-    UnknownChoice(i32),
+    UnknownEnumValue(i32),
     /// A number is too large.
     #[error("is {value}, but the maximum is {max}")]
     TooLarge {

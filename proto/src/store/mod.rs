@@ -20,7 +20,7 @@ pub const PROPOSAL_FORMAT: u32 = 1;
 pub enum DecodeError {
     /// The bytes are not a protobuf message.
     #[error("the log entry is not a proposal")]
-    Garbled(#[from] prost::DecodeError),
+    Malformed(#[from] prost::DecodeError),
     /// The bytes have a format that this version does not know.
     #[error(
         "the log entry has format {0}, and this version reads only {PROPOSAL_FORMAT}; install a newer rswarm"

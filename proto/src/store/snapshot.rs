@@ -62,7 +62,7 @@ pub fn write_snapshot(state: &State, to: &mut dyn Write) -> io::Result<()> {
     if let Some(cluster) = &snapshot.cluster {
         to.put(What::Cluster(cluster.to_wire()))?;
     }
-    put_objects(&snapshot, &mut to)?;
+    write_objects(&snapshot, &mut to)?;
     for (node, at) in snapshot.removed_nodes {
         to.put(What::RemovedNode(RemovedNode { node: node.to_wire(), at_ms: at.0 }))?;
     }
@@ -134,7 +134,7 @@ pub fn read_snapshot(from: &mut dyn Read) -> Result<State, SnapshotError> {
                 false => Err(damaged(format!("expected {records} records, found {record}"))),
             };
         }
-        take(&mut snapshot, &mut specs, payload)
+        restore_record(&mut snapshot, &mut specs, payload)
             .map_err(|source| SnapshotError::Invalid { record, source })?;
     }
     unreachable!("a snapshot of 2^64 records cannot be read")
@@ -146,14 +146,14 @@ macro_rules! records {
         $table:ident: $key:ty => $kind:ident $([record $record:ident])? $([key $field:ident])? $([put $put:ident])?,
     )+) => {
         /// Writes the objects of all tables that have a record of their own.
-        fn put_objects(snapshot: &Snapshot, to: &mut RecordWriter) -> io::Result<()> {
+        fn write_objects(snapshot: &Snapshot, to: &mut RecordWriter) -> io::Result<()> {
             $($(for object in &snapshot.$table {
                 to.put(What::$record(object.to_wire()))?;
             })?)+
             Ok(())
         }
 
-        fn take(snapshot: &mut Snapshot, specs: &mut SpecCache, what: What) -> Result<(), Invalid> {
+        fn restore_record(snapshot: &mut Snapshot, specs: &mut SpecCache, what: What) -> Result<(), Invalid> {
             let is_service = matches!(what, What::Service(_));
             match what {
                 $($(What::$record(object) => snapshot.$table.push(OnWire::from_wire(object)?),)?)+

@@ -11,7 +11,7 @@ use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use tokio::sync::oneshot;
 
-use super::wal::{Completion, Op, Recovered, Wal};
+use super::wal::{Completion, Op, RecoveredLog, Wal};
 use crate::disk::DiskGauge;
 use crate::format::payload_len;
 use crate::types::{Entry, LogId, Types, Vote};
@@ -27,14 +27,14 @@ const COMMIT_MARK_DELAY: Duration = Duration::from_millis(100);
 pub(crate) struct LogStore(Arc<Shared>);
 
 struct Shared {
-    memory: RwLock<Memory>,
+    memory: RwLock<InMemoryLog>,
     wal: Wal,
     gauge: DiskGauge,
 }
 
 /// The in-memory part of the log. **Invariant:** `entries` are consecutive, and start right after `purged`.
 /// A log's first entry has index 0, except in openraft's test suite.
-struct Memory {
+struct InMemoryLog {
     vote: Option<Vote>,
     committed: Option<LogId>,
     /// Whether a write of `committed` is scheduled but not done yet.
@@ -44,7 +44,7 @@ struct Memory {
     bytes: usize,
 }
 
-impl Memory {
+impl InMemoryLog {
     fn first_index(&self) -> u64 {
         match self.purged {
             Some(id) => id.index + 1,
@@ -53,7 +53,7 @@ impl Memory {
     }
 
     /// The index that the next entry must have.
-    fn next(&self) -> Option<u64> {
+    fn next_index(&self) -> Option<u64> {
         self.last_log_id().map(|id| id.index + 1)
     }
 
@@ -81,14 +81,14 @@ impl Memory {
 }
 
 impl LogStore {
-    pub(crate) fn new(wal: Wal, recovered: Recovered, gauge: DiskGauge) -> Self {
-        let Recovered { vote, committed, purged, mut entries, .. } = recovered;
+    pub(crate) fn new(wal: Wal, recovered: RecoveredLog, gauge: DiskGauge) -> Self {
+        let RecoveredLog { vote, committed, purged, mut entries, .. } = recovered;
         let first = purged.map_or(0, |id| id.index + 1);
         while entries.front().is_some_and(|entry| entry.log_id.index < first) {
             entries.pop_front();
         }
         let bytes = entries.iter().map(payload_len).sum();
-        let memory = Memory { vote, committed, commit_pending: false, purged, entries, bytes };
+        let memory = InMemoryLog { vote, committed, commit_pending: false, purged, entries, bytes };
         Self(Arc::new(Shared { memory: RwLock::new(memory), wal, gauge }))
     }
 
@@ -138,17 +138,17 @@ impl LogStore {
         self.0.wal.close();
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, Memory> {
+    fn read(&self) -> RwLockReadGuard<'_, InMemoryLog> {
         self.0.memory.read().expect("nothing panics while it holds this lock")
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, Memory> {
+    fn write(&self) -> RwLockWriteGuard<'_, InMemoryLog> {
         self.0.write()
     }
 }
 
 impl Shared {
-    fn write(&self) -> RwLockWriteGuard<'_, Memory> {
+    fn write(&self) -> RwLockWriteGuard<'_, InMemoryLog> {
         self.memory.write().expect("nothing panics while it holds this lock")
     }
 
@@ -248,7 +248,7 @@ impl RaftLogStorage<Types> for LogStore {
         let entries: Vec<Entry> = entries.into_iter().collect();
         let mut memory = self.write();
         let first = entries.first().map_or(0, |entry| entry.log_id.index);
-        let next = memory.next().unwrap_or(first);
+        let next = memory.next_index().unwrap_or(first);
         if let Some((entry, hole)) =
             entries.iter().zip(next..).find(|(entry, next)| entry.log_id.index != *next)
         {

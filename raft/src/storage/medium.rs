@@ -9,14 +9,14 @@ use crate::disk::DiskGauge;
 
 /// The storage backend for the files of a log.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Media {
+pub(crate) struct StorageBackend {
     /// The disk's health metrics.
     pub(crate) gauge: DiskGauge,
     #[cfg(feature = "sim")]
     pub(crate) sim: crate::sim::Sim,
 }
 
-pub(crate) struct Medium {
+pub(crate) struct SegmentFile {
     file: Arc<File>,
     gauge: DiskGauge,
     #[cfg(feature = "sim")]
@@ -27,13 +27,13 @@ pub(crate) fn is_out_of_space(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-impl Medium {
-    pub(crate) fn new(file: File, media: &Media) -> Self {
+impl SegmentFile {
+    pub(crate) fn new(file: File, backend: &StorageBackend) -> Self {
         Self {
             file: Arc::new(file),
-            gauge: media.gauge.clone(),
+            gauge: backend.gauge.clone(),
             #[cfg(feature = "sim")]
-            disk: media.sim.disk.clone(),
+            disk: backend.sim.disk.clone(),
         }
     }
 
@@ -46,7 +46,7 @@ impl Medium {
     }
 
     pub(crate) fn sync_data(&self) -> io::Result<()> {
-        self.gauge.begin();
+        self.gauge.begin_sync();
         let synced = self.sync_file();
         self.gauge.end_sync();
         synced

@@ -77,7 +77,7 @@ impl Dir {
         let lock = lock(path)?;
         let used = !wal::segment_numbers(path).map_err(|error| OpenError::io(path, error))?.is_empty();
         let key = MasterKey::load(path, !used, wrapping)?;
-        seal::settle_staged_files(path)?;
+        seal::finish_or_revert_rekey(path)?;
         Ok(Self {
             path: path.to_owned(),
             identity,
@@ -182,7 +182,7 @@ mod tests {
 
     use super::log::LogStore;
     use super::machine::Machine;
-    use super::medium::Media;
+    use super::medium::StorageBackend;
     use super::snapshot::{CHUNK_BYTES, Snapshots};
     use super::wal::Wal;
     use super::*;
@@ -207,7 +207,7 @@ mod tests {
                 dir.key.clone(),
                 64 << 10,
                 ClusterEpoch::FIRST,
-                &Media::default(),
+                &StorageBackend::default(),
             )
             .unwrap();
             let machine = Machine::new(Box::new(NullStateMachine), snapshots);

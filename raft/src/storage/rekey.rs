@@ -43,7 +43,7 @@ pub fn wrap_new_key(config: &Config) -> Result<(), OpenError> {
     let committed = wal::stage_rekeyed(&old, &new.key)
         .and_then(|()| snapshot::stage_rekeyed(&old, &new).and_then(|()| sync_dir(path)).map_err(io))
         .and_then(|()| new.key.store(path, Some(wrapping)));
-    committed.and(seal::settle_staged_files(path))?;
+    committed.and(seal::finish_or_revert_rekey(path))?;
     // Keep the old key out of the disk's free blocks, where the file system overwrites in place.
     let metadata = key_file.metadata().map_err(io)?;
     if metadata.nlink() == 0 {
@@ -60,6 +60,6 @@ pub fn wrap_new_key(config: &Config) -> Result<(), OpenError> {
 /// # Errors
 /// If the key file cannot be read or replaced.
 pub fn unwrap_key(dir: &Path, wrapping: &WrappingKey) -> Result<(), OpenError> {
-    seal::settle_staged_files(dir)?;
+    seal::finish_or_revert_rekey(dir)?;
     MasterKey::load(dir, false, Some(wrapping))?.store(dir, None)
 }

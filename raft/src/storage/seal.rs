@@ -134,7 +134,7 @@ pub(super) fn staged_path(path: &Path) -> std::path::PathBuf {
 }
 
 /// Completes a change of the key if the wrapped key was stored, and reverts it otherwise.
-pub(super) fn settle_staged_files(dir: &Path) -> Result<(), OpenError> {
+pub(super) fn finish_or_revert_rekey(dir: &Path) -> Result<(), OpenError> {
     let io = |error| OpenError::io(dir, error);
     for file in std::fs::read_dir(dir).and_then(Iterator::collect::<io::Result<Vec<_>>>).map_err(io)? {
         let path = file.path();

@@ -348,7 +348,7 @@ pub(crate) struct Reader {
     chunk: Vec<u8>,
     offset: usize,
     chunks: u64,
-    ended: bool,
+    is_last_chunk: bool,
     pub(crate) meta: SnapshotMeta,
 }
 
@@ -375,7 +375,7 @@ impl Reader {
             chunk: Vec::new(),
             offset: 0,
             chunks: 0,
-            ended: false,
+            is_last_chunk: false,
             meta: SnapshotMeta::default(),
         };
         reader.next_chunk().map_err(|error| unreadable_error(path, error))?;
@@ -392,7 +392,7 @@ impl Reader {
     /// Verifies the whole file, and returns the snapshot's metadata.
     fn verify(dir: &Dir, path: &Path) -> Result<SnapshotMeta, OpenError> {
         let mut reader = Self::open(dir, path)?;
-        while !reader.ended {
+        while !reader.is_last_chunk {
             reader.next_chunk().map_err(|error| unreadable_error(path, error))?;
         }
         Ok(reader.meta)
@@ -424,7 +424,7 @@ impl Reader {
         self.chunk.truncate(plaintext);
         self.offset = 0;
         self.chunks += 1;
-        self.ended = last;
+        self.is_last_chunk = last;
         Ok(())
     }
 }
@@ -432,7 +432,7 @@ impl Reader {
 impl Read for Reader {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         while self.offset == self.chunk.len() {
-            if self.ended {
+            if self.is_last_chunk {
                 return Ok(0);
             }
             self.next_chunk()?;

@@ -20,18 +20,18 @@ pub(super) fn parse_basic_auth(options: &mut Options<'_>) -> Result<Middleware, 
     }))
 }
 
-pub(super) fn forward_auth(options: &mut Options<'_>) -> Result<Middleware, String> {
+pub(super) fn parse_forward_auth(options: &mut Options<'_>) -> Result<Middleware, String> {
     // Ignore these options: the gateway sets forwarding headers itself, streams bodies and preserves `Location`.
     for satisfied in ["trustforwardheader", "maxresponsebodysize", "maxbodysize", "preservelocationheader"] {
-        options.raw(satisfied);
+        options.take_raw(satisfied);
     }
-    options.raw("headerfield");
-    options.raw("tls.insecureskipverify");
+    options.take_raw("headerfield");
+    options.take_raw("tls.insecureskipverify");
     if options.is_on("forwardbody") {
         return Err("forwardBody is not supported".into());
     }
     let pattern =
-        options.raw("authresponseheadersregex").map(|it| Pattern::new(&format!("(?i){}", it.trim())));
+        options.take_raw("authresponseheadersregex").map(|it| Pattern::new(&format!("(?i){}", it.trim())));
     let auth = ForwardAuth {
         address: options.text("address").to_owned(),
         upstream: None,
@@ -45,7 +45,7 @@ pub(super) fn forward_auth(options: &mut Options<'_>) -> Result<Middleware, Stri
     Ok(Middleware::ForwardAuth(auth))
 }
 
-pub(super) fn ip_allow_list(options: &mut Options<'_>) -> Result<Middleware, String> {
+pub(super) fn parse_ip_allow_list(options: &mut Options<'_>) -> Result<Middleware, String> {
     let ranges = options.parsed_list("sourcerange")?;
     if ranges.is_empty() {
         return Err("sourceRange is empty".into());
@@ -60,8 +60,9 @@ pub(super) fn ip_allow_list(options: &mut Options<'_>) -> Result<Middleware, Str
 }
 
 pub(super) fn parse_rate_limit(options: &mut Options<'_>) -> Result<Option<Middleware>, String> {
-    let period =
-        options.raw("period").map_or(Ok(Duration::from_secs(1)), |it| units::parse_duration(it.trim()))?;
+    let period = options
+        .take_raw("period")
+        .map_or(Ok(Duration::from_secs(1)), |it| units::parse_duration(it.trim()))?;
     let amount = options.number::<u32>("burst")?.unwrap_or(1).max(1);
     let key = client_key(options)?.unwrap_or(ClientKey::Ip(IpStrategy::Peer));
     let average = options.number::<u32>("average")?.filter(|average| *average > 0);
@@ -69,7 +70,7 @@ pub(super) fn parse_rate_limit(options: &mut Options<'_>) -> Result<Option<Middl
     Ok(average.map(|average| Middleware::RateLimit { limit, interval: period / average }))
 }
 
-pub(super) fn in_flight_limit(options: &mut Options<'_>) -> Result<Middleware, String> {
+pub(super) fn parse_in_flight_limit(options: &mut Options<'_>) -> Result<Middleware, String> {
     let amount = options.number("amount")?.ok_or("its amount is missing")?;
     let key = client_key(options)?.unwrap_or(ClientKey::Host);
     Ok(Middleware::InFlightLimit(Limit { amount, key, scope: String::new() }))
@@ -80,12 +81,12 @@ fn client_key(options: &mut Options<'_>) -> Result<Option<ClientKey>, String> {
         return Ok(Some(ClientKey::Ip(parse_ip_strategy(options, "sourcecriterion.")?)));
     }
     let header =
-        options.raw("sourcecriterion.requestheadername").map(|it| ClientKey::Header(it.trim().into()));
+        options.take_raw("sourcecriterion.requestheadername").map(|it| ClientKey::Header(it.trim().into()));
     Ok(header.or(options.is_on("sourcecriterion.requesthost").then_some(ClientKey::Host)))
 }
 
 fn parse_ip_strategy(options: &mut Options<'_>, prefix: &str) -> Result<IpStrategy, String> {
-    options.raw(&format!("{prefix}ipstrategy"));
+    options.take_raw(&format!("{prefix}ipstrategy"));
     let depth = options.number::<usize>(&format!("{prefix}ipstrategy.depth"))?.filter(|depth| *depth > 0);
     let excluded = options.parsed_list(&format!("{prefix}ipstrategy.excludedips"))?;
     Ok(match depth {

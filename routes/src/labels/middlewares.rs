@@ -28,7 +28,7 @@ pub struct MiddlewareDefinition {
     steps: Vec<Middleware>,
     /// The names of the middlewares that this definition chains to.
     chain: Vec<String>,
-    is_new: bool,
+    uses_new_features: bool,
 }
 
 /// The middlewares of a router.
@@ -36,12 +36,12 @@ pub struct MiddlewareDefinition {
 pub(super) struct ResolvedMiddlewares {
     pub(super) middlewares: Vec<Middleware>,
     /// Whether any of these middlewares was unsupported in release b9d63a4a.
-    pub(super) is_new: bool,
+    pub(super) uses_new_features: bool,
 }
 
 impl MiddlewareDefinition {
     /// Whether the middleware sends requests to this forward auth URL.
-    pub fn authorizes_at(&self, url: &str) -> bool {
+    pub fn has_forward_auth_url(&self, url: &str) -> bool {
         self.steps.iter().any(|step| matches!(step, Middleware::ForwardAuth(auth) if auth.address == url))
     }
 
@@ -63,7 +63,7 @@ impl MiddlewareDefinition {
         match steps {
             Ok(steps) => {
                 options.warn("", "this option has no effect", warnings);
-                Self { steps, chain, is_new: !LEGACY_KINDS.contains(&kind) }
+                Self { steps, chain, uses_new_features: !LEGACY_KINDS.contains(&kind) }
             }
             Err(reason) => Self::blocked(name, &reason),
         }
@@ -74,9 +74,9 @@ impl MiddlewareDefinition {
 fn parse_access_control(kind: &str, options: &mut Options<'_>) -> Option<Result<Option<Middleware>, String>> {
     Some(match kind {
         "basicauth" => access::parse_basic_auth(options).map(Some),
-        "forwardauth" => access::forward_auth(options).map(Some),
-        "ipallowlist" | "ipwhitelist" => access::ip_allow_list(options).map(Some),
-        "inflightreq" => access::in_flight_limit(options).map(Some),
+        "forwardauth" => access::parse_forward_auth(options).map(Some),
+        "ipallowlist" | "ipwhitelist" => access::parse_ip_allow_list(options).map(Some),
+        "inflightreq" => access::parse_in_flight_limit(options).map(Some),
         "ratelimit" => access::parse_rate_limit(options),
         "chain" => Ok(None),
         _ => return None,
@@ -92,7 +92,7 @@ fn parse_transformation(kind: &str, options: &mut Options<'_>) -> Result<Vec<Mid
         }
         _ if IGNORED_KINDS.contains(&kind) => return Ok(Vec::new()),
         "compress" => {
-            options.raw("");
+            options.take_raw("");
             Middleware::Compress
         }
         "redirectscheme" | "redirectregex" => Middleware::Redirect {
@@ -132,7 +132,7 @@ fn parse_rewrite(kind: &str, options: &mut Options<'_>) -> Result<PathRewrite, S
             Ok(PathRewrite::ReplaceRegex(parse_regex(options)?, options.text("replacement").into()))
         }
         "stripprefix" => {
-            options.raw("forceslash");
+            options.take_raw("forceslash");
             Ok(PathRewrite::StripPrefix(options.list("prefixes")))
         }
         "stripprefixregex" => {
@@ -165,7 +165,7 @@ pub(super) fn resolve<'a>(
         let definition = find(&key.to_ascii_lowercase());
         waiting.extend(definition.into_iter().flat_map(|it| &it.chain).rev().map(String::as_str));
         let definition = definition.unwrap_or(&undefined);
-        resolved.is_new |= definition.is_new;
+        resolved.uses_new_features |= definition.uses_new_features;
         for mut step in definition.steps.iter().cloned() {
             if let Middleware::RateLimit { limit, .. } | Middleware::InFlightLimit(limit) = &mut step {
                 limit.scope = format!("{scope}/{}", resolved.middlewares.len());

@@ -67,7 +67,7 @@ pub struct Warning {
 }
 
 /// Whether a service has any of Traefik's labels.
-pub fn has_any(labels: &Labels) -> bool {
+pub fn has_any_traefik_label(labels: &Labels) -> bool {
     labels.keys().any(|label| is_traefik(label))
 }
 
@@ -94,8 +94,8 @@ pub fn forward_auth_urls(labels: &Labels) -> impl Iterator<Item = &str> {
 /// services' routes that use it are blocked, because one of the definitions might not require a password.
 pub fn shared_middlewares<'a>(services: impl IntoIterator<Item = &'a Labels>) -> Definitions {
     let mut shared = Definitions::new();
-    let of_service = |labels| LabelGroups::new(labels).parse_middlewares(&mut Vec::new());
-    for (name, definition) in services.into_iter().flat_map(of_service) {
+    let parse_service_middlewares = |labels| LabelGroups::new(labels).parse_middlewares(&mut Vec::new());
+    for (name, definition) in services.into_iter().flat_map(parse_service_middlewares) {
         let existing = shared.entry(name.clone()).or_insert_with(|| definition.clone());
         if *existing != definition {
             *existing = MiddlewareDefinition::blocked(&name, "services define it differently");
@@ -143,7 +143,7 @@ pub fn read(labels: &Labels, context: &Context<'_>, shared: &Definitions) -> Lab
     };
     let mut routers = Vec::new();
     for (name, mut options) in objects.routers {
-        match options.raw("rule") {
+        match options.take_raw("rule") {
             Some(rule) => routers.push(Router::read(&name, rule, &mut options, &scope)),
             None => options.warn("", &format!("router {name} has no rule"), &mut warnings),
         }

@@ -14,13 +14,13 @@ impl<'a> Options<'a> {
     }
 
     /// Removes an option and returns its value as written.
-    pub(super) fn raw(&mut self, name: &str) -> Option<&'a str> {
+    pub(super) fn take_raw(&mut self, name: &str) -> Option<&'a str> {
         self.0.remove(name).map(|(_, value)| value)
     }
 
     /// Removes an option and returns its value, or an empty string if it is not set.
     pub(super) fn text(&mut self, name: &str) -> &'a str {
-        self.raw(name).unwrap_or_default().trim()
+        self.take_raw(name).unwrap_or_default().trim()
     }
 
     /// The items of a comma-separated list.

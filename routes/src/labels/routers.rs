@@ -8,7 +8,7 @@ use super::{Context, rule};
 use crate::{EntryPoints, HostRule, LabelRouter, LabelSettings, Middleware, PathRule, Route, Rule};
 
 /// Traefik's service that responds with 418 to every request.
-const NOOP: &str = "noop@internal";
+const NOOP_SERVICE: &str = "noop@internal";
 /// The reason shown for a held router: a router that an older release ignored, and that an upgrade must not enable.
 const HELD_REASON: &str =
     "earlier versions did not serve it; run `rswarm http enable --dry-run`, and then `rswarm http enable`";
@@ -21,7 +21,7 @@ pub(super) struct Router {
     /// Whether the router's rule is invalid, and so matches a superset of the intended requests.
     is_approximate: bool,
     /// Whether the router is blocked only until `rswarm http enable` runs again, rather than by an error.
-    is_only_held: bool,
+    only_awaits_enable: bool,
 }
 
 /// The definitions that the routers of a service can refer to.
@@ -39,7 +39,7 @@ struct ListedEntryPoints {
     http: bool,
     https: bool,
     unknown: Option<String>,
-    is_new: bool,
+    uses_new_features: bool,
 }
 
 impl Router {
@@ -51,13 +51,15 @@ impl Router {
         let is_tls = tls == Ok(Some(true)) || tls != Ok(Some(false)) && options.has_prefix("tls.");
         let tls_options = check_tls_options(options, settings);
         let mut template = Route::new(Rule { host: HostRule::Any, path: PathRule::default() }, 0);
-        let (backend, is_new) = set_backend_and_middlewares(name, options, settings, scope, &mut template);
+        let (backend, uses_new_features) =
+            set_backend_and_middlewares(name, options, settings, scope, &mut template);
         let names = options.list("entrypoints");
         let entry_points = ListedEntryPoints::new(&names, settings);
         // Release b9d63a4a served a router that lists only port 80 over plain HTTP, even with `tls`.
         let was_plain = scope.context.settings.is_none() && entry_points.http && !entry_points.https;
         template.entry_points = entry_points.ports(names.is_empty(), is_tls && !was_plain);
-        let was_dropped = parsed.condition.is_some() || entry_points.is_new || backend != Ok(false);
+        let was_dropped =
+            parsed.condition.is_some() || entry_points.uses_new_features || backend != Ok(false);
         let mut router = LabelRouter {
             name: name.to_owned(),
             condition_text: parsed.condition.as_ref().map(|_| text.trim().to_owned()).unwrap_or_default(),
@@ -66,17 +68,17 @@ impl Router {
             rule_length: text.len().try_into().unwrap_or(i64::MAX),
             domains: parse_domains(options),
             is_legacy: scope.context.settings.is_none(),
-            is_held: scope.context.settings.is_none() && (was_dropped || is_new),
+            is_held: scope.context.settings.is_none() && (was_dropped || uses_new_features),
         };
-        options.raw("rulesyntax");
-        options.raw("tls.certresolver");
+        options.take_raw("rulesyntax");
+        options.take_raw("tls.certresolver");
         options.take_prefixed("observability.");
         let is_approximate = parsed.error.is_some();
         let invalid = parsed.error.map(|error| format!("its rule is invalid: {error}"));
         let errors =
             [invalid, scope.error.clone(), priority.clone().err(), tls.err(), options.reject_unread().err()];
         let error = errors.into_iter().flatten().next().or(tls_options.clone().err()).or(backend.err());
-        let protects = error.is_some() || template.middlewares.iter().any(Middleware::may_protect);
+        let protects = error.is_some() || template.middlewares.iter().any(Middleware::may_reject_or_redirect);
         let mut alternatives = parsed.alternatives;
         if tls_options.is_err() {
             // TLS options apply to the connection, and so to every request for the host.
@@ -98,12 +100,12 @@ impl Router {
         } else if unknown.is_none() && template.entry_points == EntryPoints::None {
             alternatives.clear();
         }
-        let is_only_held = router.is_held && error.is_none() && unknown.is_none();
+        let only_awaits_enable = router.is_held && error.is_none() && unknown.is_none();
         if let Some(reason) = error.or(unknown).or(router.is_held.then(|| HELD_REASON.to_owned())) {
             template.middlewares.insert(0, Middleware::Blocked(format!("router {name}: {reason}")));
         }
         template.router = Some(router);
-        Self { template, alternatives, is_approximate, is_only_held }
+        Self { template, alternatives, is_approximate, only_awaits_enable }
     }
 
     /// The hosts that the router is known to match.
@@ -130,7 +132,7 @@ impl Router {
 
 /// Enables held routers that merely add access restrictions to requests already routed to the same service port.
 pub(super) fn enable_restricting_routers(routes: &mut [Route], routers: &[Router]) {
-    let only_held = routers.iter().filter(|router| router.is_only_held);
+    let only_held = routers.iter().filter(|router| router.only_awaits_enable);
     let names: Vec<&String> =
         only_held.filter_map(|router| Some(&router.template.router.as_ref()?.name)).collect();
     let is_held = |route: &Route| route.router.as_ref().is_some_and(|router| router.is_held);
@@ -172,18 +174,18 @@ fn set_backend_and_middlewares(
 ) -> (Result<bool, String>, bool) {
     let mut names = [settings.default_middlewares.clone(), options.list("middlewares")].concat();
     let service = options.text("service");
-    let backend = match service.eq_ignore_ascii_case(NOOP) {
+    let backend = match service.eq_ignore_ascii_case(NOOP_SERVICE) {
         true => Ok(true),
         false => services::select(service, scope.backends, scope.context).map(|backend| {
             names.extend(backend.middlewares);
             (route.target, route.cookie) = (backend.target, backend.cookie);
-            backend.is_new
+            backend.uses_new_features
         }),
     };
     let resolved = middlewares::resolve(&names, name, scope.middlewares);
     route.middlewares = resolved.middlewares;
-    route.middlewares.extend(service.eq_ignore_ascii_case(NOOP).then_some(Middleware::Respond(418)));
-    (backend, resolved.is_new)
+    route.middlewares.extend(service.eq_ignore_ascii_case(NOOP_SERVICE).then_some(Middleware::Respond(418)));
+    (backend, resolved.uses_new_features)
 }
 
 fn check_tls_options(options: &mut Options<'_>, settings: &LabelSettings) -> Result<(), String> {
@@ -210,7 +212,8 @@ impl ListedEntryPoints {
         for name in names {
             let is_in = |list: &[String]| list.iter().any(|candidate| candidate.eq_ignore_ascii_case(name));
             let lowercase = name.to_ascii_lowercase();
-            entry_points.is_new |= !["web", "http", "websecure", "https"].contains(&lowercase.as_str());
+            entry_points.uses_new_features |=
+                !["web", "http", "websecure", "https"].contains(&lowercase.as_str());
             match lowercase.replace(['-', '_'], "").as_str() {
                 _ if is_in(&settings.unserved_entry_points) => {}
                 _ if is_in(&settings.http_entry_points) => entry_points.http = true,

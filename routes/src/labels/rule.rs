@@ -2,7 +2,7 @@
 //! Traefik 2 and 3 are both accepted.
 
 use super::syntax::{self, Expression};
-use crate::rule::name;
+use crate::rule::parse_hostname;
 use crate::{HostRule, Matcher, PathMatch, PathRule, Pattern, Rule, address};
 
 /// The maximum number of alternatives that a rule is indexed under.
@@ -40,14 +40,16 @@ fn convert(expression: &Expression, unknown: bool, error: &mut Option<String>) -
         Expression::All(operands) => Matcher::All(convert_all(operands)),
         Expression::Any(operands) => Matcher::Any(convert_all(operands)),
         Expression::Not(inner) => Matcher::Not(Box::new(convert(inner, !unknown, error))),
-        Expression::Call(function, arguments) => call(function, arguments).unwrap_or_else(|reason| {
-            error.get_or_insert(reason);
-            if unknown { Matcher::All(Vec::new()) } else { Matcher::Any(Vec::new()) }
-        }),
+        Expression::Call(function, arguments) => {
+            build_matcher(function, arguments).unwrap_or_else(|reason| {
+                error.get_or_insert(reason);
+                if unknown { Matcher::All(Vec::new()) } else { Matcher::Any(Vec::new()) }
+            })
+        }
     }
 }
 
-fn call(function: &str, arguments: &[String]) -> Result<Matcher, String> {
+fn build_matcher(function: &str, arguments: &[String]) -> Result<Matcher, String> {
     let parse_all = |parse_argument: &dyn Fn(&str) -> Result<Matcher, String>| {
         arguments.iter().map(|argument| parse_argument(argument)).collect::<Result<Vec<_>, _>>()
     };
@@ -70,7 +72,7 @@ fn call(function: &str, arguments: &[String]) -> Result<Matcher, String> {
         ("headerregexp" | "headersregexp", [key, value]) => {
             Ok(Matcher::HeaderRegexp(key.to_ascii_lowercase(), Pattern::new(value)?))
         }
-        ("query", [first, ..]) if first.contains('=') => Ok(Matcher::All(parse_all(&query_pair)?)),
+        ("query", [first, ..]) if first.contains('=') => Ok(Matcher::All(parse_all(&parse_query_pair)?)),
         ("query" | "queryregexp", [key]) => Ok(Matcher::Query(key.clone(), String::new())),
         ("query", [key, value]) => Ok(Matcher::Query(key.clone(), value.clone())),
         ("queryregexp", [key, value]) => Ok(Matcher::QueryRegexp(key.clone(), Pattern::new(value)?)),
@@ -81,8 +83,8 @@ fn call(function: &str, arguments: &[String]) -> Result<Matcher, String> {
 fn parse_host(text: &str) -> Result<HostRule, String> {
     let host = match text.strip_prefix("*.") {
         _ if text == "*" => Ok(HostRule::Any),
-        Some(domain) => name(domain).map(HostRule::Wildcard),
-        None => name(text).map(HostRule::Name),
+        Some(domain) => parse_hostname(domain).map(HostRule::Wildcard),
+        None => parse_hostname(text).map(HostRule::Name),
     };
     host.map_err(|reason| format!("`{text}`: {reason}"))
 }
@@ -95,11 +97,11 @@ fn path(text: &str, kind: PathMatch) -> Result<Matcher, String> {
     let path = address::path(text).map_err(|_| format!("`{text}` is not a path"))?;
     // Normalizing would turn the prefix `/.`, which matches `/.git`, into `/`.
     let path = if text.ends_with('.') { text } else { &path };
-    Ok(Matcher::Path(PathRule::new(path, kind).for_matching()))
+    Ok(Matcher::Path(PathRule::new(path, kind).decode_for_matching()))
 }
 
 /// `key=value`, as Traefik 2 writes a query. An empty value matches every value.
-fn query_pair(text: &str) -> Result<Matcher, String> {
+fn parse_query_pair(text: &str) -> Result<Matcher, String> {
     let (key, value) = text.split_once('=').ok_or(format!("`{text}` is not key=value"))?;
     let pattern = if value.is_empty() { Pattern::new("") } else { template_to_regex(value, ".*", "$") };
     Ok(Matcher::QueryRegexp(key.to_owned(), pattern?))

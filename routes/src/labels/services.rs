@@ -16,7 +16,7 @@ pub(super) struct Backend {
     /// The names of the middlewares that run after the router's.
     pub(super) middlewares: Vec<String>,
     /// Whether release b9d63a4a did not support this backend.
-    pub(super) is_new: bool,
+    pub(super) uses_new_features: bool,
 }
 
 /// The services in the labels by name, or the reason why they cannot be used.
@@ -42,7 +42,7 @@ pub(super) fn read(
         target: Target { port: port.map_or(default_port, Into::into), protocol, keeps_host },
         cookie: parse_sticky_cookie(options),
         middlewares: options.list("middlewares"),
-        is_new: port.is_none() || protocol == Protocol::Https,
+        uses_new_features: port.is_none() || protocol == Protocol::Https,
     };
     options.warn("loadbalancer.", "this option has no effect", warnings);
     options.reject_unread().map(|()| backend)
@@ -53,8 +53,8 @@ fn parse_sticky_cookie(options: &mut Options<'_>) -> Option<String> {
     let is_on =
         options.is_on("loadbalancer.sticky.cookie") || options.has_prefix("loadbalancer.sticky.cookie.");
     let name = options.text("loadbalancer.sticky.cookie.name");
-    options.raw("loadbalancer.sticky.cookie.httponly");
-    options.raw("loadbalancer.sticky.cookie.secure");
+    options.take_raw("loadbalancer.sticky.cookie.httponly");
+    options.take_raw("loadbalancer.sticky.cookie.secure");
     let is_token = |c: u8| c.is_ascii_alphanumeric() || b"-_.".contains(&c);
     let name = if !name.is_empty() && name.bytes().all(is_token) { name } else { DEFAULT_COOKIE };
     is_on.then(|| name.to_owned())

@@ -59,12 +59,12 @@ impl Parser<'_> {
         if self.eat("!") {
             return Ok(Expression::Not(Box::new(self.parse_operand(depth + 1)?)));
         }
-        let expression = if self.eat("(") { self.parse_or(depth + 1)? } else { self.call()? };
+        let expression = if self.eat("(") { self.parse_or(depth + 1)? } else { self.parse_call()? };
         if self.eat(")") { Ok(expression) } else { Err("a `)` is missing".into()) }
     }
 
     /// Parses a call, up to its closing parenthesis.
-    fn call(&mut self) -> Result<Expression, String> {
+    fn parse_call(&mut self) -> Result<Expression, String> {
         let end = self.rest.find(|c: char| !c.is_ascii_alphanumeric()).unwrap_or(self.rest.len());
         let (name, rest) = self.rest.split_at(end);
         self.rest = rest.trim_start();

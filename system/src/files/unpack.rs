@@ -55,10 +55,10 @@ pub(super) fn unpack_with<B: Backend>(
     let Some(mut entry) = reader.next()? else {
         return Ok(());
     };
-    let base = Base::find::<B>(root, path, target, &entry)?;
-    let mut dated = Vec::new();
+    let base = Destination::find::<B>(root, path, target, &entry)?;
+    let mut directory_mtimes = Vec::new();
     loop {
-        base.put::<B>(&entry, &mut reader, target, &mut dated)
+        base.unpack_entry::<B>(&entry, &mut reader, target, &mut directory_mtimes)
             .map_err(|error| io::Error::new(error.kind(), format!("`{}`: {error}", entry.name())))?;
         match reader.next()? {
             Some(next) => entry = next,
@@ -66,7 +66,7 @@ pub(super) fn unpack_with<B: Backend>(
         }
     }
     // Adding files to a directory changes its time, so directories come last.
-    for (directory, mtime) in dated.iter().rev() {
+    for (directory, mtime) in directory_mtimes.iter().rev() {
         let _ = futimens(directory, &timestamps(*mtime));
     }
     // Drain the input, so that the sender does not fail while writing the archive's last block.
@@ -80,7 +80,7 @@ enum FirstComponent {
     Dropped,
 }
 
-struct Base {
+struct Destination {
     directory: OwnedFd,
     first: FirstComponent,
     /// The archive was created from a root directory, so its paths have no common first component.
@@ -91,7 +91,7 @@ struct Base {
 /// The maximum number of directories whose mtime is restored; each stays open until unpacking finishes.
 const DIRECTORY_MTIMES_MAX: usize = 512;
 
-impl Base {
+impl Destination {
     /// Determines the base directory to unpack into. `entry` is the archive's first entry.
     fn find<B: Backend>(root: &Root, path: &Path, target: &Target, entry: &Entry) -> io::Result<Self> {
         let (root, ids) = (&root.directory, root.ids);
@@ -171,12 +171,12 @@ impl Base {
         Ok(names)
     }
 
-    fn put<B: Backend>(
+    fn unpack_entry<B: Backend>(
         &self,
         entry: &Entry,
         data: &mut impl Read,
         &Target { preserves_owners: archive, replace, .. }: &Target,
-        dated: &mut Vec<(OwnedFd, i64)>,
+        directory_mtimes: &mut Vec<(OwnedFd, i64)>,
     ) -> io::Result<()> {
         let names = self.components(&entry.path)?;
         let Some((name, parents)) = names.split_last() else { return Ok(()) };
@@ -226,8 +226,8 @@ impl Base {
                 // As with `cp`, an existing directory keeps its permissions.
                 if present.is_none() {
                     fchmod(&directory, mode)?;
-                    if dated.len() < DIRECTORY_MTIMES_MAX {
-                        dated.push((directory, entry.mtime));
+                    if directory_mtimes.len() < DIRECTORY_MTIMES_MAX {
+                        directory_mtimes.push((directory, entry.mtime));
                     }
                 }
                 Ok(())

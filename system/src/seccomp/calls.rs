@@ -36,9 +36,9 @@ type Numbers = [Option<u32>; 4];
 
 static CALLS: LazyLock<BTreeMap<&'static str, Numbers>> = LazyLock::new(|| {
     let line = |line: &'static str| {
-        let mut message = line.split(' ');
-        let name = message.next().unwrap_or_default();
-        (name, std::array::from_fn(|_| message.next()?.parse().ok()))
+        let mut columns = line.split(' ');
+        let name = columns.next().unwrap_or_default();
+        (name, std::array::from_fn(|_| columns.next()?.parse().ok()))
     };
     include_str!("calls.txt").lines().filter(|line| !line.starts_with('#')).map(line).collect()
 });
@@ -52,7 +52,7 @@ impl Architecture {
 
 /// The number of a system call on the native architecture, for tests.
 #[cfg(test)]
-pub fn here(call: &str) -> u32 {
+pub fn native_syscall_number(call: &str) -> u32 {
     ARCHITECTURES[0].syscall_number(call).unwrap_or_else(|| panic!("{call} is in the table"))
 }
 
@@ -70,7 +70,7 @@ mod tests {
             ("newfstatat", libc::SYS_newfstatat),
             ("mseal", libc::SYS_mseal),
         ] {
-            assert_eq!(i64::from(here(name)), number, "{name}");
+            assert_eq!(i64::from(native_syscall_number(name)), number, "{name}");
         }
         assert_eq!(ARCHITECTURES[1].syscall_number("restart_syscall"), Some(0));
         assert_eq!(ARCHITECTURES[0].syscall_number("socketcall"), None);

@@ -11,8 +11,8 @@ const PERSONALITIES: [u64; 5] = [0, 0x8, 0x2_0000, 0x2_0008, 0xffff_ffff];
 /// Socket families below `AF_ALG` are allowed, plus an explicit list of higher families. This excludes `AF_ALG` and
 /// `AF_VSOCK`, which have been used for container escapes. (A 32-bit process can also use `socketcall`, which passes
 /// the family in memory, where a filter cannot read it.)
-const FAMILIES_BELOW: u64 = AF_ALG;
-const FAMILIES_ABOVE: [u64; 6] = [39, 41, 42, 43, 44, 45];
+const SOCKET_FAMILY_LIMIT: u64 = AF_ALG;
+const EXTRA_SOCKET_FAMILIES: [u64; 6] = [39, 41, 42, 43, 44, 45];
 
 /// Calls that are allowed to all containers, with any arguments.
 const ALWAYS_ALLOWED: &str = "\
@@ -102,10 +102,10 @@ pub(super) fn default_policy() -> Policy {
     let mut rules = vec![
         rule(ALWAYS_ALLOWED, ALLOW),
         conditional_rule("clone", Comparison::Masked { mask: CLONE_NAMESPACES }, 0),
-        conditional_rule("socket", Comparison::Less, FAMILIES_BELOW),
+        conditional_rule("socket", Comparison::Less, SOCKET_FAMILY_LIMIT),
     ];
     rules.extend(PERSONALITIES.map(|value| conditional_rule("personality", lower, value)));
-    rules.extend(FAMILIES_ABOVE.map(|family| conditional_rule("socket", lower, family)));
+    rules.extend(EXTRA_SOCKET_FAMILIES.map(|family| conditional_rule("socket", lower, family)));
     rules.extend(ALLOWED_WITH_CAPABILITY.map(|(capability, names)| match capability {
         "" => Rule { excluded_capabilities: vec!["SYS_ADMIN".into()], ..rule(names, ERRNO | ENOSYS) },
         _ => Rule { required_capabilities: vec![capability.into()], ..rule(names, ALLOW) },

@@ -13,14 +13,14 @@ struct File {
     default_action: String,
     default_errno_ret: Option<u32>,
     architectures: Option<Vec<String>>,
-    arch_map: Option<Vec<Machine>>,
+    arch_map: Option<Vec<ArchMapEntry>>,
     listener_path: Option<String>,
     syscalls: Option<Vec<Entry>>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Machine {
+struct ArchMapEntry {
     architecture: String,
     sub_architectures: Option<Vec<String>>,
 }

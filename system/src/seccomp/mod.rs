@@ -256,7 +256,7 @@ pub fn seccomp_filter(text: &str) -> Result<Vec<sock_filter>, String> {
 
 #[cfg(test)]
 mod tests {
-    use super::calls::here;
+    use super::calls::native_syscall_number;
     use super::program::run;
     use super::*;
     use nix::libc;
@@ -272,7 +272,7 @@ mod tests {
     }
 
     fn by_name(capabilities: &[&str], name: &str, argument: u64) -> u32 {
-        verdict(capabilities, ARCHITECTURES[0], here(name), argument)
+        verdict(capabilities, ARCHITECTURES[0], native_syscall_number(name), argument)
     }
 
     #[test]
@@ -307,7 +307,8 @@ mod tests {
 
     #[test]
     fn unknown_calls_are_not_implemented_and_unknown_architectures_end_the_program() {
-        for number in [470, 9_999, X32_SYSCALL_BIT, X32_SYSCALL_BIT + here("read"), u32::MAX] {
+        for number in [470, 9_999, X32_SYSCALL_BIT, X32_SYSCALL_BIT + native_syscall_number("read"), u32::MAX]
+        {
             assert_eq!(verdict(&[], ARCHITECTURES[0], number, 0), ENOSYS, "{number}");
         }
         let filter = default::default_policy().filter(&BTreeSet::new()).unwrap();
@@ -353,7 +354,11 @@ mod tests {
             policy.filter(&capabilities.iter().copied().collect()).unwrap()
         };
         let verdict = |name: &str, argument| {
-            run(&filter(&[]), (ARCHITECTURES[0].audit, here(name)), [argument, 0, 0, 0, 0, 0])
+            run(
+                &filter(&[]),
+                (ARCHITECTURES[0].audit, native_syscall_number(name)),
+                [argument, 0, 0, 0, 0, 0],
+            )
         };
         for (name, argument, expected) in [
             ("read", 0, ALLOW),
@@ -370,7 +375,10 @@ mod tests {
         ] {
             assert_eq!(verdict(name, argument), expected, "{name} {argument}");
         }
-        assert_eq!(run(&filter(&["SYS_ADMIN"]), (ARCHITECTURES[0].audit, here("mount")), [0; 6]), ALLOW);
+        assert_eq!(
+            run(&filter(&["SYS_ADMIN"]), (ARCHITECTURES[0].audit, native_syscall_number("mount")), [0; 6]),
+            ALLOW
+        );
         for (text, why) in [
             ("[]", "expected struct"),
             (r#"{"defaultAction": "SCMP_ACT_MAYBE"}"#, "unknown action `SCMP_ACT_MAYBE`"),

@@ -100,7 +100,7 @@ impl Button {
 }
 
 impl Detail {
-    pub(super) fn offer(&mut self, action: Action, caller: &Caller) -> &mut Button {
+    pub(super) fn add_action(&mut self, action: Action, caller: &Caller) -> &mut Button {
         self.actions.push(Button::new(action, self, caller));
         self.actions.last_mut().expect("one was just added")
     }

@@ -1,6 +1,6 @@
 //! Applies a plan, and streams the progress up to the outcome that the equivalent command would report.
 
-use super::plan::Step;
+use super::plan::PendingAction;
 use super::preview::preview;
 use super::{Api, Result, jobs};
 use crate::error::HttpError;
@@ -76,7 +76,7 @@ async fn submit(api: &Api, token: &str) -> Result<Job> {
         plans.iter().position(|(it, _)| it == token).and_then(|at| plans.remove(at))
     };
     match found.ok_or_else(|| stale("the plan has expired, or was already applied"))?.1 {
-        Step::Simulated(plan, wait) => {
+        PendingAction::Simulated(plan, wait) => {
             match api.client().diagnostics.apply_plan(pb::ApplyPlanRequest { plan }).await {
                 Ok(applied) => Ok(wait.unwrap_or_else(|| Job::Rollout(Box::new(applied.into_inner())))),
                 // The dry run has passed, so the cluster has changed since.
@@ -88,10 +88,10 @@ async fn submit(api: &Api, token: &str) -> Result<Job> {
                 Err(status) => Err(status.into()),
             }
         }
-        Step::Previewed(request, planned) if preview(api, &request).await? == planned => {
+        PendingAction::Previewed(request, planned) if preview(api, &request).await? == planned => {
             Ok(Job::Command(planned.args))
         }
-        Step::Previewed(_, planned) => {
+        PendingAction::Previewed(_, planned) => {
             Err(stale(&format!("the plan is out of date: {} has changed", planned.name)))
         }
     }

@@ -52,11 +52,11 @@ struct Scope {
 struct Timeline {
     from_ms: u64,
     step_ms: u64,
-    steps: Vec<Step>,
+    steps: Vec<TimeStep>,
 }
 
 #[derive(Clone, Default)]
-struct Step {
+struct TimeStep {
     cores: Option<f64>,
     bytes: Option<f64>,
     requests_per_second: Option<f64>,
@@ -204,7 +204,7 @@ impl Timeline {
     fn new(now_ms: u64, day: bool) -> Self {
         let (step_ms, count) = if day { (600_000, 143) } else { (30_000, 119) };
         let from_ms = (now_ms / step_ms).saturating_sub(count) * step_ms;
-        Self { from_ms, step_ms, steps: vec![Step::default(); count as usize] }
+        Self { from_ms, step_ms, steps: vec![TimeStep::default(); count as usize] }
     }
 
     fn position(&self, at_ms: u64) -> Option<usize> {
@@ -253,7 +253,7 @@ impl Timeline {
         }
     }
 
-    fn series(&self, name: &str, value: impl Fn(&Step) -> Option<f64>) -> Value {
+    fn series(&self, name: &str, value: impl Fn(&TimeStep) -> Option<f64>) -> Value {
         let points = (1..)
             .zip(&self.steps)
             .map(|(number, step): (u64, _)| (self.from_ms + number * self.step_ms, value(step)));
@@ -261,7 +261,7 @@ impl Timeline {
     }
 }
 
-impl Step {
+impl TimeStep {
     fn responses(&self) -> Option<f64> {
         Some(self.latencies.iter().sum()).filter(|sum| *sum > 0.0)
     }
@@ -307,7 +307,7 @@ mod tests {
         let mut timeline = Timeline::new(0, false);
         timeline.add(&used, &scope);
         timeline.add(&used, &scope);
-        let values = |it: &Step| [it.cores, it.requests_per_second, it.percentile(50.0)];
+        let values = |it: &TimeStep| [it.cores, it.requests_per_second, it.percentile(50.0)];
         assert_eq!(values(&timeline.steps[0]), [Some(1.0), Some(4.0), Some(3.5)]);
         assert_eq!(values(&timeline.steps[1]), [None; 3]);
     }

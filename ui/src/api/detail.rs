@@ -31,7 +31,7 @@ pub(super) struct Object {
 
 /// The inputs of a screen.
 #[derive(Clone, Copy)]
-pub(super) struct Screen<'a> {
+pub(super) struct ScreenBuilder<'a> {
     pub(super) api: &'a Api,
     pub(super) caller: &'a Caller,
     pub(super) snapshot: &'a Snapshot,
@@ -42,12 +42,12 @@ pub(super) async fn detail(State(api): State<Arc<Api>>, Query(object): Query<Obj
     let caller = api.caller().await?;
     caller.require_in_scope(object.kind.permission())?;
     let (version, snapshot) = api.live.snapshot().await?;
-    let screen = Screen { api: &api, caller: &caller, snapshot: &snapshot, is_brief: object.brief };
+    let screen = ScreenBuilder { api: &api, caller: &caller, snapshot: &snapshot, is_brief: object.brief };
     let render = async {
         let mut detail = match object.kind {
             Kind::Service => screen.service(&object.id).await?,
             Kind::Task => screen.task(&object.id).await?,
-            kind => screen.listed(kind, &object.id).await?,
+            kind => screen.detail_from_listing(kind, &object.id).await?,
         };
         if !caller.can(Permission::ReadLogs, &detail.namespace) {
             detail.logs.clear();
@@ -60,8 +60,8 @@ pub(super) async fn detail(State(api): State<Arc<Api>>, Query(object): Query<Obj
     Ok(reply::json(api.documents.get(format!("{object:?}"), version, Box::pin(render)).await?.to_string()))
 }
 
-impl Screen<'_> {
-    async fn listed(self, kind: Kind, id: &str) -> Result<Detail> {
+impl ScreenBuilder<'_> {
+    async fn detail_from_listing(self, kind: Kind, id: &str) -> Result<Detail> {
         let listing = match kind {
             Kind::Node => Arc::new(nodes(self.snapshot, |node, name| node == id || name == id)),
             _ => self.api.listing(kind).await?,
@@ -105,7 +105,7 @@ impl Screen<'_> {
                 (detail.charts, detail.why) = (true, true);
                 for (availability, action) in [("active", Action::Activate), ("drain", Action::Drain)] {
                     if snapshot.nodes.get(&id).is_some_and(|node| node.availability != availability) {
-                        detail.offer(action, caller);
+                        detail.add_action(action, caller);
                     }
                 }
                 let tasks = snapshot.tasks.iter().filter(|(_, task)| task.node == id);
@@ -117,11 +117,11 @@ impl Screen<'_> {
                 let sync = api.reader().git_sync(&id).await?;
                 detail.why = true;
                 if !sync.paused {
-                    detail.offer(Action::SyncNow, caller);
-                    detail.offer(Action::PauseSync, caller);
+                    detail.add_action(Action::SyncNow, caller);
+                    detail.add_action(Action::PauseSync, caller);
                 }
                 if sync.paused || sync.stacks.values().any(|stack| stack.paused) {
-                    detail.offer(Action::ResumeSync, caller);
+                    detail.add_action(Action::ResumeSync, caller);
                 }
             }
             Kind::Route => {
@@ -131,23 +131,28 @@ impl Screen<'_> {
                 .await?
             }
             Kind::Certificate => {
-                detail.offer(Action::Renew, caller);
+                detail.add_action(Action::Renew, caller);
                 self.add_related(detail, "Routes", Kind::Route, |row| row.id.split('/').next() == Some(&id))
                     .await?;
             }
-            Kind::Backup if id == CLUSTER_BACKUP => _ = detail.offer(Action::BackUpCluster, caller),
+            Kind::Backup if id == CLUSTER_BACKUP => _ = detail.add_action(Action::BackUpCluster, caller),
             Kind::Backup
                 if snapshot.backups.iter().any(|it| it.volume == id && it.destinations.is_empty()) =>
             {
                 detail.add_text("Set up backups", &format!("rswarm volume backup set --to DESTINATION {id}"));
             }
-            Kind::Backup => _ = detail.offer(Action::BackUp, caller),
+            Kind::Backup => _ = detail.add_action(Action::BackUp, caller),
             Kind::Secret => {
-                _ = detail.offer(Action::RotateSecret, caller).add_field("value", "New value", "secret", "")
+                _ = detail.add_action(Action::RotateSecret, caller).add_field(
+                    "value",
+                    "New value",
+                    "secret",
+                    "",
+                )
             }
             Kind::Config => self.config(detail).await?,
             Kind::Alert => {
-                detail.offer(Action::TestAlert, caller);
+                detail.add_action(Action::TestAlert, caller);
                 let firing = api.firing_alerts().await?;
                 let is_sent =
                     |row: &&Row| row.cells.last().is_some_and(|it| it.text.split(", ").any(|it| it == id));
@@ -177,7 +182,7 @@ impl Screen<'_> {
         detail.sections.push(json!({ "title": "Data", "text": escape(&text) }));
         if !text.contains('\r') && (!is_crlf || text.replace('\n', "\r\n") == data) {
             detail
-                .offer(Action::UpdateConfig, self.caller)
+                .add_action(Action::UpdateConfig, self.caller)
                 .add_field("value", "Data", "textarea", &text)
                 .add_field("version", "", "hidden", &config.current_version().0.to_string())
                 .add_field("crlf", "", "hidden", &is_crlf.to_string());
@@ -208,7 +213,7 @@ impl Screen<'_> {
                 Vec::from_iter(nodes.map(|(id, it)| Choice { value: id.clone(), label: it.name.clone() }));
             nodes.sort_by(|a, b| rswarm_cli::output::natural_cmp(&a.label, &b.label));
             if !nodes.is_empty() {
-                detail.offer(Action::MoveVolume, self.caller).add_targets("Target node", &nodes);
+                detail.add_action(Action::MoveVolume, self.caller).add_targets("Target node", &nodes);
             }
         }
         let copies = Vec::from_iter(entry.copies.iter().map(|it| {
@@ -234,8 +239,8 @@ impl Screen<'_> {
     async fn cron_job(self, detail: &mut Detail) -> Result<()> {
         let job = self.api.reader().cron_job(&detail.id).await?;
         detail.why = true;
-        detail.offer(Action::RunCron, self.caller);
-        detail.offer(if job.suspended { Action::ResumeCron } else { Action::SuspendCron }, self.caller);
+        detail.add_action(Action::RunCron, self.caller);
+        detail.add_action(if job.suspended { Action::ResumeCron } else { Action::SuspendCron }, self.caller);
         let mut rows = Vec::new();
         for run in job.history.iter().rev() {
             let service =

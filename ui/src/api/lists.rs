@@ -75,8 +75,10 @@ impl Page {
     fn render_tasks(&self, snapshot: &Snapshot) -> Value {
         let matches = |id: &str, task: &Task, term: &str| {
             [id, task.service.as_str(), task.node.as_str()].contains(&term)
-                || [&task.name, &task.state, &task.message].iter().any(|text| contains(text, term))
-                || snapshot.nodes.get(&task.node).is_some_and(|node| contains(&node.name, term))
+                || [&task.name, &task.state, &task.message]
+                    .iter()
+                    .any(|text| contains_ignore_case(text, term))
+                || snapshot.nodes.get(&task.node).is_some_and(|node| contains_ignore_case(&node.name, term))
         };
         let mut tasks = Vec::from_iter(snapshot.tasks.iter().filter(|(id, task)| {
             (self.namespace.is_empty() || namespace_of(&task.name) == self.namespace)
@@ -101,9 +103,9 @@ impl Page {
     fn render(&self, listing: &Listing) -> Value {
         let matches = |row: &&Row| {
             (self.namespace.is_empty() || row.namespace.is_empty() || row.namespace == self.namespace)
-                && self
-                    .terms()
-                    .all(|it| row.id == it || row.cells.iter().any(|cell| contains(&cell.text, it)))
+                && self.terms().all(|it| {
+                    row.id == it || row.cells.iter().any(|cell| contains_ignore_case(&cell.text, it))
+                })
         };
         let matching = Vec::from_iter(listing.rows.iter().filter(matches));
         let rows = Vec::from_iter(matching.iter().skip(self.offset).take(self.size()));
@@ -117,8 +119,10 @@ pub(super) async fn search(State(api): State<Arc<Api>>, Query(search): Query<Sea
     let (query, mut results) = (search.q.trim(), Vec::new());
     for (kind, listing) in kinds.iter().zip(&listings) {
         let rows = listing.iter().flat_map(|it| &it.rows);
-        results
-            .extend(rows.filter(|row| row.id == query || contains(row.name(), query)).map(|row| (kind, row)));
+        results.extend(
+            rows.filter(|row| row.id == query || contains_ignore_case(row.name(), query))
+                .map(|row| (kind, row)),
+        );
     }
     results.sort_by_key(|(_, row)| row.name() != query);
     results.dedup_by(|a, b| a.0 == b.0 && a.1.id == b.1.id);
@@ -128,7 +132,7 @@ pub(super) async fn search(State(api): State<Arc<Api>>, Query(search): Query<Sea
     Ok(reply::json(to_json(&Vec::from_iter(results))))
 }
 
-fn contains(text: &str, part: &str) -> bool {
+fn contains_ignore_case(text: &str, part: &str) -> bool {
     part.is_empty() || text.as_bytes().windows(part.len()).any(|it| it.eq_ignore_ascii_case(part.as_bytes()))
 }
 

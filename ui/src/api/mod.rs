@@ -22,7 +22,7 @@ mod terminal;
 mod workloads;
 
 use crate::error::HttpError;
-use crate::live::Live;
+use crate::live::LiveView;
 use crate::{reply, to_json};
 use axum::Router;
 use axum::extract::State;
@@ -48,13 +48,13 @@ const ACTIONS_MAX: usize = 16;
 
 /// The live snapshot and the lists that are derived from it alone. Users with the same roles can share it.
 pub(super) struct Feed {
-    pub(super) live: Arc<Live>,
+    pub(super) live: Arc<LiveView>,
     listings: Cache<Listing>,
 }
 
 impl Default for Feed {
     fn default() -> Self {
-        Self { live: Arc::new(Live::new()), listings: Cache::without_expiry() }
+        Self { live: Arc::new(LiveView::new()), listings: Cache::without_expiry() }
     }
 }
 
@@ -64,12 +64,12 @@ struct Api {
     connection: Connection,
     /// The namespace that the page shows first.
     namespace: Option<String>,
-    live: Arc<Live>,
+    live: Arc<LiveView>,
     feed: Arc<Feed>,
     listings: Cache<Listing>,
     documents: Cache<String>,
     /// The plans that have not been applied, with their tokens, oldest first.
-    plans: Mutex<VecDeque<(String, plan::Step)>>,
+    plans: Mutex<VecDeque<(String, plan::PendingAction)>>,
     actions: Arc<Semaphore>,
     shells: Mutex<BTreeMap<String, mpsc::Sender<shell::Input>>>,
 }

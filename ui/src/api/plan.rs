@@ -61,7 +61,7 @@ struct Line {
 }
 
 /// What applying a plan does.
-pub(super) enum Step {
+pub(super) enum PendingAction {
     /// Sends the leader's plan back, and waits for the job, or else for the rollouts.
     Simulated(Bytes, Option<Job>),
     /// Runs a command, if the request's preview is still the same.
@@ -103,7 +103,7 @@ impl Request {
 }
 
 impl Plan {
-    async fn prepare(&mut self, api: &Api, request: Request) -> Result<Step> {
+    async fn prepare(&mut self, api: &Api, request: Request) -> Result<PendingAction> {
         use Action::*;
         let (action, id, author, client) =
             (request.action, request.id.clone(), change_author(), &mut api.client());
@@ -129,7 +129,7 @@ impl Plan {
                 let result = self.simulate(client, What::UpdateNode(update)).await?;
                 let losses = if action == Drain { drain::warnings(&result.places) } else { Vec::new() };
                 self.warnings = [losses, std::mem::take(&mut self.warnings)].concat();
-                return Ok(Step::Simulated(
+                return Ok(PendingAction::Simulated(
                     result.plan,
                     (action == Drain).then_some(Job::Drain(id, result.places)),
                 ));
@@ -137,10 +137,10 @@ impl Plan {
             RotateSecret | UpdateConfig => self.update_data(client, &request).await?,
             _ => return self.describe(api, request).await,
         };
-        Ok(Step::Simulated(self.simulate(client, operation).await?.plan, None))
+        Ok(PendingAction::Simulated(self.simulate(client, operation).await?.plan, None))
     }
 
-    async fn change_service(&mut self, api: &Api, request: Request) -> Result<Step> {
+    async fn change_service(&mut self, api: &Api, request: Request) -> Result<PendingAction> {
         let service = find_service(api.client(), &request.id).await?;
         let (id, name, mut spec, mut wait) =
             (service.id.to_string(), &service.spec.name, service.spec.clone(), None);
@@ -193,7 +193,7 @@ impl Plan {
                 What::RemoveService(id)
             }
         };
-        Ok(Step::Simulated(self.simulate(&mut api.client(), operation).await?.plan, wait))
+        Ok(PendingAction::Simulated(self.simulate(&mut api.client(), operation).await?.plan, wait))
     }
 
     async fn update_data(&mut self, client: &mut Client, request: &Request) -> Result<What> {
@@ -238,7 +238,7 @@ impl Plan {
         }))
     }
 
-    async fn describe(&mut self, api: &Api, request: Request) -> Result<Step> {
+    async fn describe(&mut self, api: &Api, request: Request) -> Result<PendingAction> {
         let preview = preview::preview(api, &request).await?;
         api.caller().await?.require(request.action.permission(), namespace_of(&preview.name))?;
         self.set_object(request.action, &preview.name);
@@ -255,7 +255,7 @@ impl Plan {
             names.dedup();
             names.iter().for_each(|name| self.add_text(&format!("{name} has yet to be updated.")));
         }
-        Ok(Step::Previewed(request, preview))
+        Ok(PendingAction::Previewed(request, preview))
     }
 
     /// Adds the result of the leader's dry run.

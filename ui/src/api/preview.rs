@@ -18,17 +18,18 @@ pub(super) struct Preview {
     pub(super) args: Vec<String>,
     pub(super) text: String,
     /// The state that the action depends on, and that `text` omits.
-    basis: String,
+    state_fingerprint: String,
 }
 
 pub(super) async fn preview(api: &Api, request: &Request) -> Result<Preview> {
     use Action::*;
     let (action, mut name, mut client) = (request.action, request.id.clone(), api.client());
-    let (mut args, mut basis) = (arguments(action.command(), &name), String::new());
+    let (mut args, mut state_fingerprint) = (arguments(action.command(), &name), String::new());
     let text = match action {
         Scale | Promote | Pause | Resume => {
             let service = find_service(client, &name).await?;
-            (name, basis) = (service.spec.name.clone(), format!("{} {}", service.id, service.revision));
+            (name, state_fingerprint) =
+                (service.spec.name.clone(), format!("{} {}", service.id, service.revision));
             args = arguments(action.command(), &name);
             let revision = format!("revision {} ({})", service.revision, image(&service.spec));
             match action {
@@ -62,7 +63,7 @@ pub(super) async fn preview(api: &Api, request: &Request) -> Result<Preview> {
         ),
         RunCron | SuspendCron | ResumeCron => {
             let job = client.cron_job(&name).await?;
-            basis = format!("{:?}", (&job.job, &job.spec, job.suspended));
+            state_fingerprint = format!("{:?}", (&job.job, &job.spec, job.suspended));
             let schedule = job.spec.schedule.expressions.join("; ");
             match action {
                 RunCron => format!("A run of {name} starts now, with the image {}.", image(&job.job)),
@@ -99,7 +100,7 @@ pub(super) async fn preview(api: &Api, request: &Request) -> Result<Preview> {
             let policy = client.backup_policies().await?.policies.into_iter().find(|it| it.volume == volume);
             let spec =
                 policy.ok_or_else(|| HttpError::rejected(format!("{name} has no backup policy")))?.spec;
-            (args, basis) = (arguments(action.command(), volume), format!("{spec:?}"));
+            (args, state_fingerprint) = (arguments(action.command(), volume), format!("{spec:?}"));
             format!("A snapshot is stored in {}.", spec.destinations.join(", "))
         }
         Renew => {
@@ -109,7 +110,8 @@ pub(super) async fn preview(api: &Api, request: &Request) -> Result<Preview> {
                 .into_iter()
                 .filter(|it| it.address.split('/').next() == Some(&name))
                 .find_map(|it| it.certificate);
-            basis = certificate.ok_or_else(|| HttpError::not_found(&name))?.expires_at_ms.to_string();
+            state_fingerprint =
+                certificate.ok_or_else(|| HttpError::not_found(&name))?.expires_at_ms.to_string();
             format!(
                 "A new certificate for {name} is requested. Any current one is served until it is issued."
             )
@@ -119,7 +121,7 @@ pub(super) async fn preview(api: &Api, request: &Request) -> Result<Preview> {
         }
         _ => return Err(HttpError::not_found(&name)),
     };
-    Ok(Preview { name, args, text, basis })
+    Ok(Preview { name, args, text, state_fingerprint })
 }
 
 /// The commit and its changes. Estimates are omitted, because they differ between two dry runs.

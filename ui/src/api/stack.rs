@@ -1,7 +1,7 @@
 //! Edits a stack's Compose file. The stored values of its variables are never sent to the editor.
 
 use super::jobs::{arguments, format_command};
-use super::plan::{Plan, Request, Step};
+use super::plan::{PendingAction, Plan, Request};
 use super::{Api, Result};
 use crate::deploy::{translate, warnings};
 use crate::error::HttpError;
@@ -20,7 +20,7 @@ use serde::Deserialize;
 use serde_json::json;
 use std::sync::Arc;
 
-const NOT_STORED: &str = "This release has no stored Compose file. A file is stored if it is deployed whole, and needs \
+const NO_STORED_FILE_NOTE: &str = "This release has no stored Compose file. A file is stored if it is deployed whole, and needs \
     no builds, mounted project files, secret files or override files. You can paste one here.";
 
 #[derive(Debug, Deserialize)]
@@ -32,10 +32,10 @@ pub(super) async fn source(
     State(api): State<Arc<Api>>,
     Query(Stack { id }): Query<Stack>,
 ) -> Result<Response> {
-    let (last, source) = fetch(&api, &id).await?;
+    let (last, source) = fetch_source(&api, &id).await?;
     let mut notes = Vec::from_iter(sync_warning(&api, &id).await?);
     if source.text.is_empty() && notes.is_empty() {
-        notes.push(NOT_STORED.into());
+        notes.push(NO_STORED_FILE_NOTE.into());
     }
     for (note, names) in [
         ("These files keep their deployed contents", Vec::from_iter(source.files.into_keys())),
@@ -59,14 +59,14 @@ pub(super) async fn source(
 }
 
 /// Plans a deployment. Returns `None` if the file has errors or lacks variables.
-pub(super) async fn plan(api: &Api, request: &Request, plan: &mut Plan) -> Result<Option<Step>> {
+pub(super) async fn plan(api: &Api, request: &Request, plan: &mut Plan) -> Result<Option<PendingAction>> {
     let QualifiedName { namespace, local: name } = QualifiedName::parse(&request.id);
     let edited_release = if request.value("release").is_empty() { 0 } else { request.number("release")? };
     if edited_release == 0 {
         checked_project_name(name).map_err(anyhow::Error::from)?;
     }
-    let (last, source) = fetch(api, &request.id).await?;
-    let source = edit(source, request)?;
+    let (last, source) = fetch_source(api, &request.id).await?;
+    let source = apply_edits(source, request)?;
     let prune = request.value("prune") == "true";
     let command = if last.compose.is_some() { "up -f compose.yaml -p" } else { request.action.command() };
     let mut args = arguments(command, name);
@@ -128,10 +128,10 @@ pub(super) async fn plan(api: &Api, request: &Request, plan: &mut Plan) -> Resul
             }
         }
     }
-    Ok(Some(Step::Simulated(result.plan, None)))
+    Ok(Some(PendingAction::Simulated(result.plan, None)))
 }
 
-fn edit(mut source: StoredSource, request: &Request) -> Result<StoredSource> {
+fn apply_edits(mut source: StoredSource, request: &Request) -> Result<StoredSource> {
     if request.value("text").len() > DeclaredSet::SOURCE_BYTES_MAX {
         let limit = DeclaredSet::SOURCE_BYTES_MAX >> 10;
         return Err(HttpError::invalid(format!("the file exceeds {limit} KiB; use `rswarm stack deploy`")));
@@ -147,7 +147,7 @@ fn edit(mut source: StoredSource, request: &Request) -> Result<StoredSource> {
     Ok(source)
 }
 
-async fn fetch(api: &Api, stack: &str) -> Result<(pb::StackSourceResponse, StoredSource)> {
+async fn fetch_source(api: &Api, stack: &str) -> Result<(pb::StackSourceResponse, StoredSource)> {
     let last = api
         .client()
         .diagnostics

@@ -11,14 +11,14 @@ const PARAMETER_DIGITS_MAX: usize = 3;
 
 pub(super) struct Terminal {
     parser: Parser,
-    sequence: Sequence,
+    sequence: EscapeState,
     /// The rows that the browser has.
     sent: Vec<Value>,
 }
 
 /// The position in an escape sequence, for limiting its cost.
 #[derive(Clone, Copy)]
-enum Sequence {
+enum EscapeState {
     None,
     Escape,
     Csi { digits: usize },
@@ -34,7 +34,7 @@ impl Terminal {
     pub(super) fn new((rows, columns): (u16, u16)) -> Self {
         Self {
             parser: Parser::new(rows, columns, SCROLLBACK_ROWS),
-            sequence: Sequence::None,
+            sequence: EscapeState::None,
             sent: Vec::new(),
         }
     }
@@ -91,7 +91,7 @@ impl Terminal {
     }
 }
 
-impl Sequence {
+impl EscapeState {
     fn accepts(&mut self, byte: u8) -> bool {
         *self = match (*self, byte) {
             (_, 0x1b) => Self::Escape,

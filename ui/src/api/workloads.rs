@@ -1,7 +1,7 @@
 //! The screens of stacks, services and tasks.
 
 use super::actions::{Action, Button};
-use super::detail::Screen;
+use super::detail::ScreenBuilder;
 use super::document::{Choice, Detail, Listing, Row, code, link_by_name, state, text, time};
 use super::kinds::Kind;
 use super::listings::{SERVICE_COLUMNS, TASK_COLUMNS, outcome, service_row, task_row};
@@ -18,7 +18,7 @@ const OUTPUT_LINES: i64 = 15;
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(2);
 const SHELL_CHOICES_MAX: usize = 100;
 
-impl Screen<'_> {
+impl ScreenBuilder<'_> {
     pub(super) async fn service(self, id: &str) -> Result<Detail> {
         let service = find_service(self.api.reader(), id).await?;
         let (id, name) = (service.id.to_string(), &service.spec.name);
@@ -28,23 +28,23 @@ impl Screen<'_> {
         let mut detail = Detail::new(Kind::Service, &SERVICE_COLUMNS, &row);
         (detail.charts, detail.why, detail.logs) = (true, true, vec![id.clone()]);
         if service.active_canary().is_some() {
-            detail.offer(Action::Promote, self.caller);
+            detail.add_action(Action::Promote, self.caller);
         }
         if let Some(update) = view.and_then(|it| it.update.as_ref()).filter(|it| it.is_open) {
             detail.summary += &format!("; {}", update.message);
             if update.is_paused || service.canary().is_none() {
-                detail.offer(if update.is_paused { Action::Resume } else { Action::Pause }, self.caller);
+                detail.add_action(if update.is_paused { Action::Resume } else { Action::Pause }, self.caller);
             }
         }
         if let Some(replicas) = service.effective_mode().replicas() {
-            detail.offer(Action::Scale, self.caller).add_field(
+            detail.add_action(Action::Scale, self.caller).add_field(
                 "replicas",
                 "Replicas",
                 "number",
                 &replicas.to_string(),
             );
         }
-        detail.offer(Action::Restart, self.caller);
+        detail.add_action(Action::Restart, self.caller);
 
         let tasks = Vec::from_iter(self.snapshot.tasks.iter().filter(|(_, task)| task.service == id));
         let rows = Listing::new(&[], tasks.iter().map(|(id, task)| task_row(self.snapshot, id, task))).rows;
@@ -56,7 +56,7 @@ impl Screen<'_> {
         detail.add_tasks(rows);
         self.add_related(&mut detail, "Routes", Kind::Route, |row| row.links_to(Kind::Service, name)).await?;
         self.add_revisions(&mut detail, &service);
-        detail.offer(Action::Remove, self.caller);
+        detail.add_action(Action::Remove, self.caller);
         detail.add_service_settings(&service, &self.api.reader().networks(&[]).await?);
         self.add_output(&mut detail, "All settings", "service inspect --pretty").await;
 
@@ -94,7 +94,7 @@ impl Screen<'_> {
             });
         }
         if !targets.is_empty() {
-            detail.offer(Action::RollBack, self.caller).add_targets("Revision", &targets);
+            detail.add_action(Action::RollBack, self.caller).add_targets("Revision", &targets);
         }
         detail.add_table("Revisions", &["Revision", "State", "Image", "Deployed", "Author"], rows);
     }
@@ -164,9 +164,9 @@ impl Screen<'_> {
             rows,
         );
         if !targets.is_empty() {
-            detail.offer(Action::RollBackStack, self.caller).add_targets("Release", &targets);
+            detail.add_action(Action::RollBackStack, self.caller).add_targets("Release", &targets);
         }
-        detail.offer(Action::RemoveStack, self.caller);
+        detail.add_action(Action::RemoveStack, self.caller);
         let owned = [
             (Kind::Cron, "cron job", stack.cron_jobs.into_iter().map(|it| it.name).collect()),
             (Kind::Network, "network", stack.networks),

@@ -27,7 +27,7 @@ use tonic::{Code, Status};
 
 /// Browsers accept a cookie with this prefix only from this very host, and not from services on sibling domains.
 const SESSION_COOKIE: &str = "__Host-rswarm";
-const NO_QUORUM: &str = "No manager with a quorum is reachable, so your access cannot be checked. Containers keep \
+const NO_QUORUM_MESSAGE: &str = "No manager with a quorum is reachable, so your access cannot be checked. Containers keep \
     running. If this lasts, run `rswarm status` as root on a manager to see which managers to bring back.";
 
 /// Opens an anonymous connection to the daemon.
@@ -142,7 +142,7 @@ fn public_error(status: Status) -> HttpError {
         Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
         Code::InvalidArgument | Code::FailedPrecondition => StatusCode::BAD_REQUEST,
         // These messages may name nodes.
-        Code::Unavailable => return HttpError::new(StatusCode::SERVICE_UNAVAILABLE, NO_QUORUM),
+        Code::Unavailable => return HttpError::new(StatusCode::SERVICE_UNAVAILABLE, NO_QUORUM_MESSAGE),
         _ => {
             let message =
                 "The cluster cannot check your access now. Try again, or run `rswarm status` on a manager.";

@@ -20,9 +20,9 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tonic::Code;
 
-const ACTIVE_MAX: usize = 256;
+const SESSIONS_MAX: usize = 256;
 /// A session counts once for each address. A further one replaces the account's oldest.
-const ACCOUNT_ACTIVE_MAX: usize = 16;
+const SESSIONS_PER_ACCOUNT_MAX: usize = 16;
 /// How often open streams are checked. The daemon ends the API calls behind them by itself.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -92,11 +92,11 @@ impl Sessions {
         let account = |it: &pb::WhoAmIResponse| it.identity.as_ref().map(|it| (it.kind, it.name.clone()));
         let account_sessions =
             Vec::from_iter((0..active.len()).filter(|at| account(&active[*at].caller) == account(&caller)));
-        if account_sessions.len() >= ACCOUNT_ACTIVE_MAX {
+        if account_sessions.len() >= SESSIONS_PER_ACCOUNT_MAX {
             active.remove(account_sessions[0]);
         }
-        if active.len() >= ACTIVE_MAX {
-            let message = format!("The web UI already serves its maximum of {ACTIVE_MAX} browsers.");
+        if active.len() >= SESSIONS_MAX {
+            let message = format!("The web UI already serves its maximum of {SESSIONS_MAX} browsers.");
             return Err(HttpError::new(StatusCode::SERVICE_UNAVAILABLE, message));
         }
         let connect = || browser.add_to(new_connection(self.connect.clone()));

@@ -42,7 +42,7 @@ impl Directives {
                 let _ = directives.set_checks(number, value);
             }
         }
-        errors.check().map(|()| directives)
+        errors.fail_if_any().map(|()| directives)
     }
 
     pub fn skips(&self, rule: &str, lines: Lines) -> bool {

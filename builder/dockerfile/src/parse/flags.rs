@@ -1,11 +1,11 @@
 //! The flags between an instruction's keyword and its arguments.
 
 use super::words;
-use crate::diagnostic::{quote, unknown};
+use crate::diagnostic::{quote, unknown_value_message};
 use crate::limits::FLAGS_MAX;
 
-const BOOLEAN: [&str; 4] = ["--link", "--parents", "--keep-git-dir", "--unpack"];
-const REPEATABLE: [&str; 3] = ["--mount", "--exclude", "--device"];
+const BOOLEAN_FLAGS: [&str; 4] = ["--link", "--parents", "--keep-git-dir", "--unpack"];
+const REPEATABLE_FLAGS: [&str; 3] = ["--mount", "--exclude", "--device"];
 
 pub struct Flags(Vec<(&'static str, String)>);
 
@@ -30,13 +30,13 @@ impl Flags {
         for word in written.into_iter().map(|word| words::unquote(word, escape)) {
             let (name, value) = word.split_once('=').unwrap_or((&word, "true"));
             let Some(name) = known.iter().find(|known| **known == name) else {
-                return Err(unknown(&format!("{keyword} flag"), name, known));
+                return Err(unknown_value_message(&format!("{keyword} flag"), name, known));
             };
-            if !word.contains('=') && !BOOLEAN.contains(name) {
+            if !word.contains('=') && !BOOLEAN_FLAGS.contains(name) {
                 let example = format!("{name}={}", words::split_first(arguments).0);
                 return Err(format!("{name} needs `=` and a value; did you mean {}?", quote(&example)));
             }
-            if flags.all(name).next().is_some() && !REPEATABLE.contains(name) {
+            if flags.all(name).next().is_some() && !REPEATABLE_FLAGS.contains(name) {
                 return Err(format!("{name} appears twice; remove one"));
             }
             flags.0.push((name, value.to_owned()));

@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::flags::Flags;
 use super::statement::{Heredoc, Statement};
 use super::{healthcheck, words};
-use crate::diagnostic::{quote, summarize, unknown};
+use crate::diagnostic::{quote, summarize, unknown_value_message};
 use crate::{Lines, Network};
 
 pub const KEYWORDS: [&str; 18] = [
@@ -126,7 +126,7 @@ impl Instruction {
             "USER" => Command::User(text.to_owned()),
             "VOLUME" => Command::Volume(words::parse_list(text)?),
             "WORKDIR" => Command::Workdir(text.to_owned()),
-            _ => return Err(unknown("instruction", &keyword, &KEYWORDS)),
+            _ => return Err(unknown_value_message("instruction", &keyword, &KEYWORDS)),
         };
         // The flags of RUN would often leave no room for the command.
         let title = match (&command, heredocs.first().and_then(|heredoc| heredoc.body.trim().lines().next()))
@@ -194,7 +194,7 @@ fn parse_run(flags: &Flags, text: &str, heredocs: &[Heredoc]) -> Result<RunComma
     match flags.text("--security") {
         "" | "sandbox" => {}
         "insecure" => return Err(unsupported("--security=insecure")),
-        other => return Err(unknown("security mode", other, &["sandbox"])),
+        other => return Err(unknown_value_message("security mode", other, &["sandbox"])),
     }
     if flags.all("--device").next().is_some() {
         return Err(unsupported("--device"));
@@ -203,7 +203,7 @@ fn parse_run(flags: &Flags, text: &str, heredocs: &[Heredoc]) -> Result<RunComma
         "" | "default" => Network::Default,
         "none" => Network::None,
         "host" => Network::Host,
-        other => return Err(unknown("network", other, &["default", "none", "host"])),
+        other => return Err(unknown_value_message("network", other, &["default", "none", "host"])),
     };
     let mut mounts = Vec::new();
     for mount in flags.all("--mount") {
@@ -294,6 +294,6 @@ fn parse_trigger(text: &str, heredocs: &[Heredoc]) -> Result<String, String> {
             Err(format!("{keyword} cannot be an ONBUILD trigger; remove it"))
         }
         keyword if KEYWORDS.contains(&keyword) => Ok(Heredoc::join(text, heredocs)),
-        keyword => Err(unknown("instruction", keyword, &KEYWORDS)),
+        keyword => Err(unknown_value_message("instruction", keyword, &KEYWORDS)),
     }
 }

@@ -13,7 +13,7 @@ pub use instruction::{Command, CommandLine, CopyCommand, FromCommand, Instructio
 pub use statement::Heredoc;
 pub use words::parse_bool;
 
-use crate::diagnostic::{Diagnostics, closest, quote};
+use crate::diagnostic::{Diagnostics, closest_match, quote};
 use crate::limits::{DOCKERFILE_BYTES_MAX, INSTRUCTIONS_MAX, STAGES_MAX};
 use crate::{Diagnostic, Lines};
 use instruction::KEYWORDS;
@@ -70,7 +70,7 @@ pub fn parse(bytes: &[u8]) -> Result<Dockerfile, Vec<Diagnostic>> {
     if let Some(stage) = file.stages.get(STAGES_MAX) {
         errors.push(stage.lines, format!("there are more than {STAGES_MAX} stages; split the Dockerfile"));
     }
-    errors.check()?;
+    errors.fail_if_any()?;
     if file.stages.is_empty() {
         return Err(whole_file("the Dockerfile has no stage; start it with `FROM IMAGE`".to_owned()));
     }
@@ -121,14 +121,14 @@ fn parse_statement(
         return Err(format!(
             "unknown instruction {}; {}",
             quote(keyword),
-            suggest(statement, previous, escape)
+            suggest_fix(statement, previous, escape)
         ));
     }
     Instruction::parse(statement, escape)
 }
 
 /// The most likely fix for a line that does not start with an instruction.
-fn suggest(statement: &Statement, previous: Option<&Statement>, escape: char) -> String {
+fn suggest_fix(statement: &Statement, previous: Option<&Statement>, escape: char) -> String {
     let text = &statement.text;
     let (word, arguments) = words::split_first(text);
     let rewrite = |keyword, rest: &str| format!("did you mean {}?", quote(&format!("{keyword} {rest}")));
@@ -141,7 +141,7 @@ fn suggest(statement: &Statement, previous: Option<&Statement>, escape: char) ->
     }
     // Short shell commands resemble instructions, as `cd` does CMD.
     let may_be_command = previous.is_some() && word.len() <= 4 && word.starts_with(char::is_lowercase);
-    match (closest(word, &KEYWORDS), previous) {
+    match (closest_match(word, &KEYWORDS), previous) {
         (Some(keyword), _) if !may_be_command => rewrite(keyword, arguments),
         _ if word.starts_with("//") => "comments start with `#`".to_owned(),
         (_, Some(previous)) if previous.text.contains(&format!("{escape} #")) => {

@@ -22,7 +22,7 @@ pub struct Heredoc {
     pub name: String,
     /// The lines as they were written.
     pub body: String,
-    pub expands: bool,
+    pub expands_variables: bool,
     strips_tabs: bool,
 }
 
@@ -37,7 +37,7 @@ impl Heredoc {
             "" | "." | ".." => {
                 Err(format!("the delimiter {} is not a file name; use `EOF`", quote(&self.name)))
             }
-            name => crate::path::check(name).map(|()| name),
+            name => crate::path::validate(name).map(|()| name),
         }
     }
 
@@ -67,7 +67,7 @@ impl Heredoc {
                 name => heredocs.push(Self {
                     name,
                     body: String::new(),
-                    expands: !delimiter.contains(['"', '\'']),
+                    expands_variables: !delimiter.contains(['"', '\'']),
                     strips_tabs: operand.starts_with('-'),
                 }),
             }

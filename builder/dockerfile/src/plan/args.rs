@@ -14,7 +14,7 @@ const PROXIES: [&str; 5] = ["HTTP_PROXY", "HTTPS_PROXY", "FTP_PROXY", "NO_PROXY"
 const EPOCH_MAX: i64 = 253_402_300_799;
 
 pub fn evaluate_globals(build: &Build, file: &Dockerfile, errors: &mut Diagnostics) -> Variables {
-    let mut globals = predefined(build.options, file);
+    let mut globals = predefined_args(build.options, file);
     for instruction in &file.globals {
         let Command::Arg(args) = &instruction.command else { continue };
         for (name, default) in args {
@@ -56,7 +56,7 @@ pub fn source_date_epoch(build: &Build) -> Result<Option<i64>, String> {
     }
 }
 
-fn predefined(options: &Options, file: &Dockerfile) -> Variables {
+fn predefined_args(options: &Options, file: &Dockerfile) -> Variables {
     let mut variables = Variables::default();
     let mut set =
         |name: &str, value: &str| variables.set(name, options.args.get(name).map_or(value, String::as_str));

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::stages::Node;
 use super::{Build, args};
-use crate::diagnostic::{Diagnostics, closest, quote};
+use crate::diagnostic::{Diagnostics, closest_match, quote};
 use crate::parse::{Command, CommandLine, Dockerfile, Instruction};
 use crate::{Diagnostic, Lines};
 
@@ -52,7 +52,7 @@ pub fn run(build: &Build, file: &Dockerfile, nodes: &[Node]) -> Result<Vec<Diagn
         }
     }
     if file.directives.fails_on_warning {
-        warnings.check()?;
+        warnings.fail_if_any()?;
     }
     check_unused_args(build, file, nodes, &mut warnings);
     Ok(warnings.take())
@@ -70,7 +70,7 @@ fn check_unused_args(build: &Build, file: &Dockerfile, nodes: &[Node], warnings:
         if is_predefined || declared.contains(name.as_str()) || warnings.is_full() {
             continue;
         }
-        let fix = match closest(name, &candidates) {
+        let fix = match closest_match(name, &candidates) {
             Some(other) => format!("did you mean {}?", quote(other)),
             None => "declare it with ARG".to_owned(),
         };

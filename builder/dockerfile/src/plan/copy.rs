@@ -29,7 +29,7 @@ pub fn plan(state: &State, command: &CopyCommand, from: &Sources) -> Result<(Str
     }
     for heredoc in &command.heredocs {
         let mut content = heredoc.content();
-        if heredoc.expands {
+        if heredoc.expands_variables {
             let expanded = Expander::for_heredoc(&state.variables, &state.build.budget).expand(&content)?;
             content = expanded;
         }
@@ -81,7 +81,7 @@ fn parse_source(command: &CopyCommand, text: &str, checksum: Option<&str>) -> Re
 }
 
 fn parse_pattern(text: &str, parents: bool) -> Result<String, String> {
-    path::check(text)?;
+    path::validate(text)?;
     if glob::has_wildcards(text) {
         glob::compile(text, false)?;
     }

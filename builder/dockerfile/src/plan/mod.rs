@@ -17,7 +17,7 @@ use crate::diagnostic::{Diagnostics, quote};
 use crate::expand::Variables;
 use crate::limits::Budget;
 use crate::parse::{self, Command};
-use crate::{Config, Diagnostic, ImageName, Lines, Options, Plan, Planned, Source, Stage};
+use crate::{Config, Diagnostic, ImageName, Lines, Options, Plan, PlanOutcome, Source, Stage};
 use stages::{Graph, Node};
 use state::State;
 
@@ -26,17 +26,17 @@ pub fn plan(
     dockerfile: &[u8],
     options: &Options,
     images: &BTreeMap<ImageName, Config>,
-) -> Result<Planned, Vec<Diagnostic>> {
+) -> Result<PlanOutcome, Vec<Diagnostic>> {
     let file = parse::parse(dockerfile)?;
     let mut errors = Diagnostics::default();
     let mut build = Build::new(options, file.directives.escape);
     build.globals = args::evaluate_globals(&build, &file, &mut errors);
     let source_date_epoch = errors.record(Lines::default(), args::source_date_epoch(&build)).flatten();
     let Graph { nodes, missing_images } = Graph::resolve(&build, &file, images, &mut errors);
-    errors.check()?;
+    errors.fail_if_any()?;
     let warnings = checks::run(&build, &file, &nodes)?;
     if !missing_images.is_empty() {
-        return Ok(Planned::NeedsImages(missing_images));
+        return Ok(PlanOutcome::NeedsImages(missing_images));
     }
     let (mut stages, mut states) = (Vec::<Stage>::new(), Vec::<State>::new());
     for node in &nodes {
@@ -52,13 +52,19 @@ pub fn plan(
             break;
         }
     }
-    errors.check()?;
+    errors.fail_if_any()?;
     let Some(mut state) = states.pop() else { return Err(errors.take()) };
     for (name, value) in &options.labels {
         state.insert("Labels", name, value.as_str().into());
     }
     let author = state.author.take();
-    Ok(Planned::Complete(Plan { stages, config: state.into_config(), author, source_date_epoch, warnings }))
+    Ok(PlanOutcome::Complete(Plan {
+        stages,
+        config: state.into_config(),
+        author,
+        source_date_epoch,
+        warnings,
+    }))
 }
 
 /// Applies the instructions of `commit --change`. After an error, the configuration is unchanged.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::Sources;
 use super::state::State;
-use crate::diagnostic::{quote, unknown};
+use crate::diagnostic::{quote, unknown_value_message};
 use crate::parse::{MountFields, parse_bool};
 use crate::{Mount, Permissions, Sharing, Source, path};
 
@@ -52,7 +52,7 @@ impl<'a> MountOptions<'a> {
                 "ro" | "rw" | "readwrite" => "readonly",
                 "" => return Err("--mount has an empty option; remove the extra comma or space".to_owned()),
                 name if option_names.contains(&name) => name,
-                name => return Err(unknown("mount option", name, &option_names)),
+                name => return Err(unknown_value_message("mount option", name, &option_names)),
             };
             let mut value = match (name, value) {
                 ("from", Some(value)) => value.clone(),
@@ -65,7 +65,7 @@ impl<'a> MountOptions<'a> {
             if key == "rw" || key == "readwrite" {
                 value = (!parse_bool(&value)?).to_string();
             }
-            path::check(&value)?;
+            path::validate(&value)?;
             values.insert(name, value);
         }
         Ok(Self { state, values })
@@ -96,7 +96,13 @@ impl<'a> MountOptions<'a> {
                     "shared" => Sharing::Shared,
                     "private" => Sharing::Private,
                     "locked" => Sharing::Locked,
-                    other => return Err(unknown("sharing mode", other, &["shared", "private", "locked"])),
+                    other => {
+                        return Err(unknown_value_message(
+                            "sharing mode",
+                            other,
+                            &["shared", "private", "locked"],
+                        ));
+                    }
                 },
                 readonly: readonly == Some(true),
                 permissions: self.permissions(0o755)?,
@@ -115,7 +121,7 @@ impl<'a> MountOptions<'a> {
                 required: self.boolean("required")? == Some(true),
                 permissions: self.permissions(0o600)?,
             },
-            other => return Err(unknown("mount type", other, TYPES)),
+            other => return Err(unknown_value_message("mount type", other, TYPES)),
         };
         match OPTIONS.iter().find(|(name, types)| self.get(name).is_some() && !types.contains(&kind.as_str()))
         {

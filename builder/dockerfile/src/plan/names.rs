@@ -6,7 +6,7 @@ const REFERENCE_BYTES_MAX: usize = 1024;
 const PLATFORM_BYTES_MAX: usize = 64;
 
 /// The form in which references are compared with the names of contexts.
-pub fn familiar(reference: &str) -> &str {
+pub fn familiar_name(reference: &str) -> &str {
     let name = ["docker.io/", "index.docker.io/", "library/"]
         .into_iter()
         .fold(reference, |name, prefix| name.strip_prefix(prefix).unwrap_or(name));

@@ -15,8 +15,8 @@ pub fn plan(state: &State, command: &RunCommand, sources: &Sources) -> Result<(S
             state.with_shell(&shell_command(line, &command.heredocs, &mut mounts)?)?
         }
     };
-    state.variables.charge(budget)?;
-    state.args.charge(budget)?;
+    state.variables.charge_to_budget(budget)?;
+    state.args.charge_to_budget(budget)?;
     let mut proxy_env = Vec::new();
     for (name, value) in state.build.proxies.iter().filter(|(name, _)| state.variables.get(name).is_none()) {
         budget.spend(value.len())?;

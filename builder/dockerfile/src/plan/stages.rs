@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Build, Sources, names, values};
-use crate::diagnostic::{Diagnostics, quote, summarize, unknown};
+use crate::diagnostic::{Diagnostics, quote, summarize, unknown_value_message};
 use crate::expand::Expander;
 use crate::limits::{IMAGES_MAX, INSTRUCTIONS_MAX};
 use crate::parse::{self, Command, Dockerfile, Instruction, StageDefinition};
@@ -51,7 +51,11 @@ impl<'a> Graph<'a> {
             build,
             stages: &file.stages,
             images,
-            contexts: options.contexts.iter().map(|context| (names::familiar(context.0), context)).collect(),
+            contexts: options
+                .contexts
+                .iter()
+                .map(|context| (names::familiar_name(context.0), context))
+                .collect(),
             used_images: BTreeMap::new(),
             no_cache: BTreeSet::new(),
             instruction_count: file.stages.iter().map(|stage| stage.instructions.len()).sum(),
@@ -151,7 +155,7 @@ impl<'a> Resolver<'a> {
         });
         errors.record(stage.lines, result);
         node.undefined = expander.undefined;
-        if !self.is_replaced(index) {
+        if !self.is_replaced_by_context(index) {
             node.triggers =
                 errors.record(stage.lines, self.triggers(&node.base, stage.lines)).unwrap_or_default();
         }
@@ -182,13 +186,13 @@ impl<'a> Resolver<'a> {
             node.platform =
                 names::parse_platform(&expander.expand(&from.platform)?, &self.build.options.build_platform)?;
         }
-        if self.is_replaced(index) {
+        if self.is_replaced_by_context(index) {
             node.base = self.resolve_external(&self.name(index), &node.platform, node.lines)?;
             return Ok(());
         }
         let base = expander.expand(&from.base)?;
         // Only earlier stages count, which allows `FROM node AS node`.
-        node.base = match find(&self.stages[..index], &base) {
+        node.base = match find_stage(&self.stages[..index], &base) {
             Some(stage) => Source::Stage(stage),
             None => self.resolve_external(&base, &node.platform, node.lines)?,
         };
@@ -196,7 +200,7 @@ impl<'a> Resolver<'a> {
     }
 
     fn resolve_from(&mut self, name: &str, lines: Lines) -> Result<Source, String> {
-        match name.parse().ok().or_else(|| find(self.stages, name)) {
+        match name.parse().ok().or_else(|| find_stage(self.stages, name)) {
             Some(index) if index < self.stages.len() => Ok(Source::Stage(index)),
             Some(index) => Err(format!(
                 "there is no stage {index}; stages are numbered from 0 to {}",
@@ -207,7 +211,7 @@ impl<'a> Resolver<'a> {
     }
 
     fn resolve_external(&mut self, name: &str, platform: &str, lines: Lines) -> Result<Source, String> {
-        let reference = match self.contexts.get(names::familiar(name)).filter(|_| name != "scratch") {
+        let reference = match self.contexts.get(names::familiar_name(name)).filter(|_| name != "scratch") {
             Some((name, None)) => return Ok(Source::Context((*name).clone())),
             Some((_, Some(reference))) => reference,
             None => name,
@@ -256,11 +260,11 @@ impl<'a> Resolver<'a> {
 
     /// Finds a stage that an option of the build names.
     fn select(&self, kind: &str, name: &str) -> Result<usize, String> {
-        find(self.stages, name)
+        find_stage(self.stages, name)
             .or_else(|| (0..self.stages.len()).find(|index| self.name(*index) == name))
             .ok_or_else(|| {
                 let stage_names: Vec<_> = (0..self.stages.len()).map(|index| self.name(index)).collect();
-                unknown(kind, name, &stage_names.iter().map(String::as_str).collect::<Vec<_>>())
+                unknown_value_message(kind, name, &stage_names.iter().map(String::as_str).collect::<Vec<_>>())
             })
     }
 
@@ -269,17 +273,17 @@ impl<'a> Resolver<'a> {
     }
 
     /// Whether a named context replaces the whole stage.
-    fn is_replaced(&self, index: usize) -> bool {
+    fn is_replaced_by_context(&self, index: usize) -> bool {
         self.stages[index].from.name.as_deref().is_some_and(|name| self.contexts.contains_key(name))
     }
 
     fn body(&self, index: usize) -> &'a [Instruction] {
-        if self.is_replaced(index) { &[] } else { &self.stages[index].instructions }
+        if self.is_replaced_by_context(index) { &[] } else { &self.stages[index].instructions }
     }
 }
 
 /// Of several stages with one name, the last wins.
-fn find(stages: &[StageDefinition], name: &str) -> Option<usize> {
+fn find_stage(stages: &[StageDefinition], name: &str) -> Option<usize> {
     stages.iter().rposition(|stage| {
         stage.from.name.as_ref().is_some_and(|stage_name| stage_name.eq_ignore_ascii_case(name))
     })

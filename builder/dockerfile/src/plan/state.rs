@@ -27,14 +27,14 @@ pub struct State<'a> {
 
 impl<'a> State<'a> {
     pub fn new(build: &'a Build, config: &Config) -> Result<Self, String> {
-        values::charge(config, &build.budget)?;
+        values::charge_to_budget(config, &build.budget)?;
         let mut env = Variables::default();
         for assignment in values::strings(config, "Env") {
             let (name, value) = assignment.split_once('=').unwrap_or((assignment, ""));
             env.set(name, value);
         }
         let variables = env.clone();
-        [&env, &variables].into_iter().try_for_each(|copy| copy.charge(&build.budget))?;
+        [&env, &variables].into_iter().try_for_each(|copy| copy.charge_to_budget(&build.budget))?;
         Ok(Self {
             build,
             author: None,
@@ -60,9 +60,11 @@ impl<'a> State<'a> {
     /// Starts a stage from this one. ARGs stay in scope, but no longer hide ENV values.
     pub fn inherit(&self) -> Result<Self, String> {
         let budget = &self.build.budget;
-        values::charge(&self.config, budget)?;
+        values::charge_to_budget(&self.config, budget)?;
         budget.spend(self.author.as_ref().map_or(0, String::len))?;
-        [&self.variables, &self.args, &self.env].into_iter().try_for_each(|copy| copy.charge(budget))?;
+        [&self.variables, &self.args, &self.env]
+            .into_iter()
+            .try_for_each(|copy| copy.charge_to_budget(budget))?;
         let mut state = Self { has_cmd: false, ..self.clone() };
         state.config.remove("OnBuild");
         for (name, value) in self.env.assignments().iter().filter_map(|text| text.split_once('=')) {
@@ -128,7 +130,7 @@ impl<'a> State<'a> {
     fn configure(&mut self, command: &Command) -> Result<String, String> {
         Ok(match command {
             Command::Arg(args) => {
-                let declared = args.iter().map(|(name, default)| self.declare(name, default.as_deref()));
+                let declared = args.iter().map(|(name, default)| self.declare_arg(name, default.as_deref()));
                 format!("ARG {}", declared.collect::<Result<Vec<_>, _>>()?.join(" "))
             }
             Command::Env(pairs) => self.assign("ENV", pairs, Self::set_env)?,
@@ -180,7 +182,7 @@ impl<'a> State<'a> {
         })
     }
 
-    fn declare(&mut self, name: &str, default: Option<&str>) -> Result<String, String> {
+    fn declare_arg(&mut self, name: &str, default: Option<&str>) -> Result<String, String> {
         let value = match (self.build.options.args.get(name), default) {
             (Some(value), _) => Some(value.clone()),
             (None, Some(default)) => Some(self.expand(default)?),

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use serde_json::Value;
 
 use crate::Config;
-use crate::diagnostic::{quote, unknown};
+use crate::diagnostic::{quote, unknown_value_message};
 use crate::limits::Budget;
 
 const SIGNALS: &str = "ABRT ALRM BUS CHLD CLD CONT FPE HUP ILL INT IO IOT KILL PIPE POLL PROF PWR QUIT RTMAX RTMIN \
@@ -17,7 +17,7 @@ pub fn strings<'a>(config: &'a Config, key: &str) -> Vec<&'a str> {
 }
 
 /// Accounts for one copy of a JSON object.
-pub fn charge(object: &Config, budget: &Budget) -> Result<(), String> {
+pub fn charge_to_budget(object: &Config, budget: &Budget) -> Result<(), String> {
     object
         .iter()
         .try_for_each(|(key, value)| budget.spend(key.len()).and_then(|()| charge_value(value, budget)))
@@ -32,7 +32,7 @@ pub fn parse_ports(text: &str) -> Result<Vec<String>, String> {
     let protocol = if protocol.is_empty() { "tcp".to_owned() } else { protocol.to_ascii_lowercase() };
     let protocols = ["tcp", "udp", "sctp"];
     if !protocols.contains(&protocol.as_str()) {
-        return Err(unknown("protocol", &protocol, &protocols));
+        return Err(unknown_value_message("protocol", &protocol, &protocols));
     }
     let mut parts = mapping.rsplit(':');
     match (parts.next().and_then(parse_range), parts.next().unwrap_or_default()) {
@@ -65,7 +65,7 @@ fn parse_range(text: &str) -> Option<RangeInclusive<u16>> {
 fn charge_value(value: &Value, budget: &Budget) -> Result<(), String> {
     budget.spend(value.as_str().map_or(0, str::len))?;
     match value {
-        Value::Object(object) => charge(object, budget),
+        Value::Object(object) => charge_to_budget(object, budget),
         Value::Array(items) => items.iter().try_for_each(|item| charge_value(item, budget)),
         _ => Ok(()),
     }

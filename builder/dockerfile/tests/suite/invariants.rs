@@ -18,8 +18,8 @@ pub fn plan_with(file: impl AsRef<[u8]>, options: &Options) -> Result<Plan, Vec<
     let mut images = BTreeMap::new();
     loop {
         let needed = match plan(file.as_ref(), options, &images)? {
-            Planned::NeedsImages(needed) => needed,
-            Planned::Complete(plan) => {
+            PlanOutcome::NeedsImages(needed) => needed,
+            PlanOutcome::Complete(plan) => {
                 check_plan(&plan, &images);
                 return Ok(plan);
             }

@@ -1,6 +1,6 @@
 //! References between stages, and the scope of build arguments.
 
-use rswarm_dockerfile::{ImageName, Lines, Options, Planned, Source};
+use rswarm_dockerfile::{ImageName, Lines, Options, PlanOutcome, Source};
 
 use crate::{assert_diagnostics, last_run, options, plan, plan_with, with_args};
 
@@ -24,7 +24,7 @@ fn only_the_stages_and_images_of_the_target_are_planned() {
     ];
     assert_eq!(
         rswarm_dockerfile::plan(FILE.as_bytes(), &options, &[].into()),
-        Ok(Planned::NeedsImages(needed))
+        Ok(PlanOutcome::NeedsImages(needed))
     );
     let stages = plan_with(FILE, &options).unwrap().stages;
     let names: Vec<_> = stages.iter().map(|stage| (stage.name.as_str(), stage.no_cache)).collect();

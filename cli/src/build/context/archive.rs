@@ -22,7 +22,7 @@ type Children = BTreeMap<Vec<u8>, (Entry, u64)>;
 
 /// An archive, or a Dockerfile without any files.
 #[derive(Default)]
-pub struct Piped {
+pub struct StdinContext {
     pub archive: Archive,
     pub dockerfile: Option<Vec<u8>>,
 }
@@ -35,7 +35,7 @@ pub struct Archive {
     path_bytes: usize,
 }
 
-impl Piped {
+impl StdinContext {
     pub fn read(mut input: impl Read) -> Result<Self> {
         let mut head = Vec::new();
         input.by_ref().take(DOCKERFILE_BYTES_MAX as u64 + 1).read_to_end(&mut head)?;

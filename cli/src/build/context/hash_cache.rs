@@ -15,7 +15,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 const BYTES_MAX: u64 = 128 << 20;
 const CONTEXTS_MAX: usize = 100;
-const UNUSED_MAX: Duration = Duration::from_hours(30 * 24);
+const UNUSED_AGE_MAX: Duration = Duration::from_hours(30 * 24);
 
 #[derive(Clone)]
 pub struct HashCache {
@@ -92,7 +92,7 @@ impl HashCache {
         let mut old = files
             .iter()
             .enumerate()
-            .filter(|(rank, (age, _))| *rank >= CONTEXTS_MAX || *age > Some(UNUSED_MAX));
+            .filter(|(rank, (age, _))| *rank >= CONTEXTS_MAX || *age > Some(UNUSED_AGE_MAX));
         old.try_for_each(|(_, (_, path))| fs::remove_file(path))
     }
 }

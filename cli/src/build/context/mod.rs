@@ -9,7 +9,7 @@ mod scan;
 #[cfg(test)]
 mod tests;
 
-pub use archive::Piped;
+pub use archive::StdinContext;
 pub use directory::{CheckoutView, Directory};
 pub use hash_cache::HashCache;
 pub use scan::resolve;
@@ -157,7 +157,7 @@ fn hash(mut file: impl Read, buffer: &mut [u8]) -> io::Result<Sha256> {
     hasher.finish().as_ref().try_into().map_err(io::Error::other)
 }
 
-fn check_count(entries: usize) -> Result<()> {
+fn check_entry_limit(entries: usize) -> Result<()> {
     ensure!(
         entries <= ENTRIES_MAX,
         "the build context has more than {ENTRIES_MAX} files; exclude some in .dockerignore"

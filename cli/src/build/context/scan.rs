@@ -1,7 +1,7 @@
 //! Finds the files that a Dockerfile's sources can reach. Symbolic links resolve as if the context were the root of the
 //! file system.
 
-use super::{Entries, Entry, Kind, Tree, check_count, components, join, read_error, split, text};
+use super::{Entries, Entry, Kind, Tree, check_entry_limit, components, join, read_error, split, text};
 use anyhow::Result;
 use rswarm_dockerfile::{IgnoreRules, glob};
 use std::collections::{BTreeMap, BTreeSet};
@@ -144,7 +144,7 @@ impl<'a> Scanner<'a> {
             path = split(path).0;
             self.entries.insert(path.into(), parent);
         }
-        check_count(self.entries.len())
+        check_entry_limit(self.entries.len())
     }
 
     fn cached_names(&mut self, directory: &[u8]) -> Result<Rc<Paths>> {

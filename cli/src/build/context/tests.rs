@@ -134,10 +134,10 @@ fn standard_input_is_an_archive_or_a_dockerfile() {
     }
     gzipped.extend([0; 100]);
     for bytes in [&tar, &gzipped] {
-        let context = BuildContext::new(Piped::read(&bytes[..]).unwrap().archive);
+        let context = BuildContext::new(StdinContext::read(&bytes[..]).unwrap().archive);
         assert_eq!(listed(&context, "."), "b d d/e d/e/a");
         assert_eq!(io::read_to_string(context.tree.open(b"b").unwrap()).unwrap(), "../b");
     }
-    assert!(Piped::read(&tar[..515]).is_err());
-    assert_eq!(Piped::read(&b"FROM a"[..]).unwrap().dockerfile.unwrap(), b"FROM a");
+    assert!(StdinContext::read(&tar[..515]).is_err());
+    assert_eq!(StdinContext::read(&b"FROM a"[..]).unwrap().dockerfile.unwrap(), b"FROM a");
 }

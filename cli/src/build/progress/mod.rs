@@ -79,12 +79,12 @@ impl<W: Write> Display<W> {
     pub fn update(&mut self, number: usize, label: &str, mut status: pb::BuildStep) {
         (status.name, status.reason) = (with_label(label, &status.name), sanitize(&status.reason));
         let mut step = self.running.remove(&number).unwrap_or_else(|| {
-            self.record(&format!("#{number} {}", status.name));
+            self.append_to_log(&format!("#{number} {}", status.name));
             let (status, partial_line, tail) = Default::default();
             Step { status, started: Instant::now(), partial_line, tail }
         });
         if !status.reason.is_empty() && status.reason != step.status.reason {
-            self.record(&format!("#{number} ({})", status.reason));
+            self.append_to_log(&format!("#{number} ({})", status.reason));
         }
         step.status = status;
         match step.status.state() {
@@ -98,7 +98,7 @@ impl<W: Write> Display<W> {
         let Some(mut step) = self.running.remove(&number) else { return };
         self.has_output = true;
         for line in step.partial_line.push(data) {
-            self.record(&format!("#{number} {line}"));
+            self.append_to_log(&format!("#{number} {line}"));
             if step.tail.len() == TAIL_LINES {
                 step.tail.pop_front();
             }
@@ -152,12 +152,12 @@ impl<W: Write> Display<W> {
 
     fn complete(&mut self, number: usize, step: &Step) {
         if let Some(line) = step.partial_line.peek() {
-            self.record(&format!("#{number} {line}"));
+            self.append_to_log(&format!("#{number} {line}"));
         }
         if let Some(bytes) = step.transferred() {
-            self.record(&format!("#{number} transferred {bytes}"));
+            self.append_to_log(&format!("#{number} transferred {bytes}"));
         }
-        self.record(&match step.status.state() {
+        self.append_to_log(&match step.status.state() {
             State::Cached | State::Canceled => format!("#{number} {}", step.outcome()),
             _ => format!("#{number} {} {:.1}s", step.outcome(), step.seconds()),
         });
@@ -167,7 +167,7 @@ impl<W: Write> Display<W> {
     }
 
     /// Appends a line to the plain log.
-    fn record(&mut self, line: &str) {
+    fn append_to_log(&mut self, line: &str) {
         if self.mode == Progress::Plain {
             let _ = writeln!(self.out, "{line}");
         }

@@ -3,16 +3,16 @@
 /// Expands `\t` and `\n` in a template, because the shell passes them through literally. Actions are left unchanged,
 /// since their string literals have their own escapes.
 pub fn expand_escapes(template: &str) -> String {
-    let characters = |text: &str| text.replace("\\t", "\t").replace("\\n", "\n");
+    let unescape = |text: &str| text.replace("\\t", "\t").replace("\\n", "\n");
     let (mut expanded, mut rest) = (String::new(), template);
     while let Some(open) = rest.find("{{") {
         let (text, action) = rest.split_at(open);
         let (action, after) = action.split_at(action_length(action));
-        expanded += &characters(text);
+        expanded += &unescape(text);
         expanded += action;
         rest = after;
     }
-    expanded + &characters(rest)
+    expanded + &unescape(rest)
 }
 
 /// The length of the action at the start of `text`. A string literal may contain `}}`.

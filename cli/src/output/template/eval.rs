@@ -5,7 +5,7 @@ use super::{ExecError, functions};
 use crate::output::value::Value;
 
 /// Maximum depth of `{{template}}` calls.
-const CALLS_MAX: usize = 100;
+const CALL_DEPTH_MAX: usize = 100;
 
 pub(super) struct Evaluator<'a> {
     pub source: &'a str,
@@ -20,7 +20,7 @@ pub(super) struct Evaluator<'a> {
 /// The control flow after a block.
 #[derive(PartialEq)]
 enum ControlFlow {
-    On,
+    Normal,
     Break,
     Continue,
 }
@@ -36,13 +36,13 @@ impl Evaluator<'_> {
         let scope = self.variables.len();
         for node in block {
             let flow = self.eval_node(node, dot)?;
-            if flow != ControlFlow::On {
+            if flow != ControlFlow::Normal {
                 self.variables.truncate(scope);
                 return Ok(flow);
             }
         }
         self.variables.truncate(scope);
-        Ok(ControlFlow::On)
+        Ok(ControlFlow::Normal)
     }
 
     fn eval_node(&mut self, node: &Node, dot: &Value) -> Result<ControlFlow, ExecError> {
@@ -71,7 +71,7 @@ impl Evaluator<'_> {
             Node::Continue => return Ok(ControlFlow::Continue),
             Node::Template { name, pipe, at } => self.call(name, pipe.as_ref(), *at, dot)?,
         }
-        Ok(ControlFlow::On)
+        Ok(ControlFlow::Normal)
     }
 
     fn call(&mut self, name: &str, pipe: Option<&Pipeline>, at: usize, dot: &Value) -> Result<(), ExecError> {
@@ -85,7 +85,7 @@ impl Evaluator<'_> {
             ));
         };
         self.call_depth += 1;
-        if self.call_depth > CALLS_MAX {
+        if self.call_depth > CALL_DEPTH_MAX {
             return Err(self.error(at, name, "exceeded maximum template depth"));
         }
         let outer = std::mem::replace(&mut self.variables, vec![(String::new(), value.clone())]);
@@ -132,13 +132,13 @@ impl Evaluator<'_> {
                 break;
             }
         }
-        Ok(ControlFlow::On)
+        Ok(ControlFlow::Normal)
     }
 
     fn eval_pipeline(&mut self, pipe: &Pipeline, dot: &Value) -> Result<Value, ExecError> {
         let mut value = None;
         for command in &pipe.commands {
-            value = Some(self.command(command, value, dot)?);
+            value = Some(self.eval_command(command, value, dot)?);
         }
         let value = value.expect("a pipeline has a command");
         if let Some(name) = pipe.variables.first() {
@@ -161,7 +161,7 @@ impl Evaluator<'_> {
         Ok(value)
     }
 
-    fn command(
+    fn eval_command(
         &mut self,
         operands: &[Operand],
         last: Option<Value>,
@@ -179,12 +179,12 @@ impl Evaluator<'_> {
             return self.eval_operand(first, dot);
         };
         // `and` and `or` evaluate only as many arguments as they need.
-        let short =
+        let short_circuits =
             |value: &Value| (name == "and" && value.is_empty()) || (name == "or" && !value.is_empty());
         let mut arguments = Vec::new();
         for operand in rest {
             let value = self.eval_operand(operand, dot)?;
-            if short(&value) {
+            if short_circuits(&value) {
                 return Ok(value);
             }
             arguments.push(value);
@@ -210,7 +210,7 @@ impl Evaluator<'_> {
                     return Err(self.error(operand.offset, &operand_source(operand), &reason));
                 }
             },
-            OperandKind::Function(_) => return self.command(std::slice::from_ref(operand), None, dot),
+            OperandKind::Function(_) => return self.eval_command(std::slice::from_ref(operand), None, dot),
             OperandKind::Pipe(pipe) => self.eval_pipeline(pipe, dot)?,
         };
         for field in &operand.fields {

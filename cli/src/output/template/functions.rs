@@ -37,7 +37,7 @@ pub(super) fn call(name: &str, arguments: &[Value], heading: bool) -> Result {
         ("print", all) => text(format::print(all)),
         ("println", all) => text(all.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ") + "\n"),
         ("printf", [Value::Str(format), rest @ ..]) => text(format::printf(format, rest)),
-        ("html", all) => text(escape(&format::print(all))),
+        ("html", all) => text(html_escape(&format::print(all))),
         ("urlquery", all) => text(url_encode(&format::print(all))),
         ("json", [value]) => text(value.to_json()),
         ("lower", [value]) => text(expect_string(value)?.to_lowercase()),
@@ -51,13 +51,15 @@ pub(super) fn call(name: &str, arguments: &[Value], heading: bool) -> Result {
         }
         ("join", [Value::Nil, _]) => text(String::new()),
         ("pad", [value, before, after]) => {
-            let (before, after) = (count(before)?, count(after)?);
+            let (before, after) = (expect_length(before)?, expect_length(after)?);
             match expect_string(value)? {
                 "" => text(String::new()),
                 inner => text(format!("{:before$}{inner}{:after$}", "", "")),
             }
         }
-        ("truncate", [value, length]) => text(expect_string(value)?.chars().take(count(length)?).collect()),
+        ("truncate", [value, length]) => {
+            text(expect_string(value)?.chars().take(expect_length(length)?).collect())
+        }
         _ if FUNCTION_NAMES.contains(&name) => Err("wrong number or type of arguments".into()),
         _ => Err(format!("function {name:?} not defined")),
     }
@@ -69,7 +71,7 @@ pub(super) const FUNCTION_NAMES: [&str; 25] = [
 ];
 
 /// Converts an argument to a width or length, enforcing an upper limit.
-fn count(value: &Value) -> std::result::Result<usize, String> {
+fn expect_length(value: &Value) -> std::result::Result<usize, String> {
     match value {
         Value::Int(count) => usize::try_from(*count).ok().filter(|count| *count <= 4096),
         _ => None,
@@ -175,7 +177,7 @@ fn title_case(text: &str) -> String {
     titled
 }
 
-fn escape(text: &str) -> String {
+fn html_escape(text: &str) -> String {
     let mut escaped = String::new();
     for c in text.chars() {
         match c {

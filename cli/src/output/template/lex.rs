@@ -23,9 +23,9 @@ pub(super) enum Token {
     Declare,
     Assign,
     /// `(`
-    Left,
+    LeftParen,
     /// `)`
-    Right,
+    RightParen,
 }
 
 /// A token and its position, in bytes.
@@ -48,7 +48,7 @@ pub(super) fn lex(source: &str) -> Result<Vec<LocatedToken>, SyntaxError> {
             return Ok(tokens);
         };
         let mut inside = at + open + 2;
-        if is_trim_marker_after(&source[inside..]) {
+        if starts_with_trim_marker(&source[inside..]) {
             text = text.trim_end();
             inside += 1;
         }
@@ -67,7 +67,7 @@ fn push_text(tokens: &mut Vec<LocatedToken>, at: usize, text: &str) {
 }
 
 /// Whether an opening delimiter is followed by the trim marker `- `.
-fn is_trim_marker_after(rest: &str) -> bool {
+fn starts_with_trim_marker(rest: &str) -> bool {
     rest.strip_prefix('-').is_some_and(|rest| rest.starts_with(char::is_whitespace))
 }
 
@@ -121,8 +121,8 @@ fn lex_token(source: &str, at: usize) -> Result<(usize, Token), SyntaxError> {
     Ok(match first {
         '|' => (1, Token::Pipe),
         ',' => (1, Token::Comma),
-        '(' => (1, Token::Left),
-        ')' => (1, Token::Right),
+        '(' => (1, Token::LeftParen),
+        ')' => (1, Token::RightParen),
         '=' => (1, Token::Assign),
         ':' if rest.starts_with(":=") => (2, Token::Declare),
         '"' => lex_quoted(source, at)?,

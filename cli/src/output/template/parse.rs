@@ -72,7 +72,7 @@ pub(super) fn parse(source: &str) -> Result<SyntaxTree, SyntaxError> {
     };
     let (main, end) = parser.parse_block()?;
     match end {
-        BlockTerminator::Source => Ok(SyntaxTree { main, definitions: parser.definitions }),
+        BlockTerminator::EndOfInput => Ok(SyntaxTree { main, definitions: parser.definitions }),
         BlockTerminator::Block => Err(parser.error("unexpected {{end}}")),
         BlockTerminator::Else(_) => Err(parser.error("unexpected {{else}}")),
     }
@@ -88,7 +88,7 @@ struct Parser<'a> {
 }
 
 enum BlockTerminator {
-    Source,
+    EndOfInput,
     /// `end`
     Block,
     /// `else`, `else if`, `else with`
@@ -122,7 +122,7 @@ impl Parser<'_> {
         Err(self.error(&format!("expected {expected}")))
     }
 
-    fn close(&mut self) -> Result<(), SyntaxError> {
+    fn expect_close(&mut self) -> Result<(), SyntaxError> {
         self.expect_token(&Token::Close, "}}")
     }
 
@@ -134,7 +134,7 @@ impl Parser<'_> {
         let mut block = Block::new();
         let end = loop {
             match self.take() {
-                None => break BlockTerminator::Source,
+                None => break BlockTerminator::EndOfInput,
                 Some(Token::Text(text)) => block.push(Node::Text(text)),
                 Some(_) => match self.parse_action(&mut block)? {
                     Some(end) => break end,
@@ -151,13 +151,13 @@ impl Parser<'_> {
         let at = self.current_offset();
         let Some(Token::Word(word)) = self.peek().cloned() else {
             block.push(Node::Action(self.parse_pipeline()?));
-            self.close()?;
+            self.expect_close()?;
             return Ok(None);
         };
         self.next += 1;
         match word.as_str() {
             "end" => {
-                self.close()?;
+                self.expect_close()?;
                 return Ok(Some(BlockTerminator::Block));
             }
             "else" => {
@@ -167,7 +167,7 @@ impl Parser<'_> {
                         Some((at, Token::Word(word)))
                     }
                     _ => {
-                        self.close()?;
+                        self.expect_close()?;
                         None
                     }
                 };
@@ -181,29 +181,29 @@ impl Parser<'_> {
                 if self.loop_depth == 0 {
                     return Err(self.error(&format!("{{{{{word}}}}} outside of a range")));
                 }
-                self.close()?;
+                self.expect_close()?;
                 block.push(if word == "break" { Node::Break } else { Node::Continue });
             }
             "define" => self.parse_define()?,
             "block" => {
-                let name = self.name()?;
+                let name = self.parse_template_name()?;
                 let pipe = Some(self.parse_pipeline()?);
-                self.close()?;
+                self.expect_close()?;
                 let body = self.parse_body()?;
                 self.definitions.insert(name.clone(), body);
                 block.push(Node::Template { name, pipe, at });
             }
             "template" => {
-                let name = self.name()?;
+                let name = self.parse_template_name()?;
                 let pipe =
                     if self.peek() == Some(&Token::Close) { None } else { Some(self.parse_pipeline()?) };
-                self.close()?;
+                self.expect_close()?;
                 block.push(Node::Template { name, pipe, at });
             }
             _ => {
                 self.next -= 1;
                 block.push(Node::Action(self.parse_pipeline()?));
-                self.close()?;
+                self.expect_close()?;
             }
         }
         Ok(None)
@@ -211,13 +211,15 @@ impl Parser<'_> {
 
     fn parse_control(&mut self, word: &str) -> Result<Node, SyntaxError> {
         let pipe = self.parse_pipeline()?;
-        self.close()?;
+        self.expect_close()?;
         self.loop_depth += usize::from(word == "range");
         let (then, end) = self.parse_block()?;
         self.loop_depth -= usize::from(word == "range");
         let other = match end {
             BlockTerminator::Block => Block::new(),
-            BlockTerminator::Source => return Err(self.error(&format!("{{{{{word}}}}} has no {{{{end}}}}"))),
+            BlockTerminator::EndOfInput => {
+                return Err(self.error(&format!("{{{{{word}}}}} has no {{{{end}}}}")));
+            }
             BlockTerminator::Else(None) => self.parse_body()?,
             BlockTerminator::Else(Some((_, Token::Word(next)))) => {
                 self.nesting_depth += 1;
@@ -243,14 +245,14 @@ impl Parser<'_> {
     }
 
     fn parse_define(&mut self) -> Result<(), SyntaxError> {
-        let name = self.name()?;
-        self.close()?;
+        let name = self.parse_template_name()?;
+        self.expect_close()?;
         let body = self.parse_body()?;
         self.definitions.insert(name, body);
         Ok(())
     }
 
-    fn name(&mut self) -> Result<String, SyntaxError> {
+    fn parse_template_name(&mut self) -> Result<String, SyntaxError> {
         match self.take() {
             Some(Token::Str(name)) => Ok(name),
             _ => {
@@ -267,10 +269,10 @@ impl Parser<'_> {
         }
         let at = self.current_offset();
         let (variables, declares) = self.parse_variables();
-        let mut commands = vec![self.command()?];
+        let mut commands = vec![self.parse_command()?];
         while self.peek() == Some(&Token::Pipe) {
             self.next += 1;
-            commands.push(self.command()?);
+            commands.push(self.parse_command()?);
         }
         self.nesting_depth -= 1;
         Ok(Pipeline { variables, is_declaration: declares, commands, offset: at })
@@ -294,7 +296,7 @@ impl Parser<'_> {
         (Vec::new(), false)
     }
 
-    fn command(&mut self) -> Result<Vec<Operand>, SyntaxError> {
+    fn parse_command(&mut self) -> Result<Vec<Operand>, SyntaxError> {
         let mut operands = Vec::new();
         while let Some(operand) = self.parse_operand()? {
             operands.push(operand);
@@ -334,9 +336,9 @@ impl Parser<'_> {
                 };
                 return Ok(Some(Operand { kind, fields, offset: at }));
             }
-            Some(Token::Left) => {
+            Some(Token::LeftParen) => {
                 let pipe = self.parse_pipeline()?;
-                self.expect_token(&Token::Right, ")")?;
+                self.expect_token(&Token::RightParen, ")")?;
                 OperandKind::Pipe(Box::new(pipe))
             }
             _ => {

@@ -65,9 +65,9 @@ impl Progress {
         self.is_resumed = true;
         for position in self.positions.values_mut() {
             // The tail may have cut off an unknown number of lines with this time.
-            let is_cut = position.first_ns == position.last_ns
+            let is_truncated = position.first_ns == position.last_ns
                 && self.tail.is_some_and(|tail| tail > 0 && u64::from(tail) == position.whole_lines);
-            position.duplicates = if is_cut { u64::MAX } else { position.count };
+            position.duplicates = if is_truncated { u64::MAX } else { position.count };
         }
     }
 

@@ -15,7 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 ///
 /// # Errors
 /// If the release did not succeed, or the wait timed out.
-pub async fn release(
+pub async fn wait_for_release(
     client: &mut Client,
     (owner, number): (&str, u64),
     started: Instant,

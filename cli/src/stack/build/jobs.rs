@@ -41,7 +41,7 @@ pub(super) async fn run(
     let mut results = BTreeMap::<String, pb::BuildResult>::new();
     for round in &order.rounds {
         let image_of = |service: &str| results[&all_builds[service].image].digest.clone();
-        let jobs = round.iter().map(|group| job(directory, group, image_of)).collect();
+        let jobs = round.iter().map(|group| create_job(directory, group, image_of)).collect();
         for (group, result) in round.iter().zip(run_jobs(client, jobs, progress).await?) {
             results.extend(group.iter().map(|build| (build.image.clone(), result.clone())));
         }
@@ -93,7 +93,7 @@ fn check_inputs(directory: &Path, spec: &BuildSpec) -> Result<(), String> {
 }
 
 /// The job for a group of identical sections. `image_of` gives the reference of a service's built image.
-fn job(directory: &Path, group: &[&Build], image_of: impl Fn(&str) -> String) -> Job {
+fn create_job(directory: &Path, group: &[&Build], image_of: impl Fn(&str) -> String) -> Job {
     let spec = &group[0].spec;
     let resolve = |path: &str| directory.join(path).components().collect::<PathBuf>();
     let locate = |context: &Context| match context {
@@ -122,11 +122,11 @@ fn job(directory: &Path, group: &[&Build], image_of: impl Fn(&str) -> String) ->
         contexts: spec.additional_contexts.iter().map(|(name, it)| (name.clone(), additional(it))).collect(),
         secrets: spec.secrets.iter().map(|(id, it)| (id.clone(), secret(it))).collect(),
         ssh: spec.ssh.iter().map(|(id, path)| (id.clone(), path.as_deref().map(resolve))).collect(),
-        start: start(spec.clone()),
+        start: to_build_start(spec.clone()),
     }
 }
 
-fn start(spec: BuildSpec) -> pb::BuildStart {
+fn to_build_start(spec: BuildSpec) -> pb::BuildStart {
     let hosts = spec.extra_hosts.into_iter();
     let ulimits = spec.ulimits.into_iter();
     pb::BuildStart {

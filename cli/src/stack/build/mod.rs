@@ -26,7 +26,7 @@ pub enum BuildPolicy {
     /// `up --no-build`: none.
     Never,
     /// `stack deploy`: none, and a service without `image` is an error.
-    NeedsFlag,
+    RequireImage,
 }
 
 /// The builds of one deployment, and the images that its services get.
@@ -54,7 +54,7 @@ impl<'a> ProjectBuilds<'a> {
             let is_required = !build.has_image || build.is_always_built;
             if policy == BuildPolicy::All || policy == BuildPolicy::Required && is_required {
                 wanted.insert(name.clone());
-            } else if policy == BuildPolicy::NeedsFlag && !build.has_image {
+            } else if policy == BuildPolicy::RequireImage && !build.has_image {
                 let text = "the service has no `image`; add `--build` to build it";
                 errors.push(build.diagnostic(Outcome::Rejected, text));
             }
@@ -71,14 +71,14 @@ impl<'a> ProjectBuilds<'a> {
 
     /// Gives the services that are not built now the images of their earlier builds. With `resolves_images`, those that
     /// set `image` leave it to the managers instead. Returns notes.
-    pub(super) async fn reuse(
+    pub(super) async fn reuse_earlier_images(
         &mut self,
         client: &mut Client,
         stack: &str,
         resolves_images: bool,
     ) -> Result<Vec<String>> {
         let built: BTreeSet<&String> = self.order.builds().flat_map(Build::names).collect();
-        let mut users = self.users_of(self.selected.builds.values());
+        let mut users = self.services_using(self.selected.builds.values());
         users.retain(|(_, image, _)| !built.contains(image));
         if users.is_empty() {
             return Ok(Vec::new());
@@ -91,7 +91,7 @@ impl<'a> ProjectBuilds<'a> {
                 Some(own_build) if !own_build.has_image => {
                     let found = deployed.find_any(client, service, image).await?;
                     let help = "run `rswarm up --build`, or `rswarm compose build` first";
-                    Some(found.ok_or_else(|| never_built(own_build).with_help(help))?)
+                    Some(found.ok_or_else(|| not_built_failure(own_build).with_help(help))?)
                 }
                 _ if resolves_images => None,
                 _ if build.has_image => deployed.find(client, service, image).await?,
@@ -126,7 +126,7 @@ impl<'a> ProjectBuilds<'a> {
         let node = client.brief_status().await?.node_id;
         let results =
             jobs::run(client, source.base_directory(), &self.selected.builds, &self.order, progress).await?;
-        for (service, image, build) in self.users_of(self.order.builds()) {
+        for (service, image, build) in self.services_using(self.order.builds()) {
             let pb::BuildResult { digest, platform, .. } = &results[&build.image];
             self.images.insert(service.clone(), BuiltImage::new(image, digest, platform, &node));
         }
@@ -141,14 +141,14 @@ impl<'a> ProjectBuilds<'a> {
         saves_plan: bool,
     ) -> Result<Vec<String>> {
         let (deployed, mut warnings) = (DeployedImages::fetch(client, stack).await?, Vec::new());
-        for (service, image, build) in self.users_of(self.order.builds()) {
+        for (service, image, build) in self.services_using(self.order.builds()) {
             let (resolved, effect) = match deployed.find_any(client, service, image).await? {
                 Some(resolved) => {
                     (resolved, "uses the existing image, without later changes to its source files")
                 }
                 None if saves_plan => {
                     let help = "`--plan-out` builds nothing; run `rswarm compose build` first";
-                    return Err(never_built(build).with_help(help).into());
+                    return Err(not_built_failure(build).with_help(help).into());
                 }
                 None => (deployed.placeholder(image), "shows zeros for its digest"),
             };
@@ -191,7 +191,11 @@ impl<'a> ProjectBuilds<'a> {
     }
 
     /// Suggests `--build` in the error of a deployment, if a missing image could have been built.
-    pub(super) async fn explain(&self, client: &mut Client, mut error: anyhow::Error) -> anyhow::Error {
+    pub(super) async fn add_build_hint(
+        &self,
+        client: &mut Client,
+        mut error: anyhow::Error,
+    ) -> anyhow::Error {
         let Some(failure) = error.downcast_mut::<Failure>() else { return error };
         for build in self.unbuilt.iter().filter(|_| failure.exit_status != ExitStatus::Interrupted) {
             let lookup =
@@ -206,7 +210,10 @@ impl<'a> ProjectBuilds<'a> {
     }
 
     /// The deployed services whose image one of these builds produces, each with the image's name and the build.
-    fn users_of(&self, builds: impl Iterator<Item = &'a Build>) -> Vec<(&'a String, &'a String, &'a Build)> {
+    fn services_using(
+        &self,
+        builds: impl Iterator<Item = &'a Build>,
+    ) -> Vec<(&'a String, &'a String, &'a Build)> {
         let names: BTreeMap<_, _> =
             builds.flat_map(|build| build.names().map(move |name| (name, build))).collect();
         let users = self.selected.services.iter().filter_map(|(name, service)| {
@@ -217,7 +224,7 @@ impl<'a> ProjectBuilds<'a> {
     }
 }
 
-fn never_built(build: &Build) -> Failure {
+fn not_built_failure(build: &Build) -> Failure {
     let key = sanitize_for_display(&build.key);
     Failure::general(format!("image {} of service `{key}` has not been built on this node", build.image))
 }

@@ -14,7 +14,7 @@ const BLOCK_BYTES: usize = 2 * LINE_MAX as usize;
 /// The memory for a query's tail. Matches that overflow it are sent, although they may precede the tail.
 const TAIL_BYTES_MAX: usize = 4 << 20;
 /// The approximate memory of an entry besides its text.
-const ENTRY_BYTES: usize = 96;
+const ENTRY_OVERHEAD_BYTES: usize = 96;
 /// How far a file's modification time may lag behind the timestamps in it.
 const MTIME_SLACK_S: i64 = 3600;
 
@@ -112,12 +112,12 @@ impl Search<'_> {
         let stream = if line.is_stderr { LogStream::Stderr } else { LogStream::Stdout };
         let entry = LogEntry { timestamp: line.at, stream, text: line.text, is_partial: false };
         let Some(tail) = self.tail else { return self.reader.send(entry) };
-        self.tail_bytes += entry.text.len() + ENTRY_BYTES;
+        self.tail_bytes += entry.text.len() + ENTRY_OVERHEAD_BYTES;
         self.tail_entries.push_back(entry);
         while (self.tail_entries.len() > tail || self.tail_bytes > TAIL_BYTES_MAX)
             && let Some(oldest) = self.tail_entries.pop_front()
         {
-            self.tail_bytes -= oldest.text.len() + ENTRY_BYTES;
+            self.tail_bytes -= oldest.text.len() + ENTRY_OVERHEAD_BYTES;
             if self.tail_entries.len() < tail {
                 self.reader.send(oldest)?;
             }

@@ -82,7 +82,7 @@ pub fn parse_token(body: &[u8]) -> Option<String> {
 }
 
 /// Encodes `name=value&…`, as in queries and forms.
-pub fn query(pairs: &[(&str, &str)]) -> String {
+pub fn encode_query(pairs: &[(&str, &str)]) -> String {
     let mut text = String::new();
     for (name, value) in pairs {
         let separator = if text.is_empty() { "" } else { "&" };
@@ -147,7 +147,7 @@ mod tests {
     #[test]
     fn queries_are_escaped() {
         assert_eq!(
-            query(&[("scope", "repository:a/b:pull"), ("s", "ü &")]),
+            encode_query(&[("scope", "repository:a/b:pull"), ("s", "ü &")]),
             "scope=repository%3Aa%2Fb%3Apull&s=%C3%BC%20%26"
         );
     }

@@ -58,7 +58,8 @@ impl RepositoryClient {
                     ("client_id", "rswarm"),
                 ]);
                 headers.insert(CONTENT_TYPE, header_value("application/x-www-form-urlencoded"));
-                self.send_token_request(&Method::POST, realm, headers, auth::query(&pairs).into()).await?
+                self.send_token_request(&Method::POST, realm, headers, auth::encode_query(&pairs).into())
+                    .await?
             }
             others => {
                 if let Credentials::Basic { username, password } = others {
@@ -66,7 +67,7 @@ impl RepositoryClient {
                     pairs.push(("account", username));
                 }
                 let separator = if realm.contains('?') { '&' } else { '?' };
-                let url = format!("{realm}{separator}{}", auth::query(&pairs));
+                let url = format!("{realm}{separator}{}", auth::encode_query(&pairs));
                 self.send_token_request(&Method::GET, url, headers, Bytes::new()).await?
             }
         };

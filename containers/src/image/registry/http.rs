@@ -54,7 +54,7 @@ impl HttpClient {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(error)) if error.is_connect() => Err(RequestError::Unreachable {
                 error_message: format_error_chain(&error),
-                closed: is_connection_refused(&error),
+                is_connection_refused: is_connection_refused(&error),
             }),
             Ok(Err(error)) => Err(RequestError::Interrupted(format_error_chain(&error))),
             Err(_) => Err(self.timeout_error()),
@@ -62,7 +62,7 @@ impl HttpClient {
     }
 
     /// The next chunk of a response body, or `None` at its end.
-    pub async fn next(&self, body: &mut Incoming) -> Result<Option<Bytes>, RequestError> {
+    pub async fn next_chunk(&self, body: &mut Incoming) -> Result<Option<Bytes>, RequestError> {
         loop {
             let frame = match tokio::time::timeout(self.idle_timeout, body.frame()).await {
                 Ok(None) => return Ok(None),
@@ -84,7 +84,7 @@ impl HttpClient {
             return Err(too_long());
         }
         let mut bytes = Vec::new();
-        while let Some(data) = self.next(&mut body).await? {
+        while let Some(data) = self.next_chunk(&mut body).await? {
             if bytes.len() + data.len() > max {
                 return Err(too_long());
             }

@@ -34,7 +34,7 @@ pub use self::request_error::RequestError;
 use self::request_error::error_detail;
 use self::upload::{Payload, Upload};
 use super::credentials::Credentials;
-use super::store::DOCUMENT_MAX;
+use super::store::JSON_BLOB_BYTES_MAX;
 use super::{Digest, RegistrySettings, Result};
 
 /// The maximum number of redirects to follow.
@@ -123,7 +123,7 @@ impl RepositoryClient {
     pub async fn fetch_manifest(&self, tag_or_digest: &str) -> Result<Vec<u8>, RequestError> {
         let url = self.url("manifests", tag_or_digest);
         let response = self.call(&Method::GET, url, &accept_headers(), None).await?;
-        self.http.read(response.into_body(), DOCUMENT_MAX as usize).await
+        self.http.read(response.into_body(), JSON_BLOB_BYTES_MAX as usize).await
     }
 
     /// Requests a blob from offset `from`. The registry may start earlier; the response contains the actual offset.
@@ -148,8 +148,8 @@ impl RepositoryClient {
     }
 
     /// The next bytes of a blob, `None` at its end.
-    pub async fn next(&self, stream: &mut BlobStream) -> Result<Option<Bytes>, RequestError> {
-        self.http.next(&mut stream.body).await
+    pub async fn next_chunk(&self, stream: &mut BlobStream) -> Result<Option<Bytes>, RequestError> {
+        self.http.next_chunk(&mut stream.body).await
     }
 
     pub async fn has_blob(&self, digest: &Digest) -> Result<bool, RequestError> {
@@ -175,7 +175,7 @@ impl RepositoryClient {
         let started = self.call(&Method::POST, url.clone(), &empty, None).await?;
         let location = self.upgrade_to_https(redirect_target(&started, &url)?);
         let separator = if location.contains('?') { '&' } else { '?' };
-        let url = format!("{location}{separator}{}", auth::query(&[("digest", digest.as_str())]));
+        let url = format!("{location}{separator}{}", auth::encode_query(&[("digest", digest.as_str())]));
         let mut headers = HeaderMap::new();
         headers.insert(CONTENT_TYPE, header_value("application/octet-stream"));
         headers.insert(CONTENT_LENGTH, header_value(&size.to_string()));
@@ -302,11 +302,12 @@ impl RepositoryClient {
         let error_detail = error_detail(&body);
         match status {
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
-                let given = *self.current_credentials() != Credentials::None;
+                let had_credentials = *self.current_credentials() != Credentials::None;
                 RequestError::Denied {
                     error_message: error_detail.unwrap_or_else(|| format!("HTTP status {}", status.as_u16())),
-                    given,
-                    unknown: self.scope_actions == "pull" && (is_authenticated || !given),
+                    had_credentials,
+                    repository_may_be_missing: self.scope_actions == "pull"
+                        && (is_authenticated || !had_credentials),
                 }
             }
             status => {
@@ -323,7 +324,7 @@ impl RepositoryClient {
                 RequestError::Status {
                     status: status.as_u16(),
                     error_message: message,
-                    after: after.map(Duration::from_secs),
+                    retry_after: after.map(Duration::from_secs),
                 }
             }
         }

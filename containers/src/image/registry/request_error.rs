@@ -18,7 +18,7 @@ pub enum RequestError {
         /// The error.
         error_message: String,
         /// The connection was refused, as happens while a registry restarts.
-        closed: bool,
+        is_connection_refused: bool,
     },
     /// The connection was interrupted, or no more data came.
     #[error("{0}")]
@@ -26,15 +26,15 @@ pub enum RequestError {
     /// The registry requires credentials, or rejected those that were sent.
     #[error(
         "{}{}credentials are required: {error_message}",
-        if *.unknown { "the repository does not exist, or " } else { "" },
-        if *.given { "different " } else { "" }
+        if *.repository_may_be_missing { "the repository does not exist, or " } else { "" },
+        if *.had_credentials { "different " } else { "" }
     )]
     Denied {
         error_message: String,
         /// Whether the request had credentials.
-        given: bool,
+        had_credentials: bool,
         /// Whether the repository might not exist. Many registries respond alike for missing and private repositories.
-        unknown: bool,
+        repository_may_be_missing: bool,
     },
     /// The registry returned an error status.
     #[error("{error_message}")]
@@ -43,7 +43,7 @@ pub enum RequestError {
         status: u16,
         error_message: String,
         /// The delay in `Retry-After`, if any.
-        after: Option<Duration>,
+        retry_after: Option<Duration>,
     },
     /// The response violates the protocol.
     #[error("{0}")]
@@ -55,7 +55,7 @@ impl RequestError {
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Interrupted(_) => true,
-            Self::Unreachable { closed, .. } => *closed,
+            Self::Unreachable { is_connection_refused, .. } => *is_connection_refused,
             Self::Status { status, .. } => *status >= 500 && *status != 501 || *status == 429,
             Self::Denied { .. } | Self::Protocol(_) => false,
         }
@@ -64,7 +64,7 @@ impl RequestError {
     /// The delay that the registry requests before a retry.
     pub fn retry_after(&self) -> Option<Duration> {
         match self {
-            Self::Status { after, .. } => *after,
+            Self::Status { retry_after, .. } => *retry_after,
             _ => None,
         }
     }

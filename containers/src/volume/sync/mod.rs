@@ -8,7 +8,7 @@ pub mod archive;
 mod scanner;
 mod writer;
 
-pub use rswarm_system::tree_usage::{Usage, measure_tree, open_for_writing};
+pub use rswarm_system::tree_usage::{Usage, find_file_open_for_writing, measure_tree};
 pub use scanner::{KnownFile, Scanner};
 pub use writer::Writer;
 
@@ -64,7 +64,7 @@ impl Entry {
 }
 
 /// Whether an extended attribute is copied. Security labels are not, because they depend on the machine's policy.
-fn is_portable(name: &[u8]) -> bool {
+fn is_portable_xattr(name: &[u8]) -> bool {
     !name.is_empty() && (!name.starts_with(b"security.") || name == b"security.capability")
 }
 

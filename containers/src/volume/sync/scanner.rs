@@ -1,6 +1,6 @@
 //! Finds the differences between a tree and what the target has received.
 
-use super::{BLOCK_BYTES, Change, DEPTH_MAX, Entry, XATTR_MAX, error_with_path, is_portable};
+use super::{BLOCK_BYTES, Change, DEPTH_MAX, Entry, XATTR_MAX, error_with_path, is_portable_xattr};
 use crate::volume::copy::{directory_flags, open_directory};
 use bytes::Bytes;
 use rustix::fs::{
@@ -182,7 +182,7 @@ impl Scanner {
             };
             entry.target = target.into_bytes();
         }
-        self.note_inode(path, &stat);
+        self.track_hard_link(path, &stat);
         let file = KnownFile { is_link: entry.is_link, ..KnownFile::default() };
         self.tracked_files.insert(
             path.clone(),
@@ -205,7 +205,7 @@ impl Scanner {
             .filter(|tracked| tracked.sent_fingerprint == Some(stat_fingerprint(listed_stat)))
         {
             tracked.last_seen_round = self.round_number;
-            self.note_inode(path, listed_stat);
+            self.track_hard_link(path, listed_stat);
             return Ok(());
         }
         // Non-blocking, in case the file has been replaced by a FIFO.
@@ -217,7 +217,7 @@ impl Scanner {
         if FileType::from_raw_mode(stat.st_mode) != FileType::RegularFile {
             return Ok(());
         }
-        self.note_inode(path, &stat);
+        self.track_hard_link(path, &stat);
         let before = self.tracked_files.remove(path).unwrap_or_default().file;
         if before.is_link {
             sink(Change::Remove(path.to_vec()))?;
@@ -293,7 +293,7 @@ impl Scanner {
         Ok(hashes)
     }
 
-    fn note_inode(&mut self, path: &[u8], stat: &Stat) {
+    fn track_hard_link(&mut self, path: &[u8], stat: &Stat) {
         if stat.st_nlink > 1 {
             self.hard_links.entry((stat.st_dev, stat.st_ino)).or_insert_with(|| path.to_vec());
         }
@@ -306,7 +306,7 @@ impl Scanner {
             listed => listed?,
         };
         let mut attributes = Vec::new();
-        for name in names[..length].split(|byte| *byte == 0).filter(|name| is_portable(name)) {
+        for name in names[..length].split(|byte| *byte == 0).filter(|name| is_portable_xattr(name)) {
             match fgetxattr(file, name, &mut value[..XATTR_MAX]) {
                 Err(Errno::NODATA) => {}
                 read => attributes.push((name.to_vec(), value[..read?].to_vec())),

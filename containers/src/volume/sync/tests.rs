@@ -152,10 +152,10 @@ fn no_change_escapes_the_tree() {
 fn a_file_that_is_open_for_writing_is_found() {
     let tree = sample();
     let _reader = File::open(tree.path().join("sparse")).unwrap();
-    assert_eq!(open_for_writing(tree.path()).unwrap(), None);
+    assert_eq!(find_file_open_for_writing(tree.path()).unwrap(), None);
     let _writer = File::options().write(true).open(tree.path().join("sparse")).unwrap();
     assert_eq!(
-        open_for_writing(tree.path()).unwrap().map(|(path, _)| path),
+        find_file_open_for_writing(tree.path()).unwrap().map(|(path, _)| path),
         Some(tree.path().join("sparse"))
     );
 }

@@ -1,6 +1,6 @@
 //! Applies changes to a tree that nothing else uses.
 
-use super::{Change, Entry, XATTR_MAX, error_with_path, is_portable};
+use super::{Change, Entry, XATTR_MAX, error_with_path, is_portable_xattr};
 use crate::volume::copy::{directory_flags, open_directory};
 use rustix::fs::{
     AtFlags, FallocateFlags, FileType, Gid, Mode, OFlags, ResolveFlags, Timespec, Timestamps, UTIME_OMIT,
@@ -179,11 +179,12 @@ impl Writer {
             Err(Errno::OPNOTSUPP) => 0,
             listed => listed?,
         };
-        for name in self.xattr_name_buffer[..length].split(|byte| *byte == 0).filter(|name| is_portable(name))
+        for name in
+            self.xattr_name_buffer[..length].split(|byte| *byte == 0).filter(|name| is_portable_xattr(name))
         {
             fremovexattr(file, name)?;
         }
-        for (name, value) in entry.xattrs.iter().filter(|(name, _)| is_portable(name)) {
+        for (name, value) in entry.xattrs.iter().filter(|(name, _)| is_portable_xattr(name)) {
             fsetxattr(file, &name[..], value, XattrFlags::empty())
                 .map_err(|error| error_with_path(name, error))?;
         }

@@ -31,10 +31,10 @@ fn authorize_change(guard: &Guard<'_>, action: Action, change: &mut Change) -> R
     let control =
         |spec: &ServiceSpec| authorize_name(&spec.name).and_then(|()| specs::check_control(guard, spec));
     // An object that is not in the state is created by an earlier change, which has been authorized.
-    let on_service =
+    let authorize_service =
         |id: ServiceId| service_name(state, &id.to_string()).map_or(Ok(()), |name| authorize_name(&name));
-    let on_network = |id: NetworkId| state.network(id).map_or(Ok(()), |it| authorize_name(&it.name));
-    let on_content = |id: ContentId| {
+    let authorize_network = |id: NetworkId| state.network(id).map_or(Ok(()), |it| authorize_name(&it.name));
+    let authorize_content = |id: ContentId| {
         state.content(id).map_or(Ok(()), |it| authorize_name(&it.name).and_then(|()| guard.check_content(it)))
     };
     match change {
@@ -44,21 +44,23 @@ fn authorize_change(guard: &Guard<'_>, action: Action, change: &mut Change) -> R
         }
         Change::CreateService(service) => {
             authorize_name(&service.spec.name)?;
-            specs::deploy(guard, &mut service.spec, None)
+            specs::authorize_deploy(guard, &mut service.spec, None)
         }
         Change::UpdateService { service, spec, rollback, .. } => {
             authorize_name(&spec.name)?;
             match state.service(*service) {
-                Some(service) if rollback.is_some() => specs::roll_back(guard, service, spec),
-                Some(service) => specs::update(guard, service, &service.spec, spec),
-                None => specs::deploy(guard, spec, None),
+                Some(service) if rollback.is_some() => specs::authorize_rollback(guard, service, spec),
+                Some(service) => specs::authorize_update(guard, service, &service.spec, spec),
+                None => specs::authorize_deploy(guard, spec, None),
             }
         }
         Change::SetPending { service, pending: Some(pending), .. } => {
             authorize_name(&pending.spec.name)?;
             match state.service(*service) {
-                Some(service) => specs::update(guard, service, service.desired_spec(), &mut pending.spec),
-                None => specs::deploy(guard, &mut pending.spec, None),
+                Some(service) => {
+                    specs::authorize_update(guard, service, service.desired_spec(), &mut pending.spec)
+                }
+                None => specs::authorize_deploy(guard, &mut pending.spec, None),
             }
         }
         Change::RemoveService { service, .. } | Change::Declare { object: Object::Service(service), .. } => {
@@ -71,22 +73,22 @@ fn authorize_change(guard: &Guard<'_>, action: Action, change: &mut Change) -> R
         | Change::SetRebalance { service, .. }
         | Change::StartService { service }
         | Change::ExpireJob { service, .. }
-        | Change::ShortenStop { service, .. } => on_service(*service),
+        | Change::ShortenStop { service, .. } => authorize_service(*service),
         Change::SetAutoscale { service, policy, .. } => {
-            on_service(*service)?;
+            authorize_service(*service)?;
             state.service(*service).map_or(Ok(()), |it| {
                 control(&it.spec)?;
-                specs::scale(guard, it, policy.as_ref().map(|policy| policy.max))
+                specs::authorize_scale(guard, it, policy.as_ref().map(|policy| policy.max))
             })
         }
         Change::SetReplicas { service, replicas, .. } => {
-            on_service(*service)?;
-            state.service(*service).map_or(Ok(()), |it| specs::scale(guard, it, Some(*replicas)))
+            authorize_service(*service)?;
+            state.service(*service).map_or(Ok(()), |it| specs::authorize_scale(guard, it, Some(*replicas)))
         }
         Change::PutCronJob { job, .. } => {
             authorize_name(&job.name)?;
             let before = state.cron_job(&job.name).map(|it| &it.job);
-            specs::deploy(guard, job, before)
+            specs::authorize_deploy(guard, job, before)
         }
         Change::RemoveCronJob { name } => state.cron_job(name).map_or(Ok(()), |it| control(&it.job)),
         Change::SuspendCronJob { name, .. }
@@ -113,19 +115,19 @@ fn authorize_change(guard: &Guard<'_>, action: Action, change: &mut Change) -> R
         Change::UpdateNetwork { network, .. }
         | Change::RemoveNetwork { network }
         | Change::LabelNetwork { network, .. }
-        | Change::Declare { object: Object::Network(network), .. } => on_network(*network),
+        | Change::Declare { object: Object::Network(network), .. } => authorize_network(*network),
         Change::CreateContent(content) => {
             authorize_name(&content.name)?;
             guard.check_content(content)?;
             guard.check_payloads(&[content.current_version().1.payload])
         }
         Change::UpdateContent { content, labels, payload, .. } => {
-            on_content(*content)?;
+            authorize_content(*content)?;
             guard.check_labels(labels)?;
             guard.check_payloads(payload.as_slice())
         }
         Change::RemoveContent { content, .. } | Change::Declare { object: Object::Content(content), .. } => {
-            on_content(*content)
+            authorize_content(*content)
         }
         // Only the cluster itself makes these, or requests that are authorized as a whole.
         Change::Declare { object: Object::Cluster | Object::Node(_) | Object::Task(_), .. }

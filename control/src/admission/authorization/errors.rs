@@ -1,6 +1,6 @@
 //! Keeps the objects of other namespaces out of error messages.
 
-use super::operation;
+use super::inner_request;
 use crate::access::{Caller, unmasked_view};
 use crate::admission::{Rejection, Request, admit};
 use crate::model::{ALL_NAMESPACES, NetworkSpec, ServiceSpec, namespace_of};
@@ -9,7 +9,7 @@ use crate::state::State;
 use crate::time::Timestamp;
 
 /// Replaces an error with the one that the request would get if only the caller's namespaces existed.
-pub(super) fn for_caller(
+pub(super) fn redact_for_caller(
     state: &State,
     caller: &Caller,
     request: &Request,
@@ -17,12 +17,12 @@ pub(super) fn for_caller(
     now: Timestamp,
 ) -> Rejection {
     // These requests are about objects that no view contains, and their errors repeat only their input.
-    let is_safe = matches!(operation(request), Request::ChangeAccounts(_) | Request::ShareNetwork { .. });
+    let is_safe = matches!(inner_request(request), Request::ChangeAccounts(_) | Request::ShareNetwork { .. });
     if is_safe || caller.role_in(ALL_NAMESPACES).is_some() {
         return error;
     }
     admit(&visible_state(state, caller), request, now).err().unwrap_or_else(|| {
-        Rejection::FailedPrecondition(describe_conflict(state, caller, operation(request)))
+        Rejection::FailedPrecondition(describe_conflict(state, caller, inner_request(request)))
     })
 }
 
@@ -34,7 +34,7 @@ pub(super) fn visible_state(state: &State, caller: &Caller) -> State {
 /// Describes a conflict with another namespace, using only values from the request.
 fn describe_conflict(state: &State, caller: &Caller, request: &Request) -> String {
     let is_hidden = |name: &str| caller.role_in(namespace_of(name)).is_none();
-    let of_service = |spec: &ServiceSpec| {
+    let service_conflict = |spec: &ServiceSpec| {
         state.services().filter(|other| is_hidden(&other.spec.name)).find_map(|other| {
             let port = spec.endpoint.ports.iter().find_map(|own| {
                 let mut ports = other.endpoint.ports.iter();
@@ -51,19 +51,19 @@ fn describe_conflict(state: &State, caller: &Caller, request: &Request) -> Strin
                 .or(address.map(|(_, address)| format!("address {address}")))
         })
     };
-    let of_network = |spec: &NetworkSpec| {
+    let network_conflict = |spec: &NetworkSpec| {
         let subnet = spec.subnet?;
         let is_taken = state.networks().any(|other| is_hidden(&other.name) && other.subnet.overlaps(subnet));
         is_taken.then(|| format!("subnet {subnet}"))
     };
     let conflict = match request {
-        Request::CreateService { spec, .. } | Request::UpdateService { spec, .. } => of_service(spec),
-        Request::CreateNetwork(spec) => of_network(spec),
+        Request::CreateService { spec, .. } | Request::UpdateService { spec, .. } => service_conflict(spec),
+        Request::CreateNetwork(spec) => network_conflict(spec),
         Request::ApplySet(set) => set
             .networks
             .iter()
-            .find_map(of_network)
-            .or_else(|| set.services.iter().find_map(|it| of_service(&it.spec))),
+            .find_map(network_conflict)
+            .or_else(|| set.services.iter().find_map(|it| service_conflict(&it.spec))),
         Request::RemoveNetwork { .. } => {
             return "the network is in use by a service in another namespace".into();
         }

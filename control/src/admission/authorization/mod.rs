@@ -26,12 +26,12 @@ pub fn admit_as(
     }
     let action = request::authorize(state, caller, request)?;
     if !caller.is_cluster_admin() {
-        if let Request::AddPayload(bytes) = operation(request) {
+        if let Request::AddPayload(bytes) = inner_request(request) {
             return payload_owners::add(state, caller, bytes, now);
         }
-        payload_owners::check(state, caller, request)?;
+        payload_owners::check_uploaded_by_caller(state, caller, request)?;
     }
-    let verified = author::verified(caller);
+    let verified = author::verified_name(caller);
     let request = match request {
         Request::By { request, .. } if verified.is_some() && !matches!(**request, Request::Batch(_)) => {
             request.as_ref()
@@ -39,26 +39,26 @@ pub fn admit_as(
         _ => request,
     };
     let (mut changes, response) = admit_once(state, id, request, now)
-        .map_err(|error| errors::for_caller(state, caller, request, error, now))?;
-    if matches!(operation(request), Request::Rebalance { services } if services.is_empty()) {
-        changes.retain(|change| is_own_rebalance(state, caller, change));
+        .map_err(|error| errors::redact_for_caller(state, caller, request, error, now))?;
+    if matches!(inner_request(request), Request::Rebalance { services } if services.is_empty()) {
+        changes.retain(|change| is_permitted_rebalance(state, caller, change));
     }
     if let Some(action) = action.filter(|_| !caller.is_cluster_admin()) {
         check_response(state, caller, action, response)?;
         let guard = Guard::new(state, caller);
         changes::authorize(&guard, action, &mut changes, now)?;
-        if let Request::ApplySet(set) = operation(request) {
+        if let Request::ApplySet(set) = inner_request(request) {
             specs::check_declared(&guard, set)?;
         }
     }
     if matches!(
-        operation(request),
+        inner_request(request),
         Request::RollbackSet { .. } | Request::ChangeSync { action: super::SyncAction::Rollback { .. }, .. }
     ) {
-        crate::allocator::cluster_ips::keep_after(state, &mut changes, now)?;
+        crate::allocator::cluster_ips::preserve_in_changes(state, &mut changes, now)?;
     }
     if let Some(name) = verified {
-        author::set(&mut changes, &name);
+        author::set_author(&mut changes, &name);
     }
     Ok((changes, response))
 }
@@ -69,14 +69,14 @@ pub fn authorize(state: &State, caller: &Caller, request: &Request) -> Result<()
 }
 
 /// A request without its author and data policy.
-fn operation(request: &Request) -> &Request {
+fn inner_request(request: &Request) -> &Request {
     match request {
-        Request::By { request, .. } | Request::WithData { request, .. } => operation(request),
+        Request::By { request, .. } | Request::WithData { request, .. } => inner_request(request),
         _ => request,
     }
 }
 
-fn is_own_rebalance(state: &State, caller: &Caller, change: &Change) -> bool {
+fn is_permitted_rebalance(state: &State, caller: &Caller, change: &Change) -> bool {
     let Change::SetRebalance { service, .. } = change else { return true };
     let namespace = state.service(*service).map(|service| namespace_of(&service.spec.name));
     namespace.is_some_and(|it| caller.sees_namespace(it) && caller.can(Action::RestartService, it))

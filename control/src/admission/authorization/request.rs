@@ -9,15 +9,15 @@ use crate::model::{ALL_NAMESPACES, namespace_of};
 use crate::state::State;
 use crate::{accounts, host_access};
 
-type Authorized = Result<Option<Action>, Rejection>;
+type AuthorizationResult = Result<Option<Action>, Rejection>;
 
 /// Returns the action that the request's changes must be allowed as, or `None` if they need no further check.
-pub(super) fn authorize(state: &State, caller: &Caller, request: &Request) -> Authorized {
+pub(super) fn authorize(state: &State, caller: &Caller, request: &Request) -> AuthorizationResult {
     let authorize_name =
         |action, name: &str| caller.require(action, namespace_of(name)).map(|()| Some(action));
     let cluster = |action| caller.require(action, ALL_NAMESPACES).map(|()| None);
-    let on_service =
-        |action, text: &str| on_object(state, caller, action, text, |state| service_name(state, text));
+    let authorize_service =
+        |action, text: &str| authorize_object(state, caller, action, text, |state| service_name(state, text));
     match request {
         Request::By { request, .. } => authorize(state, caller, request),
         Request::WithData { policy, request } => {
@@ -26,18 +26,20 @@ pub(super) fn authorize(state: &State, caller: &Caller, request: &Request) -> Au
         }
         Request::CreateService { spec, .. } => authorize_name(Action::WriteService, &spec.name),
         // Clients restart and scale by sending the whole spec, so the change decides whether this needs an editor.
-        Request::UpdateService { service, .. } => on_service(Action::RestartService, service),
-        Request::SetAutoscale { service, .. } => on_service(Action::WriteService, service),
-        Request::ScaleService { service, .. } => on_service(Action::ScaleService, service),
-        Request::RollbackService { service, .. } => on_service(Action::RollBack, service),
-        Request::PromoteCanary { service } => on_service(Action::PauseUpdate, service),
-        Request::EvictTask { service, .. } => on_service(Action::SignalTask, service),
-        Request::PauseUpdate { service, .. } => on_service(Action::PauseUpdate, service),
+        Request::UpdateService { service, .. } => authorize_service(Action::RestartService, service),
+        Request::SetAutoscale { service, .. } => authorize_service(Action::WriteService, service),
+        Request::ScaleService { service, .. } => authorize_service(Action::ScaleService, service),
+        Request::RollbackService { service, .. } => authorize_service(Action::RollBack, service),
+        Request::PromoteCanary { service } => authorize_service(Action::PauseUpdate, service),
+        Request::EvictTask { service, .. } => authorize_service(Action::SignalTask, service),
+        Request::PauseUpdate { service, .. } => authorize_service(Action::PauseUpdate, service),
         Request::RemoveService { service } | Request::RemoveServiceWithin { service, .. } => {
-            on_service(Action::WriteService, service)
+            authorize_service(Action::WriteService, service)
         }
         Request::Rebalance { services } => {
-            services.iter().try_for_each(|service| on_service(Action::RestartService, service).map(drop))?;
+            services
+                .iter()
+                .try_for_each(|service| authorize_service(Action::RestartService, service).map(drop))?;
             caller.require_in_scope(Action::RestartService).map(|()| Some(Action::RestartService))
         }
         Request::ChangeVolume { name, .. } => {
@@ -79,7 +81,7 @@ pub(super) fn authorize(state: &State, caller: &Caller, request: &Request) -> Au
         }
         Request::CreateNetwork(spec) => authorize_name(Action::WriteNetwork, &spec.name),
         Request::UpdateNetwork { network, .. } | Request::RemoveNetwork { network } => {
-            on_object(state, caller, Action::WriteNetwork, network, |state| {
+            authorize_object(state, caller, Action::WriteNetwork, network, |state| {
                 Ok(find_network(state, network)?.name.clone())
             })
         }
@@ -91,7 +93,7 @@ pub(super) fn authorize(state: &State, caller: &Caller, request: &Request) -> Au
         }
         Request::CreateContent(spec) => authorize_name(Action::WriteContent, &spec.name),
         Request::UpdateContent { kind, content, .. } | Request::RemoveContent { kind, content } => {
-            on_object(state, caller, Action::WriteContent, content, |state| {
+            authorize_object(state, caller, Action::WriteContent, content, |state| {
                 Ok(find_content(state, *kind, content)?.name.clone())
             })
         }
@@ -117,13 +119,13 @@ pub(super) fn authorize(state: &State, caller: &Caller, request: &Request) -> Au
 
 /// Authorizes an action on the object that `text` identifies, whose name `find` returns. The result is the same for an
 /// object that the caller cannot see as for a missing one.
-fn on_object(
+fn authorize_object(
     state: &State,
     caller: &Caller,
     action: Action,
     text: &str,
     find: impl Fn(&State) -> Result<String, Rejection>,
-) -> Authorized {
+) -> AuthorizationResult {
     if text.contains('/') {
         caller.require(action, namespace_of(text))?;
     } else if !caller.is_cluster_admin() {

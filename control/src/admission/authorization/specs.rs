@@ -12,18 +12,18 @@ use crate::rejection::Rejection;
 use std::sync::Arc;
 
 /// Confines and checks a spec that the caller has written.
-pub(super) fn deploy(
+pub(super) fn authorize_deploy(
     guard: &Guard<'_>,
     spec: &mut ServiceSpec,
     before: Option<&ServiceSpec>,
 ) -> Result<(), Rejection> {
     guard.caller.require(Action::WriteService, namespace_of(&spec.name))?;
     guard.confine(spec, before);
-    check(guard, spec, before)
+    authorize_spec(guard, spec, before)
 }
 
-/// Like [`deploy`], but an operator may restart and scale. `before` is the service's current or pending spec.
-pub(super) fn update(
+/// Like [`authorize_deploy`], but an operator may restart and scale. `before` is the service's current or pending spec.
+pub(super) fn authorize_update(
     guard: &Guard<'_>,
     service: &Service,
     before: &ServiceSpec,
@@ -35,12 +35,16 @@ pub(super) fn update(
         check_priority(guard, spec, Some(before))?;
         return control.map_or(Ok(()), |()| check_automatic_rollback(guard, service, spec));
     }
-    deploy(guard, spec, Some(before))?;
+    authorize_deploy(guard, spec, Some(before))?;
     control.and_then(|()| check_automatic_rollback(guard, service, spec))
 }
 
 /// Checks a count that autoscaling may reach, or that replaces the autoscaler's. `None` stands for the spec's.
-pub(super) fn scale(guard: &Guard<'_>, service: &Service, replicas: Option<u32>) -> Result<(), Rejection> {
+pub(super) fn authorize_scale(
+    guard: &Guard<'_>,
+    service: &Service,
+    replicas: Option<u32>,
+) -> Result<(), Rejection> {
     [&service.spec, service.desired_spec()].into_iter().try_for_each(|spec| {
         let (before, mut spec) = (ServiceSpec { mode: service.peak_mode(), ..spec.clone() }, spec.clone());
         if let Some(replicas) = replicas {
@@ -50,16 +54,20 @@ pub(super) fn scale(guard: &Guard<'_>, service: &Service, replicas: Option<u32>)
     })
 }
 
-pub(super) fn roll_back(guard: &Guard<'_>, service: &Service, spec: &ServiceSpec) -> Result<(), Rejection> {
+pub(super) fn authorize_rollback(
+    guard: &Guard<'_>,
+    service: &Service,
+    spec: &ServiceSpec,
+) -> Result<(), Rejection> {
     if only_restarts_or_scales(&service.spec, spec) {
         check_priority(guard, spec, Some(&service.spec))
     } else {
-        check(guard, spec, Some(&service.spec))
+        authorize_spec(guard, spec, Some(&service.spec))
     }
 }
 
 pub(super) fn check_control(guard: &Guard<'_>, spec: &ServiceSpec) -> Result<(), Rejection> {
-    guard.check_control(&spec.name, &spec.task, Some(&spec.labels))
+    guard.check_no_escalation(&spec.name, &spec.task, Some(&spec.labels))
 }
 
 /// Checks the specs of a set as they were submitted. Fields that have no effect now are still stored in the release,
@@ -82,7 +90,11 @@ pub(super) fn check_declared(guard: &Guard<'_>, set: &DeclaredSet) -> Result<(),
     Ok(())
 }
 
-fn check(guard: &Guard<'_>, spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), Rejection> {
+fn authorize_spec(
+    guard: &Guard<'_>,
+    spec: &ServiceSpec,
+    before: Option<&ServiceSpec>,
+) -> Result<(), Rejection> {
     before.map_or(Ok(()), |before| check_control(guard, before))?;
     guard.check_spec(spec, before)?;
     check_cluster_network(guard, spec, before)?;
@@ -115,7 +127,7 @@ fn check_priority(
 ) -> Result<(), Rejection> {
     let (priority, namespace) = (spec.priority(), namespace_of(&spec.name));
     let previous = before.filter(|before| priority <= before.priority());
-    if previous.is_some_and(|before| !claims_more(before, spec)) {
+    if previous.is_some_and(|before| !could_preempt_more(before, spec)) {
         return Ok(());
     }
     if priority > PRIORITY_CRITICAL {
@@ -138,7 +150,7 @@ fn check_priority(
 }
 
 /// Whether `spec` could preempt more than `before`.
-fn claims_more(before: &ServiceSpec, spec: &ServiceSpec) -> bool {
+fn could_preempt_more(before: &ServiceSpec, spec: &ServiceSpec) -> bool {
     let (old, new) = (&before.task.resources, &spec.task.resources);
     let (current, requested) = (before.task.total_reservations(), spec.task.total_reservations());
     let submitted = |spec: &ServiceSpec| {

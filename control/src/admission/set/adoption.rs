@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// An adopted object that a rollback hands back.
-pub(super) enum Adopted {
+pub(super) enum AdoptedObject {
     /// A service with its earlier spec, unless that is no longer retained.
     Service(Arc<Service>, Option<Box<ServiceSpec>>),
     /// A secret or config with its earlier labels and data.
@@ -23,7 +23,7 @@ pub(super) enum Adopted {
 }
 
 /// The values of [`Release::adopted`] and [`Release::adopted_contents`] for a set that is applied to `before`.
-pub(super) fn record(before: &State, set: &DeclaredSet) -> (BTreeMap<String, u64>, Vec<ContentSpec>) {
+pub(super) fn record_adopted(before: &State, set: &DeclaredSet) -> (BTreeMap<String, u64>, Vec<ContentSpec>) {
     let names = || set.services.iter().map(|it| &it.spec.name);
     let services = names().filter_map(|it| before.service_by_name(it)).filter(|it| it.declaration.is_none());
     let mut adopted =
@@ -49,7 +49,12 @@ pub(super) fn record(before: &State, set: &DeclaredSet) -> (BTreeMap<String, u64
 }
 
 /// Takes the objects out of `removable` that `set` omits, and that a release after number `to` has adopted.
-pub(super) fn take(state: &State, set: &DeclaredSet, to: u64, removable: &mut OwnedObjects) -> Vec<Adopted> {
+pub(super) fn extract_adopted(
+    state: &State,
+    set: &DeclaredSet,
+    to: u64,
+    removable: &mut OwnedObjects,
+) -> Vec<AdoptedObject> {
     let later_releases =
         Vec::from_iter(state.releases_of(&set.owner).into_iter().filter(|it| it.number > to));
     let adoption = |kind: &str, name: &str| {
@@ -71,47 +76,47 @@ pub(super) fn take(state: &State, set: &DeclaredSet, to: u64, removable: &mut Ow
             let mut deployed = later_releases.iter().flat_map(|it| &it.set.contents).filter(is_same);
             let is_deployed = deployed.any(|it| state.has_same_data(it.payload, current));
             let payload = if is_deployed { earlier.payload } else { current };
-            adopted.push(Adopted::Content(content.clone(), ContentSpec { payload, ..earlier.clone() }));
+            adopted.push(AdoptedObject::Content(content.clone(), ContentSpec { payload, ..earlier.clone() }));
         }
     }
     for service in removable.services.iter().filter(|it| !is_declared(&it.spec.name)) {
         if let Some((_, revision)) = adoption("service", &service.spec.name) {
             let earlier = service.earlier_revision(revision).map(|it| Box::new(it.spec.clone()));
             unrestored.extend(earlier.is_none().then(|| service.spec.name.clone()));
-            adopted.push(Adopted::Service(service.clone(), earlier));
+            adopted.push(AdoptedObject::Service(service.clone(), earlier));
         }
     }
     for cron in &removable.cron_jobs {
         if !is_declared(&cron.name) && adoption("cron job", &cron.name).is_some() {
             unrestored.insert(cron.name.clone());
-            adopted.push(Adopted::CronJob(cron.clone()));
+            adopted.push(AdoptedObject::CronJob(cron.clone()));
         }
     }
     let networks = removable.networks.extract_if(.., |network| {
         set.networks.iter().all(|it| it.name != network.name) && adoption("network", &network.name).is_some()
     });
-    adopted.extend(networks.map(Adopted::Network));
+    adopted.extend(networks.map(AdoptedObject::Network));
     for policy in &removable.backups {
         if !set.backups.contains_key(&policy.volume) && adoption("backup policy", &policy.volume).is_some() {
-            adopted.push(Adopted::Backup(policy.clone()));
+            adopted.push(AdoptedObject::Backup(policy.clone()));
         }
     }
     *removable = std::mem::take(removable).without_services(&unrestored);
     for object in &adopted {
         match object {
-            Adopted::Service(service, _) => removable.services.retain(|it| it.id != service.id),
-            Adopted::Content(content, _) => removable.contents.retain(|it| it.id != content.id),
-            Adopted::Backup(policy) => {
+            AdoptedObject::Service(service, _) => removable.services.retain(|it| it.id != service.id),
+            AdoptedObject::Content(content, _) => removable.contents.retain(|it| it.id != content.id),
+            AdoptedObject::Backup(policy) => {
                 removable.backups.retain(|it| it.volume != policy.volume);
                 removable.contents.retain(|it| it.name != policy.spec.credentials);
             }
-            Adopted::Network(_) | Adopted::CronJob(_) => {}
+            AdoptedObject::Network(_) | AdoptedObject::CronJob(_) => {}
         }
     }
     adopted
 }
 
-impl Adopted {
+impl AdoptedObject {
     /// The changes that restore the object and take it out of its stack.
     pub(super) fn plan_changes(&self, state: &State) -> Result<Vec<Change>, Rejection> {
         let (mut changes, object) = match self {

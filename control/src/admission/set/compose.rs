@@ -31,7 +31,7 @@ pub(super) fn apply_defaults(
 /// Whether a deployment reruns a failed service even though its spec is unchanged. Compose projects rerun services
 /// that are no longer being restarted, and servers that have shut down. If other services wait for a service to
 /// complete, it is rerun until it does.
-pub(super) fn is_retried(state: &State, set: &DeclaredSet, service: &Service, is_awaited: bool) -> bool {
+pub(super) fn should_rerun(state: &State, set: &DeclaredSet, service: &Service, is_awaited: bool) -> bool {
     if !is_awaited && set.compose.is_none() || service.spec.task.restart.condition == RestartCondition::Any {
         return false;
     }
@@ -52,7 +52,7 @@ pub(super) fn is_retried(state: &State, set: &DeclaredSet, service: &Service, is
 /// consider it stable, or its service has external clients.
 fn is_server(service: &Service, task: &Task) -> bool {
     let has_run = task.status.running_at.is_some_and(|since| task.status.at.since(since) >= STABILITY_PERIOD);
-    has_run || service.spec.endpoint.has_clients()
+    has_run || service.spec.endpoint.is_exposed_externally()
 }
 
 /// Whether a change does nothing but adopt a service, deployed by an earlier version, into a Compose project.

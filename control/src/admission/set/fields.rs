@@ -70,7 +70,7 @@ const FIELDS: &[(&str, CopyFieldFn)] = &[
         let task = Arc::make_mut(&mut into.task);
         task.networks.clone_from(&from.task.networks);
         task.addresses.clone_from(&from.task.addresses);
-        task.set_on_host(from.task.is_on_host());
+        task.set_host_network(from.task.uses_host_network());
         into.endpoint.aliases.clone_from(&from.endpoint.aliases);
     }),
     ("limits", take!(task resources.limits)),
@@ -117,7 +117,7 @@ const FIELDS: &[(&str, CopyFieldFn)] = &[
         let takes: [CopyFieldFn; 3] =
             [take!(container options), take!(container options.secrets), take!(container options.configs)];
         takes[0](from, into);
-        Arc::make_mut(&mut into.task).set_on_host(declared.task.is_on_host());
+        Arc::make_mut(&mut into.task).set_host_network(declared.task.uses_host_network());
         takes[1](&declared, into);
         takes[2](&declared, into);
     }),

@@ -38,7 +38,7 @@ pub(super) fn apply(
         let Some(old) = before.service(new.id).filter(|old| !old.held) else { continue };
         let pending = match gating {
             DependencyGating::All(policy)
-                if changes_service(old, new) && !are_dependencies_met(&ungated, new) =>
+                if changes_tasks_or_endpoint(old, new) && !are_dependencies_met(&ungated, new) =>
             {
                 let (author, rejection) = (String::new(), String::new());
                 let abandons_data = policy == DataPolicy::Abandon;
@@ -57,7 +57,7 @@ pub(super) fn apply(
     if let DependencyGating::All(policy) = gating {
         let updates: Vec<_> =
             changes.iter().filter(|it| !matches!(it, Change::SetPending { .. })).cloned().collect();
-        data_guard::check(before, &updates, policy, now)?;
+        data_guard::apply_data_policy(before, &updates, policy, now)?;
     }
     let mut changes = rewrite_as_pending(changes, &next);
     changes.extend(starts);
@@ -122,7 +122,7 @@ fn rewrite_as_pending(
 }
 
 /// Whether an update changes what a service runs, or where its clients reach it.
-fn changes_service(old: &Service, new: &Service) -> bool {
+fn changes_tasks_or_endpoint(old: &Service, new: &Service) -> bool {
     let (old_endpoint, new_endpoint) = (&old.spec.endpoint, &new.spec.endpoint);
     new.spec.task != old.spec.task
         || old_endpoint.ports != new_endpoint.ports

@@ -29,7 +29,7 @@ pub use owned::{OwnedObjects, objects_by_owner};
 pub use release::find_release;
 pub use result::{Done, ObjectOutcome, object_outcomes};
 pub use scheduled::check_older_client;
-pub use warnings::{rollback_warnings, set_warnings};
+pub use warnings::{rollback_warnings, stack_warnings};
 
 use super::{AdmissionResult, DataPolicy, Rejection, RequestResult, manifests, validate};
 use crate::ids::ServiceId;
@@ -48,11 +48,11 @@ const ORIGIN_BYTES_MAX: usize = 512;
 
 pub(super) fn apply(state: &State, set: &DeclaredSet, policy: DataPolicy, now: Timestamp) -> AdmissionResult {
     let mut set = super::references::qualify_set(state, set)?;
-    check(state, &set)?;
+    validate_set(state, &set)?;
     source::admit(state, &mut set)?;
     let has_rollouts = state.feature_level() >= level::ROLLOUTS;
     if !set.recreates.is_empty() || set.ignores_dependencies || set.prune && !set.keep.is_empty() {
-        support::has_level(state, level::ROLLOUTS)?;
+        support::require_feature_level(state, level::ROLLOUTS)?;
     }
     // Until all managers are upgraded, ignore the Compose settings, as older managers would.
     set.compose.take_if(|_| state.feature_level() < level::VOLUME_OBJECTS);
@@ -79,7 +79,7 @@ pub(super) fn rollback(state: &State, owner: &str, to: Option<u64>, now: Timesta
 }
 
 fn rollback_set(state: &State, target_release: &Release) -> DeclaredSet {
-    let mut set = super::uploads::rollback_set(state, release::for_rollback(state, target_release));
+    let mut set = super::uploads::rollback_set(state, release::build_rollback_set(state, target_release));
     if target_release.index == 0 && set.compose.is_none() {
         // Earlier versions did not record whether a release came from `up`.
         set.compose = OwnedObjects::for_owner(state, &set.owner)
@@ -126,14 +126,15 @@ fn plan_release(
     now: Timestamp,
 ) -> AdmissionResult {
     let mut owned = OwnedObjects::removable_by(state, set);
-    let adopted = rollback_to.map(|to| adoption::take(state, set, to, &mut owned)).unwrap_or_default();
+    let adopted =
+        rollback_to.map(|to| adoption::extract_adopted(state, set, to, &mut owned)).unwrap_or_default();
     let (mut changes, ungated) = plan_changes(state, set, &owned, &adopted, now)?;
     if let Some(to) = rollback_to {
         let with_new_data = versions::keep_stable_versions(state, &set.owner, to, &mut changes);
         super::strategy::skip_canaries(state, &mut changes, &with_new_data);
     }
     let (mut changes, after) = gate::apply(state, ungated, set, changes, gating, now)?;
-    let after = super::autoscale::declare(state, after, set, &mut changes, now)?;
+    let after = super::autoscale::apply_declared_policies(state, after, set, &mut changes, now)?;
     changes.extend(synced::resume_autoscaling(&after, set));
     if rollback_to.is_none() {
         changes.extend(super::strategy::end_undeclared_canaries(state, &after, set, now));
@@ -157,7 +158,7 @@ fn plan_release(
     }
     let is_change = changes.iter().any(|change| !compose::is_adoption_only(state, change))
         || source::is_edited(state, set);
-    if set.origin != Manifest::API_ORIGIN && (is_change || manifests::are_unreleased(state, set)) {
+    if set.origin != Manifest::API_ORIGIN && (is_change || manifests::has_unreleased_changes(state, set)) {
         let record = release::record(state, &after, set, rollback_to, now);
         changes.push(Change::AddRelease(Box::new(record)));
     }
@@ -169,7 +170,7 @@ fn plan_changes(
     state: &State,
     set: &DeclaredSet,
     owned: &OwnedObjects,
-    adopted: &[adoption::Adopted],
+    adopted: &[adoption::AdoptedObject],
     now: Timestamp,
 ) -> Result<(Vec<Change>, State), Rejection> {
     // All changed objects get the same version: the index of the log entry that will hold these changes.
@@ -231,7 +232,7 @@ fn coalesce_updates(before: &State, changes: Vec<Change>) -> Vec<Change> {
     retained.collect()
 }
 
-fn check(state: &State, set: &DeclaredSet) -> Result<(), Rejection> {
+fn validate_set(state: &State, set: &DeclaredSet) -> Result<(), Rejection> {
     support::check_stacks(state)?;
     validate::name("stack", local_name(&set.owner))?;
     if set.origin.len() > ORIGIN_BYTES_MAX {

@@ -80,7 +80,7 @@ impl OwnedObjects {
         let cron_jobs: Vec<_> =
             owned.cron_jobs.extract_if(.., |it| specs().any(|spec| spec.name == it.name)).collect();
         let backups: Vec<_> =
-            owned.backups.extract_if(.., |it| specs().any(|spec| mounts(spec, &it.volume))).collect();
+            owned.backups.extract_if(.., |it| specs().any(|spec| mounts_volume(spec, &it.volume))).collect();
         let mut removable =
             if set.prune { owned.only_declared().without_services(&set.keep) } else { Self::default() };
         removable.services.extend(services);
@@ -106,10 +106,10 @@ impl OwnedObjects {
             self.services.extract_if(.., |service| names.contains(&service.spec.name)).collect();
         let cron_jobs: Vec<_> = self.cron_jobs.extract_if(.., |cron| names.contains(&cron.name)).collect();
         let specs = || {
-            let of_services = retained.iter().flat_map(|service| [&service.spec, service.desired_spec()]);
-            of_services.chain(cron_jobs.iter().map(|cron| &cron.job))
+            let service_specs = retained.iter().flat_map(|service| [&service.spec, service.desired_spec()]);
+            service_specs.chain(cron_jobs.iter().map(|cron| &cron.job))
         };
-        for policy in self.backups.extract_if(.., |it| specs().any(|spec| mounts(spec, &it.volume))) {
+        for policy in self.backups.extract_if(.., |it| specs().any(|spec| mounts_volume(spec, &it.volume))) {
             self.contents.retain(|it| it.kind != ContentKind::Secret || it.name != policy.spec.credentials);
         }
         self.networks.retain(|network| !specs().any(|spec| spec.task.networks.contains(&network.id)));
@@ -122,7 +122,7 @@ impl OwnedObjects {
     }
 }
 
-fn mounts(spec: &ServiceSpec, volume: &str) -> bool {
+fn mounts_volume(spec: &ServiceSpec, volume: &str) -> bool {
     spec.task.volumes().any(|name| name == volume)
 }
 

@@ -58,7 +58,7 @@ pub(super) fn record(
     let changed = object_outcomes(before, after, set).into_iter().filter(|it| it.change != Done::Unchanged);
     let changes =
         changed.map(|it| (format!("{} {}", it.kind, it.name), it.change.word().to_owned())).collect();
-    let (declared_count, adoption) = (set.services.len(), super::adoption::record(before, set));
+    let (declared_count, adoption) = (set.services.len(), super::adoption::record_adopted(before, set));
     // A rollback to this release keeps the anonymous volumes, and restarts only what differs.
     let mut set = DeclaredSet {
         keep: BTreeSet::new(),
@@ -70,7 +70,7 @@ pub(super) fn record(
     let last = before.releases_of(&set.owner).pop();
     if let Some(last) = last {
         add_omitted_objects(&mut set, &last.set, after);
-        replace_failed(&mut set.services[declared_count..], before, last);
+        revert_failed_specs(&mut set.services[declared_count..], before, last);
     }
     if let Some(target_release) = rollback_to.and_then(|to| find_release(before, &set.owner, Some(to)).ok()) {
         set.contents = rotation::recorded_contents(before, target_release, set.contents);
@@ -152,7 +152,7 @@ fn add_omitted_objects(set: &mut DeclaredSet, last: &DeclaredSet, after: &State)
 
 /// For services that the `last` release failed to update, substitutes their specs from the last good release. A new
 /// release that omits these services then does not inherit the failed change, and can succeed.
-fn replace_failed(unnamed: &mut [DeclaredService], state: &State, last: &Release) {
+fn revert_failed_specs(unnamed: &mut [DeclaredService], state: &State, last: &Release) {
     let Ok(last_good) = find_release(state, &last.set.owner, None) else { return };
     let has_failed = matches!(last.outcome, Some(ReleaseOutcome::Failed | ReleaseOutcome::RolledBack));
     let is_service =
@@ -174,7 +174,7 @@ fn has_changed(release: &Release, service: &str) -> bool {
 
 /// Builds the apply set for a rollback to `target_release`. Anything that no later release changed is left as it is: services
 /// that `target_release` omitted, and secrets and configs that were updated manually.
-pub(super) fn for_rollback(state: &State, target_release: &Release) -> DeclaredSet {
+pub(super) fn build_rollback_set(state: &State, target_release: &Release) -> DeclaredSet {
     let releases = state.releases_of(&target_release.set.owner);
     let later_releases = || releases.iter().filter(|release| release.number > target_release.number);
     let is_untouched = |name: &&String| {

@@ -3,7 +3,7 @@
 //! A release's set holds the values from the project's files, so that the next deployment can tell whether a file has
 //! changed. A manual update is either still current, or was saved by the release that overwrote it.
 
-use super::versions::without_rejected;
+use super::versions::trim_rejected_releases;
 use crate::ids::PayloadId;
 use crate::model::{ContentSpec, DeclaredSet, Release};
 use crate::state::State;
@@ -14,7 +14,7 @@ pub(super) fn overwritten_contents(before: &State, after: &State, set: &Declared
     let contents = releases.last().into_iter().flat_map(|last| &last.set.contents);
     let overwritten = contents.filter_map(|content| {
         let deployed =
-            payload_in(&without_rejected(before, &releases, content).last()?.set.contents, content)?;
+            payload_in(&trim_rejected_releases(before, &releases, content).last()?.set.contents, content)?;
         let payload = current_payload(before, content).filter(|it| !before.has_same_data(*it, deployed))?;
         let is_kept =
             payload_in(&set.contents, content).and(current_payload(after, content)) == Some(payload);
@@ -25,7 +25,7 @@ pub(super) fn overwritten_contents(before: &State, after: &State, set: &Declared
 
 /// The payload that a rollback to `former` applies to one of that release's secrets or configs.
 pub(super) fn rollback_payload(state: &State, former: &Release, content: &ContentSpec) -> PayloadId {
-    payload_to_repeat(state, former, content)
+    payload_preserving_manual_update(state, former, content)
         .or_else(|| overwritten_payload(state, former, content))
         .unwrap_or(content.payload)
 }
@@ -37,7 +37,9 @@ pub(super) fn recorded_contents(
     former: &Release,
     mut applied: Vec<ContentSpec>,
 ) -> Vec<ContentSpec> {
-    for content in applied.iter_mut().filter(|it| payload_to_repeat(state, former, it).is_none()) {
+    for content in
+        applied.iter_mut().filter(|it| payload_preserving_manual_update(state, former, it).is_none())
+    {
         content.payload = payload_in(&former.set.contents, content).unwrap_or(content.payload);
     }
     applied
@@ -53,16 +55,23 @@ fn overwritten_payload(state: &State, former: &Release, content: &ContentSpec) -
 }
 
 /// The latest release's payload, if a manual update since `former` is current. Repeating it preserves the update.
-fn payload_to_repeat(state: &State, former: &Release, content: &ContentSpec) -> Option<PayloadId> {
+fn payload_preserving_manual_update(
+    state: &State,
+    former: &Release,
+    content: &ContentSpec,
+) -> Option<PayloadId> {
     let releases = state.releases_of(&former.set.owner);
     let since = &releases[releases.partition_point(|release| release.number < former.number)..];
-    let since = without_rejected(state, since, content);
-    let of = |release: &Release| payload_in(&release.set.contents, content);
-    let (deployed, current) = (since.iter().rev().find_map(|it| of(it))?, current_payload(state, content)?);
+    let since = trim_rejected_releases(state, since, content);
+    let deployed_payload = |release: &Release| payload_in(&release.set.contents, content);
+    let (deployed, current) =
+        (since.iter().rev().find_map(|it| deployed_payload(it))?, current_payload(state, content)?);
     // If the project file was edited to match a manual update, the next release has a new value but records no change.
     let object = format!("{} {}", content.kind, content.name);
     let has_caught_up = since.windows(2).any(|pair| {
-        let differs = of(pair[0]).zip(of(pair[1])).is_some_and(|(old, new)| !state.has_same_data(old, new));
+        let differs = deployed_payload(pair[0])
+            .zip(deployed_payload(pair[1]))
+            .is_some_and(|(old, new)| !state.has_same_data(old, new));
         differs && pair[1].outcome.is_some() && !pair[1].changes.contains_key(&object)
     });
     (has_caught_up || !state.has_same_data(deployed, current)).then_some(deployed)

@@ -55,7 +55,7 @@ pub(super) fn declare_cron_job(
         check_ownership(resolve_owner(&existing.name, last, &existing.job.labels), set)?;
         keep_undeclared(&mut job, fields, &existing.job, last);
     }
-    unless_unchanged(last, declaration, |declaration| {
+    skip_origin_only_changes(last, declaration, |declaration| {
         Ok(cron::put(state, spec, &job, &[], Some(declaration))?.0)
     })
 }
@@ -63,13 +63,13 @@ pub(super) fn declare_cron_job(
 pub(super) fn declare_backup(state: &State, set: &DeclaredSet, volume: &str, spec: &BackupSpec) -> Changes {
     let last = state.backup_policy(volume).and_then(|existing| existing.declaration.as_ref());
     let declaration = new_declaration(set, &BTreeSet::new());
-    unless_unchanged(last, declaration, |declaration| {
+    skip_origin_only_changes(last, declaration, |declaration| {
         Ok(backup::set(state, volume, spec, Some(&declaration))?.0)
     })
 }
 
 /// The changes of `build_changes`, unless they would affect only the origin.
-fn unless_unchanged(
+fn skip_origin_only_changes(
     last: Option<&Declaration>,
     new: Declaration,
     build_changes: impl Fn(Declaration) -> Changes,

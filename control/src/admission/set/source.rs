@@ -8,7 +8,7 @@ use crate::{level, support};
 /// Rejects an edit that would overwrite a later release. Drops a source that older managers cannot store.
 pub(super) fn admit(state: &State, set: &mut DeclaredSet) -> Result<(), Rejection> {
     if let Some(edited) = set.edited_release {
-        support::has_level(state, level::COMPOSE)?;
+        support::require_feature_level(state, level::COMPOSE)?;
         let last = state.releases_of(&set.owner).pop().map_or(0, |release| release.number);
         if last != edited {
             let owner = &set.owner;

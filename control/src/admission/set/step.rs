@@ -3,7 +3,7 @@
 use super::super::{
     Rejection, RequestResult, attachment, backup, content, cron, network, service, uploads, validate,
 };
-use super::adoption::Adopted;
+use super::adoption::AdoptedObject;
 use super::declaration::{check_ownership, compose_project, new_declaration, renews_anonymous_volumes};
 use super::fields::three_way_merge;
 use super::owned::resolve_owner;
@@ -67,7 +67,7 @@ pub(super) enum ApplyStep<'a> {
     /// Create or change a volume's backup policy.
     Backup(&'a str, &'a BackupSpec),
     /// Hand back an object that a later release has adopted.
-    Disown(&'a Adopted),
+    Disown(&'a AdoptedObject),
     /// Remove a secret or a config that the set no longer names.
     RemoveContent(ContentId),
     /// Remove a network that the set no longer names, once nothing uses it.
@@ -79,7 +79,7 @@ pub(super) enum ApplyStep<'a> {
 pub(super) fn ordered_steps<'a>(
     set: &'a DeclaredSet,
     owned: &'a OwnedObjects,
-    adopted: &'a [Adopted],
+    adopted: &'a [AdoptedObject],
 ) -> Vec<ApplyStep<'a>> {
     let mut steps = Vec::new();
     let removed = owned.backups.iter().filter(|policy| !set.backups.contains_key(&policy.volume));
@@ -123,8 +123,12 @@ fn in_dependency_order(set: &DeclaredSet) -> Vec<&DeclaredService> {
     let (order, cyclic) =
         dependency_order(&by_name.iter().map(|(name, it)| (*name, &it.spec.depends_on)).collect());
     let dependents = order.into_iter().chain(cyclic).map(|name| by_name[name]);
-    let is_free = |service: &&DeclaredService| service.spec.depends_on.is_empty();
-    set.services.iter().filter(is_free).chain(dependents.filter(|service| !is_free(service))).collect()
+    let has_no_dependencies = |service: &&DeclaredService| service.spec.depends_on.is_empty();
+    set.services
+        .iter()
+        .filter(has_no_dependencies)
+        .chain(dependents.filter(|service| !has_no_dependencies(service)))
+        .collect()
 }
 
 impl ApplyStep<'_> {
@@ -254,7 +258,7 @@ fn declare_content(
     }
     // If the value is unchanged since the last release, keep any manual update made since then.
     let bytes = |payload| state.payload(payload).map(|payload| &payload.bytes);
-    let earlier_versions = super::versions::without_rejected(state, releases, spec).iter().rev();
+    let earlier_versions = super::versions::trim_rejected_releases(state, releases, spec).iter().rev();
     // Releases may have omitted it while its removal was deferred.
     let earlier_versions = earlier_versions.take(if content.declaration.is_some() { usize::MAX } else { 1 });
     let last = earlier_versions
@@ -301,22 +305,24 @@ fn declare_service(
     check_ownership(resolve_owner(&spec.name, service.declaration.as_ref(), &service.spec.labels), set)?;
     attachment::attach_declared(state, networks, &mut spec)?;
     let mut spec = three_way_merge(&spec, fields, service, &set.owner);
-    super::super::autoscale::keep_count(set, fields, service, &mut spec);
+    super::super::autoscale::keep_replica_count(set, fields, service, &mut spec);
     content::resolve_files(state, &mut spec)?;
     content::reuse_versions(state, context.before.service(service.id).unwrap_or(service), &mut spec);
     let update = |spec: &ServiceSpec| service::update(state, &service.id.to_string(), None, spec, &[]);
     let (mut changes, _) = update(&spec)?;
     let is_replaced =
         matches!(changes.first(), Some(Change::UpdateService { spec, .. }) if spec.task != service.spec.task);
-    if !is_replaced && !service.is_gated() && spec.optional_dependencies != service.spec.optional_dependencies
+    if !is_replaced
+        && !service.is_waiting_for_dependencies()
+        && spec.optional_dependencies != service.spec.optional_dependencies
     {
         // Optional dependencies matter only while a service waits, and earlier versions did not record them.
         spec.optional_dependencies.clone_from(&service.spec.optional_dependencies);
         (changes, _) = update(&spec)?;
     }
-    let is_retried = !is_replaced
-        && compose::is_retried(state, set, service, context.awaited_services.contains(spec.name.as_str()));
-    if set.recreates.contains(&spec.name) || renews_anonymous_volumes(set) || is_retried {
+    let should_rerun = !is_replaced
+        && compose::should_rerun(state, set, service, context.awaited_services.contains(spec.name.as_str()));
+    if set.recreates.contains(&spec.name) || renews_anonymous_volumes(set) || should_rerun {
         Arc::make_mut(&mut spec.task).force += 1;
         (changes, _) = update(&spec)?;
     }

@@ -30,7 +30,7 @@ pub(crate) fn matches_release(state: &State, set: &DeclaredSet, release: &Releas
 }
 
 /// The release of a set that the objects already match.
-pub(crate) fn record_unchanged(state: &State, set: &DeclaredSet, now: Timestamp) -> Release {
+pub(crate) fn unchanged_release(state: &State, set: &DeclaredSet, now: Timestamp) -> Release {
     release::record(state, state, set, None, now)
 }
 
@@ -38,8 +38,8 @@ pub(crate) fn record_unchanged(state: &State, set: &DeclaredSet, now: Timestamp)
 pub(crate) fn drifted_objects(state: &State, release: &Release, now: Timestamp) -> BTreeSet<String> {
     let set = set_to_restore(state, release);
     let planned = plan_changes(state, &set, &OwnedObjects::default(), &[], now);
-    let Ok(restored) =
-        planned.and_then(|(mut changes, it)| autoscale::declare(state, it, &set, &mut changes, now))
+    let Ok(restored) = planned
+        .and_then(|(mut changes, it)| autoscale::apply_declared_policies(state, it, &set, &mut changes, now))
     else {
         return BTreeSet::from([format!("stack {}", set.owner)]);
     };
@@ -112,7 +112,7 @@ pub(in crate::admission) fn roll_back(state: &State, release: &Release, now: Tim
         for (kind, file) in containers.iter_mut().flat_map(|it| it.options.content_files_mut()) {
             if file.version != 0
                 && let Some(content) = state.content_by_name(kind, &file.name)
-                && job.is_none_or(|it| it.spec.task.counterpart_of(file) != Some(file))
+                && job.is_none_or(|it| it.spec.task.matching_content_file(file) != Some(file))
             {
                 (file.content, file.version, file.payload) = (content.id, 0, Default::default());
             }
@@ -122,14 +122,14 @@ pub(in crate::admission) fn roll_back(state: &State, release: &Release, now: Tim
 }
 
 /// Removes a stack that has never run, and hands back the objects that it has adopted.
-pub(in crate::admission) fn abandon(
+pub(in crate::admission) fn undo_first_deployment(
     state: &State,
     owner: &str,
     now: Timestamp,
 ) -> Result<Vec<Change>, Rejection> {
     let empty = DeclaredSet { owner: owner.to_owned(), ..DeclaredSet::default() };
     let mut owned = OwnedObjects::for_owner(state, owner).only_declared();
-    let adopted = super::adoption::take(state, &empty, 0, &mut owned);
+    let adopted = super::adoption::extract_adopted(state, &empty, 0, &mut owned);
     let (mut changes, _) = plan_changes(state, &empty, &owned, &adopted, now)?;
     super::super::strategy::skip_canaries(state, &mut changes, &BTreeSet::new());
     changes.push(Change::DropReleases { owner: owner.to_owned() });

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 /// Leaves out the latest releases whose data for a secret or config was rejected by a canary. That data is not current,
 /// which must not be mistaken for a manual update.
-pub(super) fn without_rejected<'a, 'b>(
+pub(super) fn trim_rejected_releases<'a, 'b>(
     state: &State,
     releases: &'a [&'b Arc<Release>],
     spec: &ContentSpec,
@@ -65,7 +65,7 @@ pub(super) fn keep_stable_versions(
         let mut has_new_data = false;
         for (_, file) in task.containers.iter_mut().flat_map(|it| it.options.content_files_mut()) {
             if let Some(stable_file) =
-                stable.counterpart_of(file).filter(|it| !restored.contains(&it.content))
+                stable.matching_content_file(file).filter(|it| !restored.contains(&it.content))
             {
                 has_new_data |= state.is_current_data(file) && !state.is_current_data(stable_file);
                 (file.version, file.payload) = (stable_file.version, stable_file.payload);

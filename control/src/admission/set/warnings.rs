@@ -4,10 +4,10 @@ use super::{Done, OwnedObjects};
 use crate::model::{ContentKind, DeclaredSet};
 use crate::state::State;
 
-/// The [`set_warnings`] of a rollback to `set`, plus one for each secret that returns to the value in that release's
+/// The [`stack_warnings`] of a rollback to `set`, plus one for each secret that returns to the value in that release's
 /// files, which may have been revoked since.
 pub fn rollback_warnings(before: &State, after: &State, set: &DeclaredSet) -> Vec<String> {
-    let mut warnings = set_warnings(after, set);
+    let mut warnings = stack_warnings(after, set);
     for secret in set.contents.iter().filter(|it| it.kind == ContentKind::Secret) {
         let has_declared_data = |state: &State| {
             let content = state.content_by_name(secret.kind, &secret.name);
@@ -25,7 +25,7 @@ pub fn rollback_warnings(before: &State, after: &State, set: &DeclaredSet) -> Ve
 }
 
 /// Warnings about differences from the project's files that remain after the set has been applied.
-pub fn set_warnings(state: &State, set: &DeclaredSet) -> Vec<String> {
+pub fn stack_warnings(state: &State, set: &DeclaredSet) -> Vec<String> {
     let bytes = |payload| state.payload(payload).map(|payload| &payload.bytes);
     let rotated = set.contents.iter().filter(|spec| {
         let current =
@@ -43,7 +43,7 @@ pub fn set_warnings(state: &State, set: &DeclaredSet) -> Vec<String> {
         .collect();
     warnings
         .extend(set.backups.iter().flat_map(|(volume, spec)| crate::backups::warnings(state, volume, spec)));
-    warnings.extend(early_removal(state, set));
+    warnings.extend(early_prune_warning(state, set));
     if set.compose.is_some() {
         let mut owned =
             OwnedObjects::for_owner(state, &set.owner).only_declared().without_services(&set.keep);
@@ -63,7 +63,7 @@ pub fn set_warnings(state: &State, set: &DeclaredSet) -> Vec<String> {
 }
 
 /// Only a sync outlives the canary, and can prune after it.
-fn early_removal(state: &State, set: &DeclaredSet) -> Option<String> {
+fn early_prune_warning(state: &State, set: &DeclaredSet) -> Option<String> {
     let is_synced =
         state.sync_of(&set.owner).is_some_and(|(sync, _)| set.origin.starts_with(&sync.spec.origin("")));
     let mut services = set.services.iter().filter_map(|it| state.service_by_name(&it.spec.name));

@@ -112,7 +112,12 @@ pub fn find_sync(state: &State, name: &str) -> Result<Arc<GitSync>, Rejection> {
     })
 }
 
-pub(super) fn change(state: &State, name: &str, action: &SyncAction, now: Timestamp) -> AdmissionResult {
+pub(super) fn apply_action(
+    state: &State,
+    name: &str,
+    action: &SyncAction,
+    now: Timestamp,
+) -> AdmissionResult {
     let mut sync = match action {
         SyncAction::Add { .. } => settings::new_sync(state, name)?,
         _ => Arc::unwrap_or_clone(find_sync(state, name)?),
@@ -161,7 +166,7 @@ pub(super) fn change(state: &State, name: &str, action: &SyncAction, now: Timest
             }
         }
         SyncAction::Restore { stack, release: 0 } if sync.stacks.contains_key(stack) => {
-            changes = set::synced::abandon(state, stack, now)?;
+            changes = set::synced::undo_first_deployment(state, stack, now)?;
         }
         SyncAction::Restore { stack, release } if sync.stacks.contains_key(stack) => {
             changes = set::synced::roll_back(state, set::find_release(state, stack, Some(*release))?, now)?.0;

@@ -13,7 +13,7 @@ pub fn sync_rollback_targets<'a>(
     sync: &GitSync,
     to: &str,
 ) -> Result<Vec<&'a Release>, Rejection> {
-    let index = (!to.is_empty()).then(|| last_index(sync, to)).transpose()?;
+    let index = (!to.is_empty()).then(|| last_index_of_commit(sync, to)).transpose()?;
     let mut stacks =
         Vec::from_iter(sync.stacks.iter().filter(|(_, it)| !it.paused && !it.applied_commit.is_empty()));
     if index.is_none() {
@@ -27,7 +27,10 @@ pub fn sync_rollback_targets<'a>(
             None => current.is_some_and(|current| it.number < current.number),
         });
         // An earlier rollback stands for its target, so the release that it left is skipped.
-        match earlier_releases.map(|it| original(state, it)).rfind(|it| is_good(stack, it)) {
+        match earlier_releases
+            .map(|it| original_release(state, it))
+            .rfind(|it| is_safe_rollback_target(stack, it))
+        {
             Some(release) if stack.release == 0 || current.is_none_or(|it| it.number != release.number) => {
                 targets.push(release)
             }
@@ -90,16 +93,18 @@ fn retain_last_changed(
 
 fn current_release<'a>(state: &'a State, name: &str, stack: &SyncedStack) -> Option<&'a Release> {
     let release = state.release(name, stack.release).or_else(|| state.release(name, stack.failed_release))?;
-    Some(original(state, release))
+    Some(original_release(state, release))
 }
 
 /// The release that a rollback has restored, if it is retained; otherwise the release itself.
-fn original<'a>(state: &'a State, release: &'a Release) -> &'a Release {
+fn original_release<'a>(state: &'a State, release: &'a Release) -> &'a Release {
     let target = release.rollback_to.filter(|to| *to < release.number);
-    target.and_then(|to| state.release(&release.set.owner, to)).map_or(release, |it| original(state, it))
+    target
+        .and_then(|to| state.release(&release.set.owner, to))
+        .map_or(release, |it| original_release(state, it))
 }
 
-fn is_good(stack: &SyncedStack, release: &Release) -> bool {
+fn is_safe_rollback_target(stack: &SyncedStack, release: &Release) -> bool {
     let has_canary =
         release.set.services.iter().any(|it| it.spec.strategy.is_some_and(|it| it.canary.is_some()));
     let is_unproven = match release.outcome {
@@ -114,7 +119,7 @@ fn is_good(stack: &SyncedStack, release: &Release) -> bool {
 }
 
 /// The last log index at which a commit was the newest.
-fn last_index(sync: &GitSync, to: &str) -> Result<u64, Rejection> {
+fn last_index_of_commit(sync: &GitSync, to: &str) -> Result<u64, Rejection> {
     let matches = |id: &str| to.len() >= 4 && id.starts_with(to);
     let position = sync.history.iter().rposition(|commit| matches(&commit.id));
     let unique =

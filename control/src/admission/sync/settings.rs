@@ -1,7 +1,7 @@
 //! Validates and stores the settings of a sync.
 
 use crate::admission::validate::{self, invalid};
-use crate::admission::{Rejection, has_level, references};
+use crate::admission::{Rejection, references, require_feature_level};
 use crate::level;
 use crate::model::{GitSync, SyncSecrets, SyncSpec, SyncState, local_name, same_namespace};
 use crate::state::State;
@@ -17,7 +17,7 @@ const FILE_BYTES_MAX: usize = 64 << 10;
 const DURATION_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
 pub(super) fn new_sync(state: &State, name: &str) -> Result<GitSync, Rejection> {
-    has_level(state, level::SYNCS)?;
+    require_feature_level(state, level::SYNCS)?;
     validate::name("sync", local_name(name))?;
     let name = references::stored_name(state, name)?;
     if state.sync(&name).is_some() {
@@ -59,7 +59,7 @@ pub(super) fn configure(
     let has_webhook = !spec.webhook_host.is_empty();
     sync.secrets.webhook = secrets.webhook.clone().or(sync.secrets.webhook.take()).filter(|_| has_webhook);
     if has_webhook && spec.webhook_host != sync.spec.webhook_host {
-        crate::http::webhooks::check(state, &sync.name, &spec.webhook_host)?;
+        crate::http::webhooks::check_host(state, &sync.name, &spec.webhook_host)?;
     }
     if spec != sync.spec {
         // The same commit may now give other stacks. Those that come out the same are not deployed again.

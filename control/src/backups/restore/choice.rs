@@ -36,7 +36,7 @@ impl Catalog {
             return Err(self.not_found(volume, name));
         };
         let ambiguity = match name {
-            LATEST => self.doubt_about_newest(state, volume, &chosen.1),
+            LATEST => self.latest_ambiguity(state, volume, &chosen.1),
             _ => self
                 .newest(|other| is_named(other) && other.id != chosen.1.id)
                 .map(|(_, other)| format!("it matches {} and {}", describe(&chosen.1), describe(other))),
@@ -64,7 +64,8 @@ impl Catalog {
         let own_newest = self.newest(|it| name == LATEST && Some(&it.cluster) == cluster.as_ref());
         own_newest
             .filter(|(_, it)| {
-                !is_emptied(state, volume, it) && self.vanished_successor(state, volume, it).is_none()
+                !is_of_emptied_volume(state, volume, it)
+                    && self.describe_missing_newer_backup(state, volume, it).is_none()
             })
             .map_or_else(|| self.choose(state, volume, name), Ok)
     }
@@ -106,7 +107,7 @@ impl Catalog {
         self.snapshots.iter().rev().filter(|(_, it)| matches(it)).max_by_key(|(_, it)| it.time)
     }
 
-    fn doubt_about_newest(&self, state: &State, volume: &str, newest: &SnapshotInfo) -> Option<String> {
+    fn latest_ambiguity(&self, state: &State, volume: &str, newest: &SnapshotInfo) -> Option<String> {
         let mut by_time: Vec<&SnapshotInfo> = self.snapshots.iter().map(|(_, it)| it).collect();
         by_time.sort_by_key(|it| it.time);
         let clusters: BTreeMap<_, _> = by_time.into_iter().map(|it| (&it.cluster, it)).collect();
@@ -126,10 +127,10 @@ impl Catalog {
             let (time, errors) = (format_utc(recorded.started_at), self.errors.join("; "));
             return Some(format!("the backup of {time} is newer than {}, but {errors}", describe(newest)));
         }
-        if let Some(reason) = self.vanished_successor(state, volume, newest) {
+        if let Some(reason) = self.describe_missing_newer_backup(state, volume, newest) {
             return Some(reason);
         }
-        let (reason, other) = if is_emptied(state, volume, newest) {
+        let (reason, other) = if is_of_emptied_volume(state, volume, newest) {
             (
                 "was taken after the volume had started empty",
                 self.newest(|it| it.generation < newest.generation),
@@ -146,7 +147,12 @@ impl Catalog {
     }
 
     /// Describes a later backup that was stored in one of the listed destinations, and is no longer there.
-    fn vanished_successor(&self, state: &State, volume: &str, newest: &SnapshotInfo) -> Option<String> {
+    fn describe_missing_newer_backup(
+        &self,
+        state: &State,
+        volume: &str,
+        newest: &SnapshotInfo,
+    ) -> Option<String> {
         let recorded = state.backup_policy(volume)?.last_stored.as_ref()?;
         let is_newer =
             recorded.started_at > newest.time && recorded.stored.iter().all(|it| it.id != newest.id);
@@ -177,7 +183,7 @@ impl Catalog {
 }
 
 /// Whether the snapshot is of the copy that has replaced abandoned data.
-fn is_emptied(state: &State, volume: &str, snapshot: &SnapshotInfo) -> bool {
+fn is_of_emptied_volume(state: &State, volume: &str, snapshot: &SnapshotInfo) -> bool {
     state
         .volume(volume)
         .is_some_and(|it| !it.notice.is_empty() && it.home.is_some() && it.generation == snapshot.generation)

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 impl Transaction {
     /// Leaves the cluster's version alone, so that a report does not conflict with a change of the settings.
-    pub(super) fn record_lock(&mut self, node: NodeId, key_id: &str) {
+    pub(super) fn record_manager_unlock_key(&mut self, node: NodeId, key_id: &str) {
         let Some(cluster) = self.state.cluster.as_mut() else { return };
         let locks = &mut Arc::make_mut(cluster).manager_locks;
         locks.insert(node.to_string(), key_id.to_owned());

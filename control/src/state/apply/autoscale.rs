@@ -21,7 +21,7 @@ impl Transaction {
             let mut new = Autoscale { policy: policy.clone(), replicas, is_suspended, is_declared, ..*old };
             let in_range = replicas.max(policy.min).min(policy.max);
             if !is_suspended && in_range != replicas {
-                self.record_count(
+                self.record_scale_decision(
                     &mut new,
                     in_range,
                     &format!("the range is now {} to {}", policy.min, policy.max),
@@ -47,7 +47,7 @@ impl Transaction {
             return stale_error(format!("service {} is no longer autoscaled", service.spec.name));
         };
         autoscale.is_suspended = author.is_some() && !autoscale.policy.accepts(replicas);
-        self.record_count(autoscale, replicas, reason, author);
+        self.record_scale_decision(autoscale, replicas, reason, author);
         self.put_service(service);
         Ok(())
     }
@@ -57,7 +57,7 @@ impl Transaction {
         if service.is_idle()
             && let Some(autoscale) = &mut service.autoscale
         {
-            self.record_count(autoscale, 1, "woken to verify an update", None);
+            self.record_scale_decision(autoscale, 1, "woken to verify an update", None);
         }
     }
 
@@ -67,7 +67,7 @@ impl Transaction {
         Ok(Service::clone(&service))
     }
 
-    fn record_count(&self, autoscale: &mut Autoscale, to: u32, reason: &str, author: Option<&str>) {
+    fn record_scale_decision(&self, autoscale: &mut Autoscale, to: u32, reason: &str, author: Option<&str>) {
         let from = std::mem::replace(&mut autoscale.replicas, to);
         let (reason, author) = (reason.to_owned(), author.map(str::to_owned));
         autoscale.decisions.push(ScaleDecision { at: self.proposed_at, from, to, reason, author });

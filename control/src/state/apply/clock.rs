@@ -9,14 +9,14 @@ use std::sync::Arc;
 impl Transaction {
     pub(super) fn set_clock_back(&mut self) {
         if self.state.clock > self.proposed_at {
-            self.state = State::restore(set_back(self.state.snapshot(), self.proposed_at));
+            self.state = State::restore(rewind_timestamps(self.state.snapshot(), self.proposed_at));
         }
     }
 }
 
 /// Moves back every timestamp that is later than `now`. Timestamps up to the snapshot's clock become `now`. Later
 /// timestamps are deadlines, and keep their remaining time.
-fn set_back(mut snapshot: Snapshot, now: Timestamp) -> Snapshot {
+fn rewind_timestamps(mut snapshot: Snapshot, now: Timestamp) -> Snapshot {
     let clock = snapshot.clock;
     let certificates = snapshot.certificates.clone();
     snapshot.times(&|at| *at = (*at).min(now.after(at.since(clock))));

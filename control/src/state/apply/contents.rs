@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 impl Transaction {
     pub(super) fn add_payload(&mut self, payload: &Payload) -> Result<(), StaleProposal> {
-        let meta = self.take_number(payload.number)?;
+        let meta = self.allocate_object_number(payload.number)?;
         if payload.id != PayloadId::mint(self.state.id_seed(), meta.number) {
             return stale_error("the payload's id does not match its object number");
         }
@@ -19,7 +19,7 @@ impl Transaction {
     }
 
     pub(super) fn create_content(&mut self, content: &Content) -> Result<(), StaleProposal> {
-        let meta = self.take_number(content.meta.number)?;
+        let meta = self.allocate_object_number(content.meta.number)?;
         if content.id != ContentId::mint(self.state.id_seed(), meta.number) {
             return stale_error(
                 "the id of the secret, config or credential does not match its object number",

@@ -91,7 +91,7 @@ impl Transaction {
                 (cluster.unlock_key, cluster.unlock_key_id) = (key.clone(), key_id.clone());
             }),
             Change::NoteLock { node, key_id } => {
-                self.record_lock(*node, key_id);
+                self.record_manager_unlock_key(*node, key_id);
                 Ok(())
             }
             Change::SetSettings { version, settings } => {
@@ -298,7 +298,7 @@ impl Transaction {
     }
 
     /// Allocates the next object number, if it is the one that the proposal expects.
-    fn take_number(&mut self, number: u64) -> Result<Meta, StaleProposal> {
+    fn allocate_object_number(&mut self, number: u64) -> Result<Meta, StaleProposal> {
         if self.state.cluster.is_none() {
             return stale_error("there is no cluster");
         }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 impl Transaction {
     pub(super) fn create_node(&mut self, node: &Node) -> Result<(), StaleProposal> {
-        let meta = self.take_number(node.meta.number)?;
+        let meta = self.allocate_object_number(node.meta.number)?;
         if node.id != NodeId::mint(self.state.id_seed(), meta.number) {
             return stale_error("the node's id does not match its object number");
         }
@@ -159,7 +159,7 @@ impl Transaction {
         }
         self.update_cluster(cluster.meta.version, |cluster| cluster.epoch = epoch)?;
         self.change_node(id, |node| node.addr = addr.into())?;
-        self.forget_moves();
+        self.forget_volume_moves();
         let other_nodes: Vec<NodeId> = self
             .state
             .nodes()

@@ -41,7 +41,7 @@ pub(super) fn desired_state_reason(state: &State, task: &Task, desired: Desired)
         if node.availability == Availability::Drain {
             return format!("its node {name} is drained").into();
         }
-        let is_backed_up = |volume: &&str| state.backup_stops_tasks_on(volume) == Some(id);
+        let is_backed_up = |volume: &&str| state.node_quiesced_for_backup(volume) == Some(id);
         if let Some(volume) = task.spec.volumes().find(is_backed_up) {
             return truncate_reason(&format!("stopped for a backup of volume {volume}"));
         }

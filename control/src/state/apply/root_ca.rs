@@ -64,8 +64,8 @@ impl Transaction {
     }
 }
 
-fn set_membership(nodes: &mut BTreeSet<NodeId>, node: NodeId, is_one: bool) {
-    match is_one {
+fn set_membership(nodes: &mut BTreeSet<NodeId>, node: NodeId, is_member: bool) {
+    match is_member {
         true => nodes.insert(node),
         false => nodes.remove(&node),
     };

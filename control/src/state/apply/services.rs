@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 impl Transaction {
     pub(super) fn create_service(&mut self, service: &Service) -> Result<(), StaleProposal> {
-        let meta = self.take_number(service.meta.number)?;
+        let meta = self.allocate_object_number(service.meta.number)?;
         if service.id != ServiceId::mint(self.state.id_seed(), meta.number) {
             return stale_error("the service's id does not match its object number");
         }
@@ -66,7 +66,8 @@ impl Transaction {
         let has_options = spec.strategy.is_some_and(|it| it.once != Default::default());
         let spec = &spec.without_update_options();
         // Create no revision for an equivalent form of the same spec, or a rollback would change nothing.
-        let is_equivalent = spec.is_respelling_of(&old.spec) || has_options && *spec == old.spec;
+        let is_equivalent =
+            spec.differs_only_in_submitted_form(&old.spec) || has_options && *spec == old.spec;
         if is_equivalent && *endpoint == old.endpoint && rollback.is_none() {
             let mut service = Service { spec: spec.clone(), ..Service::clone(&old) };
             self.update_strategy(&old, &mut service, canary);
@@ -165,7 +166,7 @@ impl Transaction {
         if service.spec_version != spec_version || before != Some(expected) || !is_same_canary {
             return stale_error(format!("service {} has changed", service.spec.name));
         }
-        let resumes = expected.is_paused() && status.state.is_moving();
+        let resumes = expected.is_paused() && status.state.is_in_progress();
         let since = if resumes { self.proposed_at } else { status.since };
         let canary = status.canary.map(|it| Canary { sequence: it.sequence + 1, ..it });
         let has_standby = canary.is_some_and(|it| it.phase == CanaryPhase::Standby);
@@ -229,7 +230,7 @@ impl Transaction {
     }
 
     pub(super) fn create_network(&mut self, network: &Network) -> Result<(), StaleProposal> {
-        let meta = self.take_number(network.meta.number)?;
+        let meta = self.allocate_object_number(network.meta.number)?;
         if network.id != NetworkId::mint(self.state.id_seed(), meta.number) {
             return stale_error("the network's id does not match its object number");
         }

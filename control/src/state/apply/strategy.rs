@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 impl Transaction {
     /// Completes the status of `new`, which replaces `old` and has a canary with these settings.
     pub(super) fn update_strategy(&self, old: &Service, new: &mut Service, config: Option<CanaryConfig>) {
-        let has_fallback = new.has_fallback();
+        let has_fallback = new.falls_back_to_stable_revision();
         let is_resumed = old.is_update_suspended() && !new.is_update_suspended();
         let Some(status) = &mut new.update_status else { return };
         let is_replaced = new.spec_version != old.spec_version;
@@ -19,7 +19,7 @@ impl Transaction {
             status.stable = Some(old.next_stable());
         }
         // The progress deadline starts again.
-        if is_resumed && status.state.is_moving() {
+        if is_resumed && status.state.is_in_progress() {
             status.since = self.proposed_at;
         }
         let first_updated = |spec: &crate::model::ServiceSpec| spec.ordering().map(|it| it.update_from_slot);
@@ -48,14 +48,14 @@ impl Transaction {
         // Older data was not introduced by this rollout, and other services may long depend on it.
         let since = stable.since.min(old.rollout.at);
         for tried in old.spec.task.content_files() {
-            let Some(stable_file) = stable.spec.task.counterpart_of(tried) else { continue };
+            let Some(stable_file) = stable.spec.task.matching_content_file(tried) else { continue };
             let Ok(mut content) = self.require_content(tried.content) else { continue };
             let (number, current) = content.current_version();
             // Gateways already serve a certificate, and its predecessor may be about to expire.
             if content.is_certificate() || !self.state.has_same_data(current.payload, tried.payload) {
                 continue;
             }
-            let is_only_change = has_only_new_data(&old.spec.task, &stable.spec.task, content.id);
+            let is_only_change = differs_only_in_payload(&old.spec.task, &stable.spec.task, content.id);
             let releases = content.declaration.iter().flat_map(|it| self.state.releases_of(&it.owner));
             let unsuccessful = releases.filter(|it| it.outcome != Some(ReleaseOutcome::Succeeded));
             let declared = unsuccessful.flat_map(|it| &it.set.contents);
@@ -99,10 +99,10 @@ impl Transaction {
 }
 
 /// Whether a canary differs from its stable revision only in the data of one secret or config.
-fn has_only_new_data(canary: &TaskSpec, stable: &TaskSpec, content: ContentId) -> bool {
+fn differs_only_in_payload(canary: &TaskSpec, stable: &TaskSpec, content: ContentId) -> bool {
     let mut task = TaskSpec { force: stable.force, ..canary.clone() };
     for (_, file) in task.containers.iter_mut().flat_map(|it| it.options.content_files_mut()) {
-        if let Some(stable_file) = stable.counterpart_of(file).filter(|it| it.content == content) {
+        if let Some(stable_file) = stable.matching_content_file(file).filter(|it| it.content == content) {
             (file.version, file.payload) = (stable_file.version, stable_file.payload);
         }
     }

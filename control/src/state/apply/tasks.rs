@@ -12,7 +12,7 @@ use std::time::Duration;
 
 impl Transaction {
     pub(super) fn create_task(&mut self, new: &NewTask) -> Result<(), StaleProposal> {
-        let meta = self.take_number(new.number)?;
+        let meta = self.allocate_object_number(new.number)?;
         if new.id != TaskId::mint(self.state.id_seed(), meta.number) {
             return stale_error("the task's id does not match its object number");
         }
@@ -106,7 +106,7 @@ impl Transaction {
         let at = self.proposed_at;
         let has_preempted = task.status.nominated_node == Some(node);
         let reason = if has_preempted { "it preempted tasks with a lower priority" } else { "" };
-        self.move_task(id, Actor::Managers, reason.into(), |task| {
+        self.transition_task(id, Actor::Managers, reason.into(), |task| {
             task.status.nominated_node = None;
             task.claims.clone_from(claims);
             task.node = Some(node);
@@ -146,7 +146,7 @@ impl Transaction {
             {
                 return stale_error(format!("task {} can no longer be preempted", victim.id));
             }
-            self.move_task(
+            self.transition_task(
                 victim.id,
                 Actor::Managers,
                 reason::preemption_reason(&service, &victim),
@@ -235,7 +235,7 @@ impl Transaction {
             return Ok(());
         }
         let reason = reason::desired_state_reason(&self.state, &task, desired);
-        self.move_task(id, Actor::Managers, reason, |task| task.desired = desired)
+        self.transition_task(id, Actor::Managers, reason, |task| task.desired = desired)
     }
 
     pub(super) fn apply_report(&mut self, report: &Report) -> Result<(), StaleProposal> {
@@ -245,7 +245,7 @@ impl Transaction {
         }
         let at = self.proposed_at;
         let moved = report.observed != task.observed;
-        self.move_task(report.task, Actor::Node, reason::report_reason(report), |task| {
+        self.transition_task(report.task, Actor::Node, reason::report_reason(report), |task| {
             if moved {
                 task.status.at = at;
             }
@@ -284,7 +284,7 @@ impl Transaction {
             return stale_error(format!("task {id} is {}", task.observed));
         }
         let at = self.proposed_at;
-        self.move_task(id, Actor::Managers, reason::truncate_reason(message), |task| {
+        self.transition_task(id, Actor::Managers, reason::truncate_reason(message), |task| {
             task.observed = observed;
             task.status.at = at;
             task.status.message = message.into();
@@ -323,11 +323,11 @@ impl Transaction {
     }
 
     fn change_task(&mut self, id: TaskId, change: impl FnOnce(&mut Task)) -> Result<(), StaleProposal> {
-        self.move_task(id, Actor::Managers, Box::default(), change)
+        self.transition_task(id, Actor::Managers, Box::default(), change)
     }
 
     /// Changes a task, and records the change of state in its history.
-    fn move_task(
+    fn transition_task(
         &mut self,
         id: TaskId,
         by: Actor,

@@ -39,7 +39,7 @@ impl Transaction {
 
     /// Drops the volume moves recorded in an older state without aborting them. They may have completed since, so their
     /// source copies must stay sealed.
-    pub(super) fn forget_moves(&mut self) {
+    pub(super) fn forget_volume_moves(&mut self) {
         let moving_volumes: Vec<_> =
             self.state.cluster_volumes().filter(|it| it.transfer.is_some()).cloned().collect();
         for volume in moving_volumes {

@@ -26,7 +26,12 @@ impl EventCollector {
 
     fn collect_cron_events(&mut self, old: &CronJob, new: &CronJob) {
         if (old.version, old.suspended) != (new.version, new.suspended) {
-            self.add(Subject::CronJob, Action::Update, &new.name, suspension(old.suspended, new.suspended));
+            self.add(
+                Subject::CronJob,
+                Action::Update,
+                &new.name,
+                suspension_attributes(old.suspended, new.suspended),
+            );
         }
         let is_new = |run: &&CronRun| {
             !old.history
@@ -55,7 +60,7 @@ impl EventCollector {
             self.add_backup_event(
                 new,
                 Action::Update,
-                suspension(!old.suspended.is_empty(), !new.suspended.is_empty()),
+                suspension_attributes(!old.suspended.is_empty(), !new.suspended.is_empty()),
             );
         }
         if let Some(result) = new.last.as_ref().filter(|_| old.last != new.last) {
@@ -81,7 +86,7 @@ impl EventCollector {
     }
 }
 
-fn suspension(old: bool, new: bool) -> Attributes {
+fn suspension_attributes(old: bool, new: bool) -> Attributes {
     let mut changed = Attributes::new();
     push_if_changed(&mut changed, "suspended", old.to_string(), new.to_string());
     changed

@@ -67,16 +67,16 @@ impl Group {
                 None => ContainerState::Restarting,
             };
             let health = self.health(index);
-            let is_kept = matches!(self.members[index].problem, Some(Observation::Degraded(_)));
+            let is_degraded = matches!(self.members[index].problem, Some(Observation::Degraded(_)));
             let ready = history.pid.is_some()
                 && spec.role != ContainerRole::Init
-                && (is_kept || matches!(health, Health::Unchecked | Health::Healthy))
+                && (is_degraded || matches!(health, Health::Unchecked | Health::Healthy))
                 && (history.passes_readiness || spec.readiness.is_none());
             status.is_ready &=
                 ready || index > 0 && history.is_done && self.progress.result_of != Some(index);
             // To the managers, an unhealthy task either keeps running or is replaced; a restart is neither.
             let effective_health =
-                if health == Health::Unhealthy && !is_kept { Health::Starting } else { health };
+                if health == Health::Unhealthy && !is_degraded { Health::Starting } else { health };
             let worst_first = [Health::Unhealthy, Health::Starting, Health::Healthy];
             status.health = worst_first
                 .into_iter()

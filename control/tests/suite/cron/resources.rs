@@ -75,7 +75,7 @@ fn runs_stay_with_their_data_even_if_none_is_kept() {
         Arc::make_mut(&mut writer.task).containers[0].mounts.push(mount);
         let mut world = cluster_with(CronSpec { keep_successful: 0, ..on(MINUTELY) }, writer);
         run_until(&mut world, 17 * MINUTE + 1);
-        assert_eq!(job(&world).placeholder_service().stays_with_host_path(), is_host_path);
+        assert_eq!(job(&world).placeholder_service().is_pinned_by_host_path(), is_host_path);
         let home = newest_task(&world).node.expect("it runs");
         run_until(&mut world, 17 * MINUTE + 30);
         assert_eq!(world.state.services().count(), 0);

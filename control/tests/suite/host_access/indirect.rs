@@ -2,7 +2,7 @@
 
 use super::*;
 use rswarm_control::Change;
-use rswarm_control::host_access::{check_entry, check_mounted_volume, check_volume_use};
+use rswarm_control::host_access::{check_exec_access, check_mounted_volume, check_volume_use};
 use std::time::Duration;
 
 const SOCKET: &str = "bind=/var/run/docker.sock";
@@ -43,9 +43,9 @@ fn a_more_privileged_service_and_its_files_are_protected() {
             assert_denied(&world, &editor(), &request, "service shop/agent");
         }
         let task = world.state.tasks().next().unwrap();
-        assert!(check_entry(&world.state, &editor(), task).is_err());
+        assert!(check_exec_access(&world.state, &editor(), task).is_err());
         assert!(check_volume_use(&world.state, &editor(), "shop/data").is_err());
-        check_entry(&world.state, &Caller::root(), task).unwrap();
+        check_exec_access(&world.state, &Caller::root(), task).unwrap();
         submit(&mut world, &editor(), &update("shop/agent", &format!("{settings} force"))).unwrap();
         submit(&mut world, &editor(), &create("shop/web", "volume=other secret=key")).unwrap();
     }

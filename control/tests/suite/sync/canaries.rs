@@ -41,7 +41,7 @@ fn a_manual_deployment_warns_that_it_prunes_before_the_promotion() {
     let set = DeclaredSet { prune: true, ..shop("web=v2")[0].set.clone().unwrap() };
     ops.submit(&Request::ApplySet(set.clone()));
     assert!(
-        rswarm_control::admission::set_warnings(&ops.world.state, &set)
+        rswarm_control::admission::stack_warnings(&ops.world.state, &set)
             .concat()
             .contains("shop_cache is removed before")
     );

@@ -1,7 +1,7 @@
 //! Makes a crash-consistent copy of a volume. Most of it is copied while the writers run, and only the last changes
 //! while they are frozen or stopped.
 
-use super::run::Run;
+use super::run::BackupRun;
 use anyhow::{Context as _, Result, anyhow, bail};
 use rswarm_containers::executor::Freeze;
 use rswarm_containers::host_path;
@@ -13,19 +13,19 @@ use tokio_util::sync::CancellationToken;
 
 const FREEZE_ATTEMPTS: u32 = 3;
 /// Rounds are repeated until one takes less than this, or [`CATCH_UP_ROUNDS_MAX`] times.
-const SHORT_ROUND: Duration = Duration::from_millis(500);
+const CATCH_UP_ROUND_THRESHOLD: Duration = Duration::from_millis(500);
 const CATCH_UP_ROUNDS_MAX: u32 = 3;
 const STOP_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// The state of the writers during a round.
-enum Writers {
+enum WriterState {
     Running,
     Frozen(Freeze),
     Stopped,
 }
 
-impl Run {
+impl BackupRun {
     /// Copies the whole volume while its writers run.
     pub(super) async fn pre_copy(&self, data: &Path) -> Result<StagedCopy> {
         let (store, data) = (self.shared.host.store.clone(), data.to_owned());
@@ -34,23 +34,26 @@ impl Run {
             .await?
             .map_err(copy_error)?;
         self.handle.begin_step("copying the volume", staged.total_bytes);
-        Ok(self.copy_round(staged, Writers::Running).await?.0)
+        Ok(self.copy_round(staged, WriterState::Running).await?.0)
     }
 
     /// Copies a volume whose files the `before` hook has made consistent.
     pub(super) async fn copy_after_hook(&self, data: &Path) -> Result<StagedCopy> {
-        Ok(self.copy_round(self.pre_copy(data).await?, Writers::Stopped).await?.0)
+        Ok(self.copy_round(self.pre_copy(data).await?, WriterState::Stopped).await?.0)
     }
 
     /// Completes the copy with the writers frozen. Also returns how long they were.
-    pub(super) async fn complete_frozen(&self, mut staged: StagedCopy) -> Result<(StagedCopy, Duration)> {
+    pub(super) async fn finish_copy_while_frozen(
+        &self,
+        mut staged: StagedCopy,
+    ) -> Result<(StagedCopy, Duration)> {
         let (host, volume, limit) = (&self.shared.host, &self.job.volume, self.spec.freeze_limit());
         let (data, mut paused, mut last) = (host.store.data_path(volume)?, Duration::ZERO, limit);
         for _ in 0..FREEZE_ATTEMPTS {
             staged = self.catch_up(staged).await?;
             let writers = host.executor.volume_writers(volume, &data).await;
             if writers.is_empty() {
-                return Ok((self.copy_round(staged, Writers::Stopped).await?.0, paused));
+                return Ok((self.copy_round(staged, WriterState::Stopped).await?.0, paused));
             }
             drop(writers);
             let freeze = host.executor.freeze_writers(volume, &data, limit).await.map_err(|error| {
@@ -60,7 +63,7 @@ impl Run {
             self.handle.begin_step("copying with the writers frozen", 0);
             // A round that outlasts the freeze continues, and shortens the next attempt.
             let started_at = Instant::now();
-            let (copied, frozen) = self.copy_round(staged, Writers::Frozen(freeze)).await?;
+            let (copied, frozen) = self.copy_round(staged, WriterState::Frozen(freeze)).await?;
             if let Some(frozen) = frozen {
                 return Ok((copied, paused + frozen));
             }
@@ -75,7 +78,10 @@ impl Run {
     }
 
     /// Completes the copy with the writers stopped by the leader. Also returns how long that took.
-    pub(super) async fn complete_stopped(&self, staged: StagedCopy) -> Result<(StagedCopy, Duration)> {
+    pub(super) async fn finish_copy_while_stopped(
+        &self,
+        staged: StagedCopy,
+    ) -> Result<(StagedCopy, Duration)> {
         let (host, volume) = (&self.shared.host, &self.job.volume);
         let (staged, data) = (self.catch_up(staged).await?, host.store.data_path(volume)?);
         self.handle.begin_step("stopping the writers", 0);
@@ -92,14 +98,14 @@ impl Run {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         });
-        let _none_can_start = stopped.await.ok().with_context(|| {
+        let _writer_start_guard = stopped.await.ok().with_context(|| {
             format!(
                 "the volume's writers did not stop within {STOP_TIMEOUT:?}: check their stop grace period, and \
                  whether a cron job was running"
             )
         })?;
         self.handle.begin_step("copying with the writers stopped", 0);
-        let (staged, _) = self.copy_round(staged, Writers::Stopped).await?;
+        let (staged, _) = self.copy_round(staged, WriterState::Stopped).await?;
         Ok((staged, requested_at.map(|at| at.elapsed()).unwrap_or_default()))
     }
 
@@ -107,8 +113,8 @@ impl Run {
         self.handle.begin_step("copying recent changes", 0);
         for _ in 0..CATCH_UP_ROUNDS_MAX {
             let started_at = Instant::now();
-            (staged, _) = self.copy_round(staged, Writers::Running).await?;
-            if started_at.elapsed() < SHORT_ROUND {
+            (staged, _) = self.copy_round(staged, WriterState::Running).await?;
+            if started_at.elapsed() < CATCH_UP_ROUND_THRESHOLD {
                 break;
             }
         }
@@ -119,16 +125,16 @@ impl Run {
     async fn copy_round(
         &self,
         mut staged: StagedCopy,
-        writers: Writers,
+        writers: WriterState,
     ) -> Result<(StagedCopy, Option<Duration>)> {
         let (handle, dropped) = (self.handle.clone(), CancellationToken::new());
         let _abort_on_drop = dropped.clone().drop_guard();
         let copied = host_path::run(&self.job.volume, move || {
-            staged.copy_changes(matches!(writers, Writers::Running), &|bytes| {
+            staged.copy_changes(matches!(writers, WriterState::Running), &|bytes| {
                 handle.update_progress(|progress| progress.bytes = bytes);
                 if dropped.is_cancelled() { Err(io::Error::other("canceled")) } else { Ok(()) }
             })?;
-            Ok((staged, if let Writers::Frozen(freeze) = writers { freeze.finish() } else { None }))
+            Ok((staged, if let WriterState::Frozen(freeze) = writers { freeze.finish() } else { None }))
         });
         copied.await?.map_err(copy_error)
     }

@@ -10,21 +10,21 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 /// The first step of a run.
-pub(super) const CHECKING: &str = "checking the volume and the destinations";
+pub(super) const CHECKING_STEP: &str = "checking the volume and the destinations";
 
 /// The part of a run that leaders follow.
 pub(super) struct RunHandle {
     pub(super) id: u64,
     pub(super) cancel: CancellationToken,
     pub(super) status: watch::Sender<pb::VolumeBackupStatus>,
-    pub(super) followed_at: Mutex<Instant>,
+    pub(super) last_watched_at: Mutex<Instant>,
 }
 
 impl RunHandle {
     pub(super) fn new(id: u64) -> Arc<Self> {
         let (cancel, status) = Default::default();
-        let handle = Arc::new(Self { id, cancel, status, followed_at: Mutex::new(Instant::now()) });
-        handle.begin_step(CHECKING, 0);
+        let handle = Arc::new(Self { id, cancel, status, last_watched_at: Mutex::new(Instant::now()) });
+        handle.begin_step(CHECKING_STEP, 0);
         handle
     }
 
@@ -37,7 +37,7 @@ impl RunHandle {
             if sink.send(Ok(status)).await.is_err() || is_last {
                 return;
             }
-            *locked(&self.followed_at) = Instant::now();
+            *locked(&self.last_watched_at) = Instant::now();
             let _ = timeout(REPORT_INTERVAL, changes.changed()).await;
         }
     }

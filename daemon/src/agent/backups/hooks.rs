@@ -52,15 +52,15 @@ impl BackupHost {
     }
 
     /// Runs the `after` hook if it is owed, and records the outcome.
-    pub(super) async fn run_owed_hook(&self, record: &mut RunRecord) {
+    pub(super) async fn run_pending_after_hook(&self, record: &mut RunRecord) {
         let Some(hook) = record.owed_hook.take() else { return };
-        if let Err(error) = self.run_after(&hook, &record.volume).await {
+        if let Err(error) = self.run_after_hook(&hook, &record.volume).await {
             record.add_error(&error);
         }
         record.save_or_warn(&self.records_dir).await;
     }
 
-    async fn run_after(&self, hook: &OwedHook, volume: &str) -> Result<()> {
+    async fn run_after_hook(&self, hook: &OwedHook, volume: &str) -> Result<()> {
         let found = poll(|| match self.keeps_running(&hook.container) {
             true => Some(hook.container.clone()),
             false => self.ready_container(&hook.service, volume),

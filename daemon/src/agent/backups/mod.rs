@@ -17,7 +17,7 @@ use rswarm_containers::volume::VolumeStore;
 use rswarm_control::assignment::Assignment;
 use rswarm_control::model::{BackupSpec, is_volume_name};
 use rswarm_proto::v1 as pb;
-use run::Run;
+use run::BackupRun;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -83,7 +83,7 @@ impl BackupService {
         let (handle, previous) = (RunHandle::new(job.run), runs.first().cloned());
         runs.insert(0, handle.clone());
         runs.truncate(REMEMBERED_RUNS_MAX);
-        self.spawn(Run { shared: self.0.clone(), handle: handle.clone(), job, spec }.execute(previous));
+        self.spawn(BackupRun { shared: self.0.clone(), handle: handle.clone(), job, spec }.execute(previous));
         handle
     }
 

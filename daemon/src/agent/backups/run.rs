@@ -1,7 +1,7 @@
 //! One backup of a volume, from the checks to retention.
 
 use super::super::volumes::run_blocking;
-use super::handle::{CHECKING, RunHandle};
+use super::handle::{CHECKING_STEP, RunHandle};
 use super::record::{OwedHook, RunRecord};
 use super::{REPORT_INTERVAL, Shared, locked};
 use crate::backups::{NewSnapshot, Repository};
@@ -19,12 +19,12 @@ use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
 /// A run is canceled once no leader has followed it for this long.
-const FOLLOW_TIMEOUT: Duration = Duration::from_secs(60);
+const UNWATCHED_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long this node may take to apply the generation that the leader expects.
 const GENERATION_TIMEOUT: Duration = Duration::from_secs(5);
 const INTERRUPTED: &str = "the backup was interrupted by a restart of the daemon on the volume's node";
 
-pub(super) struct Run {
+pub(super) struct BackupRun {
     pub(super) shared: Arc<Shared>,
     pub(super) handle: Arc<RunHandle>,
     pub(super) job: pb::VolumeBackupJob,
@@ -38,7 +38,7 @@ type Targets<'a> = Vec<(&'a str, Repository)>;
 pub(super) async fn recover(shared: Arc<Shared>, handle: Arc<RunHandle>, mut record: RunRecord) {
     if !record.is_finished {
         handle.begin_step("cleaning up after a daemon restart", 0);
-        shared.host.run_owed_hook(&mut record).await;
+        shared.host.run_pending_after_hook(&mut record).await;
         record.add_error(&anyhow!(INTERRUPTED));
         record.is_finished = true;
         record.save_or_warn(&shared.host.records_dir).await;
@@ -46,7 +46,7 @@ pub(super) async fn recover(shared: Arc<Shared>, handle: Arc<RunHandle>, mut rec
     handle.status.send_modify(|status| status.result = Some(record.result));
 }
 
-impl Run {
+impl BackupRun {
     /// Runs the backup once the volume's previous run, which the leader has given up, has ended.
     pub(super) async fn execute(self, previous: Option<Arc<RunHandle>>) {
         if let Some(previous) = previous {
@@ -72,8 +72,8 @@ impl Run {
             Ok((shared.lock_service(&host.affected_service(job)).await, shared.run_permits.acquire().await?))
         });
         let (service, _permit) = self.unless_canceled(admitted).await?;
-        self.handle.begin_step(CHECKING, 0);
-        let data = self.unless_canceled(self.find_data()).await?;
+        self.handle.begin_step(CHECKING_STEP, 0);
+        let data = self.unless_canceled(self.find_data_dir()).await?;
         let mut targets = self.unless_canceled(async { Ok(self.writable_targets(record).await) }).await?;
         if targets.is_empty() {
             return Ok(());
@@ -92,7 +92,7 @@ impl Run {
         self.handle.set_needs_writers_stopped(false);
         if record.owed_hook.is_some() {
             self.handle.begin_step("running the after hook", 0);
-            host.run_owed_hook(record).await;
+            host.run_pending_after_hook(record).await;
         }
         drop(service);
 
@@ -120,7 +120,7 @@ impl Run {
         record: &mut RunRecord,
     ) -> Result<Option<TemporaryCopy>> {
         if self.spec.consistency == Consistency::Hook {
-            self.run_before(record).await?;
+            self.run_before_hook(record).await?;
             // Only a copy includes the merge base.
             if Upload::is_volume(&self.job.volume) {
                 return Ok(Some(self.copy_after_hook(data).await?.finish()));
@@ -129,17 +129,17 @@ impl Run {
             return Ok(None);
         }
         let staged = self.pre_copy(data).await?;
-        self.run_before(record).await?;
+        self.run_before_hook(record).await?;
         let (staged, paused) = match self.spec.consistency {
-            Consistency::Stop => self.complete_stopped(staged).await?,
-            _ => self.complete_frozen(staged).await?,
+            Consistency::Stop => self.finish_copy_while_stopped(staged).await?,
+            _ => self.finish_copy_while_frozen(staged).await?,
         };
         record.result.paused_ns = u64::try_from(paused.as_nanos()).unwrap_or(u64::MAX);
         self.check_generation().await?;
         Ok(Some(staged.finish()))
     }
 
-    async fn run_before(&self, record: &mut RunRecord) -> Result<()> {
+    async fn run_before_hook(&self, record: &mut RunRecord) -> Result<()> {
         let (host, spec, service) = (&self.shared.host, &self.spec, &self.job.hook_service);
         if spec.before.is_empty() && spec.after.is_empty() {
             return Ok(());
@@ -203,7 +203,7 @@ impl Run {
     }
 
     /// The directory of the volume's files.
-    async fn find_data(&self) -> Result<PathBuf> {
+    async fn find_data_dir(&self) -> Result<PathBuf> {
         let started_at = Instant::now();
         while let Err(error) = self.check_generation().await {
             ensure!(started_at.elapsed() < GENERATION_TIMEOUT, error);
@@ -235,7 +235,7 @@ impl Run {
         ensure!(!copy.has_options, "the volume is on another file system: back it up there");
         let step = next_step(self.shared.host.assignment.borrow().volumes.get(&self.job.volume), &copies);
         ensure!(
-            copy.sealed_for == 0 && !step.is_some_and(CopyStep::needs_idle),
+            copy.sealed_for == 0 && !step.is_some_and(CopyStep::requires_unmounted),
             "the volume is being moved or replaced: run the backup again afterwards"
         );
         Ok(())
@@ -243,7 +243,7 @@ impl Run {
 
     async fn unless_canceled<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         let abandoned = async {
-            while locked(&self.handle.followed_at).elapsed() < FOLLOW_TIMEOUT {
+            while locked(&self.handle.last_watched_at).elapsed() < UNWATCHED_TIMEOUT {
                 sleep(Duration::from_secs(1)).await;
             }
         };
@@ -251,7 +251,7 @@ impl Run {
             biased;
             () = self.handle.cancel.cancelled() => bail!("the backup was canceled"),
             () = self.shared.host.stop.cancelled() => bail!(INTERRUPTED),
-            () = abandoned => bail!("the backup was canceled: its node had no contact with a leader for {FOLLOW_TIMEOUT:?}"),
+            () = abandoned => bail!("the backup was canceled: its node had no contact with a leader for {UNWATCHED_TIMEOUT:?}"),
             result = Box::pin(work) => result,
         }
     }

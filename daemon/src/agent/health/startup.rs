@@ -24,7 +24,7 @@ const READY_DELAY_LABEL: &str = "rswarm.ready-delay-ms";
 const SCRATCH_LIMIT_LABEL: &str = "rswarm.scratch-limit";
 const SCRATCH_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Hooks and probes also fail when their container exits. The exit cancels this delay, and is reported instead.
-const EXIT_DELAY: Duration = Duration::from_millis(500);
+const FAILURE_REPORT_DELAY: Duration = Duration::from_millis(500);
 
 pub(super) fn labels(spec: &ContainerSpec, config: &ImageConfig) -> impl Iterator<Item = (String, String)> {
     let options = &spec.options;
@@ -58,11 +58,11 @@ pub(super) fn ready_delay(labels: &BTreeMap<String, String>, running: &RunningRe
 
 /// Holds back the other checks until the container has started up.
 #[derive(Clone)]
-pub(super) struct Gate(Option<watch::Receiver<()>>);
+pub(super) struct StartupGate(Option<watch::Receiver<()>>);
 
-impl Gate {
+impl StartupGate {
     /// Never returns if the startup fails.
-    pub(super) async fn opened(self) {
+    pub(super) async fn wait_for_startup(self) {
         if let Some(mut receiver) = self.0
             && receiver.changed().await.is_err()
         {
@@ -75,20 +75,20 @@ pub(super) fn spawn(
     labels: &BTreeMap<String, String>,
     checker: impl Fn() -> HealthChecker,
     checkers: &mut JoinSet<()>,
-) -> Gate {
+) -> StartupGate {
     if let Some(layer_limit) = labels.get(SCRATCH_LIMIT_LABEL) {
         checkers.spawn(checker().enforce_disk_limits(layer_limit.parse().ok()));
     }
     let has_check = labels.contains_key(HEALTH_LABEL);
     let is_liveness = has_check && labels.contains_key(LIVENESS_LABEL);
     if !is_liveness && !labels.contains_key(STARTUP_LABEL) {
-        return Gate(None);
+        return StartupGate(None);
     }
     let (checker, probe) = (checker(), decode_label::<pb::Readiness, Readiness>(labels, STARTUP_LABEL));
     let (sender, receiver) = watch::channel(());
     checkers.spawn(async move {
         if let Err(message) = checker.start_up(probe).await {
-            sleep(EXIT_DELAY).await;
+            sleep(FAILURE_REPORT_DELAY).await;
             return checker.send_observation(Observation::Unhealthy(first_line(&message))).await;
         }
         if is_liveness || !has_check {
@@ -96,7 +96,7 @@ pub(super) fn spawn(
         }
         sender.send_replace(());
     });
-    Gate(Some(receiver))
+    StartupGate(Some(receiver))
 }
 
 impl HealthChecker {

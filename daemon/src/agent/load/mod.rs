@@ -50,7 +50,7 @@ impl LoadReporter {
             if has_traffic {
                 match gateway::read_load_counts(&self.run_dir).await {
                     Some(counts) => traffic.add_to_report(counts, Instant::now(), &mut report),
-                    None => report.has_no_gateway = self.has_no_ports(&routes),
+                    None => report.has_no_gateway = self.all_gateway_ports_unavailable(&routes),
                 }
             }
             self.outbox.queue_load_report((&report).into());
@@ -59,7 +59,7 @@ impl LoadReporter {
     }
 
     /// Whether no gateway can run here. Otherwise, one that does not respond may still be serving requests.
-    fn has_no_ports(&self, routes: &Routes) -> bool {
+    fn all_gateway_ports_unavailable(&self, routes: &Routes) -> bool {
         let status = self.gateway_ports.borrow();
         routes.ports.iter().all(|port| status.unavailable.keys().any(|at| at.is_ipv4() && at.port() == *port))
     }

@@ -39,7 +39,7 @@ pub fn measure_disks(
         let stats = rustix::fs::statvfs(path).ok()?;
         let used_bytes = deadline.and_then(|deadline| {
             let disk_usage = if *name == IMAGES_LABEL {
-                images(path, layers, deadline)
+                image_store_usage(path, layers, deadline)
             } else {
                 disk_usage(path, deadline)
             };
@@ -55,7 +55,11 @@ pub fn measure_disks(
     directories.iter().filter_map(disk).collect()
 }
 
-fn images(path: &Path, cached: &LayerSizeCache, deadline: Instant) -> Result<u64, DeadlineExceeded> {
+fn image_store_usage(
+    path: &Path,
+    cached: &LayerSizeCache,
+    deadline: Instant,
+) -> Result<u64, DeadlineExceeded> {
     let mut sum = 0;
     for entry in fs::read_dir(path).into_iter().flatten().flatten() {
         if entry.file_name() == LAYERS_DIR {
@@ -149,13 +153,13 @@ mod tests {
         fs::create_dir_all(&layer).unwrap();
         fs::write(layer.join("one"), vec![1; 1 << 20]).unwrap();
         let cached = LayerSizeCache::default();
-        let first = images(dir.path(), &cached, soon()).unwrap();
+        let first = image_store_usage(dir.path(), &cached, soon()).unwrap();
         assert!(first >= 1 << 20, "{first}");
         // A second measurement would show the new file.
         fs::write(layer.join("two"), vec![1; 1 << 20]).unwrap();
-        assert_eq!(images(dir.path(), &cached, soon()).unwrap(), first);
+        assert_eq!(image_store_usage(dir.path(), &cached, soon()).unwrap(), first);
         fs::remove_dir_all(&layer).unwrap();
-        assert!(images(dir.path(), &cached, soon()).unwrap() < 1 << 20);
+        assert!(image_store_usage(dir.path(), &cached, soon()).unwrap() < 1 << 20);
         assert!(cached.lock().is_empty());
     }
 

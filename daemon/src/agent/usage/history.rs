@@ -4,7 +4,7 @@
 mod rings;
 mod traffic;
 
-use super::ledger::{Ledger, add_usage};
+use super::ledger::{UsageLedger, add_usage};
 use super::volume_sizes::VolumeSizes;
 use super::{task_runner, usage_since};
 use crate::{machine, machine_load};
@@ -51,7 +51,7 @@ struct Samples {
     first_index: u64,
     last_hour: RingBuffers,
     last_day: RingBuffers,
-    ledger: Ledger,
+    ledger: UsageLedger,
     traffic: traffic::Traffic,
 }
 
@@ -61,7 +61,7 @@ impl Default for Samples {
             first_index: 0,
             last_hour: RingBuffers::new(SAMPLES_PER_HOUR),
             last_day: RingBuffers::new(BUCKETS_PER_DAY),
-            ledger: Ledger::default(),
+            ledger: UsageLedger::default(),
             traffic: traffic::Traffic::default(),
         }
     }
@@ -94,11 +94,11 @@ impl History {
         }
     }
 
-    /// The samples of the last hour, or of the last day if `of_day` is set. `now` is the current time.
-    pub fn to_proto(&self, now: Timestamp, of_day: bool) -> pb::UseHistory {
+    /// The samples of the last hour, or of the last day if `use_last_day` is set. `now` is the current time.
+    pub fn to_proto(&self, now: Timestamp, use_last_day: bool) -> pb::UseHistory {
         let samples = self.lock_samples();
         let step_ms = SAMPLE_INTERVAL.as_millis() as u64;
-        let (rings, end_ms, step_ms) = if of_day {
+        let (rings, end_ms, step_ms) = if use_last_day {
             let since =
                 samples.last_hour.end_step().saturating_sub(samples.last_day.end_step() * SAMPLES_PER_BUCKET);
             (&samples.last_day, now.0.saturating_sub(since * step_ms), SAMPLES_PER_BUCKET * step_ms)
@@ -108,9 +108,9 @@ impl History {
         pb::UseHistory { end_ms, step_ms: step_ms as u32, series: rings.to_proto() }
     }
 
-    /// The gateway's responses in the last hour, or in the last day if `of_day` is set.
-    pub fn traffic(&self, of_day: bool) -> Vec<pb::TrafficStep> {
-        self.lock_samples().traffic.steps(of_day)
+    /// The gateway's responses in the last hour, or in the last day if `use_last_day` is set.
+    pub fn traffic(&self, use_last_day: bool) -> Vec<pb::TrafficStep> {
+        self.lock_samples().traffic.steps(use_last_day)
     }
 
     /// The usage of each namespace in the last `seconds`.
@@ -160,7 +160,7 @@ impl Samples {
             first_index: handover.end.saturating_add(away_ms / SAMPLE_INTERVAL.as_millis() as u64),
             last_hour: RingBuffers::from_proto(SAMPLES_PER_HOUR, handover.end, handover.hour),
             last_day: RingBuffers::from_proto(BUCKETS_PER_DAY, handover.day_end, handover.day),
-            ledger: Ledger(handover.ledger.unwrap_or_default()),
+            ledger: UsageLedger(handover.ledger.unwrap_or_default()),
             traffic: traffic::Traffic::new(handover.traffic_hour, handover.traffic_day),
         }
     }

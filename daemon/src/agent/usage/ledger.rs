@@ -10,9 +10,9 @@ const BUCKETS_MAX: usize = 289;
 
 /// The samples of the last hour, their sums over the last day, and the running total.
 #[derive(Debug, Default)]
-pub struct Ledger(pub(super) pb::UseLedger);
+pub struct UsageLedger(pub(super) pb::UseLedger);
 
-impl Ledger {
+impl UsageLedger {
     pub(super) fn add(&mut self, sample: pb::UsePeriod) {
         let pb::UseLedger { samples, buckets, total } = &mut self.0;
         add_usage(total, &sample.namespaces, 1.0);
@@ -69,7 +69,7 @@ mod tests {
 
     #[test]
     fn usage_includes_exited_tasks_and_shows_gaps() {
-        let mut ledger = Ledger::default();
+        let mut ledger = UsageLedger::default();
         // One CPU for an hour, no samples for the next, and no tasks in the third.
         for step in (0..360).chain(720..1080) {
             let used = ("shop".to_owned(), pb::NamespaceUse { cpu_seconds: 10.0, ..Default::default() });

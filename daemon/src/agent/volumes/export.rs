@@ -15,7 +15,7 @@ use tonic::Status;
 const DATA_DIR: &str = "_data";
 
 pub(in crate::agent) async fn measure(volumes: &NodeVolumes, moves_only: bool) -> Result<Vec<Copy>, Status> {
-    let of_move = |((name, generation), incoming): (&(String, u64), &super::IncomingMove)| Copy {
+    let move_to_proto = |((name, generation), incoming): (&(String, u64), &super::IncomingMove)| Copy {
         name: name.clone(),
         location: pb::CopyLocation::Incoming.into(),
         generation: *generation,
@@ -23,7 +23,7 @@ pub(in crate::agent) async fn measure(volumes: &NodeVolumes, moves_only: bool) -
         total_bytes: incoming.total_bytes,
         ..Copy::default()
     };
-    let mut measured: Vec<Copy> = volumes.lock_incoming_moves().iter().map(of_move).collect();
+    let mut measured: Vec<Copy> = volumes.lock_incoming_moves().iter().map(move_to_proto).collect();
     if moves_only {
         return Ok(measured);
     }

@@ -62,7 +62,7 @@ struct IncomingMove {
 pub struct MountPermit {
     /// The generation of the volume if it has to be created.
     pub generation: u64,
-    _hold: VolumePin,
+    _pin: VolumePin,
 }
 
 impl NodeVolumes {
@@ -95,7 +95,7 @@ impl NodeVolumes {
             match volume_copies::mount_access(name, assigned.as_ref(), &copies, needs_current) {
                 MountAccess::Granted(generation) => {
                     has_waited.then(|| progress(String::new()));
-                    return Ok(MountPermit { generation, _hold: pin });
+                    return Ok(MountPermit { generation, _pin: pin });
                 }
                 MountAccess::Denied(why) => bail!(why),
                 MountAccess::Wait => drop(pin),
@@ -131,11 +131,11 @@ impl NodeVolumes {
         let mut pulls = BTreeMap::new();
         loop {
             changes.mark_unchanged();
-            self.run_pulls(assigned.as_ref(), &mut pulls, &runner, &dialer);
+            self.reconcile_incoming_moves(assigned.as_ref(), &mut pulls, &runner, &dialer);
             let (this, desired) = (self.clone(), assigned.clone());
             let retry = match run_blocking(move || this.reconcile(desired.as_ref())).await {
                 Ok((report, retry)) => {
-                    outbox.volumes(report);
+                    outbox.queue_volume_names(report);
                     retry
                 }
                 Err(error) => {
@@ -165,7 +165,7 @@ impl NodeVolumes {
     }
 
     /// Starts and stops the transfers for volumes that are moving to this node.
-    fn run_pulls(
+    fn reconcile_incoming_moves(
         &self,
         assigned: Option<&AssignedVolumes>,
         pulls: &mut BTreeMap<(String, u64), AbortOnDropHandle<()>>,

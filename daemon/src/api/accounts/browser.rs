@@ -71,7 +71,7 @@ impl Control {
         Ok(pb::BrowserSession { account, ui_host: ui::host(&state).unwrap_or_default().into() })
     }
 
-    fn parse_login_token(&self, state: &State, text: &str) -> Result<Claim, Status> {
+    fn parse_login_token(&self, state: &State, text: &str) -> Result<LoginClaim, Status> {
         if let Some(link) = BrowserToken::parse(text) {
             let secret_hash = bind_to_root(state, &hash_secret(link.secret))?;
             return Ok((link.account.into(), BrowserCredential::Link { secret_hash }, "link"));
@@ -94,7 +94,7 @@ impl Control {
         &self,
         state: &State,
         request: &pb::LogInBrowserRequest,
-    ) -> Result<Claim, Status> {
+    ) -> Result<LoginClaim, Status> {
         // A CSR is not alphanumeric, so a code that is bound to a client's key cannot become a cookie.
         if !request.nonce_secret.bytes().all(|b| b.is_ascii_alphanumeric())
             || !ui::is_callback(state, &request.redirect_uri)
@@ -117,7 +117,7 @@ impl Control {
 }
 
 /// The key of an account, a credential for it, and the credential's name in the audit log.
-type Claim = (String, BrowserCredential, &'static str);
+type LoginClaim = (String, BrowserCredential, &'static str);
 
 /// Why browsers cannot open the web UI, unless it only lacks a certificate that the cluster requests by itself.
 pub(super) fn unreachable_ui_warning(state: &State) -> Option<String> {

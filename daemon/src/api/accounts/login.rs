@@ -23,7 +23,7 @@ use tonic::{Code, Request, Response, Status};
 const CSR_BYTES_MAX: usize = 8 << 10;
 
 /// Each of these calls may cause requests to the provider. A device login makes twelve per minute.
-static OIDC_CALLS: RateLimiter = RateLimiter::per_minute(300);
+static OIDC_RATE_LIMITER: RateLimiter = RateLimiter::per_minute(300);
 
 #[tonic::async_trait]
 impl pb::login_server::Login for Control {
@@ -145,7 +145,7 @@ impl Control {
                 "the cluster has no OIDC provider; log in with a token from `rswarm user add`",
             )
         })?;
-        if !OIDC_CALLS.try_acquire(address, Instant::now()) {
+        if !OIDC_RATE_LIMITER.try_acquire(address, Instant::now()) {
             return Err(Status::resource_exhausted(format!(
                 "too many OIDC requests from {address}; try again in a minute"
             )));

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
 
-type Changed = Reply<pb::ChangeAccountsResponse>;
+type ChangeAccountsReply = Reply<pb::ChangeAccountsResponse>;
 
 #[tonic::async_trait]
 impl pb::accounts_server::Accounts for Control {
@@ -65,17 +65,17 @@ impl pb::accounts_server::Accounts for Control {
         self.issue_token(None, TokenKind::OneTime, name, Some(ONE_TIME_TOKEN_LIFETIME), reset).await
     }
 
-    async fn disable_user(&self, request: Request<pb::UserRequest>) -> Changed {
+    async fn disable_user(&self, request: Request<pb::UserRequest>) -> ChangeAccountsReply {
         let pb::UserRequest { name, force } = request.get_ref().clone();
         self.change_and_warn(request_id(&request)?, Op::SetDisabled { name, disabled: true }, force).await
     }
 
-    async fn enable_user(&self, request: Request<pb::UserRequest>) -> Changed {
+    async fn enable_user(&self, request: Request<pb::UserRequest>) -> ChangeAccountsReply {
         let name = request.get_ref().name.clone();
         self.change_and_warn(request_id(&request)?, Op::SetDisabled { name, disabled: false }, false).await
     }
 
-    async fn remove_user(&self, request: Request<pb::UserRequest>) -> Changed {
+    async fn remove_user(&self, request: Request<pb::UserRequest>) -> ChangeAccountsReply {
         let pb::UserRequest { name, force } = request.get_ref().clone();
         self.change_and_warn(request_id(&request)?, Op::RemoveUser { name }, force).await
     }
@@ -85,13 +85,13 @@ impl pb::accounts_server::Accounts for Control {
         Ok(Response::new(lists::list_grants(&state, self.caller())))
     }
 
-    async fn grant_role(&self, request: Request<pb::RoleRequest>) -> Changed {
+    async fn grant_role(&self, request: Request<pb::RoleRequest>) -> ChangeAccountsReply {
         let (kind, name, grant) = parse_binding(request.get_ref())?;
         self.change_and_warn(request_id(&request)?, Op::Grant { kind, name, grant }, request.get_ref().force)
             .await
     }
 
-    async fn revoke_role(&self, request: Request<pb::RoleRequest>) -> Changed {
+    async fn revoke_role(&self, request: Request<pb::RoleRequest>) -> ChangeAccountsReply {
         let (kind, name, grant) = parse_binding(request.get_ref())?;
         self.change_and_warn(request_id(&request)?, Op::Revoke { kind, name, grant }, request.get_ref().force)
             .await
@@ -112,7 +112,7 @@ impl pb::accounts_server::Accounts for Control {
         self.issue_token(request_id(&request)?, TokenKind::Api, &stored, lifetime, create).await
     }
 
-    async fn remove_token(&self, request: Request<pb::RemoveTokenRequest>) -> Changed {
+    async fn remove_token(&self, request: Request<pb::RemoveTokenRequest>) -> ChangeAccountsReply {
         let (state, caller) = (self.read_accounts(&request, Action::ManageTokens).await?, self.caller());
         let name = accounts::token_name(
             caller.scope.as_deref().unwrap_or(DEFAULT_NAMESPACE),

@@ -10,12 +10,12 @@ use tokio::task::JoinSet;
 
 /// The timers of all receivers, by ID, and their requests in flight. Dropping it cancels those.
 #[derive(Default)]
-pub(super) struct Courier {
+pub(super) struct AlertSender {
     timers: BTreeMap<u64, (Notifier, Heartbeat)>,
-    requests: JoinSet<Finished>,
+    requests: JoinSet<DeliveryResult>,
 }
 
-struct Finished {
+struct DeliveryResult {
     receiver: u64,
     /// `None` for a heartbeat.
     events: Option<Vec<AlertEvent>>,
@@ -26,7 +26,7 @@ pub(super) fn cluster_now(state: &State) -> Timestamp {
     clock::cluster_time_after(state.cluster_time())
 }
 
-impl Courier {
+impl AlertSender {
     /// Updates a copy of a stored receiver.
     pub(super) fn update(
         &mut self,
@@ -54,7 +54,7 @@ impl Courier {
             payload::render(&payload::Origin::new(state, receiver), receiver.spec.format, due);
         let (receiver, events) = (receiver.id, Some(due[..count].to_vec()));
         self.requests.spawn(async move {
-            Finished { receiver, events, result: webhook::send(&url, Some(payload)).await }
+            DeliveryResult { receiver, events, result: webhook::send(&url, Some(payload)).await }
         });
     }
 
@@ -63,7 +63,7 @@ impl Courier {
         if self.timers.entry(receiver.id).or_default().1.try_start(receiver, cluster_now(state)) {
             let receiver = receiver.id;
             self.requests.spawn(async move {
-                Finished { receiver, events: None, result: webhook::send(&url, None).await }
+                DeliveryResult { receiver, events: None, result: webhook::send(&url, None).await }
             });
         }
     }
@@ -76,7 +76,7 @@ impl Courier {
             Some(joined) = self.requests.join_next() => joined,
             () = tokio::time::sleep(EVALUATION_INTERVAL) => return,
         };
-        let Ok(Finished { receiver, events, result }) = joined else {
+        let Ok(DeliveryResult { receiver, events, result }) = joined else {
             // Otherwise the receiver of a request that panicked would wait for it forever.
             *self = Self::default();
             return tokio::time::sleep(EVALUATION_INTERVAL).await;

@@ -119,7 +119,7 @@ impl pb::alerts_server::Alerts for Control {
             if object.is_empty() {
                 return Err(Status::invalid_argument("the object's name is empty"));
             }
-            self.require_on(Action::SilenceAlerts, &object)?;
+            self.authorize_object(Action::SilenceAlerts, &object)?;
         }
         // A retry gets the same ID.
         let id = encode_base36(&request_id.map_or_else(random_bytes, |it| it.0.to_be_bytes()), 12);

@@ -1,6 +1,6 @@
 //! The leader's part: it observes the cluster's problems, commits their events, and sends them and the heartbeats.
 
-use super::courier::{Courier, cluster_now};
+use super::courier::{AlertSender, cluster_now};
 use crate::api::{problems, status};
 use crate::manager::{Manager, leader_hint};
 use crate::member::Member;
@@ -18,7 +18,7 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Never returns.
 pub(super) async fn run(member: &Arc<Member>, manager: &Arc<Manager>) {
-    let (cluster, mut notifier) = (manager.cluster(), Courier::default());
+    let (cluster, mut notifier) = (manager.cluster(), AlertSender::default());
     let (mut observed, mut last) = (Observation::default(), None::<(u64, Instant)>);
     loop {
         // A leader that is cut off keeps its term, but must send neither outdated events nor heartbeats.

@@ -25,7 +25,7 @@ pub(super) async fn run(member: Arc<Member>) {
             if let Some(manager) = member.manager().filter(|_| is_needed) {
                 tokio::select! {
                     () = Box::pin(quorum::run(&member, &manager)) => {}
-                    () = Box::pin(follow_terms(&member, &manager)) => {}
+                    () = Box::pin(run_while_leader(&member, &manager)) => {}
                 }
             }
         }
@@ -34,7 +34,7 @@ pub(super) async fn run(member: Arc<Member>) {
 }
 
 /// Never returns.
-async fn follow_terms(member: &Arc<Member>, manager: &Arc<Manager>) {
+async fn run_while_leader(member: &Arc<Member>, manager: &Arc<Manager>) {
     let mut terms = manager.watch_leadership();
     loop {
         let term = terms.borrow_and_update().clone();

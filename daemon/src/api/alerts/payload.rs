@@ -13,7 +13,7 @@ const TEXT_BYTES_MAX: usize = 4000;
 const DISCORD_BYTES_MAX: usize = 2000;
 const DISCORD_SUPPRESS_EMBEDS: u32 = 1 << 2;
 /// Reserved for the title and for code fences.
-const FRAME_BYTES: usize = 160;
+const MESSAGE_OVERHEAD_BYTES: usize = 160;
 
 /// A POST request without its URL.
 #[derive(Debug)]
@@ -41,11 +41,13 @@ impl Origin {
 pub(super) fn render(origin: &Origin, format: WebhookFormat, events: &[AlertEvent]) -> (Payload, usize) {
     let (text, count) = match format {
         WebhookFormat::Json => (String::new(), events.len().min(JSON_EVENTS_MAX)),
-        WebhookFormat::Slack => fit(events, TEXT_BYTES_MAX, |it| {
+        WebhookFormat::Slack => render_lines_within_limit(events, TEXT_BYTES_MAX, |it| {
             it.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
         }),
-        WebhookFormat::Discord => fit(events, DISCORD_BYTES_MAX, |it| it.replace('`', "'")),
-        WebhookFormat::Ntfy => fit(events, TEXT_BYTES_MAX, str::to_owned),
+        WebhookFormat::Discord => {
+            render_lines_within_limit(events, DISCORD_BYTES_MAX, |it| it.replace('`', "'"))
+        }
+        WebhookFormat::Ntfy => render_lines_within_limit(events, TEXT_BYTES_MAX, str::to_owned),
     };
     let events = &events[..count];
     let (title, mut headers) = (title(origin, events), vec![("content-type", "application/json".to_owned())]);
@@ -86,8 +88,12 @@ pub(super) fn render(origin: &Origin, format: WebhookFormat, events: &[AlertEven
     (Payload { format, headers, body }, count)
 }
 
-fn fit(events: &[AlertEvent], bytes_max: usize, escape: fn(&str) -> String) -> (String, usize) {
-    let (budget, mut used) = (bytes_max - FRAME_BYTES, 0);
+fn render_lines_within_limit(
+    events: &[AlertEvent],
+    bytes_max: usize,
+    escape: fn(&str) -> String,
+) -> (String, usize) {
+    let (budget, mut used) = (bytes_max - MESSAGE_OVERHEAD_BYTES, 0);
     let lines = events.iter().map(|it| {
         let id = format!(" [{}]", it.id());
         truncate(&escape(&to_line(it)), budget - id.len() - 1) + &id

@@ -1,7 +1,7 @@
 //! Every manager's part: it reports that nothing can be committed. These events cannot go through the log, so their
 //! outboxes are in a file, which holds no URLs and exists only until they have been resolved and delivered.
 
-use super::courier::{Courier, cluster_now};
+use super::courier::{AlertSender, cluster_now};
 use crate::api::problems::membership_problem;
 use crate::manager::{Manager, leader_hint};
 use crate::member::Member;
@@ -19,7 +19,7 @@ type Outboxes = BTreeMap<u64, AlertOutbox>;
 /// Returns once the manager has stopped, or the cluster has no receivers.
 pub(super) async fn run(member: &Member, manager: &Arc<Manager>) {
     let path = member.host_services().config.state_dir.join("quorum-alerts");
-    let (mut notifier, mut stored) = (Courier::default(), load(&path).await);
+    let (mut notifier, mut stored) = (AlertSender::default(), load(&path).await);
     let (mut seed, mut used_seed, mut conditions) = (0, None, Vec::new());
     while member.manager().is_some_and(|current| Arc::ptr_eq(&current, manager)) {
         let state = manager.cluster().state();

@@ -48,7 +48,7 @@ pub(super) async fn send(url: &SecretString, payload: Option<Payload>) -> Result
     let response = tokio::time::timeout(REQUEST_TIMEOUT, exchange)
         .await
         .map_err(|_| failure(format!("no response within {} s", REQUEST_TIMEOUT.as_secs())))?
-        .map_err(|error| failure(describe(&error, &url)))?;
+        .map_err(|error| failure(redacted_error_message(&error, &url)))?;
     let status = response.status();
     if status.is_success() {
         return Ok(());
@@ -88,7 +88,7 @@ fn percent_decode(text: &str) -> String {
     url::form_urlencoded::parse(field.as_bytes()).map(|(_, value)| value).collect()
 }
 
-fn describe(error: &anyhow::Error, url: &Url) -> String {
+fn redacted_error_message(error: &anyhow::Error, url: &Url) -> String {
     let tls = error
         .chain()
         .find_map(|it| it.downcast_ref::<std::io::Error>()?.get_ref()?.downcast_ref::<rustls::Error>());

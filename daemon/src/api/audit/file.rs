@@ -33,7 +33,7 @@ pub(super) async fn write(member: &Member) {
                 is_writable = result.is_ok();
                 member.set_conditions(
                     "audit-file",
-                    Vec::from_iter(result.err().map(|it| condition(path, &it))),
+                    Vec::from_iter(result.err().map(|it| write_failure_condition(path, &it))),
                 );
             }
             if let Some(last) = records.last().filter(|_| is_writable) {
@@ -57,7 +57,7 @@ fn append_lines(path: &Path, lines: &str) -> io::Result<()> {
     if before.is_file() { file.sync_data() } else { Ok(()) }
 }
 
-fn condition(path: &Path, error: &io::Error) -> NodeCondition {
+fn write_failure_condition(path: &Path, error: &io::Error) -> NodeCondition {
     NodeCondition {
         kind: Kind::Host.to_string(),
         message: format!("cannot write the audit file {}: {error}", path.display()),

@@ -9,7 +9,7 @@ use crate::timer::sleep_coalesced;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use rswarm_control::admission::{BackupAction, Request};
-use rswarm_control::backups::check_leaves_node;
+use rswarm_control::backups::check_backup_is_off_node;
 use rswarm_control::model::{BackupPolicy, BackupResult, BackupRun};
 use rswarm_proto::v1 as pb;
 use std::collections::BTreeSet;
@@ -125,7 +125,7 @@ impl RunDriver<'_> {
         let result = match self.run.node {
             _ if destinations.is_empty() => BackupResult::default(),
             Some(node) => {
-                volume_run::follow(self, node, destinations).await.unwrap_or_else(BackupResult::failed)
+                volume_run::run_on_node(self, node, destinations).await.unwrap_or_else(BackupResult::failed)
             }
             None => {
                 let (member, spec, progress) =
@@ -149,7 +149,8 @@ impl RunDriver<'_> {
             &resolve::credentials(&state, &self.policy.spec.credentials)?,
         )?;
         if let Some(node) = destination.node.parse().ok().and_then(|id| state.node(id)) {
-            check_leaves_node(&state, &self.policy.volume, node).map_err(Status::failed_precondition)?;
+            check_backup_is_off_node(&state, &self.policy.volume, node)
+                .map_err(Status::failed_precondition)?;
         }
         let needs_check = self.policy.repository(name).is_some_and(|it| it.suspected_at.is_some());
         Ok(pb::BackupDestination { needs_check, ..destination })

@@ -11,7 +11,7 @@ use super::control::{Control, rejected};
 use crate::backups::Access;
 use crate::rpc::{Reply, Stream};
 use rswarm_control::access::Action;
-use rswarm_control::admission::has_level;
+use rswarm_control::admission::require_feature_level;
 use rswarm_control::model::namespace_of;
 use rswarm_control::{audit, backups, host_access, level};
 use rswarm_proto::v1 as pb;
@@ -38,7 +38,7 @@ impl pb::backups_server::Backups for Control {
         request: Request<pb::ChangeBackupPolicyRequest>,
     ) -> Reply<pb::ChangeBackupPolicyResponse> {
         // Older managers do not report their clocks, so this comes before the wait for the time.
-        has_level(&self.cluster()?.state(), level::VOLUME_OBJECTS).map_err(rejected)?;
+        require_feature_level(&self.cluster()?.state(), level::VOLUME_OBJECTS).map_err(rejected)?;
         policies::change(self, request).await.map(Response::new)
     }
 

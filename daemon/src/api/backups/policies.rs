@@ -1,6 +1,6 @@
 //! Changes backup policies, and streams the progress of their runs.
 
-use crate::api::control::{Control, is_repeated, rejected, request_id};
+use crate::api::control::{Control, is_already_applied, rejected, request_id};
 use crate::backups::{Repository, resolve};
 use crate::rpc::{Stream, stream_from_channel};
 use futures_util::future::try_join_all;
@@ -40,7 +40,7 @@ pub(super) async fn change(
         |now| admission::Request::ChangeBackup { volume: volume.clone(), action: action.clone(), now };
     let mut warnings = Vec::new();
     if let BackupAction::Set(spec) = &action {
-        if !is_repeated(&before, request_id) {
+        if !is_already_applied(&before, request_id) {
             // An invalid or denied policy must not create a repository.
             let (state, request) =
                 (control.cluster()?.unrestricted().state(), operation(manager.wall_time().await?));
@@ -79,7 +79,7 @@ pub(super) async fn watch(
         let (mut applied, mut progress) = (cluster.view().watch(), leadership.backup_progress.subscribe());
         let mut sent = None;
         let end = loop {
-            if let Some(end) = result_of(&cluster.state(), &request).transpose() {
+            if let Some(end) = backup_result(&cluster.state(), &request).transpose() {
                 break end;
             }
             let current = progress.borrow_and_update().get(&request.volume).cloned();
@@ -101,7 +101,10 @@ pub(super) async fn watch(
 }
 
 /// The result of a run; `None` while it is in progress.
-fn result_of(state: &State, request: &pb::WatchBackupRequest) -> Result<Option<pb::BackupResult>, Status> {
+fn backup_result(
+    state: &State,
+    request: &pb::WatchBackupRequest,
+) -> Result<Option<pb::BackupResult>, Status> {
     let removed = || Status::not_found("the backup was canceled, because its policy was removed");
     let policy = state.backup_policy(&request.volume).ok_or_else(removed)?;
     if policy.run.as_ref().is_some_and(|run| run.id == request.run) {

@@ -3,7 +3,7 @@
 
 pub(super) mod download;
 
-use super::snapshots::{Source, to_message};
+use super::snapshots::{SnapshotSource, to_message};
 use crate::api::control::{Control, rejected};
 use crate::clock;
 use crate::rpc::{Sink, Stream, stream_from_channel};
@@ -40,7 +40,7 @@ pub(super) async fn restore(
             "all: conflicts with volume, snapshot, target_volume and replace",
         ));
     }
-    let source = Source::open(control, request.source.take()).await?;
+    let source = SnapshotSource::open(control, request.source.take()).await?;
     for volume in [&request.volume, &request.target_volume].into_iter().filter(|it| !it.is_empty()) {
         control.authorize_volume(volume)?;
     }
@@ -59,13 +59,13 @@ pub(super) async fn restore(
 
 struct RestoreJob {
     control: Control,
-    source: Source,
+    source: SnapshotSource,
     request: pb::RestoreVolumeBackupRequest,
     sink: Sink<pb::RestoreVolumeEvent>,
 }
 
 /// A snapshot that is on its node, with the request that makes it the current copy of `target`.
-struct Downloaded {
+struct DownloadedSnapshot {
     target: String,
     snapshot: pb::BackupSnapshot,
     adoption: Request,
@@ -110,12 +110,13 @@ impl RestoreJob {
     /// The lost volumes that have backups but no policy. Unknown volumes may have been removed on purpose, so they
     /// only cause a warning.
     async fn find_lost_without_policy(&self) -> Vec<String> {
-        let (state, (other_volumes, errors)) = (&self.source.state, self.source.other_volumes().await);
+        let (state, (volumes_without_policy, errors)) =
+            (&self.source.state, self.source.volumes_without_policy().await);
         for error in errors {
             self.send("", What::Warning(format!("more backups may exist: {}", error.message()))).await;
         }
         let (lost, mut found) = (plan::lost_volumes(state), Vec::new());
-        for name in plan::group_missing(state, other_volumes).0.concat() {
+        for name in plan::group_missing(state, volumes_without_policy).0.concat() {
             let warning = if lost.iter().any(|(volume, _)| volume.name == name) {
                 found.push(name.clone());
                 format!(
@@ -151,7 +152,7 @@ impl RestoreJob {
             }
         }
         let adopted = if copies.is_empty() { Ok(()) } else { self.adopt(&copies).await };
-        for Downloaded { target, snapshot, .. } in copies {
+        for DownloadedSnapshot { target, snapshot, .. } in copies {
             let hostname = node.hostname.clone();
             let event = match &adopted {
                 Ok(()) => match self.await_switch(&node, &target).await {
@@ -173,13 +174,13 @@ impl RestoreJob {
         Ok(())
     }
 
-    async fn fetch(&self, state: &State, node: &Node, target: &str) -> Result<Downloaded, Status> {
+    async fn fetch(&self, state: &State, node: &Node, target: &str) -> Result<DownloadedSnapshot, Status> {
         let request = &self.request;
         let volume = if request.all { target } else { &request.volume };
         self.control.authorize_volume(target)?;
         let mut catalog = self.source.catalog(volume).await?;
-        for name in self.source.vanished(volume, &catalog) {
-            download::record_finding(&self.control, volume, BackupAction::RecordLoss(name)).await;
+        for name in self.source.destinations_with_lost_snapshots(volume, &catalog) {
+            download::record_repository_problem(&self.control, volume, BackupAction::RecordLoss(name)).await;
         }
         catalog.snapshots.retain(|(_, it)| it.cluster.starts_with(&request.cluster));
         let chosen = catalog.choose(state, volume, &request.snapshot).map_err(rejected)?;
@@ -214,10 +215,10 @@ impl RestoreJob {
             .await;
             snapshot = to_message(volume, &next);
         };
-        Ok(Downloaded { target: target.to_owned(), snapshot, adoption })
+        Ok(DownloadedSnapshot { target: target.to_owned(), snapshot, adoption })
     }
 
-    async fn adopt(&self, copies: &[Downloaded]) -> Result<(), Status> {
+    async fn adopt(&self, copies: &[DownloadedSnapshot]) -> Result<(), Status> {
         let (cluster, caller) = (self.control.cluster()?.unrestricted(), self.control.caller());
         for _ in 0..ATTEMPTS_MAX {
             let state = cluster.read_linearizable().await?;
@@ -242,13 +243,13 @@ impl RestoreJob {
     /// Waits until the node uses the new copy, and no task uses the previous one.
     async fn await_switch(&self, node: &Node, target: &str) -> Result<(), Status> {
         let cluster = self.control.cluster()?;
-        if plan::has_displaced_tasks(&cluster.state(), target) {
+        if plan::has_tasks_on_stale_copy(&cluster.state(), target) {
             let step = "stopping the tasks on its former copy".to_owned();
             self.report(target, pb::BackupProgress { step, ..Default::default() });
         }
         let is_done = |state: &State| {
             state.volume(target).is_some_and(|volume| volume.origin == VolumeOrigin::Stored)
-                && !plan::has_displaced_tasks(state, target)
+                && !plan::has_tasks_on_stale_copy(state, target)
         };
         wait_until(&cluster, SWITCH_TIMEOUT, |state| is_done(state) || is_lost(state, node)).await;
         is_done(&cluster.state()).then_some(()).ok_or_else(|| {

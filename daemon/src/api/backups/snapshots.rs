@@ -4,7 +4,7 @@ use crate::api::control::{Control, rejected};
 use crate::backups::{Access, Repository, resolve};
 use futures_util::future::join_all;
 use rswarm_control::access::{Action, Caller};
-use rswarm_control::admission::has_level;
+use rswarm_control::admission::require_feature_level;
 use rswarm_control::backups::SnapshotInfo;
 use rswarm_control::backups::restore::{Catalog, check_name, known_destinations, search_destinations};
 use rswarm_control::model::{BackupPolicy, DEFAULT_NAMESPACE, namespace_of};
@@ -22,7 +22,7 @@ pub(super) async fn list(
     control: &Control,
     request: pb::ListBackupSnapshotsRequest,
 ) -> Result<pb::BackupSnapshots, Status> {
-    let source = Source::open(control, request.source).await?;
+    let source = SnapshotSource::open(control, request.source).await?;
     let volumes = match request.all_volumes {
         true => source.volumes().await?.into_iter().collect(),
         false => vec![request.volume],
@@ -42,38 +42,38 @@ pub(super) async fn list(
 }
 
 /// Where a request reads snapshots from: what it names, completed by the backup policies.
-pub(super) struct Source {
+pub(super) struct SnapshotSource {
     /// The caller's view of the state when the request arrived.
     pub(super) state: Arc<State>,
     /// The whole state, for credentials and permissions.
     unrestricted: Arc<State>,
     caller: Arc<Caller>,
-    given: pb::BackupSource,
+    requested: pb::BackupSource,
     access: Access,
 }
 
-impl Source {
+impl SnapshotSource {
     pub(super) async fn open(control: &Control, source: Option<pb::BackupSource>) -> Result<Self, Status> {
         let state = control.read_linearizable().await?;
-        has_level(&state, level::VOLUME_OBJECTS).map_err(rejected)?;
+        require_feature_level(&state, level::VOLUME_OBJECTS).map_err(rejected)?;
         let access = control.backup_access()?;
         let (unrestricted, caller) = (control.cluster()?.unrestricted().state(), control.caller().clone());
-        Ok(Self { state, unrestricted, caller, given: source.unwrap_or_default(), access })
+        Ok(Self { state, unrestricted, caller, requested: source.unwrap_or_default(), access })
     }
 
     /// The volumes in the named destination, or else those with a policy.
     pub(super) async fn volumes(&self) -> Result<BTreeSet<String>, Status> {
-        if !self.given.destination.is_empty() {
-            return self.volumes_in(&self.given.destination).await;
+        if !self.requested.destination.is_empty() {
+            return self.volumes_in(&self.requested.destination).await;
         }
         let volumes = self.state.backup_policies().map(|policy| policy.volume.clone());
         Ok(volumes.filter(|volume| check_name(volume).is_ok()).collect())
     }
 
     /// The volumes without a policy in the destinations of the policies, and an error for each unreadable destination.
-    pub(super) async fn other_volumes(&self) -> (BTreeSet<String>, Vec<Status>) {
+    pub(super) async fn volumes_without_policy(&self) -> (BTreeSet<String>, Vec<Status>) {
         let (mut volumes, mut errors) = (BTreeSet::<String>::new(), Vec::new());
-        if self.given.destination.is_empty() {
+        if self.requested.destination.is_empty() {
             let names = known_destinations(&self.state);
             for result in join_all(names.iter().map(|name| self.volumes_in(name))).await {
                 errors.extend(result.map(|found| volumes.extend(found)).err());
@@ -109,11 +109,11 @@ impl Source {
         }
         let action = match volume {
             "" => Action::BackUpCluster,
-            _ if self.is_given() => Action::WriteBackup,
+            _ if self.is_explicit_source() => Action::WriteBackup,
             _ => Action::ReadObjects,
         };
         self.caller.require(action, namespace_of(volume)).map_err(rejected)?;
-        let names = match self.given.destination.as_str() {
+        let names = match self.requested.destination.as_str() {
             "" => search_destinations(&self.state, volume),
             name => vec![name.to_owned()],
         };
@@ -132,7 +132,7 @@ impl Source {
                 Err(error) => catalog.errors.push(error),
             }
         }
-        let is_guess = self.given.destination.is_empty() && self.state.backup_policy(volume).is_none();
+        let is_guess = self.requested.destination.is_empty() && self.state.backup_policy(volume).is_none();
         if is_guess && catalog.snapshots.is_empty() {
             let subject = if volume.is_empty() { "the cluster".into() } else { format!("volume {volume}") };
             catalog.errors.insert(0, format!("{subject} has no backup policy"));
@@ -143,8 +143,8 @@ impl Source {
     }
 
     /// The destinations that have lost their snapshots. Other credentials than the policy's may name another server.
-    pub(super) fn vanished(&self, volume: &str, catalog: &Catalog) -> Vec<String> {
-        let uses_policy = self.given.credentials.is_empty() && self.given.credentials_file.is_empty();
+    pub(super) fn destinations_with_lost_snapshots(&self, volume: &str, catalog: &Catalog) -> Vec<String> {
+        let uses_policy = self.requested.credentials.is_empty() && self.requested.credentials_file.is_empty();
         let mut names = search_destinations(&self.state, volume);
         names.retain(|name| uses_policy && catalog.errors.contains(&vanished_error(name)));
         names
@@ -161,21 +161,21 @@ impl Source {
         let mut policies = volume_policy.into_iter().chain(state.backup_policies().filter(is_usable));
         let policy =
             policies.find(|policy| policy.spec.destinations.iter().any(|it| it == name)).or(volume_policy);
-        let secret = match (self.given.credentials.as_str(), policy) {
+        let secret = match (self.requested.credentials.as_str(), policy) {
             ("", Some(policy)) => policy.spec.credentials.as_str(),
             (secret, _) => secret,
         };
         // Anyone who sees a policy may use its credentials, but only for that policy's destinations.
-        let is_of_policy = policy.is_some_and(|it| {
+        let matches_policy = policy.is_some_and(|it| {
             it.spec.credentials == secret && it.spec.destinations.iter().any(|it| it == name)
         });
-        if self.is_given() {
+        if self.is_explicit_source() {
             caller.require(Action::WriteBackup, namespace).map_err(rejected)?;
         }
-        if !is_of_policy {
+        if !matches_policy {
             host_access::check_backup_credentials(state, caller, secret).map_err(rejected)?;
         }
-        let credentials = match &self.given.credentials_file {
+        let credentials = match &self.requested.credentials_file {
             file if file.is_empty() && !secret.is_empty() => {
                 // The error may suggest a similar name, so it comes from the view.
                 resolve::credentials(state, secret).or_else(|_| resolve::credentials(&self.state, secret))?
@@ -187,8 +187,8 @@ impl Source {
         resolve::destination(state, name, &credentials)
     }
 
-    fn is_given(&self) -> bool {
-        self.given != pb::BackupSource::default()
+    fn is_explicit_source(&self) -> bool {
+        self.requested != pb::BackupSource::default()
     }
 
     /// The namespace whose policies and exceptions apply to a volume, or without one to a list of volumes.

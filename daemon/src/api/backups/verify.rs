@@ -2,13 +2,13 @@
 
 mod check;
 
-use super::restore::download::{download, is_lost, record_finding, wait_until};
-use super::snapshots::{Source, to_message};
+use super::restore::download::{download, is_lost, record_repository_problem, wait_until};
+use super::snapshots::{SnapshotSource, to_message};
 use crate::api::control::{Control, rejected};
 use crate::clock;
 use crate::manager::cluster::Cluster;
 use crate::rpc::{Sink, Stream, stream_from_channel};
-use check::Outcome;
+use check::VerifyOutcome;
 use pb::verify_volume_event::{Done, What};
 use rswarm_control::admission::{BackupAction, Request};
 use rswarm_control::backups::SnapshotInfo;
@@ -29,7 +29,7 @@ pub(super) async fn verify(
     control: &Control,
     mut request: pb::VerifyVolumeBackupRequest,
 ) -> Result<Stream<pb::VerifyVolumeEvent>, Status> {
-    let source = Source::open(control, request.source.take()).await?;
+    let source = SnapshotSource::open(control, request.source.take()).await?;
     control.authorize_volume(&request.volume)?;
     let id = u64::from_le_bytes(random_bytes());
     let plan = Verification::plan(&source.state, &request.volume, id, &request.node, &request.command)
@@ -62,7 +62,7 @@ pub(super) async fn verify(
 struct VerifyJob {
     control: Control,
     cluster: Cluster,
-    source: Source,
+    source: SnapshotSource,
     request: pb::VerifyVolumeBackupRequest,
     id: u64,
     plan: Verification,
@@ -75,9 +75,9 @@ impl VerifyJob {
         let (volume, chosen) = (&self.request.volume, self.choose_snapshot().await?);
         let snapshot = to_message(volume, &chosen);
         self.control.audit_snapshot("backup.verify", volume, &snapshot);
-        let Outcome { error, output } = match snapshot.total_bytes {
+        let VerifyOutcome { error, output } = match snapshot.total_bytes {
             // Most databases would initialize themselves, and then be healthy.
-            0 => Outcome::failure("it contains no data"),
+            0 => VerifyOutcome::failure("it contains no data"),
             _ => self.restore_and_check(&chosen).await?,
         };
         if self.cluster.state().backup_policy(volume).is_some() {
@@ -106,8 +106,8 @@ impl VerifyJob {
         let (state, volume) = (&self.source.state, &self.request.volume);
         let name = if self.request.snapshot.is_empty() { LATEST } else { &self.request.snapshot };
         let catalog = self.source.catalog(volume).await?;
-        for name in self.source.vanished(volume, &catalog) {
-            record_finding(&self.control, volume, BackupAction::RecordLoss(name)).await;
+        for name in self.source.destinations_with_lost_snapshots(volume, &catalog) {
+            record_repository_problem(&self.control, volume, BackupAction::RecordLoss(name)).await;
         }
         let chosen = catalog.choose_to_verify(state, volume, name).map_err(rejected)?.clone();
         if name == LATEST {
@@ -118,12 +118,12 @@ impl VerifyJob {
         Ok(chosen)
     }
 
-    async fn restore_and_check(&self, chosen: &(String, SnapshotInfo)) -> Result<Outcome, Status> {
+    async fn restore_and_check(&self, chosen: &(String, SnapshotInfo)) -> Result<VerifyOutcome, Status> {
         let Verification { name, node, restores, warnings, .. } = &self.plan;
         for warning in warnings {
             self.warn(warning.clone()).await;
         }
-        let (policies, mut downloads) = (Source::open(&self.control, None).await?, Vec::new());
+        let (policies, mut downloads) = (SnapshotSource::open(&self.control, None).await?, Vec::new());
         for (volume, scratch) in restores {
             downloads.push(if *volume == self.request.volume {
                 (&self.source, to_message(volume, chosen), scratch)
@@ -148,7 +148,7 @@ impl VerifyJob {
                 Ok(adoption) => self.cluster.admit(&adoption).await?,
                 Err(status) if status.code() == Code::Aborted => return Err(status),
                 Err(status) => {
-                    return Ok(Outcome::failure(format!(
+                    return Ok(VerifyOutcome::failure(format!(
                         "cannot restore {}: {}",
                         snapshot.volume,
                         status.message()

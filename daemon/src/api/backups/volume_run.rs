@@ -22,7 +22,7 @@ const UNREACHABLE_MAX: Duration = Duration::from_secs(60);
 const ATTEMPTS_MAX: usize = 100;
 
 /// Starts the run unless the node knows it, and returns the node's result, or why there is none.
-pub(super) async fn follow(
+pub(super) async fn run_on_node(
     driver: &RunDriver<'_>,
     node: NodeId,
     destinations: Vec<pb::BackupDestination>,

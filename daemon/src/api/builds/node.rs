@@ -2,7 +2,7 @@
 //! credentials, and may look up the image names of other managers.
 
 use crate::api::control::Control;
-use crate::api::images::confirm_access;
+use crate::api::images::check_registry_access;
 use crate::api::local::error_status;
 use crate::api::local_access::LocalCall;
 use crate::{audit_queue, builds, registry_credentials};
@@ -65,10 +65,14 @@ impl Node for BuildNode {
             let (images, namespace) = (&self.images, self.images.namespace());
             let registries = self.call.registries_for(namespace, reference, credentials.unwrap_or_default());
             let mut registries = registries.map_err(|error| anyhow!("{}", error_status(error).message()))?;
-            confirm_access(images, reference, &registries).await?;
+            check_registry_access(images, reference, &registries).await?;
             if let Some(state) = self.state().await {
-                registries =
-                    registry_credentials::with_state(&registries, reference.registry(), &state, namespace);
+                registries = registry_credentials::with_stored_credentials(
+                    &registries,
+                    reference.registry(),
+                    &state,
+                    namespace,
+                );
                 // As for services, the registry's tag takes precedence.
                 if reference.digest().is_none()
                     && let Some(digest) =
@@ -76,11 +80,11 @@ impl Node for BuildNode {
                     && images.resolve_remote(reference, &registries).await.is_err()
                 {
                     return Ok(images
-                        .copy(platform, &reference.pinned_to(digest), &registries, report)
+                        .pull_from_peers(platform, &reference.pinned_to(digest), &registries, report)
                         .await?);
                 }
             }
-            Ok(images.pull_for(platform, reference, &registries, report).await?)
+            Ok(images.pull_for_platform(platform, reference, &registries, report).await?)
         })
     }
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Asks all other ready managers to copy the image, and returns when the first has it, or if there are none.
-pub(super) async fn to_second_manager(
+pub(super) async fn copy_to_second_manager(
     member: &Member,
     namespace: Option<&str>,
     request: pb::CopyImageRequest,

@@ -1,6 +1,8 @@
 //! The gRPC service `Autoscaling`.
 
-use super::{Control, is_repeated, rejected, request_id, update_service_response, version, with_author};
+use super::{
+    Control, is_already_applied, rejected, request_id, update_service_response, version, with_author,
+};
 use crate::rpc::Reply;
 use rswarm_control::admission::{Request as AdmissionRequest, find_service};
 use rswarm_control::model::AutoscalePolicy;
@@ -44,7 +46,7 @@ impl Control {
     ) -> Reply<pb::UpdateServiceResponse> {
         let state = self.read_linearizable().await?;
         let (repeated, before) =
-            (is_repeated(&state, request_id), find_service(&state, name).map_err(rejected)?);
+            (is_already_applied(&state, request_id), find_service(&state, name).map_err(rejected)?);
         let (_, state, commit) =
             self.commit(request_id, with_author(author, operation(before.id.to_string()))).await?;
         let warnings = service_warnings(&*self.unrestricted_state()?, before.id);

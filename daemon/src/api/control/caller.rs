@@ -30,7 +30,7 @@ impl Control {
     }
 
     /// Checks that the caller may take an action on the object with this stored name, and that its view covers it.
-    pub(in crate::api) fn require_on(&self, action: Action, name: &str) -> Result<(), Status> {
+    pub(in crate::api) fn authorize_object(&self, action: Action, name: &str) -> Result<(), Status> {
         let namespace = namespace_of(name);
         self.caller.require(action, namespace).map_err(rejected)?;
         match &self.caller.scope {
@@ -48,12 +48,12 @@ impl Control {
         service: &Service,
         spec: &mut ServiceSpec,
     ) -> Result<(), Status> {
-        self.require_on(Action::RestartService, &service.spec.name)?;
+        self.authorize_object(Action::RestartService, &service.spec.name)?;
         // Older clients drop these fields.
         spec.strategy = spec.strategy.or(service.spec.strategy);
         spec.scheduling = spec.scheduling.or(service.spec.scheduling);
         spec.name = qualify(namespace_of(&service.spec.name), &spec.name);
-        self.require_on(Action::RestartService, &spec.name)
+        self.authorize_object(Action::RestartService, &spec.name)
     }
 
     /// Records a call that does not change the state. `object` is a stored name, or empty for the cluster.

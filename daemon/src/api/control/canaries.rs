@@ -1,6 +1,6 @@
 //! Handles the manual promotion of canaries.
 
-use super::{Control, is_repeated, rejected, request_id, update_service_response};
+use super::{Control, is_already_applied, rejected, request_id, update_service_response};
 use crate::rpc::Reply;
 use rswarm_control::admission::{self, find_service};
 use rswarm_proto::v1 as pb;
@@ -14,7 +14,7 @@ impl pb::canaries_server::Canaries for Control {
     ) -> Reply<pb::UpdateServiceResponse> {
         let request_id = request_id(&request)?;
         let state = self.read_linearizable().await?;
-        let repeated = is_repeated(&state, request_id);
+        let repeated = is_already_applied(&state, request_id);
         let before = find_service(&state, &request.get_ref().service).map_err(rejected)?;
         let operation = admission::Request::PromoteCanary { service: before.id.to_string() };
         let (_, state, commit) = self.commit(request_id, operation).await?;

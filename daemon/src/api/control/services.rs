@@ -2,7 +2,8 @@
 
 use super::super::image_digests::ResolvedImages;
 use super::{
-    Control, is_repeated, parse_spec, rejected, request_id, update_service_response, version, with_author,
+    Control, is_already_applied, parse_spec, rejected, request_id, update_service_response, version,
+    with_author,
 };
 use crate::rpc::Reply;
 use rswarm_control::access::Action;
@@ -26,8 +27,9 @@ impl Control {
         let (request_id, origin_node) = (request_id(&request)?, self.origin_node(&request));
         let request = request.into_inner();
         let mut spec = parse_spec(request.spec)?;
-        self.require_on(Action::WriteService, &spec.name)?;
-        let repeated = request_id.is_some() && is_repeated(&*self.read_linearizable().await?, request_id);
+        self.authorize_object(Action::WriteService, &spec.name)?;
+        let repeated =
+            request_id.is_some() && is_already_applied(&*self.read_linearizable().await?, request_id);
         let ResolvedImages { images, mut warnings } = match repeated {
             true => ResolvedImages::default(),
             false => self.pin_digests(&origin_node, &mut spec, None).await?,
@@ -53,7 +55,7 @@ impl Control {
         let (request_id, origin_node) = (request_id(&request)?, self.origin_node(&request));
         let request = request.into_inner();
         let state = self.read_linearizable().await?;
-        let repeated = is_repeated(&state, request_id);
+        let repeated = is_already_applied(&state, request_id);
         let before = find_service(&state, &request.service).map_err(rejected)?;
         let mut spec = parse_spec(request.spec)?;
         self.prepare_update(&before, &mut spec)?;
@@ -86,7 +88,7 @@ impl Control {
         let request_id = request_id(&request)?;
         let pb::RollbackServiceRequest { service, to, author, abandon_data } = request.into_inner();
         let state = self.read_linearizable().await?;
-        let repeated = is_repeated(&state, request_id);
+        let repeated = is_already_applied(&state, request_id);
         let before = find_service(&state, &service).map_err(rejected)?;
         let operation = AdmissionRequest::RollbackService { service: before.id.to_string(), to: version(to) };
         let (_, after, commit) =
@@ -105,7 +107,7 @@ impl Control {
         let request_id = request_id(&request)?;
         let pb::PauseUpdateRequest { service, pause } = request.into_inner();
         let state = self.read_linearizable().await?;
-        let repeated = is_repeated(&state, request_id);
+        let repeated = is_already_applied(&state, request_id);
         let before = find_service(&state, &service).map_err(rejected)?;
         let operation = AdmissionRequest::PauseUpdate { service: before.id.to_string(), pause };
         let (_, state, commit) = self.commit(request_id, operation).await?;
@@ -139,7 +141,7 @@ impl Control {
         let request_id = request_id(&request)?;
         let pb::RemoveServiceRequest { service, stop_grace_ns } = request.into_inner();
         let state = self.read_linearizable().await?;
-        if is_repeated(&state, request_id) {
+        if is_already_applied(&state, request_id) {
             return Ok(Response::new(pb::RemoveServiceResponse {
                 id: service.clone(),
                 name: service,

@@ -33,7 +33,7 @@ use std::time::Duration;
 use tonic::{Code, Request};
 
 /// The complete join tokens for workers and managers of a cluster with this root certificate.
-pub(in crate::api) fn root_tokens(ca_pem: &str, tokens: &JoinTokens) -> Result<(String, String)> {
+pub(in crate::api) fn format_join_tokens(ca_pem: &str, tokens: &JoinTokens) -> Result<(String, String)> {
     let root = ca::pem_to_der(ca_pem)?;
     let format_token = |secret: &SecretString| JoinToken::new(&root, &secret.0).to_string();
     Ok((format_token(&tokens.worker), format_token(&tokens.manager)))
@@ -162,7 +162,7 @@ pub async fn request_join(
 }
 
 /// Waits until this node has a session with the leader.
-pub(in crate::api) async fn session(member: &Member) -> Result<()> {
+pub(in crate::api) async fn wait_for_leader_session(member: &Member) -> Result<()> {
     let mut contact = member.agent().last_leader_contact();
     let result = tokio::time::timeout(READY_TIMEOUT, contact.wait_for(Option::is_some)).await;
     match result {
@@ -304,7 +304,7 @@ impl Local {
             (cluster.unlock_key, cluster.unlock_key_id) = (Some(key.clone()), fingerprint(key));
         }
 
-        let (key_pem, csr) = ca::request()?;
+        let (key_pem, csr) = ca::generate_key_and_csr()?;
         let lifetime = Settings::default().cert_expiry;
         let cert_pem = root.sign(&csr, &node, &cluster.to_string(), now, lifetime)?;
         let member_id = RaftId::FIRST.0;
@@ -358,7 +358,7 @@ impl Local {
             return Err(error);
         }
         failpoint::abort_if_armed("init.founded");
-        let (worker_token, manager_token) = root_tokens(&root.cert_pem, &tokens)?;
+        let (worker_token, manager_token) = format_join_tokens(&root.cert_pem, &tokens)?;
         let start_result = match identity.save(&state_dir) {
             Ok(()) => {
                 failpoint::abort_if_armed("init.saved");
@@ -382,7 +382,7 @@ impl Local {
             unlock_key: unlock_key.map(|key| key.0).unwrap_or_default(),
         };
         self.daemon.set_membership(Membership::Active(member.clone()));
-        session(&member)
+        wait_for_leader_session(&member)
             .await
             .context("the cluster was created, but this node has not connected to its own manager yet")?;
         Ok(response)
@@ -412,7 +412,7 @@ impl Local {
             doctor::preflight(&host_services, listen_addr, &request.egress_target, &managers).await?;
         // The cluster has chosen its address pools already.
         warnings.retain(|check| check.name != doctor::routes::CHECK_NAME);
-        let (key_pem, csr_pem) = ca::request()?;
+        let (key_pem, csr_pem) = ca::generate_key_and_csr()?;
         let node_request = pb::IssueCertificateRequest {
             csr_pem,
             secret: token.secret.clone(),
@@ -475,7 +475,7 @@ impl Local {
         self.daemon.set_membership(Membership::Active(member.clone()));
         let hints: String =
             warnings.iter().map(|check| format!("\nhelp: {}: {}", check.message, check.fix)).collect();
-        session(&member).await.context(
+        wait_for_leader_session(&member).await.context(
             "joined, but the leader has not responded yet; this node keeps retrying in the background",
         )?;
         if raft_id.is_some() {
@@ -540,7 +540,7 @@ impl Local {
         let config = &self.daemon.host_services.config;
         gateway::stop_gateways(&config.run_dir, &config.cgroup_parent).await;
         agent::remove_payloads(&config.run_dir);
-        if let Err(error) = member::autolock::protect_logins(&self.daemon.host_services, None).await {
+        if let Err(error) = member::autolock::set_login_encryption(&self.daemon.host_services, None).await {
             warnings.push(format!("{error:#}"));
         }
         remove_membership_files(&state_dir)?;

@@ -77,7 +77,7 @@ impl LocalCall {
             _ if event.name.is_empty() && !self.caller.sees_everything() => return false,
             _ => namespace_of(&event.name),
         };
-        if self.predates(namespace, event.at_ms) {
+        if self.predates_namespace(namespace, event.at_ms) {
             return false;
         }
         if let Some((action, _)) = event.action.split_once(": ")

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the end of a log that can no longer grow is requested, which covers a restart of its node's daemon.
-const FINAL_TIMEOUT: Duration = Duration::from_secs(60);
+const FINISHED_LOG_RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The position in one container's log.
 pub(super) struct Cursor {
@@ -67,7 +67,7 @@ impl Cursor {
             let state = view.state();
             let is_lost = task.node.and_then(|id| state.node(id)).is_none_or(|it| it.status.is_lost());
             let is_final = state.task(task.id).is_none() || is_over(&state) || self.is_past_deadline();
-            if is_final && (is_lost || failed_at.elapsed() >= FINAL_TIMEOUT) {
+            if is_final && (is_lost || failed_at.elapsed() >= FINISHED_LOG_RETRY_TIMEOUT) {
                 return false;
             }
             if !is_lost {

@@ -24,7 +24,7 @@ use tonic::{Code, Response, Status};
 const CONCURRENT_NODES: usize = 8;
 const CONCURRENT_LOGS: usize = 2;
 /// The most running containers whose logs one search follows.
-const FOLLOWED_MAX: usize = 256;
+const FOLLOWED_CONTAINERS_MAX: usize = 256;
 const SORT_BYTES_MAX: usize = 32 << 20;
 /// The capacity of each queue, in lines.
 const QUEUE_CAPACITY: usize = 32;
@@ -144,9 +144,9 @@ impl Search {
             let state = view.state();
             let logs = selection.logs(&state);
             let is_running = |log: &ContainerLog| log.source.task.is_live() && !log.is_node_lost;
-            if logs.iter().filter(|log| is_running(log)).count() > FOLLOWED_MAX {
+            if logs.iter().filter(|log| is_running(log)).count() > FOLLOWED_CONTAINERS_MAX {
                 return Err(Status::out_of_range(format!(
-                    "cannot follow more than {FOLLOWED_MAX} containers\nhelp: select a service, a stack or a label"
+                    "cannot follow more than {FOLLOWED_CONTAINERS_MAX} containers\nhelp: select a service, a stack or a label"
                 )));
             }
             let previously_seen = std::mem::replace(&mut seen, logs.iter().map(|log| log.id).collect());
@@ -159,7 +159,7 @@ impl Search {
                 readers.push(Either::Right(self.read_all(exited, tail)));
             }
             tail = None;
-            if !selection.can_grow(&state) {
+            if !selection.can_produce_more_logs(&state) {
                 break;
             }
             let drain_readers = async {
@@ -194,7 +194,10 @@ impl Search {
             if !cursor.is_retrying() {
                 self.send_note(format!("{context}: {reason}; trying again")).await;
             }
-            if !cursor.wait_for_retry(view, &source.task, |state| !selection.can_grow(state)).await {
+            if !cursor
+                .wait_for_retry(view, &source.task, |state| !selection.can_produce_more_logs(state))
+                .await
+            {
                 self.is_incomplete.store(true, Ordering::Relaxed);
                 return self.send_note(format!("{context}: the node has not returned")).await;
             }

@@ -99,7 +99,7 @@ impl Selection {
     }
 
     /// Whether more logs can appear.
-    pub(super) fn can_grow(&self, state: &State) -> bool {
+    pub(super) fn can_produce_more_logs(&self, state: &State) -> bool {
         self.targets.iter().any(|target| !target.is_over(state))
     }
 }

@@ -2,7 +2,7 @@
 
 mod sets;
 
-use super::control::{Control, is_repeated, rejected, request_id};
+use super::control::{Control, is_already_applied, rejected, request_id};
 use super::set::apply_set_response;
 use crate::manager::Leadership;
 use crate::rpc::Reply;
@@ -66,7 +66,7 @@ impl pb::syncs_server::Syncs for Control {
         // Nobody can read the stored token back, so it is only given up for one that works.
         if sync.secrets.token.is_some()
             && state.sync(&name).is_some_and(|it| it.secrets.token.is_some())
-            && !is_repeated(&state, id)
+            && !is_already_applied(&state, id)
         {
             let operation = AdmissionRequest::ChangeSync { name: name.clone(), action: action.clone() };
             admit_as(&state, self.caller(), None, &operation, state.cluster_time()).map_err(rejected)?;
@@ -126,7 +126,7 @@ impl pb::syncs_server::Syncs for Control {
             (request_id(&request)?, request.into_inner());
         let sync = self.sync_to_deploy(&name).await?;
         let (before, mut sets) = (self.unrestricted_state()?, Vec::new());
-        if !is_repeated(&before, id) {
+        if !is_already_applied(&before, id) {
             for release in sync_rollback_targets(&before, &sync, &to).map_err(rejected)? {
                 let rollback = AdmissionRequest::RollbackSet {
                     owner: release.set.owner.clone(),
@@ -174,7 +174,7 @@ impl Control {
 
     /// A sync with its secrets, if the caller may deploy its stacks.
     async fn sync_to_deploy(&self, name: &str) -> Result<Arc<GitSync>, Status> {
-        self.require_on(Action::WriteStack, name)?;
+        self.authorize_object(Action::WriteStack, name)?;
         // The caller's view keeps other namespaces out of the error.
         let visible = find_sync(&*self.read_linearizable().await?, name).map_err(rejected)?;
         self.unrestricted_state()?
@@ -185,7 +185,7 @@ impl Control {
 
     fn parse_sync(&self, request: pb::PutSyncRequest) -> Result<GitSync, Status> {
         let name = QualifiedName::normalize(&request.name).to_owned();
-        self.require_on(Action::ManageSyncs, &name)?;
+        self.authorize_object(Action::ManageSyncs, &name)?;
         let invalid = |error: rswarm_proto::Invalid| Status::invalid_argument(error.to_string());
         let mut spec = SyncSpec::try_from(request.spec.unwrap_or_default()).map_err(invalid)?;
         let secrets = SyncSecrets::try_from(request.secrets.unwrap_or_default()).map_err(invalid)?;

@@ -4,7 +4,7 @@ use crate::api::control::Control;
 use crate::api::set_images::keep_existing_digests;
 use crate::clock;
 use crate::sync::source::SourceError;
-use crate::sync::{Reader, SetChecks};
+use crate::sync::{ApplySetChecks, Reader};
 use rswarm_containers::image::{Reference, is_builtin};
 use rswarm_control::admission::{OwnedObjects, Request, admit_as, qualified_set};
 use rswarm_control::model::{ContainerSpec, DeclaredSet, GitSync, namespace_of};
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use tonic::{Code, Status};
 
 #[tonic::async_trait]
-impl SetChecks for Control {
+impl ApplySetChecks for Control {
     async fn resolve_set(
         &self,
         sync: &GitSync,
@@ -27,23 +27,23 @@ impl SetChecks for Control {
     ) -> Result<(), Blocker> {
         let (control, node) = (self.for_caller(Arc::new(caller(sync))), (self.local_node_id)());
         let state = control.cluster().map_err(blocker)?.state();
-        let set = control.read_own_set(wire).map_err(blocker)?;
+        let set = control.parse_and_authorize_set(wire).map_err(blocker)?;
         let set = qualified_set(&state, &set).map_err(|error| Blocker::Invalid(error.to_string()))?;
         let set = source.set.insert(set);
         set.compose.iter_mut().for_each(|project| project.node = node.parse().ok());
         keep_existing_digests(&state, set, ResolveImage::Changed);
-        let of_image = |status: Status| match status.code() {
+        let to_image_blocker = |status: Status| match status.code() {
             Code::FailedPrecondition => Blocker::MissingImage(status.message().to_owned()),
             _ => blocker(status),
         };
-        control.pin_set_digests(&node, &state, set).await.map_err(of_image)?;
+        control.pin_set_digests(&node, &state, set).await.map_err(to_image_blocker)?;
         if let Some(image) = unresolved_image(&state, set) {
             return Err(Blocker::MissingImage(format!(
                 "no manager has image {image}, and its registry is unavailable"
             )));
         }
         let mut request = Request::ApplySet(set.clone());
-        control.check_sources(&mut request).await.map_err(of_image)?;
+        control.check_images_and_uploads(&mut request).await.map_err(to_image_blocker)?;
         if let Request::ApplySet(checked) = request {
             *set = checked;
         }

@@ -24,7 +24,7 @@ fn node_at(
     ca: &RootCa,
     also: &[&RootCa],
 ) -> Identity {
-    let (key_pem, csr) = ca::request().unwrap();
+    let (key_pem, csr) = ca::generate_key_and_csr().unwrap();
     let cert_pem = signer.sign(&csr, name, CLUSTER, now, Duration::from_secs(3600)).unwrap();
     Identity {
         format: Identity::FORMAT,

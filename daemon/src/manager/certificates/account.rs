@@ -44,7 +44,7 @@ impl OrderManager {
             let stored = state
                 .payload(secret.current_version().1.payload)
                 .context("the stored ACME account is missing")?;
-            let account = open(&stored.bytes.0, https).await?;
+            let account = load_account(&stored.bytes.0, https).await?;
             if lost != Some(account.id()) {
                 return Ok(account);
             }
@@ -59,9 +59,9 @@ impl OrderManager {
             (EMAIL_LABEL.into(), acme.email.clone()),
         ]);
         labels.extend((!acme.eab_kid.is_empty()).then(|| (EAB_LABEL.into(), acme.eab_kid.clone())));
-        self.store(secret, "acme-account", labels, credentials.clone()).await?;
+        self.store_secret(secret, "acme-account", labels, credentials.clone()).await?;
         *unstored = None;
-        open(&credentials, https).await
+        load_account(&credentials, https).await
     }
 
     /// Sends a changed contact address to the CA.
@@ -74,15 +74,15 @@ impl OrderManager {
         let stored = state
             .payload(secret.current_version().1.payload)
             .context("the stored ACME account is missing")?;
-        let account = open(&stored.bytes.0, &HttpsClient::new()?).await?;
+        let account = load_account(&stored.bytes.0, &HttpsClient::new()?).await?;
         account.update_contacts(&[&format!("mailto:{}", acme.email)]).await?;
         let mut labels = secret.labels.clone();
         labels.insert(EMAIL_LABEL.into(), acme.email.clone());
-        self.store(Some(secret), "", labels, stored.bytes.0.to_vec()).await.map(drop)
+        self.store_secret(Some(secret), "", labels, stored.bytes.0.to_vec()).await.map(drop)
     }
 }
 
-async fn open(credentials: &[u8], https: &HttpsClient) -> Result<Account> {
+async fn load_account(credentials: &[u8], https: &HttpsClient) -> Result<Account> {
     let credentials: AccountCredentials =
         serde_json::from_slice(credentials).context("the stored ACME account is corrupt")?;
     let builder = Account::builder_with_http(Box::new(https.clone()));

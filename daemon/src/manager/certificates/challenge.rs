@@ -51,10 +51,10 @@ async fn solve_dns01(records: &ChallengeRecords<'_>, order: &mut Order) -> Resul
     let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {
         let mut authorization = authorization.context("cannot fetch the authorization from the CA")?;
-        let is_proven = authorization.status == AuthorizationStatus::Valid;
+        let is_validated = authorization.status == AuthorizationStatus::Valid;
         match authorization.challenge(ChallengeType::Dns01) {
             Some(challenge) => texts.push(challenge.key_authorization().dns_value()),
-            None if is_proven => {}
+            None if is_validated => {}
             None => bail!("the CA does not offer a DNS-01 challenge"),
         }
     }
@@ -63,7 +63,7 @@ async fn solve_dns01(records: &ChallengeRecords<'_>, order: &mut Order) -> Resul
         OrderStatus::Pending => {
             let checked = async {
                 records.write(&texts).await?;
-                check(order, &ChallengeType::Dns01).await
+                request_validation(order, &ChallengeType::Dns01).await
             };
             let on_timeout =
                 |_| Err(anyhow!("the DNS-01 challenge timed out after {} s", DNS01_TIMEOUT.as_secs()));
@@ -111,11 +111,11 @@ async fn solve_via_gateways(
     }
     let index = order_manager.record(host, |existing, _| existing.accept(&url, challenge_responses)).await?;
     order_manager.await_gateways(index).await;
-    check(order, &kind).await
+    request_validation(order, &kind).await
 }
 
 /// Asks the CA to validate the challenges, and waits for the result.
-async fn check(order: &mut Order, kind: &ChallengeType) -> Result<()> {
+async fn request_validation(order: &mut Order, kind: &ChallengeType) -> Result<()> {
     let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {
         let mut authorization = authorization?;

@@ -8,7 +8,7 @@ use rswarm_control::certificates::OrderError;
 use std::time::Duration;
 
 /// Substrings that identify account-wide rate limits in Let's Encrypt's messages. RFC 8555 has no field for the scope.
-const ACCOUNT_LIMITS: [&str; 2] = ["new-orders-per-account", "too many new orders"];
+const ACCOUNT_RATE_LIMIT_MARKERS: [&str; 2] = ["new-orders-per-account", "too many new orders"];
 
 /// Converts an error to the order failure to record. Returns `None` for an internal cluster error, after which the
 /// order is simply retried. `pause` is the `Retry-After` of the CA's last response.
@@ -22,8 +22,8 @@ pub(super) fn order_error(error: &anyhow::Error, pause: Option<Duration>) -> Opt
             if is_problem_type(problem, "rateLimited") || problem.status == Some(429) =>
         {
             let detail = problem.detail.as_deref().unwrap_or_default();
-            order_error.for_all =
-                error.is::<RegistrationFailed>() || ACCOUNT_LIMITS.iter().any(|it| detail.contains(it));
+            order_error.for_all = error.is::<RegistrationFailed>()
+                || ACCOUNT_RATE_LIMIT_MARKERS.iter().any(|it| detail.contains(it));
         }
         Some(Error::Api(problem))
             if !is_problem_type(problem, "badNonce") && !is_problem_type(problem, "serverInternal") =>

@@ -18,18 +18,18 @@ const DEFAULT_RETRY_AFTER: Duration = Duration::from_secs(3600);
 #[derive(Clone)]
 pub struct HttpsClient {
     client: rswarm_https::HttpsClient,
-    pause: Arc<Mutex<Option<Duration>>>,
+    retry_after: Arc<Mutex<Option<Duration>>>,
 }
 
 impl HttpsClient {
     /// Creates a client that trusts the system's root certificates.
     pub fn new() -> Result<Self> {
-        Ok(Self { client: rswarm_https::HttpsClient::new()?, pause: Arc::default() })
+        Ok(Self { client: rswarm_https::HttpsClient::new()?, retry_after: Arc::default() })
     }
 
     /// The backoff that the CA requested in its last response, if any. The ACME library does not expose it.
     pub fn requested_backoff(&self) -> Option<Duration> {
-        *self.pause.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.retry_after.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -38,14 +38,14 @@ impl HttpClient for HttpsClient {
         &self,
         request: Request<BodyWrapper<Bytes>>,
     ) -> Pin<Box<dyn Future<Output = Result<BytesResponse, Error>> + Send>> {
-        let Self { client, pause } = self.clone();
+        let Self { client, retry_after } = self.clone();
         Box::pin(async move {
             let (head, body) = request.into_parts();
             let Ok(body) = body.collect().await;
             let result = client.send_request(Request::from_parts(head, body.to_bytes())).await;
             let response = result.map_err(|error| Error::Other(format!("{error:#}").into()))?;
             let (parts, body) = response.into_parts();
-            *pause.lock().unwrap_or_else(PoisonError::into_inner) = retry_after_of(&parts);
+            *retry_after.lock().unwrap_or_else(PoisonError::into_inner) = retry_after_of(&parts);
             Ok(BytesResponse { parts, body: Box::new(body) })
         })
     }
@@ -70,7 +70,8 @@ mod tests {
     fn retry_after_from_the_ca_is_honored() {
         let requested = |status: u16, after: &str| {
             let response = Response::builder().status(status).header(RETRY_AFTER, after).body(());
-            retry_after_of(&response.expect("an answer").into_parts().0).map(|pause| pause.as_secs())
+            retry_after_of(&response.expect("an answer").into_parts().0)
+                .map(|retry_after| retry_after.as_secs())
         };
         assert_eq!((requested(429, "600"), requested(429, "soon")), (Some(600), Some(3600)));
         assert_eq!((requested(503, "60"), requested(503, ""), requested(200, "3")), (Some(60), None, None));

@@ -250,7 +250,8 @@ impl OrderManager {
         let labels = [(CERTIFICATE_LABEL, ""), (ACME_LABEL, host)];
         let labels = labels.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned()));
         let labels = existing.iter().flat_map(|existing| existing.labels.clone()).chain(labels).collect();
-        let stored = self.store(existing, &certificates::secret_name(host), labels, pem.into_bytes()).await?;
+        let stored =
+            self.store_secret(existing, &certificates::secret_name(host), labels, pem.into_bytes()).await?;
         let expires_at = Timestamp(expires_secs.saturating_mul(1000));
         self.record(host, |existing, now| HostCertificate {
             issuer,
@@ -261,14 +262,14 @@ impl OrderManager {
     }
 
     /// Stores bytes as a new version of a secret, or as a new secret whose name starts with `name`.
-    async fn store(
+    async fn store_secret(
         &self,
         existing: Option<&Arc<Content>>,
         name: &str,
         labels: Labels,
         bytes: Vec<u8>,
     ) -> Result<rswarm_control::ContentId> {
-        let (kind, payload) = (ContentKind::Secret, self.add(bytes).await?);
+        let (kind, payload) = (ContentKind::Secret, self.store_payload(bytes).await?);
         let request = match existing {
             Some(existing) => Request::UpdateContent {
                 kind,
@@ -292,7 +293,7 @@ impl OrderManager {
     }
 
     /// Appends a payload to the log, for a later entry to reference.
-    async fn add(&self, bytes: Vec<u8>) -> Result<PayloadId> {
+    async fn store_payload(&self, bytes: Vec<u8>) -> Result<PayloadId> {
         match self.cluster.admit(&Request::AddPayload(RedactedBytes(bytes.into()))).await?.0 {
             RequestResult::Payload(id) => Ok(id),
             _ => bail!("unexpected response while storing the payload"),

@@ -51,7 +51,7 @@ async fn attempt_order(
         Some(begun) => (account.order(begun.url).await.context("cannot continue the order")?, begun.key),
         None => {
             let key = KeyPair::generate().context("cannot generate a private key")?.serialize_pem();
-            let key = order_manager.add(key.into_bytes()).await?;
+            let key = order_manager.store_payload(key.into_bytes()).await?;
             let begin = |existing: HostCertificate, now| {
                 let mut begun = existing.begin(key, now);
                 begun.order.iter_mut().for_each(|order| order.issuer.clone_from(&acme.server));
@@ -69,7 +69,7 @@ async fn attempt_order(
     let key_pem = order_manager.payload_text(key).context("the order's private key is missing")?;
     if order.state().status == OrderStatus::Ready {
         order
-            .finalize_csr(&request(host, &key_pem)?)
+            .finalize_csr(&build_csr(host, &key_pem)?)
             .await
             .context("the CA did not issue the certificate")?;
     }
@@ -108,7 +108,7 @@ async fn create_order(
 }
 
 /// Builds the CSR for this key.
-fn request(host: &str, key_pem: &str) -> Result<Vec<u8>> {
+fn build_csr(host: &str, key_pem: &str) -> Result<Vec<u8>> {
     let key = KeyPair::from_pem(key_pem).context("cannot parse the order's private key")?;
     let mut params = CertificateParams::new([host.to_owned()]).context("invalid hostname")?;
     params.distinguished_name = DistinguishedName::new();

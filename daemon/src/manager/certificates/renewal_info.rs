@@ -49,7 +49,8 @@ impl OrderManager {
             };
             let has_failed =
                 failed.as_ref().is_some_and(|(with, at)| with == acme && at.elapsed() < RETRY_DELAY);
-            if has_failed || certificates::is_closed(&state, clock::cluster_time_after(state.cluster_time()))
+            if has_failed
+                || certificates::is_rate_limited(&state, clock::cluster_time_after(state.cluster_time()))
             {
                 continue;
             }
@@ -91,9 +92,9 @@ impl OrderManager {
         let account = self.get_or_register_account(acme, &HttpsClient::new()?, None).await?;
         let Some((window, retry_after)) = fetch(&account, &pem).await else { return Ok(POLL_INTERVAL.end) };
         let renew_at = certificates::renewal_time(host, &ca::validity(&pem)?, Some(&window));
-        let is_other =
+        let has_changed =
             self.cluster.state().certificate(host).is_some_and(|existing| existing.renew_at != renew_at);
-        if is_other && self.current_certificate(host) == Some(pem) {
+        if has_changed && self.current_certificate(host) == Some(pem) {
             self.record(host, |existing, _| HostCertificate { renew_at, ..existing }).await?;
         }
         Ok(retry_after)

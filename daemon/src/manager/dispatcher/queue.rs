@@ -40,7 +40,7 @@ pub(super) async fn admit(
 }
 
 /// Replies to a waiting node's heartbeats, and keeps its other messages in `backlog`. Returns when it disconnects.
-pub(super) async fn keep_waiting(
+pub(super) async fn serve_queued_node(
     (manager, leadership): (&Manager, &Leadership),
     node: NodeId,
     (incoming, sender): (&mut Streaming<pb::FromNode>, &SessionSender),

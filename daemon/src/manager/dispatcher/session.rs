@@ -97,9 +97,9 @@ impl Session {
                 });
                 // An urgent change does not wait for the node to acknowledge the previous one.
                 let is_urgent = wake.take_urgent();
-                let may_follow = is_urgent || in_flight.is_none();
+                let may_send = is_urgent || in_flight.is_none();
                 let is_change = session_state.table_version < sequence;
-                if missed || (is_change && may_follow) {
+                if missed || (is_change && may_send) {
                     // An urgent change does not queue behind other nodes' changes either.
                     let (permit, is_urgent) = tokio::select! {
                         biased;
@@ -137,7 +137,7 @@ impl Session {
             // Deferred task stops also wait for acknowledgments, but from all nodes, and without delaying other
             // messages.
             let deferred_stop = session_state.next_deferred_stop();
-            let may_end = async {
+            let stops_due = async {
                 let is_responsive = |node| {
                     let state = self.manager.cluster().state();
                     state.node(node).is_some_and(|node| node.status == NodeStatus::Ready)
@@ -152,7 +152,7 @@ impl Session {
             tokio::select! {
                 () = wake.wait() => {}
                 () = may_continue => {}
-                () = may_end => if self.send_deferred_stops(&mut session_state).await.is_err() { return },
+                () = stops_due => if self.send_deferred_stops(&mut session_state).await.is_err() { return },
                 changed = manager_list.changed() => if changed.is_err() { return },
             }
         }
@@ -211,7 +211,7 @@ impl Session {
             });
         let (message, has_stops) =
             if is_touched { session_state.assignment_update(state, self.node) } else { (None, false) };
-        let table = match self.follows_updates {
+        let table = match self.accepts_deltas {
             true => {
                 let update = session_state.update(&latest, deltas).await;
                 let update = update.inspect_err(

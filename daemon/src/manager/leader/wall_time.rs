@@ -43,7 +43,7 @@ impl HeartbeatMonitor {
     pub fn wall_time(&self, cluster: &Cluster) -> Option<WallTime> {
         let state = cluster.state();
         let now = clock::cluster_time_after(state.cluster_time());
-        self.lock_with_own_clock(cluster, now).wall_time(&state, now)
+        self.lock_and_record_leader_clock(cluster, now).wall_time(&state, now)
     }
 
     /// Records the clock in a manager's heartbeat. Older managers send 0, and count as agreeing with the leader.
@@ -56,7 +56,7 @@ impl HeartbeatMonitor {
     }
 
     /// The heartbeats, with the leader's clock as of `now`.
-    pub(super) fn lock_with_own_clock(
+    pub(super) fn lock_and_record_leader_clock(
         &self,
         cluster: &Cluster,
         now: Timestamp,

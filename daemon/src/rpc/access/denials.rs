@@ -16,20 +16,20 @@ use tonic::{Code, Status};
 /// How long a denial waits for the request that names its object.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 /// The calls that an operator may make to scale or restart a service, and an editor to change anything else.
-const UPDATES: [&str; 3] =
+const SERVICE_UPDATE_METHODS: [&str; 3] =
     ["/rswarm.v1.Control/UpdateService", "/rswarm.v1.Insight/Rehearse", "/rswarm.v1.Insight/ApplyPlan"];
 
 /// Records the denial of one call, wherever it is decided.
 #[derive(Clone)]
-pub(super) struct Denials {
+pub(super) struct DenialRecorder {
     caller: Arc<Caller>,
     action: &'static str,
     target: Arc<Target>,
 }
 
-impl Denials {
+impl DenialRecorder {
     pub(super) fn new(caller: Arc<Caller>, action: Action, path: &str) -> Self {
-        let action = if UPDATES.contains(&path) { "service.update" } else { action.word() };
+        let action = if SERVICE_UPDATE_METHODS.contains(&path) { "service.update" } else { action.word() };
         Self { caller, action, target: Arc::new(Target::new(path)) }
     }
 
@@ -100,9 +100,14 @@ fn push(record: AuditRecord, message: &str) {
 }
 
 /// The error for a caller that lacks the action which a call's rule names.
-pub(super) fn with_help(rejection: &Rejection, caller: &Caller, action: Action, path: &str) -> Status {
+pub(super) fn permission_denied_with_help(
+    rejection: &Rejection,
+    caller: &Caller,
+    action: Action,
+    path: &str,
+) -> Status {
     let mut message = rejection.to_string();
-    let is_update = UPDATES.contains(&path);
+    let is_update = SERVICE_UPDATE_METHODS.contains(&path);
     if is_update {
         message.push_str("; changes other than scaling, restarting and rolling back need the editor role");
     }

@@ -16,7 +16,7 @@ const TIMEOUT_HEARTBEATS: u32 = 30;
 pub struct ConfirmedState;
 
 /// Waits until this manager's state is current. Returns the marker if that took a linearizable read.
-pub(super) async fn confirm(roles: &dyn Roles) -> Result<Option<ConfirmedState>, Status> {
+pub(super) async fn ensure_current_state(roles: &dyn Roles) -> Result<Option<ConfirmedState>, Status> {
     let Some(log) = roles.raft_log().filter(|log| !has_lease(log)) else { return Ok(None) };
     let heartbeat = log.status().heartbeat_interval;
     let read = async {

@@ -85,7 +85,7 @@ impl Claims {
             Peer::Remote { node: Some(node), expired: false, .. }
                 if rule.is_forwardable() && !roles.is_removed(*node) =>
             {
-                self.client_of_node(*node, path, roles)?.ok_or_else(|| rejection(path, peer))?
+                self.identify_node_caller(*node, path, roles)?.ok_or_else(|| rejection(path, peer))?
             }
             Peer::Remote { .. } => return Err(rejection(path, peer)),
         };
@@ -99,7 +99,7 @@ impl Claims {
     }
 
     /// `None` if the node may not make the call.
-    fn client_of_node(
+    fn identify_node_caller(
         &self,
         node: NodeId,
         path: &str,

@@ -117,7 +117,7 @@ impl OpenCalls {
     async fn check_quorum(&self) {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
-            if let Err(status) = freshness::confirm(&*self.roles).await {
+            if let Err(status) = freshness::ensure_current_state(&*self.roles).await {
                 let open = lock(&self.calls).clone();
                 open.iter().filter_map(Weak::upgrade).for_each(|call| call.revoke(status.clone()));
             }

@@ -13,9 +13,9 @@ const BYTES_MAX: usize = 4096;
 /// The compression flag and the length that precede each gRPC message.
 const PREFIX_BYTES: usize = 5;
 /// The methods whose first field names an object of a namespace, but is not translated.
-const UNTRANSLATED: [&str; 3] = ["CreateToken", "RemoveToken", "StopContainer"];
+const UNTRANSLATED_NAME_METHODS: [&str; 3] = ["CreateToken", "RemoveToken", "StopContainer"];
 /// The methods whose first field is a name that never has a namespace's prefix.
-const UNQUALIFIED: [&str; 10] = [
+const UNQUALIFIED_NAME_METHODS: [&str; 10] = [
     "AddUser",
     "ResetUser",
     "RemoveUser",
@@ -70,7 +70,7 @@ impl Target {
         let (bytes, scope) = (self.bytes(), caller.scope.as_deref().unwrap_or_default());
         let name = first_name(first_message(&bytes).0, self.layout()).unwrap_or_default();
         let namespace = match name.split_once('/') {
-            _ if name.is_empty() || UNQUALIFIED.contains(&self.method()) => scope,
+            _ if name.is_empty() || UNQUALIFIED_NAME_METHODS.contains(&self.method()) => scope,
             Some((namespace, _)) if is_namespace_name(namespace) => namespace,
             None if !scope.is_empty() => return (scope.to_owned(), qualify(scope, name)),
             // For other callers, this is probably the ID of an object in another namespace.
@@ -82,7 +82,12 @@ impl Target {
 
     fn layout(&self) -> Layout {
         match self.method() {
-            method if UNTRANSLATED.contains(&method) || UNQUALIFIED.contains(&method) => &[(1, Field::Name)],
+            method
+                if UNTRANSLATED_NAME_METHODS.contains(&method)
+                    || UNQUALIFIED_NAME_METHODS.contains(&method) =>
+            {
+                &[(1, Field::Name)]
+            }
             // Its only names are those of secrets.
             "Build" => &[],
             _ => METHODS.iter().find(|it| it.path == self.path).map(|it| it.request).unwrap_or_default(),

@@ -7,7 +7,7 @@ use tonic::{Code, Status};
 const UNKNOWN_METHOD_PREFIXES: [&str; 2] = ["no such call:", "unknown RPC method:"];
 
 /// Rewords the leader's response if it reports an unknown method. The code stays, because clients fall back on it.
-pub(super) fn explain(response: http::Response<Body>) -> http::Response<Body> {
+pub(super) fn explain_unknown_method(response: http::Response<Body>) -> http::Response<Body> {
     let is_unknown_method = Status::from_header_map(response.headers()).is_some_and(|status| {
         let message = status.message();
         status.code() == Code::Unimplemented
@@ -35,7 +35,7 @@ mod tests {
             (Code::Unimplemented, "node n2 is too old", false),
             (Code::NotFound, "", false),
         ] {
-            let response = explain(Status::new(code, message).into_http());
+            let response = explain_unknown_method(Status::new(code, message).into_http());
             let status = Status::from_header_map(response.headers()).unwrap();
             assert_eq!((status.code(), status.message().starts_with("the leader")), (code, is_blamed));
         }

@@ -14,7 +14,7 @@ const OLDER_SERVICES: [&str; 4] =
     ["/rswarm.v1.Control/", "/rswarm.v1.Insight/", "/rswarm.v1.Join/", "/rswarm.v1.Tasks/"];
 
 /// Checks a call that is about to be sent to the leader.
-pub(super) async fn check(finder: &dyn FindLeader, call: &RetryableRequest) -> Result<(), Status> {
+pub(super) async fn check_supported(finder: &dyn FindLeader, call: &RetryableRequest) -> Result<(), Status> {
     let path = call.head.uri.path();
     let is_restricted = call.head.extensions.get::<Arc<Caller>>().is_some_and(|it| needs_identity(it, path));
     if is_restricted || !OLDER_SERVICES.iter().any(|service| path.starts_with(service)) {

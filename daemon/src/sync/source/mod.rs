@@ -27,7 +27,7 @@ pub struct Sources {
 
 /// A stack whose payloads, files and images are in the cluster.
 #[derive(Clone, Debug)]
-pub struct Prepared {
+pub struct PreparedStack {
     /// The request that `stack deploy` would send, with local names. It is as untrusted as any client's.
     pub set: pb::DeclaredSet,
     /// The notes and warnings that `stack deploy` would print.
@@ -81,11 +81,11 @@ impl Sources {
         layout: &Layout,
         options: &PrepareOptions,
         api: UnixStream,
-    ) -> Result<Prepared, SourceError> {
+    ) -> Result<PreparedStack, SourceError> {
         let job = Job::Prepare(layout.clone(), options.clone());
         let (warnings, set) = run_child::<Vec<String>>(&self.cgroup, job, &commit.files, Some(api)).await?;
         let set = pb::DeclaredSet::decode(set).map_err(|error| ErrorKind::Invalid.error(error))?;
-        Ok(Prepared {
+        Ok(PreparedStack {
             set: pb::DeclaredSet { owner: options.name.clone(), origin: sanitize(&set.origin), ..set },
             warnings: warnings.iter().take(WARNINGS_MAX).map(|warning| sanitize(warning)).collect(),
         })

@@ -49,7 +49,10 @@ impl Agents {
 }
 
 /// The IDs of the agents that the client forwards. It cannot list them, so we ask for each that the build may use.
-pub(super) async fn forwarded_ids(session: &Session, start: &pb::BuildStart) -> Result<Vec<String>, Status> {
+pub(super) async fn forwarded_agent_ids(
+    session: &Session,
+    start: &pb::BuildStart,
+) -> Result<Vec<String>, Status> {
     let mut ids = Vec::new();
     for id in candidate_ids(&String::from_utf8_lossy(&start.dockerfile), &start.args) {
         match session.look_up("moby.sshforward.v1.SSH/CheckAgent", id.clone()).await {

@@ -7,7 +7,7 @@ use super::messages::{
     SolveRequest, SolveResponse, Text, UsageRecord, UsageRequest, UsageResponse, Version, Worker, Workers,
     timestamp,
 };
-use super::session::Identity;
+use super::session::SessionIdentity;
 use super::{options, solve};
 use crate::build::{Builds, cache, unsupported};
 use crate::timestamp::now_ms;
@@ -73,7 +73,7 @@ impl Control {
         let mut reader = Reader::new(body);
         let method = head.uri.path().trim_start_matches("/moby.buildkit.v1.");
         if method == "Control/Session" {
-            return self.builds.sessions.tunnel(Identity::read(&head.headers)?, reader, writer).await;
+            return self.builds.sessions.tunnel(SessionIdentity::read(&head.headers)?, reader, writer).await;
         }
         let message = reader.next().await?.unwrap_or_default();
         let response = match method {

@@ -88,7 +88,7 @@ impl Transfer {
     }
 
     /// Whether a file is listed and has not been requested yet.
-    pub(super) fn offers(&self, path: &[u8]) -> bool {
+    pub(super) fn can_request(&self, path: &[u8]) -> bool {
         self.files.get(path).is_some_and(|file| file.id.is_some())
     }
 
@@ -98,14 +98,15 @@ impl Transfer {
         let mut prefetch_bytes: u64 =
             self.window.iter().skip(1).map(|file| file.missing_bytes + file.buffer.len() as u64).sum();
         while let [path, rest @ ..] = paths {
-            let file = self.files.get_mut(path).ok_or_else(|| changed(path))?;
+            let file = self.files.get_mut(path).ok_or_else(|| file_changed_error(path))?;
             if !self.window.is_empty() {
                 prefetch_bytes = prefetch_bytes.saturating_add(file.stat.size);
             }
             if prefetch_bytes > WINDOW_BYTES || self.window.len() == WINDOW_FILES {
                 break;
             }
-            let (id, missing_bytes) = (file.id.take().ok_or_else(|| changed(path))?, file.stat.size);
+            let (id, missing_bytes) =
+                (file.id.take().ok_or_else(|| file_changed_error(path))?, file.stat.size);
             self.window.push_back(Download {
                 id,
                 path: path.clone(),
@@ -137,7 +138,7 @@ impl Transfer {
                 .missing_bytes
                 .checked_sub(data.len() as u64)
                 .filter(|missing| *missing == 0 || !file.is_complete);
-            file.missing_bytes = missing.ok_or_else(|| changed(&file.path))?;
+            file.missing_bytes = missing.ok_or_else(|| file_changed_error(&file.path))?;
             file.buffer.extend_from_slice(&data);
         }
         Ok(None)
@@ -162,8 +163,8 @@ impl Stat {
         const DIRECTORY: u32 = 1 << 31;
         const SYMLINK: u32 = 1 << 27;
         /// Go's `ModeType`.
-        const TYPE: u32 = 0x8f28_0000;
-        match self.mode & TYPE {
+        const TYPE_MASK: u32 = 0x8f28_0000;
+        match self.mode & TYPE_MASK {
             0 => Some(Kind::File),
             DIRECTORY => Some(Kind::Directory),
             SYMLINK => Some(Kind::Symlink),
@@ -187,7 +188,7 @@ fn percent_encode(text: &str) -> String {
     text.bytes().map(encode).collect()
 }
 
-fn changed(path: &[u8]) -> Failure {
+fn file_changed_error(path: &[u8]) -> Failure {
     let path = String::from_utf8_lossy(path);
     Failure::invalid(format!(
         "{path} is unreadable or changed during the build; check its permissions, and build again"

@@ -98,7 +98,7 @@ impl Directory {
     pub(in crate::build) async fn send(&self, paths: &[Bytes], replies: &mut Replies) -> Result<(), Failure> {
         let mut listing = self.listing.lock().await;
         let mut transfer = match listing.transfer.take() {
-            Some(transfer) if paths.iter().all(|path| transfer.offers(path)) => transfer,
+            Some(transfer) if paths.iter().all(|path| transfer.can_request(path)) => transfer,
             _ => Transfer::open(&self.session, &self.name, &listing.paths, &listing.excludes).await?,
         };
         let mut unrequested = paths;

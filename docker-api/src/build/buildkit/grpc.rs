@@ -66,7 +66,7 @@ impl Reader {
             if let Some(message) = split_message(&mut self.buffer)? {
                 return Ok(Some(message));
             }
-            match self.body.frame().await.transpose().map_err(disconnected)?.map(Frame::into_data) {
+            match self.body.frame().await.transpose().map_err(connection_error)?.map(Frame::into_data) {
                 Some(Ok(data)) => self.buffer.extend_from_slice(&data),
                 Some(Err(frame)) => frame.trailers_ref().map_or(Ok(()), check_status)?,
                 None if self.buffer.is_empty() => return Ok(None),
@@ -88,7 +88,7 @@ pub(super) fn check_status(headers: &HeaderMap) -> Result<(), Status> {
     Status::from_header_map(&headers).filter(|status| status.code() != Code::Ok).map_or(Ok(()), Err)
 }
 
-pub(super) fn disconnected(error: hyper::Error) -> Status {
+pub(super) fn connection_error(error: hyper::Error) -> Status {
     Status::aborted(format!("the connection to the client failed: {error}"))
 }
 

@@ -13,7 +13,7 @@ use tonic::Status;
 const PENDING_JOBS_MAX: usize = 256;
 
 /// What to build; `None` if the client only wanted to know our capabilities.
-type Returned = Result<Option<FrontendRequest>, Status>;
+type FrontendOutcome = Result<Option<FrontendRequest>, Status>;
 
 /// The builds of one connection for which some call has yet to arrive.
 #[derive(Default)]
@@ -21,9 +21,9 @@ pub(super) struct Jobs(Mutex<BTreeMap<String, Job>>);
 
 /// Each call takes its ends of the channels.
 struct Job {
-    solve: Option<(oneshot::Receiver<Returned>, mpsc::Sender<StatusResponse>)>,
+    solve: Option<(oneshot::Receiver<FrontendOutcome>, mpsc::Sender<StatusResponse>)>,
     status: Option<mpsc::Receiver<StatusResponse>>,
-    returned: Option<oneshot::Sender<Returned>>,
+    returned: Option<oneshot::Sender<FrontendOutcome>>,
     frontend: Option<FrontendRequest>,
 }
 
@@ -31,7 +31,7 @@ impl Jobs {
     pub(super) fn join_solve(
         &self,
         id: &str,
-    ) -> Result<(oneshot::Receiver<Returned>, mpsc::Sender<StatusResponse>), Status> {
+    ) -> Result<(oneshot::Receiver<FrontendOutcome>, mpsc::Sender<StatusResponse>), Status> {
         self.update(id, |job| job.solve.take())
     }
 

@@ -36,7 +36,7 @@ pub(crate) async fn open_control(api: &Api, call: &mut Call) -> Result<Reply, Fa
 
 pub(crate) async fn open_session(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     authorized_client(api).await?;
-    let identity = session::Identity::read(&call.headers)?;
+    let identity = session::SessionIdentity::read(&call.headers)?;
     let sessions = api.shared.builds.sessions.clone();
     upgrade(
         api,

@@ -25,13 +25,13 @@ impl Progress {
         Self { build_id, updates, started_ms: [(LOAD_STEP, now_ms())].into() }
     }
 
-    pub(super) async fn loaded(&mut self, dockerfile: &str) {
+    pub(super) async fn report_dockerfile_loaded(&mut self, dockerfile: &str) {
         self.add_step(LOAD_STEP, format!("[internal] load build definition from {}", escape(dockerfile)))
             .await;
     }
 
     /// Scripts find the image's ID by these words.
-    pub(super) async fn exported(&mut self, image: &pb::BuildResult) {
+    pub(super) async fn report_image_written(&mut self, image: &pb::BuildResult) {
         self.add_step(RESULT_STEP, format!("writing image {}", image.image_id)).await;
     }
 

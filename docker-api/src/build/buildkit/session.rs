@@ -26,12 +26,12 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 const TUNNEL_BUFFER_BYTES: usize = 64 << 10;
 
 /// The headers with which a client opens a session.
-pub(super) struct Identity {
+pub(super) struct SessionIdentity {
     id: String,
     shared_key: String,
 }
 
-impl Identity {
+impl SessionIdentity {
     pub(super) fn read(headers: &http::HeaderMap) -> Result<Self, Failure> {
         let header = |name| Some(String::from_utf8_lossy(headers.get(name)?.as_bytes()).into_owned());
         let id = header("x-docker-expose-session-uuid")
@@ -49,7 +49,7 @@ impl Sessions {
     pub(super) async fn serve(
         self,
         connection: Box<dyn Connection>,
-        Identity { id, shared_key }: Identity,
+        SessionIdentity { id, shared_key }: SessionIdentity,
     ) -> hyper::Result<()> {
         // With a large connection window, one stalled transfer does not block the others.
         let (sender, connection) = http2::Builder::new(TokioExecutor::new())
@@ -71,7 +71,7 @@ impl Sessions {
     /// Serves a session whose bytes travel in a gRPC call. Bake uses one for directories that several targets share.
     pub(super) async fn tunnel(
         &self,
-        identity: Identity,
+        identity: SessionIdentity,
         mut reader: Reader,
         writer: &Writer,
     ) -> Result<(), Status> {
@@ -202,7 +202,7 @@ impl Responses {
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         let next = async {
             if let Some(headers) = self.headers.take() {
-                let response = headers.await.map_err(grpc::disconnected)?;
+                let response = headers.await.map_err(grpc::connection_error)?;
                 grpc::check_status(response.headers())?;
                 self.reader = Some(Reader::new(response.into_body()));
             }

@@ -32,7 +32,7 @@ pub(super) async fn run(
         return Err(unsupported_policy().into());
     }
     let sources = open_sources(client, builds, &mut options).await?;
-    progress.loaded(&options.dockerfile).await;
+    progress.report_dockerfile_loaded(&options.dockerfile).await;
     let source = options.start.dockerfile.clone();
     let mut build = Build::start(client, options.start, sources).await?;
     let result = loop {
@@ -44,7 +44,7 @@ pub(super) async fn run(
         }
     };
     let image = result.map_err(|failure| error_status(&options.dockerfile, &source, &failure))?;
-    progress.exported(&image).await;
+    progress.report_image_written(&image).await;
     let metadata = [
         ("containerimage.digest", image.digest),
         ("containerimage.config.digest", image.image_id),
@@ -71,7 +71,7 @@ async fn open_sources(client: &Client, builds: &Builds, options: &mut Options) -
             directory.read_text(name).await?.ok_or_else(|| missing_dockerfile(name))?
         }
     };
-    options.start.ssh_ids = agents::forwarded_ids(&session, &options.start).await?;
+    options.start.ssh_ids = agents::forwarded_agent_ids(&session, &options.start).await?;
     let mut sources =
         Sources { contexts: [(String::new(), main)].into(), session: Some(session), ..Default::default() };
     for (context, name) in &options.directories {

@@ -1,6 +1,6 @@
 //! A service's network attachments and aliases.
 
-use super::names::{check_label, sanitize_for_display};
+use super::names::{check_dns_label, sanitize_for_display};
 use super::objects::{DEFAULT_NETWORK, NO_IPV6_WARNING, find};
 use super::{Applied, Cursor, Draft, Key, Noted, Rejected, no_op, parse_object};
 use rswarm_control::admission::Joined;
@@ -50,12 +50,13 @@ fn parse_ipv4_address(from: &Cursor<'_>, into: &mut Attachment) {
     let parse = |text: &str| {
         text.parse().map_err(|_| format!("`{}` is not an IPv4 address", sanitize_for_display(text)))
     };
-    into.address = Some(from).filter(|from| !from.is_off()).and_then(|from| from.parse_with(parse));
+    into.address =
+        Some(from).filter(|from| !from.is_empty_or_false()).and_then(|from| from.parse_with(parse));
 }
 
 fn parse_container_name(from: &Cursor<'_>, into: &mut Draft) {
     let Some(name) = from.text() else { return };
-    match name.split('.').try_for_each(|label| check_label("container", label)) {
+    match name.split('.').try_for_each(|label| check_dns_label("container", label)) {
         Ok(()) => drop(into.aliases.insert(name.to_owned())),
         Err(_) if name.is_empty() => {}
         Err(_) => from.warn("it is not a DNS name, so other containers cannot reach the service by it"),
@@ -65,7 +66,7 @@ fn parse_container_name(from: &Cursor<'_>, into: &mut Draft) {
 fn parse_network_mode(from: &Cursor<'_>, into: &mut Draft) {
     match from.text() {
         None | Some("" | "bridge" | "default") => {}
-        Some(HOST_NETWORK) => into.is_on_host = true,
+        Some(HOST_NETWORK) => into.uses_host_network = true,
         Some(mode) if mode.starts_with("service:") => {}
         Some("none") => from.reject(
             "every container must join a network; use one with `internal: true` to block outbound traffic",
@@ -96,7 +97,7 @@ fn join(from: &Cursor<'_>, key: &str, attachment: Attachment, into: &mut Draft) 
     let objects = Rc::clone(&into.objects);
     let Some(network) = find(&objects.networks, "networks", from, key) else { return };
     if network.is_external && network.name == HOST_NETWORK {
-        into.is_on_host = true;
+        into.uses_host_network = true;
         return;
     }
     if network.is_external {
@@ -113,10 +114,10 @@ fn join(from: &Cursor<'_>, key: &str, attachment: Attachment, into: &mut Draft) 
 
 /// Adds the default network, and checks for conflicts with the host network.
 pub(super) fn finalize_networks(from: &Cursor<'_>, into: &mut Draft) {
-    if !into.is_on_host && into.networks.is_empty() {
+    if !into.uses_host_network && into.networks.is_empty() {
         join(from, DEFAULT_NETWORK, Attachment::default(), into);
     }
-    if !into.is_on_host {
+    if !into.uses_host_network {
         return;
     }
     if !into.networks.is_empty() {
@@ -141,7 +142,7 @@ pub(super) fn parse_named_endpoints(from: &Cursor<'_>, into: &mut Draft) {
 
 /// The service's networks with their aliases. Its Compose key is an alias on all of them.
 pub(super) fn parse_attachments(from: &Cursor<'_>, draft: &Draft, key: &str) -> Vec<Joined> {
-    if draft.is_on_host {
+    if draft.uses_host_network {
         return vec![Joined { network: HOST_NETWORK.to_owned(), aliases: BTreeSet::new(), address: None }];
     }
     let join = |(network, attachment): (&String, &Attachment)| {
@@ -149,7 +150,7 @@ pub(super) fn parse_attachments(from: &Cursor<'_>, draft: &Draft, key: &str) -> 
         let mut aliases: BTreeSet<String> = attachment.aliases.union(&draft.aliases).cloned().collect();
         // A key such as `_base` is not a valid hostname.
         aliases.extend(
-            key.split('.').all(|label| check_label("service", label).is_ok()).then(|| key.to_owned()),
+            key.split('.').all(|label| check_dns_label("service", label).is_ok()).then(|| key.to_owned()),
         );
         aliases.remove(&from.scope.service_name(key));
         if aliases.len() > ALIASES_MAX {

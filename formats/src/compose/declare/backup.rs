@@ -84,7 +84,7 @@ fn parse_policy(from: &Cursor<'_>, objects: &Objects) -> Option<BackupSpec> {
     }
     let mut spec = BackupSpec { schedule: parse_schedule(from), ..BackupSpec::default() };
     parse_object(from, &[BACKUP_KEYS], &mut spec);
-    if from.get("to").is_none_or(|to| to.is_off()) {
+    if from.get("to").is_none_or(|to| to.is_empty_or_false()) {
         from.reject("`to` is missing; set it to `node:NAME` or `s3://BUCKET/PREFIX`");
     }
     let has_s3 = spec.destinations.iter().any(|it| matches!(it.parse(), Ok(Destination::S3(_))));

@@ -20,7 +20,7 @@ pub(super) const SECRET_KEYS: &[Key<()>] = &[
 ];
 
 /// The keys of the secrets that builds use and no service mounts, in any profile.
-pub(super) fn build_only<'a>(scope: &'a ParseContext<'a>) -> BTreeSet<&'a str> {
+pub(super) fn build_only_secret_keys<'a>(scope: &'a ParseContext<'a>) -> BTreeSet<&'a str> {
     let (mut built, mut mounted) = (BTreeSet::new(), BTreeSet::new());
     for (_, service) in scope.all_services() {
         mounted.extend(secret_keys(service.node));

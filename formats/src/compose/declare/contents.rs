@@ -1,7 +1,7 @@
 //! Secrets and configs: where their data comes from, and how services mount them as files.
 
 use super::container;
-use super::names::{check_content, sanitize_for_display};
+use super::names::{check_secret_or_config_name, sanitize_for_display};
 use super::objects::{find, labels};
 use super::{Applied, Cursor, Draft, Key, Noted, Rejected, handled_elsewhere, parse_object};
 use crate::draft::ContentDraft;
@@ -78,7 +78,7 @@ pub(super) fn parse_content(from: &Cursor<'_>, kind: ContentKind, name: &str) ->
     let Source { labels, template, bytes, .. } = source;
     let draft =
         ContentDraft { kind, name: name.to_owned(), labels, template, bytes: redacted_bytes(&bytes?) };
-    check(&draft).map_err(|reason| from.reject(reason)).ok()?;
+    validate_draft(&draft).map_err(|reason| from.reject(reason)).ok()?;
     from.record_declared(format!("{kind} {name}"));
     Some(draft)
 }
@@ -87,9 +87,9 @@ pub(super) fn redacted_bytes(bytes: &[u8]) -> RedactedBytes {
     RedactedBytes(bytes.into())
 }
 
-pub(super) fn check(draft: &ContentDraft) -> Result<(), String> {
+pub(super) fn validate_draft(draft: &ContentDraft) -> Result<(), String> {
     let (kind, size, max_bytes) = (draft.kind, draft.bytes.0.len(), draft.kind.max_bytes());
-    check_content(kind.word(), &draft.name)?;
+    check_secret_or_config_name(kind.word(), &draft.name)?;
     // An empty secret usually means that a variable or a file was not filled in.
     if size == 0 && kind != ContentKind::Config {
         return Err(format!("a {kind} must not be empty"));

@@ -80,7 +80,9 @@ pub(super) fn parse_cron(service: &Cursor<'_>, into: &mut Draft) {
     if into.replicas.or(into.scale) == Some(0) {
         from.reject("with 0 replicas, a run would do nothing; remove the replica count");
     }
-    for at in ["ports", "x-http"].iter().filter_map(|key| service.get(key)).filter(|at| !at.is_off()) {
+    for at in
+        ["ports", "x-http"].iter().filter_map(|key| service.get(key)).filter(|at| !at.is_empty_or_false())
+    {
         at.reject("a cron job cannot accept connections; remove this key, or `x-cron`");
     }
     for at in ["update_config", "rollback_config"].iter().filter_map(|key| service.get("deploy")?.get(key)) {

@@ -1,6 +1,6 @@
 //! Walks a project's tree, tracking the field path of each value and collecting diagnostics.
 
-use super::names::as_label;
+use super::names::to_dns_label;
 use super::numbers::reformat_like_docker;
 use super::path_layout::{Layout, MountsByPath};
 use super::sanitize_for_display;
@@ -83,7 +83,7 @@ impl<'a> ParseContext<'a> {
 
     /// The name of a service in the cluster.
     pub(super) fn service_name(&self, key: &str) -> String {
-        as_label(&self.stack_scoped_name(key))
+        to_dns_label(&self.stack_scoped_name(key))
     }
 
     /// The names of the services that are disabled by their profiles.
@@ -185,7 +185,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Whether the value is empty or false.
-    pub(super) fn is_off(&self) -> bool {
+    pub(super) fn is_empty_or_false(&self) -> bool {
         match &self.node.value {
             Value::Null => true,
             Value::Text { text, .. } => ["", "false", "no", "off"].contains(&text.as_str()),
@@ -323,7 +323,7 @@ impl<'a> Cursor<'a> {
         }
         let pair = |(name, value): (&str, Self)| {
             let text = if value.is_null() { None } else { Some(value.text()?) };
-            value.compare_with_docker();
+            value.warn_if_docker_reformats();
             Some((name.to_owned(), text.map(str::to_owned)))
         };
         self.entries().into_iter().filter_map(pair).collect()
@@ -335,7 +335,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Warns about a string that Docker parses as a number and reformats.
-    fn compare_with_docker(&self) {
+    fn warn_if_docker_reformats(&self) {
         if let Value::Text { text, quoted: false } = &self.node.value
             && let Some(other) = reformat_like_docker(text)
         {

@@ -47,7 +47,7 @@ fn parse_condition(from: &Cursor<'_>, into: &mut DependsOn) {
 fn parse_depends_on(from: &Cursor<'_>, into: &mut Draft) {
     if !from.is_map() {
         for item in from.items() {
-            if let Some(key) = item.text().filter(|key| is_service(&item, key, into)) {
+            if let Some(key) = item.text().filter(|key| check_service_exists(&item, key, into)) {
                 into.depends_on.entry(key.to_owned()).or_default();
             }
         }
@@ -58,7 +58,7 @@ fn parse_depends_on(from: &Cursor<'_>, into: &mut Draft) {
         parse_object(&value, &[DEPENDS_ON_KEYS], &mut wait);
         // A service whose profile is inactive is absent.
         let is_absent = !wait.is_required && !into.objects.services.contains(key);
-        if !is_absent && is_service(&value, key, into) {
+        if !is_absent && check_service_exists(&value, key, into) {
             into.depends_on.insert(key.to_owned(), wait.condition);
             into.optional_dependencies.extend((!wait.is_required).then(|| key.to_owned()));
         }
@@ -70,7 +70,7 @@ fn parse_links(from: &Cursor<'_>, into: &mut Draft) {
     for item in from.items() {
         let Some(text) = item.text() else { continue };
         let (key, alias) = text.split_once(':').unwrap_or((text, text));
-        if is_service(&item, key, into) {
+        if check_service_exists(&item, key, into) {
             into.depends_on.entry(key.to_owned()).or_default();
             if alias != key {
                 into.links.push((key.to_owned(), alias.to_owned()));
@@ -80,7 +80,7 @@ fn parse_links(from: &Cursor<'_>, into: &mut Draft) {
 }
 
 /// Whether the file defines a service. Records an error if it does not.
-fn is_service(from: &Cursor<'_>, key: &str, draft: &Draft) -> bool {
+fn check_service_exists(from: &Cursor<'_>, key: &str, draft: &Draft) -> bool {
     let services = &draft.objects.services;
     let is_known = services.contains(key);
     if !is_known {

@@ -20,11 +20,11 @@ pub(super) fn resolve_environment(from: &Cursor<'_>, into: &mut Draft) {
     for item in from.get("env_file").iter().flat_map(Cursor::one_or_many) {
         let mut file = EnvFile { path: String::new(), is_required: true, is_raw: false };
         if item.is_map() {
-            parse_object(&item, &[ENV_FILE], &mut file);
+            parse_object(&item, &[ENV_FILE_KEYS], &mut file);
         } else {
             file.path = parse_string(&item);
         }
-        read(&item, &file, &lookup, &mut into.env);
+        read_env_file(&item, &file, &lookup, &mut into.env);
     }
     into.env.extend(inline_env.into_iter().filter_map(|(name, value)| Some((name, value?))));
 }
@@ -49,7 +49,7 @@ pub(super) struct EnvFile {
     is_raw: bool,
 }
 
-pub(super) const ENV_FILE: &[Key<EnvFile>] = &[
+pub(super) const ENV_FILE_KEYS: &[Key<EnvFile>] = &[
     ("format", Applied(|from, into| into.is_raw = from.parse_one_of(&[("raw", ())]).is_some()), ""),
     ("path", Applied(|from, into| into.path = parse_string(from)), ""),
     ("required", Applied(|from, into| into.is_required = from.boolean()), ""),
@@ -59,7 +59,7 @@ fn parse_label_file(from: &Cursor<'_>, into: &mut Draft) {
     for item in from.one_or_many() {
         let file = EnvFile { path: parse_string(&item), is_required: true, is_raw: false };
         let mut labels = BTreeMap::new();
-        read(&item, &file, &|_| None, &mut labels);
+        read_env_file(&item, &file, &|_| None, &mut labels);
         for (name, value) in labels {
             // Labels in the Compose file take precedence.
             into.container.labels.entry(name).or_insert(value);
@@ -68,7 +68,7 @@ fn parse_label_file(from: &Cursor<'_>, into: &mut Draft) {
 }
 
 /// Adds the variables from an env file. Values can reference the `lookup` variables and variables from earlier files.
-fn read(
+fn read_env_file(
     from: &Cursor<'_>,
     file: &EnvFile,
     lookup: &dyn Fn(&str) -> Option<String>,

@@ -4,11 +4,15 @@ use super::container::{command_args, parse_string};
 use super::{Applied, Cursor, Draft, Key, Rejected, env, parse_object};
 use rswarm_control::model::{EnvVar, LifecycleHook, Probe};
 
-const NOTE: &str = "see [Lifecycle hooks](container-options.md#lifecycle-hooks)";
+const HOOKS_DOC_LINK: &str = "see [Lifecycle hooks](container-options.md#lifecycle-hooks)";
 
 pub(super) const KEYS: &[Key<Draft>] = &[
-    ("post_start", Applied(|from, into| into.container.options.post_start = parse_hooks(from)), NOTE),
-    ("pre_stop", Applied(|from, into| into.container.options.pre_stop = parse_hooks(from)), NOTE),
+    (
+        "post_start",
+        Applied(|from, into| into.container.options.post_start = parse_hooks(from)),
+        HOOKS_DOC_LINK,
+    ),
+    ("pre_stop", Applied(|from, into| into.container.options.pre_stop = parse_hooks(from)), HOOKS_DOC_LINK),
 ];
 
 pub(super) const HOOK_KEYS: &[Key<LifecycleHook>] = &[

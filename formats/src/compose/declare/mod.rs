@@ -133,14 +133,14 @@ fn parse_project(scope: &ParseContext<'_>, options: &Options) -> Declared {
     }
     let mut contents = BTreeMap::new();
     let content_objects = objects.secrets.values().chain(objects.configs.values());
-    add(&top, content_objects.filter_map(|object| object.value.clone()), &mut contents);
+    add_secrets_and_configs(&top, content_objects.filter_map(|object| object.value.clone()), &mut contents);
     let (mut joined, mut names) = (BTreeSet::new(), BTreeMap::new());
     for (key, from) in &services {
         let Some(mut draft) = drafts.remove(key) else { continue };
         joined.extend(draft.networks.keys().cloned());
         declared.external.append(&mut draft.external);
         declared.create_paths.append(&mut draft.create_paths);
-        add(from, draft.contents.drain(..), &mut contents);
+        add_secrets_and_configs(from, draft.contents.drain(..), &mut contents);
         let before = scope.error_count();
         if let Some((at, build)) = from.get("build").zip(declared.builds.get(&scope.service_name(key))) {
             match (build.has_image, options.can_build) {
@@ -210,13 +210,13 @@ fn link_services(drafts: &mut BTreeMap<&str, Draft>) {
     let awaited: Vec<_> = dependencies.filter(|(_, condition)| *condition == Condition::Completed).collect();
     for (key, _) in awaited {
         if let Some(draft) = drafts.get_mut(key.as_str()) {
-            draft.is_awaited = true;
+            draft.is_completion_awaited = true;
         }
     }
 }
 
 /// Adds secrets and configs. Several services can share a config that was created from a mounted file.
-fn add(
+fn add_secrets_and_configs(
     from: &Cursor<'_>,
     drafts: impl Iterator<Item = ContentDraft>,
     contents: &mut BTreeMap<(ContentKind, String), ContentDraft>,
@@ -260,7 +260,7 @@ pub fn keys() -> Vec<KnownKey> {
         documented_keys("services.*.deploy.restart_policy.", &[deploy::RESTART_KEYS]),
         documented_keys("services.*.deploy.update_config.", &[deploy::UPDATE_KEYS]),
         documented_keys("services.*.devices.*.", &[privileges::DEVICE_KEYS]),
-        documented_keys("services.*.env_file.*.", &[env::ENV_FILE]),
+        documented_keys("services.*.env_file.*.", &[env::ENV_FILE_KEYS]),
         documented_keys("services.*.gpus.*.", &[limits::GPU_KEYS]),
         documented_keys("services.*.healthcheck.", &[container::HEALTHCHECK_KEYS]),
         documented_keys("services.*.logging.", &[container::LOGGING_KEYS]),

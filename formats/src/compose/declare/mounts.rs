@@ -125,7 +125,7 @@ fn volumes(from: &Cursor<'_>, into: &mut Draft) {
             into.fields.insert("profile");
         }
         match entry.kind.as_str() {
-            "bind" => bind(&item, index, entry, into),
+            "bind" => add_bind_mount(&item, index, entry, into),
             "volume" | "" => add_volume_mount(&item, entry, into),
             "tmpfs" => {
                 let MountEntry { target, size_bytes, mode, .. } = entry;
@@ -186,7 +186,7 @@ fn add_volume_mount(from: &Cursor<'_>, entry: MountEntry, into: &mut Draft) {
     });
 }
 
-fn bind(from: &Cursor<'_>, index: usize, entry: MountEntry, into: &mut Draft) {
+fn add_bind_mount(from: &Cursor<'_>, index: usize, entry: MountEntry, into: &mut Draft) {
     let MountEntry { source, target, read_only, propagation, scope, create_host_path: creates, .. } = entry;
     let source = from.path(&source);
     if source.starts_with('/') {

@@ -9,11 +9,11 @@ pub(super) const CONTENT_NAME_MAX: usize = 64;
 
 /// The cluster-wide name of a stack's service, from its Compose key.
 pub fn service_name(stack: &str, key: &str) -> String {
-    as_label(&format!("{stack}_{key}"))
+    to_dns_label(&format!("{stack}_{key}"))
 }
 
 /// Converts a service or network name to a DNS label: dots become dashes, and a long name is shortened with a hash.
-pub(super) fn as_label(name: &str) -> String {
+pub(super) fn to_dns_label(name: &str) -> String {
     let label = name.replace('.', "-");
     match label.get(..LABEL_MAX - "-".len() - 8).filter(|_| label.len() > LABEL_MAX) {
         Some(start) => format!("{start}-{:08x}", hash(name) >> 32),
@@ -28,8 +28,8 @@ pub(super) fn hash(text: &str) -> u64 {
 }
 
 /// Checks the name of a service or a network, which is a DNS label.
-pub(super) fn check_label(kind: &str, name: &str) -> Result<(), String> {
-    if name.len() <= LABEL_MAX && is_plain(name, "-_") {
+pub(super) fn check_dns_label(kind: &str, name: &str) -> Result<(), String> {
+    if name.len() <= LABEL_MAX && has_valid_chars(name, "-_") {
         return Ok(());
     }
     Err(format!(
@@ -39,8 +39,8 @@ pub(super) fn check_label(kind: &str, name: &str) -> Result<(), String> {
     ))
 }
 
-pub(super) fn check_content(kind: &str, name: &str) -> Result<(), String> {
-    if name.len() <= CONTENT_NAME_MAX && is_plain(name, "-_.") {
+pub(super) fn check_secret_or_config_name(kind: &str, name: &str) -> Result<(), String> {
+    if name.len() <= CONTENT_NAME_MAX && has_valid_chars(name, "-_.") {
         return Ok(());
     }
     Err(format!(
@@ -50,7 +50,7 @@ pub(super) fn check_content(kind: &str, name: &str) -> Result<(), String> {
     ))
 }
 
-fn is_plain(name: &str, extra_chars: &str) -> bool {
+fn has_valid_chars(name: &str, extra_chars: &str) -> bool {
     let edge = |c: char| c.is_ascii_alphanumeric();
     name.starts_with(edge) && name.ends_with(edge) && name.chars().all(|c| edge(c) || extra_chars.contains(c))
 }
@@ -61,13 +61,13 @@ mod tests {
 
     #[test]
     fn names_fit_into_the_cluster() {
-        assert_eq!(check_label("service", "shop_web-1"), Ok(()));
+        assert_eq!(check_dns_label("service", "shop_web-1"), Ok(()));
         for name in ["", "shop_web.api", "_web", "web-", "é", &"x".repeat(64)] {
-            assert!(check_label("service", name).is_err(), "{name}");
+            assert!(check_dns_label("service", name).is_err(), "{name}");
         }
-        assert_eq!(check_content("config", "shop_nginx.conf"), Ok(()));
+        assert_eq!(check_secret_or_config_name("config", "shop_nginx.conf"), Ok(()));
         for name in ["", ".conf", "a/b", &"x".repeat(65)] {
-            assert!(check_content("config", name).is_err(), "{name}");
+            assert!(check_secret_or_config_name("config", name).is_err(), "{name}");
         }
     }
 }

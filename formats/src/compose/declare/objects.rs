@@ -1,6 +1,6 @@
 //! The objects to which services refer: networks, volumes, secrets and configs.
 
-use super::names::{as_label, check_label, sanitize_for_display};
+use super::names::{check_dns_label, sanitize_for_display, to_dns_label};
 use super::table::check_extension;
 use super::{Applied, Cursor, Key, Noted, Only, Rejected, handled_elsewhere, parse_object};
 use super::{build_secrets, contents};
@@ -43,7 +43,7 @@ impl Objects {
     pub(super) fn read(top: &Cursor<'_>) -> Self {
         let mut networks = parse_section(top, "networks", parse_network);
         networks.entry(DEFAULT_NETWORK.to_owned()).or_insert_with(|| {
-            let name = as_label(&top.scope.stack_scoped_name(DEFAULT_NETWORK));
+            let name = to_dns_label(&top.scope.stack_scoped_name(DEFAULT_NETWORK));
             let value = NetworkSpec {
                 labels: labels(top),
                 prefix: Some(SUBNET_PREFIX_LEN),
@@ -54,11 +54,11 @@ impl Objects {
         let services = top.get("services");
         let services = services.iter().flat_map(|services| services.node.entries());
         let cron_jobs = services.clone().filter(|(_, service)| service.get("x-cron").is_some());
-        let build_only = build_secrets::build_only(top.scope);
+        let build_only_secret_keys = build_secrets::build_only_secret_keys(top.scope);
         Self {
             networks,
             volumes: parse_section(top, "volumes", parse_volume),
-            secrets: parse_section(top, "secrets", |from, key| match build_only.contains(key) {
+            secrets: parse_section(top, "secrets", |from, key| match build_only_secret_keys.contains(key) {
                 true => Object { name: key.to_owned(), is_external: false, value: None },
                 false => parse_secret_or_config(from, key, ContentKind::Secret),
             }),
@@ -116,7 +116,10 @@ pub(super) fn name_and_external(from: &Cursor<'_>, key: &str) -> (String, bool) 
     let name = name.unwrap_or_else(default);
     if is_external {
         for (other, value) in from.entries() {
-            if !["name", "external"].contains(&other) && !other.starts_with("x-") && !value.is_off() {
+            if !["name", "external"].contains(&other)
+                && !other.starts_with("x-")
+                && !value.is_empty_or_false()
+            {
                 value.warn("has no effect on an external object");
             }
         }
@@ -156,11 +159,11 @@ pub(super) const IPAM_CONFIG_KEYS: &[Key<NetworkSpec>] = &[
 
 fn parse_network(from: &Cursor<'_>, key: &str) -> Object<NetworkSpec> {
     let (name, is_external) = name_and_external(from, key);
-    let name = as_label(&name);
+    let name = to_dns_label(&name);
     let mut value = NetworkSpec { labels: labels(from), ..NetworkSpec::new(&name) };
     if !is_external {
         parse_object(from, &[NETWORK_KEYS], &mut value);
-        if let Err(reason) = check_label("network", &name) {
+        if let Err(reason) = check_dns_label("network", &name) {
             from.reject(reason);
         }
         // The host network has no separate driver in rswarm.
@@ -194,7 +197,7 @@ fn parse_driver_opts(from: &Cursor<'_>, into: &mut NetworkSpec) {
         match name {
             "com.docker.network.driver.mtu" => into.mtu = value.number(),
             "encrypted" | "com.docker.network.bridge.name" => {}
-            "com.docker.network.enable_ipv6" if value.is_off() => {}
+            "com.docker.network.enable_ipv6" if value.is_empty_or_false() => {}
             "com.docker.network.enable_ipv6" => value.warn(NO_IPV6_WARNING),
             "com.docker.network.bridge.host_binding_ipv4" => {
                 value.warn("ignored: ports listen on all addresses; set the address on each port, as in `127.0.0.1:80:80`")

@@ -25,7 +25,7 @@ pub(super) struct PathMount {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Storage {
     /// A config or a secret.
-    Content,
+    SecretOrConfig,
     /// An immutable copy on any node.
     Immutable { is_file: bool },
     /// A volume. Uploaded files are merged into the volume, unless the volume was imported.
@@ -96,7 +96,7 @@ impl Layout {
     pub(super) fn paths(&self) -> BTreeMap<String, MountedPath> {
         let mounted = |(path, storage): (&Components, &Storage)| {
             let (volume, is_uploaded) = match storage {
-                Storage::Content | Storage::Rejected(_) => (None, false),
+                Storage::SecretOrConfig | Storage::Rejected(_) => (None, false),
                 Storage::Immutable { .. } => (None, true),
                 Storage::Volume { name, is_imported, .. } => (Some(name.clone()), !is_imported),
             };
@@ -133,7 +133,7 @@ impl Layout {
 impl Storage {
     pub(super) fn is_file(&self) -> bool {
         match self {
-            Self::Content => true,
+            Self::SecretOrConfig => true,
             Self::Immutable { is_file } | Self::Volume { is_file, .. } => *is_file,
             Self::Rejected(_) => false,
         }
@@ -141,7 +141,7 @@ impl Storage {
 }
 
 /// Whether only the owner of a file can read it.
-pub(super) fn is_private(local: Option<&LocalPath>) -> bool {
+pub(super) fn is_owner_only(local: Option<&LocalPath>) -> bool {
     matches!(local, Some(LocalPath::File { mode, .. }) if mode & 0o044 == 0)
 }
 
@@ -164,12 +164,12 @@ fn choose_storage(
         |is_file| Storage::Volume { name: name(is_file), is_file, is_imported: is_imported(is_file) };
     let content = existing.contents.get(&path_names::content_name(prefix, source));
     match (files.local_paths.get(source), files.contents.get(source)) {
-        (None, Some(_)) => Storage::Content,
+        (None, Some(_)) => Storage::SecretOrConfig,
         (None, None) => Storage::Rejected(files.missing.get(source).cloned().unwrap_or_default()),
         (local @ Some(LocalPath::File { .. }), bytes) => {
             // Earlier versions made every file a read-only config, which any service could share on any node.
             let uses_legacy_config = !existing.supports_uploads || content == Some(&false);
-            let kind = if is_private(local) && !uses_legacy_config {
+            let kind = if is_owner_only(local) && !uses_legacy_config {
                 ContentKind::Secret
             } else {
                 ContentKind::Config
@@ -179,10 +179,10 @@ fn choose_storage(
                 mounts.iter().any(|it| it.has_multiple_tasks || it.has_constraints && mounts.len() > 1);
             match is_written {
                 true if fits && existing_volume(true).is_none() && (uses_legacy_config || needs_any_node) => {
-                    Storage::Content
+                    Storage::SecretOrConfig
                 }
                 true => volume(true),
-                false if fits => Storage::Content,
+                false if fits => Storage::SecretOrConfig,
                 false => Storage::Immutable { is_file: true },
             }
         }

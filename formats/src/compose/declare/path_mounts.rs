@@ -4,7 +4,7 @@ use super::cursor::{Cursor, FileLookup};
 use super::deploy::ServiceKind;
 use super::names::sanitize_for_display;
 use super::objects::labels;
-use super::path_layout::{PathMount, Storage, is_private};
+use super::path_layout::{PathMount, Storage, is_owner_only};
 use super::path_names::{self, components, format_path};
 use super::{Draft, contents};
 use crate::draft::ContentDraft;
@@ -62,7 +62,7 @@ pub(super) fn add_relative_mounts(service: &Cursor<'_>, into: &mut Draft) {
         from.scope.mounted_paths.borrow_mut().entry(path.clone()).or_default().push(used);
         let Some(storage) = from.scope.layout.get(&path) else { continue };
         match (storage, lookup) {
-            (Storage::Content, FileLookup::Bytes(bytes)) => {
+            (Storage::SecretOrConfig, FileLookup::Bytes(bytes)) => {
                 if from.scope.layout.is_in_volume(&path) {
                     from.warn("this is a copy of the local file; to see what other containers write to it, mount its directory");
                 }
@@ -73,7 +73,7 @@ pub(super) fn add_relative_mounts(service: &Cursor<'_>, into: &mut Draft) {
                 sanitize_for_display(&mount.source)
             )),
             _ => {
-                report_volume(from, mount, storage, has_multiple_tasks);
+                warn_about_volume(from, mount, storage, has_multiple_tasks);
                 into.container.mounts.extend(volume_mount(&path, storage, mount.clone()));
             }
         }
@@ -102,7 +102,7 @@ pub(super) fn add_relative_mounts(service: &Cursor<'_>, into: &mut Draft) {
 }
 
 /// Reports the volume to the user if it is new, or if it backs a read-only mount.
-fn report_volume(from: &Cursor<'_>, mount: &RelativeMount, storage: &Storage, has_multiple_tasks: bool) {
+fn warn_about_volume(from: &Cursor<'_>, mount: &RelativeMount, storage: &Storage, has_multiple_tasks: bool) {
     let (Storage::Volume { name, .. }, source) = (storage, sanitize_for_display(&mount.source)) else {
         return;
     };
@@ -127,7 +127,7 @@ fn volume_mount(path: &[String], storage: &Storage, mount: RelativeMount) -> Opt
     let (source, upload) = match storage {
         Storage::Immutable { .. } => (String::new(), Some(upload)),
         Storage::Volume { name, is_imported, .. } => (name.clone(), Some(upload).filter(|_| !is_imported)),
-        Storage::Content | Storage::Rejected(_) => return None,
+        Storage::SecretOrConfig | Storage::Rejected(_) => return None,
     };
     let RelativeMount { target, read_only, scope, .. } = mount;
     // Omit the stack label so that `down --volumes` keeps this volume, just as Compose keeps a mounted directory.
@@ -147,7 +147,7 @@ fn mount_as_config(from: &Cursor<'_>, mount: &RelativeMount, bytes: &[u8], into:
     let (files, name) =
         (from.scope.files, path_names::content_name(&from.scope.stack_scoped_name(""), &mount.source));
     let local = files.local_paths.get(&mount.source);
-    let is_secret = is_private(local) && bytes.len() <= ContentKind::Secret.max_bytes();
+    let is_secret = is_owner_only(local) && bytes.len() <= ContentKind::Secret.max_bytes();
     let kind = if is_secret { ContentKind::Secret } else { ContentKind::Config };
     let mut draft = ContentDraft {
         kind,
@@ -156,7 +156,7 @@ fn mount_as_config(from: &Cursor<'_>, mount: &RelativeMount, bytes: &[u8], into:
         template: false,
         bytes: contents::redacted_bytes(bytes),
     };
-    if let Err(reason) = contents::check(&draft) {
+    if let Err(reason) = contents::validate_draft(&draft) {
         return from.reject(reason);
     }
     if !mount.read_only {

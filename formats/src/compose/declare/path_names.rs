@@ -10,7 +10,7 @@ pub(super) type Components = Vec<String>;
 
 /// The volume name for a directory or file. `prefix` is the name prefix of the stack's objects.
 pub(super) fn volume_name(prefix: &str, path: &[String], is_file: bool) -> String {
-    format!("{prefix}{}.{}", if is_file { "file" } else { "path" }, key(path))
+    format!("{prefix}{}.{}", if is_file { "file" } else { "path" }, encode_path(path))
 }
 
 /// Recovers the directory from a volume's name, if possible.
@@ -58,7 +58,7 @@ pub(super) fn components(path: &str) -> Components {
 }
 
 /// A name that is unique to the path.
-fn key(path: &[String]) -> String {
+fn encode_path(path: &[String]) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
     let joined = path.join(".");
     if !path.is_empty() && joined.len() <= PATH_BYTES_MAX && path.iter().all(|it| it.chars().all(is_plain)) {

@@ -23,7 +23,7 @@ pub(super) fn parse_schedule(from: &Cursor<'_>) -> Schedule {
     let value = if from.is_map() { from.get("schedule") } else { Some(from.clone()) };
     if let Some(at) = value {
         schedule.expressions = at.strings();
-        if at.is_off() {
+        if at.is_empty_or_false() {
             at.reject("the schedule is empty; expected an expression such as \"30 2 * * *\"");
         } else if !schedule.expressions.is_empty() {
             check(&at, &schedule.expressions, &schedule.timezone);

@@ -2,7 +2,7 @@
 
 use super::deploy::ServiceKind;
 use super::limits::LegacyLimits;
-use super::names::check_label;
+use super::names::check_dns_label;
 use super::objects::{Objects, labels};
 use super::path_mounts;
 use super::{
@@ -66,13 +66,13 @@ pub(super) struct Draft {
     pub(super) optional_dependencies: BTreeSet<String>,
     /// Linked services by Compose key, each with the alias that this service uses for it.
     pub(super) links: Vec<(String, String)>,
-    pub(super) is_on_host: bool,
+    pub(super) uses_host_network: bool,
     /// The networks by their keys in the file.
     pub(super) networks: BTreeMap<String, attachments::Attachment>,
     /// Aliases on all networks.
     pub(super) aliases: BTreeSet<String>,
     /// Whether other services wait for this service to complete.
-    pub(super) is_awaited: bool,
+    pub(super) is_completion_awaited: bool,
     /// Configs and secrets created from bind-mounted files.
     pub(super) contents: Vec<ContentDraft>,
     pub(super) external: BTreeSet<(&'static str, String)>,
@@ -85,7 +85,7 @@ pub(super) struct Draft {
 }
 
 /// The fields that every service of a stack declares.
-const ALWAYS_DECLARED: [&str; 3] = ["labels", "container-labels", "networks"];
+const ALWAYS_DECLARED_FIELDS: [&str; 3] = ["labels", "container-labels", "networks"];
 
 /// The fields that a service can declare, and the keys that set them. Undeclared fields keep their manually set values.
 const FIELDS: &[(&str, &str)] = &[
@@ -148,7 +148,7 @@ const NODE_LOSS_POLICIES: [(&str, OnNodeLoss); 3] =
 /// The names of all spec fields that a Compose key can set.
 #[cfg(test)]
 pub(super) fn declared_fields() -> impl Iterator<Item = &'static str> {
-    FIELDS.iter().map(|(field, _)| *field).chain(ALWAYS_DECLARED)
+    FIELDS.iter().map(|(field, _)| *field).chain(ALWAYS_DECLARED_FIELDS)
 }
 
 /// Whether a path of keys leads to a value.
@@ -180,16 +180,16 @@ pub(super) fn read(from: &Cursor<'_>, objects: &Rc<Objects>) -> Draft {
         depends_on: BTreeMap::new(),
         optional_dependencies: BTreeSet::new(),
         links: Vec::new(),
-        is_on_host: false,
+        uses_host_network: false,
         networks: BTreeMap::new(),
         aliases: BTreeSet::new(),
-        is_awaited: false,
+        is_completion_awaited: false,
         contents: Vec::new(),
         external: BTreeSet::new(),
         create_paths: BTreeSet::new(),
         relative_mounts: Vec::new(),
         on_node_loss: from.get("x-on-node-loss").and_then(|policy| policy.parse_one_of(&NODE_LOSS_POLICIES)),
-        fields: present_fields.map(|(field, _)| *field).chain(ALWAYS_DECLARED).collect(),
+        fields: present_fields.map(|(field, _)| *field).chain(ALWAYS_DECLARED_FIELDS).collect(),
     };
     parse_object(from, SERVICE_KEYS, &mut draft);
     mounts::parse_scratch(from, &mut draft);
@@ -213,7 +213,7 @@ impl Draft {
     /// Builds the final service, once all services in the file have been read.
     pub(super) fn finish(mut self, from: &Cursor<'_>, key: &str) -> ServiceDraft {
         let name = from.scope.service_name(key);
-        if let Err(reason) = check_label("service", &name) {
+        if let Err(reason) = check_dns_label("service", &name) {
             from.reject(reason);
         }
         if self.scale.is_some_and(|scale| self.replicas.is_some_and(|replicas| replicas != scale)) {
@@ -269,7 +269,7 @@ impl Draft {
     fn restart_policy(&mut self, from: &Cursor<'_>) -> RestartPolicy {
         let mut policy = self.restart.take().or(self.legacy_restart.take()).unwrap_or_default();
         policy.in_place = from.get("x-restart-in-place").is_some_and(|it| it.boolean());
-        let must_end = self.is_awaited || self.mode.is_job();
+        let must_end = self.is_completion_awaited || self.mode.is_job();
         if must_end && downgrade_to_on_failure(&mut policy) {
             if has_path(from, "restart") || has_path(from, "deploy.restart_policy.condition") {
                 from.reject(if self.cron.is_some() {

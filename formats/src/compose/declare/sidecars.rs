@@ -11,11 +11,11 @@ const ROLES: [(&str, ContainerRole); 3] =
     [("main", ContainerRole::Main), ("init", ContainerRole::Init), ("sidecar", ContainerRole::Sidecar)];
 
 /// Keys that describe a whole service. Under `deploy`, all but `resources` and `restart_policy` do.
-const SERVICE_KEYS: &str = "networks platform ports scale x-autoscale x-canary x-cron x-endpoints x-http \
+const OWNER_ONLY_KEYS: &str = "networks platform ports scale x-autoscale x-canary x-cron x-endpoints x-http \
     x-max-disrupted x-on-node-loss x-order x-preempt x-priority x-restart-in-place";
 
 /// A service of the file that runs in the tasks of `owner`.
-pub(super) struct Member<'a> {
+pub(super) struct SidecarService<'a> {
     key: &'a str,
     owner: &'a str,
     from: Cursor<'a>,
@@ -34,7 +34,7 @@ pub(super) fn owner_key<'a>(from: &Cursor<'a>) -> Option<&'a str> {
 pub(super) fn link<'a>(
     services: &[(&'a str, Cursor<'a>)],
     drafts: &mut BTreeMap<&'a str, Draft>,
-) -> Vec<Member<'a>> {
+) -> Vec<SidecarService<'a>> {
     let mut members = Vec::new();
     for (key, from) in services {
         let Some(owner) = owner_key(from) else {
@@ -49,20 +49,21 @@ pub(super) fn link<'a>(
                     "`network_mode`: `{name}` has no network of its own; name the service that has"
                 ));
             }
-            Some(_) => members.push(Member { key, owner, from: from.clone(), after: Vec::new() }),
+            Some(_) => members.push(SidecarService { key, owner, from: from.clone(), after: Vec::new() }),
         }
     }
     let owners: BTreeMap<&str, &str> = members.iter().map(|it| (it.key, it.owner)).collect();
-    for Member { key, owner, from, .. } in &members {
-        check_keys(from, owner);
-        let is_job =
-            drafts.get(*owner).is_some_and(|it| it.mode.is_job() || it.cron.is_some() || it.is_awaited);
+    for SidecarService { key, owner, from, .. } in &members {
+        reject_owner_only_keys(from, owner);
+        let is_job = drafts
+            .get(*owner)
+            .is_some_and(|it| it.mode.is_job() || it.cron.is_some() || it.is_completion_awaited);
         let Some(draft) = drafts.get_mut(*key) else { continue };
         let default = if is_job { ContainerRole::Sidecar } else { ContainerRole::Main };
         draft.container.role = from.get("x-role").and_then(|it| it.parse_one_of(&ROLES)).unwrap_or(default);
         draft.networks.clear();
         let mut aliases = std::mem::take(&mut draft.aliases);
-        aliases.extend(super::names::check_label("service", key).is_ok().then(|| (*key).to_owned()));
+        aliases.extend(super::names::check_dns_label("service", key).is_ok().then(|| (*key).to_owned()));
         if let Some(owner) = drafts.get_mut(*owner) {
             owner.aliases.extend(aliases);
         }
@@ -71,10 +72,10 @@ pub(super) fn link<'a>(
         move_dependencies(services, &owners, drafts, &mut members);
     }
     let mut ordered = Vec::new();
-    let is_free = |member: &Member<'_>, remaining: &[Member<'_>]| {
+    let can_start = |member: &SidecarService<'_>, remaining: &[SidecarService<'_>]| {
         !remaining.iter().any(|it| member.after.iter().any(|key| key == it.key))
     };
-    while let Some(next) = members.iter().position(|it| is_free(it, &members)) {
+    while let Some(next) = members.iter().position(|it| can_start(it, &members)) {
         ordered.push(members.remove(next));
     }
     members.iter().for_each(|it| it.from.reject("dependency cycle among the containers of a task"));
@@ -86,7 +87,7 @@ fn move_dependencies(
     services: &[(&str, Cursor<'_>)],
     owners: &BTreeMap<&str, &str>,
     drafts: &mut BTreeMap<&str, Draft>,
-    members: &mut [Member<'_>],
+    members: &mut [SidecarService<'_>],
 ) {
     let owner_of = |key: &str| owners.get(key).copied().unwrap_or(key).to_owned();
     let roles: BTreeMap<String, _> =
@@ -133,13 +134,13 @@ fn move_dependencies(
     }
 }
 
-fn check_keys(from: &Cursor<'_>, owner: &str) {
+fn reject_owner_only_keys(from: &Cursor<'_>, owner: &str) {
     let deploy = from.get("deploy").filter(Cursor::is_map).map(|it| it.entries()).unwrap_or_default();
     let deploy = deploy
         .into_iter()
         .filter(|(key, _)| !["resources", "restart_policy"].contains(key))
         .map(|(_, at)| at);
-    for at in SERVICE_KEYS.split(' ').filter_map(|key| from.get(key)).chain(deploy) {
+    for at in OWNER_ONLY_KEYS.split(' ').filter_map(|key| from.get(key)).chain(deploy) {
         at.reject(format!(
             "this service runs in the tasks of `{}`; set it there",
             sanitize_for_display(owner)
@@ -153,13 +154,13 @@ fn check_keys(from: &Cursor<'_>, owner: &str) {
 }
 
 /// Adds the members' containers to their owners.
-pub(super) fn merge(members: &[Member<'_>], services: &mut BTreeMap<String, ServiceDraft>) {
-    for Member { key, owner: owner_key, from, .. } in members {
+pub(super) fn merge(members: &[SidecarService<'_>], services: &mut BTreeMap<String, ServiceDraft>) {
+    for SidecarService { key, owner: owner_key, from, .. } in members {
         let Some(mut member) = services.remove(&from.scope.service_name(key)) else { continue };
         let Some(owner) = services.get_mut(&from.scope.service_name(owner_key)) else { continue };
         name_container(&mut member.spec, key);
         name_container(&mut owner.spec, owner_key);
-        let is_on_host = owner.spec.task.is_on_host();
+        let is_on_host = owner.spec.task.uses_host_network();
         let (task, member_task) = (Arc::make_mut(&mut owner.spec.task), &member.spec.task);
         // As under Docker, one container's exit does not take down the others.
         task.restart.in_place |= owner.fields.insert("restart-in-place".into());
@@ -176,7 +177,7 @@ pub(super) fn merge(members: &[Member<'_>], services: &mut BTreeMap<String, Serv
                 "only CPU and memory can be set for each container; set other resources for `{name}`"
             ));
         }
-        if rswarm_routes::labels::has_any(&container.labels) {
+        if rswarm_routes::labels::has_any_traefik_label(&container.labels) {
             from.reject(format!("routes belong to the whole task; move their labels to `{name}`"));
         }
         let (limits, reservations) = (member_task.resources.limits, member_task.resources.reservations);

@@ -70,7 +70,7 @@ pub(super) fn parse_object<T>(from: &Cursor<'_>, tables: &[&[Key<T>]], into: &mu
             value.reject(format!("unknown key{hint}"));
             continue;
         };
-        if value.is_off() && !matches!(handling, KeyHandling::Applied(_)) || value.is_null() {
+        if value.is_empty_or_false() && !matches!(handling, KeyHandling::Applied(_)) || value.is_null() {
             continue;
         }
         match handling {

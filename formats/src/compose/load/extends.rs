@@ -93,7 +93,7 @@ impl Loader<'_> {
         if let Some(tree) = self.sources.get(&key) {
             return tree.clone();
         }
-        if self.is_remote(file, from) {
+        if self.reject_if_remote(file, from) {
             return None;
         }
         let tree = self.load_file(file, paths::parent_directory(file), scope, from).map(Rc::new);
@@ -102,7 +102,7 @@ impl Loader<'_> {
     }
 
     /// Whether a name is a URL. If so, records an error, because remote files are not fetched.
-    pub(super) fn is_remote(&mut self, file: &str, from: &Location) -> bool {
+    pub(super) fn reject_if_remote(&mut self, file: &str, from: &Location) -> bool {
         let is_remote = paths::is_remote(file);
         if is_remote {
             let text = format!("remote file `{file}` is not supported; download it and use its local path");

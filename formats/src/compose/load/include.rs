@@ -114,7 +114,7 @@ impl Loader<'_> {
     ) -> Option<Vec<String>> {
         let paths = paths.map(as_list).unwrap_or_default().iter().filter_map(Node::text);
         let names: Vec<String> = paths.map(|path| paths::join_path(&scope.folder, path)).collect();
-        let is_remote = names.iter().any(|name| self.is_remote(name, from));
+        let is_remote = names.iter().any(|name| self.reject_if_remote(name, from));
         (!is_remote).then_some(names)
     }
 }

@@ -74,11 +74,11 @@ impl Expansion<'_> {
         if modifier.is_empty() {
             return Ok(self.expand_name(name));
         }
-        let (sign, counts_empty) = match modifier.strip_prefix(':') {
+        let (sign, empty_is_set) = match modifier.strip_prefix(':') {
             Some(sign) => (sign, false),
             None => (modifier, true),
         };
-        let value = self.value(name).filter(|value| counts_empty || !value.is_empty());
+        let value = self.value(name).filter(|value| empty_is_set || !value.is_empty());
         if let Some(word) = sign.strip_prefix('-') {
             value.map_or_else(|| self.expand_text(word, depth + 1), Ok)
         } else if let Some(word) = sign.strip_prefix('+') {
@@ -89,7 +89,7 @@ impl Expansion<'_> {
                 None => {
                     let reason = self.expand_text(word, depth + 1)?;
                     let colon = if reason.is_empty() { "" } else { ": " };
-                    let state = if counts_empty { "not set" } else { "not set, or empty" };
+                    let state = if empty_is_set { "not set" } else { "not set, or empty" };
                     self.used.required.insert(name.to_owned());
                     self.error.get_or_insert(format!(
                         "the variable `{name}` is required and {state}{colon}{reason}"

@@ -18,8 +18,13 @@ pub struct MergeConflict {
 }
 
 /// Merges `overlay` into `base`, using the merge rule for this field path.
-pub fn merge(base: Node, overlay: Node, path: &[&str], marks: &MergeTags) -> Result<Node, MergeConflict> {
-    if marks.get(&overlay).is_some() || marks.get(&base) == Some(MergeTag::Reset) {
+pub fn merge(
+    base: Node,
+    overlay: Node,
+    path: &[&str],
+    merge_tags: &MergeTags,
+) -> Result<Node, MergeConflict> {
+    if merge_tags.get(&overlay).is_some() || merge_tags.get(&base) == Some(MergeTag::Reset) {
         return Ok(overlay);
     }
     // A service that is included twice is the same service.
@@ -35,14 +40,16 @@ pub fn merge(base: Node, overlay: Node, path: &[&str], marks: &MergeTags) -> Res
         let kinds = (base.get(key).and_then(Node::text), overlay.get(key).and_then(Node::text));
         matches!(kinds, (Some(base), Some(overlay)) if base != overlay)
     };
-    if matches!(rule, MergeRule::SameKind(key) if is_other_kind(key)) {
+    if matches!(rule, MergeRule::MergeIfSameValue(key) if is_other_kind(key)) {
         return Ok(overlay);
     }
     let (Node { location: at, value: base }, Node { location: over_at, value: overlay }) = (base, overlay);
     let value = match (base, overlay) {
         (base, Value::Null) => base,
         (Value::Null, overlay) => return Ok(Node { location: over_at, value: overlay }),
-        (Value::Map(base), Value::Map(overlay)) => Value::Map(merge_entries(base, overlay, path, marks)?),
+        (Value::Map(base), Value::Map(overlay)) => {
+            Value::Map(merge_entries(base, overlay, path, merge_tags)?)
+        }
         (Value::List(mut base), Value::List(overlay)) => {
             base.extend(overlay);
             Value::List(match rule {
@@ -76,7 +83,7 @@ fn merge_entries(
     mut base: Vec<(Key, Node)>,
     overlay: Vec<(Key, Node)>,
     path: &[&str],
-    marks: &MergeTags,
+    merge_tags: &MergeTags,
 ) -> Result<Vec<(Key, Node)>, MergeConflict> {
     let indexes = base.iter().enumerate().map(|(index, (key, _))| (key.name.clone(), index));
     let indexes: BTreeMap<String, usize> = indexes.collect();
@@ -88,7 +95,7 @@ fn merge_entries(
         let existing = &mut base[*index].1;
         let at = existing.location.clone();
         let base_node = Node { location: at, value: std::mem::replace(&mut existing.value, Value::Null) };
-        *existing = merge(base_node, value, &[path, &[key.name.as_str()]].concat(), marks)?;
+        *existing = merge(base_node, value, &[path, &[key.name.as_str()]].concat(), merge_tags)?;
     }
     Ok(base)
 }
@@ -129,13 +136,13 @@ mod tests {
 
     /// Merges two services, each written in one line.
     fn merged(base: &str, over: &str) -> Result<String, MergeConflict> {
-        let (mut budget, mut marks) = (Budget::default(), MergeTags::default());
+        let (mut budget, mut merge_tags) = (Budget::default(), MergeTags::default());
         let [base, over] = [("a.yaml", base), ("b.yaml", over)].map(|(file, text)| {
             let text = format!("services: {{a: {{{text}}}}}");
-            yaml::parse(&file.into(), &text, &mut budget, &mut marks).expect("YAML").remove(0)
+            yaml::parse(&file.into(), &text, &mut budget, &mut merge_tags).expect("YAML").remove(0)
         });
-        let mut whole = merge(base, over, &[], &marks)?;
-        marks.remove_reset(&mut whole);
+        let mut whole = merge(base, over, &[], &merge_tags)?;
+        merge_tags.remove_reset(&mut whole);
         let service = whole.get("services").and_then(|services| services.get("a")).expect("the service");
         Ok(write(service).lines().map(str::trim).collect::<Vec<_>>().join(" "))
     }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 impl Loader<'_> {
     /// Removes the services that have no active profile, and returns them. Naming a service on the command line
     /// activates its profiles. Strips the `profiles` key from the remaining services.
-    pub(super) fn select(&mut self, root: &mut Node, options: &Options) -> BTreeMap<String, Node> {
+    pub(super) fn apply_profiles(&mut self, root: &mut Node, options: &Options) -> BTreeMap<String, Node> {
         let services = root.get_mut("services").map(|services| &mut services.value);
         let Some(Value::Map(services)) = services else { return BTreeMap::new() };
         let requested = services.iter().filter(|(key, _)| options.services.contains(&key.name));

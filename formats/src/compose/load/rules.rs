@@ -21,7 +21,7 @@ pub enum MergeRule {
     /// Like `Shorthand`, for a key that also takes a list.
     ListShorthand(&'static str),
     /// Mappings that are merged only if this key has the same value.
-    SameKind(&'static str),
+    MergeIfSameValue(&'static str),
 }
 
 /// The rule for the value at a path.
@@ -50,8 +50,8 @@ fn rule_for_service_key(path: &[&str]) -> MergeRule {
         ["environment" | "labels" | "annotations" | "sysctls"]
         | ["deploy", "labels"]
         | ["build", "args" | "labels" | "additional_contexts" | "ssh"] => MergeRule::Pairs,
-        ["ports"] => MergeRule::Distinct(port),
-        ["volumes" | "devices"] => MergeRule::Distinct(mount),
+        ["ports"] => MergeRule::Distinct(port_identity),
+        ["volumes" | "devices"] => MergeRule::Distinct(mount_identity),
         ["secrets"] => MergeRule::Distinct(|item| file_identity(item, "/run/secrets/")),
         ["configs"] => MergeRule::Distinct(|item| file_identity(item, "/")),
         ["env_file" | "label_file"] => {
@@ -68,7 +68,7 @@ fn rule_for_service_key(path: &[&str]) -> MergeRule {
         ["networks" | "models"] => MergeRule::Names(&[]),
         ["build"] => MergeRule::Shorthand("context"),
         ["x-cron"] => MergeRule::ListShorthand("schedule"),
-        ["logging"] => MergeRule::SameKind("driver"),
+        ["logging"] => MergeRule::MergeIfSameValue("driver"),
         ["ulimits", _] | ["build", "ulimits", _] | ["gpus" | "credential_spec" | "provider"] => {
             MergeRule::MergeMapsOrReplace
         }
@@ -144,7 +144,7 @@ fn subnet_identity(item: &Node) -> Option<String> {
 }
 
 /// A port's merge identity: its address, published port, protocol and container port.
-fn port(item: &Node) -> Option<String> {
+fn port_identity(item: &Node) -> Option<String> {
     let Some(short) = item.text() else {
         let part =
             |key, default: &str| item.get(key).and_then(text_identity).unwrap_or_else(|| default.to_owned());
@@ -159,7 +159,7 @@ fn port(item: &Node) -> Option<String> {
 }
 
 /// The path of a mount or a device in the container.
-fn mount(item: &Node) -> Option<String> {
+fn mount_identity(item: &Node) -> Option<String> {
     let Some(short) = item.text() else {
         return item.get("target").and_then(text_identity);
     };

@@ -37,13 +37,13 @@ pub fn write_unresolved(root: &Node) -> String {
 
 /// Whether the string can be written as a plain (unquoted) scalar. Numbers and words such as `yes` need no quotes,
 /// because a [`Node`] keeps their original text.
-pub fn is_plain(text: &str) -> bool {
-    let begins_well = match text.as_bytes() {
+pub fn fits_plain_scalar(text: &str) -> bool {
+    let has_safe_start = match text.as_bytes() {
         [] => false,
         [b'-', next, ..] => next.is_ascii_alphanumeric() || b"./_".contains(next) || is_flag(text),
         [first, ..] => !b"- ?:,[]{}#&*!|>'\"%@`~".contains(first),
     };
-    begins_well
+    has_safe_start
         && !is_null(text)
         && !text.starts_with("...")
         && !text.ends_with([' ', ':'])
@@ -77,7 +77,7 @@ fn write_entries(out: &mut String, entries: &[(Key, Node)], column: usize, mut c
             indent(out, column);
         }
         // An unquoted `<<` would be a merge key.
-        match is_plain(&key.name) && key.name != "<<" {
+        match fits_plain_scalar(&key.name) && key.name != "<<" {
             true => out.push_str(&key.name),
             false => write_quoted(out, &key.name),
         }
@@ -108,9 +108,9 @@ fn write_value(out: &mut String, node: &Node, column: usize) {
         Value::Null => out.push_str(" null\n"),
         Value::Text { text, quoted } => {
             out.push(' ');
-            if !quoted && is_plain(text) {
+            if !quoted && fits_plain_scalar(text) {
                 out.push_str(text);
-            } else if is_block(text) {
+            } else if fits_block_scalar(text) {
                 return write_block(out, text, column);
             } else {
                 write_quoted(out, text);
@@ -131,7 +131,7 @@ fn write_value(out: &mut String, node: &Node, column: usize) {
 }
 
 /// Whether a block scalar preserves the text: it has several lines, none of which starts or ends with a space.
-fn is_block(text: &str) -> bool {
+fn fits_block_scalar(text: &str) -> bool {
     let text = text.strip_suffix('\n').unwrap_or(text);
     text.contains('\n')
         && !text.starts_with('\n')
@@ -174,13 +174,13 @@ mod tests {
     fn texts_have_quotes_where_yaml_needs_them() {
         for text in ["a", "0440", "yes", "-1", "--flag=x", "a:b", "a#b", "/x y", "é", "<<", "$X", "^a", "(b)"]
         {
-            assert!(is_plain(text), "{text:?}");
+            assert!(fits_plain_scalar(text), "{text:?}");
         }
         for text in [
             "", "~", "null", "-", "- a", "---", "a: b", "a:", "a #b", " a", "a ", "*a", "&a", "\"a", "{a",
             "a\nb",
         ] {
-            assert!(!is_plain(text), "{text:?}");
+            assert!(!fits_plain_scalar(text), "{text:?}");
         }
     }
 }

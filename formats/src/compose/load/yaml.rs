@@ -4,7 +4,7 @@ use super::budget::{Budget, DEPTH_MAX, Size};
 use super::hints;
 use super::merge_tags::{MergeTag, MergeTags};
 use super::text::SyntaxError;
-use super::write::{is_null, is_plain};
+use super::write::{fits_plain_scalar, is_null};
 use crate::compose::tree::{Key, Location, Node, Value};
 use granit_parser::{ErrorKind, Event, Marker, Parser, ScalarStyle, ScanError, Span, Tag};
 use std::collections::BTreeMap;
@@ -16,10 +16,10 @@ pub fn parse(
     file: &Arc<str>,
     text: &str,
     budget: &mut Budget,
-    marks: &mut MergeTags,
+    merge_tags: &mut MergeTags,
 ) -> Result<Vec<Node>, SyntaxError> {
     let mut duplicates = Vec::new();
-    let documents = parse_documents(file, text, budget, marks, &mut duplicates);
+    let documents = parse_documents(file, text, budget, merge_tags, &mut duplicates);
     duplicates.into_iter().next().map_or(documents, Err)
 }
 
@@ -28,7 +28,7 @@ pub fn parse_documents(
     file: &Arc<str>,
     text: &str,
     budget: &mut Budget,
-    marks: &mut MergeTags,
+    merge_tags: &mut MergeTags,
     duplicates: &mut Vec<SyntaxError>,
 ) -> Result<Vec<Node>, SyntaxError> {
     let options = granit_parser::options! {
@@ -39,7 +39,7 @@ pub fn parse_documents(
     let mut builder = Builder {
         file,
         budget,
-        marks,
+        merge_tags,
         duplicates,
         frames: Vec::new(),
         anchors: BTreeMap::new(),
@@ -57,7 +57,7 @@ pub fn parse_documents(
 struct Builder<'a> {
     file: &'a Arc<str>,
     budget: &'a mut Budget,
-    marks: &'a mut MergeTags,
+    merge_tags: &'a mut MergeTags,
     duplicates: &'a mut Vec<SyntaxError>,
     /// The open lists and mappings, outermost first.
     frames: Vec<Frame>,
@@ -92,9 +92,9 @@ enum Expecting {
 #[derive(PartialEq)]
 enum TagKind {
     /// The tag adds nothing to the scalar's text.
-    Nothing,
+    Ignored,
     Text,
-    Mark(MergeTag),
+    Merge(MergeTag),
 }
 
 impl Builder<'_> {
@@ -107,7 +107,7 @@ impl Builder<'_> {
                 let value = match !is_string && is_null(&text) {
                     true => Value::Null,
                     false => {
-                        let quoted = is_string || !is_plain(&text);
+                        let quoted = is_string || !fits_plain_scalar(&text);
                         Value::Text { text: text.into_owned(), quoted }
                     }
                 };
@@ -162,13 +162,13 @@ impl Builder<'_> {
     /// Records a merge tag, and rejects tags that are not valid in a Compose file.
     fn resolve_tag(&mut self, tag: Option<&Tag>, at: &Location) -> Result<TagKind, SyntaxError> {
         let Some(tag) = tag else {
-            return Ok(TagKind::Nothing);
+            return Ok(TagKind::Ignored);
         };
         let tag_kind = match (tag.core_suffix(), tag.original().as_str()) {
             (Some("str"), _) | (None, "!") => TagKind::Text,
-            (Some(_), _) => TagKind::Nothing,
-            (None, "!reset") => TagKind::Mark(MergeTag::Reset),
-            (None, "!override") => TagKind::Mark(MergeTag::Override),
+            (Some(_), _) => TagKind::Ignored,
+            (None, "!reset") => TagKind::Merge(MergeTag::Reset),
+            (None, "!override") => TagKind::Merge(MergeTag::Override),
             (None, other) => {
                 let text = format!(
                     "unknown tag `{other}`; expected `!reset` or `!override`, and a string that \
@@ -177,8 +177,8 @@ impl Builder<'_> {
                 return Err(SyntaxError::new(at.line, text));
             }
         };
-        if let TagKind::Mark(mark) = tag_kind {
-            self.marks.set(at, mark);
+        if let TagKind::Merge(mark) = tag_kind {
+            self.merge_tags.set(at, mark);
         }
         Ok(tag_kind)
     }
@@ -333,8 +333,8 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> Result<String, SyntaxError> {
-        let (mut budget, mut marks) = (Budget::default(), MergeTags::default());
-        parse(&"compose.yaml".into(), text, &mut budget, &mut marks)
+        let (mut budget, mut merge_tags) = (Budget::default(), MergeTags::default());
+        parse(&"compose.yaml".into(), text, &mut budget, &mut merge_tags)
             .map(|documents| documents.iter().map(write).collect())
     }
 

@@ -23,7 +23,8 @@ pub(super) fn parse_spec(from: &mut Fields, before: &ContainerSpec) -> Container
     let mut options = profile::options(from, &before.options);
     // A subpath that the client has not seen goes away with its mount.
     options.subpaths.retain(|target, _| {
-        !keeps_subpaths || source_at(&mounts, target) == source_at(&before.mounts, target)
+        !keeps_subpaths
+            || mount_source_for_target(&mounts, target) == mount_source_for_target(&before.mounts, target)
     });
     options.subpaths.extend(subpaths);
     ContainerSpec {
@@ -67,7 +68,7 @@ pub(super) fn parse_env(from: &mut Fields) -> Vec<EnvVar> {
     texts.into_iter().filter_map(variable).collect()
 }
 
-fn source_at<'a>(mounts: &'a [Mount], target: &str) -> Option<&'a str> {
+fn mount_source_for_target<'a>(mounts: &'a [Mount], target: &str) -> Option<&'a str> {
     mounts.iter().find(|mount| mount.target() == target).map(|mount| match mount {
         Mount::Bind { source, .. } | Mount::Volume { source, .. } => source.as_str(),
         Mount::Tmpfs { .. } => "",
@@ -129,8 +130,8 @@ fn mount(from: &mut Fields, before: &[Mount], subpaths: &mut BTreeMap<String, St
             let id = |from: &mut Fields, key: &str| from.number(key).unwrap_or(0);
             Some(from.object("TmpfsOptions", |from| Mount::Tmpfs {
                 target,
-                size_bytes: from.count("SizeBytes"),
-                mode: from.count("Mode"),
+                size_bytes: from.nonzero_number("SizeBytes"),
+                mode: from.nonzero_number("Mode"),
                 exec: from.toggle_option("Options", ["noexec", "exec"]),
                 uid: from.read_or_keep("UID", &uid, id),
                 gid: from.read_or_keep("GID", &gid, id),
@@ -161,7 +162,7 @@ fn parse_healthcheck(from: &mut Fields) -> HealthSpec {
         test: parse_health_test(from),
         interval: nonzero_duration(from, "Interval"),
         timeout: nonzero_duration(from, "Timeout"),
-        retries: from.count("Retries"),
+        retries: from.nonzero_number("Retries"),
         start_period: nonzero_duration(from, "StartPeriod"),
         start_interval: nonzero_duration(from, "StartInterval"),
     }

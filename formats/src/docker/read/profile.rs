@@ -94,7 +94,7 @@ macro_rules! types {
 types! {
     bool = |from, key| from.boolean(key);
     i32 = |from, key| from.number(key).unwrap_or_default();
-    Option<u64> = |from, key| from.count(key);
+    Option<u64> = |from, key| from.nonzero_number(key);
     String = |from, key| from.text(key).unwrap_or_default();
     Vec<String> = |from, key| from.strings(key);
     BTreeMap<String, String> = |from, key| from.string_map(key);
@@ -182,7 +182,8 @@ fn parse_file_reference(from: &mut Fields, kind: &str) -> ContentFile {
         ..ContentFile::default()
     });
     let target = if file.target == local_name(&name) { String::new() } else { file.target.clone() };
-    let (version, on_change) = (from.count("Version").unwrap_or_default(), on_change.unwrap_or_default());
+    let (version, on_change) =
+        (from.nonzero_number("Version").unwrap_or_default(), on_change.unwrap_or_default());
     ContentFile { content, name, version, target, on_change, as_env: from.boolean("AsEnv"), ..file }
 }
 
@@ -191,8 +192,8 @@ fn parse_file_reference(from: &mut Fields, kind: &str) -> ContentFile {
 fn keep_versions(files: &mut [ContentFile], before: &[ContentFile]) {
     for file in files {
         // A variable stays one, also if another secret supplies its value now.
-        let mut namesakes = before.iter().filter(|old| old.display_target() == file.display_target());
-        let old = namesakes.clone().find(|old| old.content == file.content).or_else(|| namesakes.next());
+        let mut same_target = before.iter().filter(|old| old.display_target() == file.display_target());
+        let old = same_target.clone().find(|old| old.content == file.content).or_else(|| same_target.next());
         file.as_env |= file.version == 0 && old.is_some_and(|old| old.as_env);
         let is_same = |old: &&ContentFile| match file.content {
             ContentId(0) => old.name == file.name,

@@ -32,8 +32,8 @@ pub(super) fn parse_spec(from: &mut Fields, before: &ServiceSpec) -> ServiceDraf
             mode
         }),
         task: Arc::new(task),
-        update: update(from, "UpdateConfig", &before.update),
-        rollback: update(from, "RollbackConfig", &before.rollback),
+        update: parse_update_config(from, "UpdateConfig", &before.update),
+        rollback: parse_update_config(from, "RollbackConfig", &before.rollback),
         endpoint: from.object("EndpointSpec", |from| parse_endpoint(from, &before.endpoint)),
         spelling: before.spelling.clone(),
         defaults: Default::default(),
@@ -121,7 +121,7 @@ fn parse_mode(from: &mut Fields, before: &Mode) -> Mode {
     }
 }
 
-fn update(from: &mut Fields, key: &str, before: &UpdateConfig) -> UpdateConfig {
+fn parse_update_config(from: &mut Fields, key: &str, before: &UpdateConfig) -> UpdateConfig {
     let defaults = UpdateConfig::default();
     // In Docker, an update config without `Parallelism` replaces all tasks at once.
     let parallelism = if from.has(key) { 0 } else { defaults.parallelism };
@@ -146,7 +146,7 @@ fn update(from: &mut Fields, key: &str, before: &UpdateConfig) -> UpdateConfig {
 fn parse_endpoint(from: &mut Fields, before: &EndpointSpec) -> EndpointSpec {
     EndpointSpec {
         mode: from.parse_enum("Mode").unwrap_or_default(),
-        ports: from.objects("Ports", |from, index| Some(port(from, index, &before.ports))),
+        ports: from.objects("Ports", |from, index| Some(parse_port(from, index, &before.ports))),
         allow: from.read_or_keep("AllowFrom", &before.allow, |from, key| from.parse_each(key, str::parse)),
         client_affinity: from.read_or_keep("ClientAffinity", &before.client_affinity, Fields::boolean),
         aliases: BTreeMap::new(),
@@ -157,12 +157,12 @@ fn parse_endpoint(from: &mut Fields, before: &EndpointSpec) -> EndpointSpec {
     }
 }
 
-fn port(from: &mut Fields, index: usize, before: &[PortSpec]) -> PortSpec {
+fn parse_port(from: &mut Fields, index: usize, before: &[PortSpec]) -> PortSpec {
     if from.text("Name").is_some() && !from.keeps_spelling() {
         from.warn("Name", "port names are ignored");
     }
     let mut port = PortSpec {
-        published: from.count("PublishedPort"),
+        published: from.nonzero_number("PublishedPort"),
         target: from.number("TargetPort").unwrap_or(0),
         protocol: from.parse_enum("Protocol").unwrap_or(Protocol::Tcp),
         mode: from.parse_enum("PublishMode").unwrap_or(PortMode::Ingress),

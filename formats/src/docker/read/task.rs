@@ -22,7 +22,7 @@ pub(super) fn parse_spec(from: &mut Fields, before: &TaskSpec) -> TaskSpec {
     let sidecars = from.read_or_keep(
         "Sidecars",
         &before.containers.get(1..).unwrap_or_default().to_vec(),
-        |from, key| from.objects(key, |from, _| Some(parse_other_container(from, before))),
+        |from, key| from.objects(key, |from, _| Some(parse_sidecar(from, before))),
     );
     TaskSpec {
         containers: std::iter::once(container).chain(sidecars).collect(),
@@ -40,7 +40,7 @@ fn parse_log_driver(from: &mut Fields) -> LogDriver {
     LogDriver { name: from.text("Name"), options: from.string_map("Options") }
 }
 
-fn parse_other_container(from: &mut Fields, before: &TaskSpec) -> ContainerSpec {
+fn parse_sidecar(from: &mut Fields, before: &TaskSpec) -> ContainerSpec {
     let new = ContainerSpec { name: from.text("Name").unwrap_or_default(), ..ContainerSpec::new("") };
     let mut container = container::parse_spec(from, before.matching_container(1, &new.name).unwrap_or(&new));
     let role =
@@ -58,7 +58,7 @@ fn parse_restart_policy(from: &mut Fields, before: &RestartPolicy) -> RestartPol
     RestartPolicy {
         condition: from.parse_enum("Condition").unwrap_or(defaults.condition),
         delay: from.duration("Delay").unwrap_or(defaults.delay),
-        max_attempts: from.count("MaxAttempts"),
+        max_attempts: from.nonzero_number("MaxAttempts"),
         window: from.duration("Window").unwrap_or(defaults.window),
         in_place: from.read_or_keep("InPlace", &before.in_place, Fields::boolean),
         shares_attempts: from.read_or_keep("SharedAttempts", &before.shares_attempts, Fields::boolean),
@@ -110,7 +110,7 @@ fn parse_generic_resources(from: &mut Fields) -> BTreeMap<String, u64> {
 fn parse_bounds(from: &mut Fields, before: &Bounds) -> Bounds {
     Bounds {
         // Unlimited is -1 in Docker and 0 in rswarm.
-        pids: from.count::<i64>("Pids").map(|pids| u64::try_from(pids).unwrap_or(0)),
+        pids: from.nonzero_number::<i64>("Pids").map(|pids| u64::try_from(pids).unwrap_or(0)),
         swap: from.read_or_keep("SwapBytes", &before.swap, parse_swap),
         io_weight: from
             .read_or_keep("BlkioWeight", &before.io_weight, |from, key| from.number(key).unwrap_or(0)),
@@ -125,12 +125,12 @@ fn parse_bounds(from: &mut Fields, before: &Bounds) -> Bounds {
             };
             from.objects(key, limit).into_iter().collect()
         }),
-        layer_bytes: from.read_or_keep("StorageBytes", &before.layer_bytes, Fields::count),
+        layer_bytes: from.read_or_keep("StorageBytes", &before.layer_bytes, Fields::nonzero_number),
     }
 }
 
 fn parse_swap(from: &mut Fields, key: &str) -> Swap {
-    match from.count::<i64>(key) {
+    match from.nonzero_number::<i64>(key) {
         None => Swap::None,
         Some(bytes) => u64::try_from(bytes).map_or(Swap::Unlimited, Swap::Bytes),
     }

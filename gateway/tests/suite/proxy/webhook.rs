@@ -2,7 +2,9 @@
 
 use super::{Proxy, head};
 use rswarm_gateway::table::{Table, Webhook};
-use rswarm_gateway::{ClientTimeouts, Connector, DaemonClient, Gateway, REACHED, Request, WEBHOOK_BYTES_MAX};
+use rswarm_gateway::{
+    ClientTimeouts, Connector, DaemonClient, Gateway, RESPONSE_OK, Request, WEBHOOK_BYTES_MAX,
+};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixListener;
 
@@ -17,12 +19,12 @@ async fn only_a_signed_post_of_limited_size_reaches_the_daemon() {
         let (mut line, mut body) = (String::new(), [0; 2]);
         stream.read_line(&mut line).await?;
         let Request::Webhook(call) = serde_json::from_str(&line)? else { panic!("{line}") };
-        stream.write_u8(REACHED).await?;
+        stream.write_u8(RESPONSE_OK).await?;
         stream.read_exact(&mut body).await?;
         assert_eq!((&*call.sync, &*call.signature, call.body_bytes, &body), ("shop", "s", 2, b"xx"));
         stream.write_u16(202).await
     });
-    let connector = Connector::Daemon(DaemonClient::at(socket));
+    let connector = Connector::Daemon(DaemonClient::new(socket));
     let proxy = Proxy::serve(Gateway::new(connector, ClientTimeouts::default())).await;
     let webhooks = vec![Webhook { host: "a".into(), path: "/hook".into(), sync: "shop".into() }];
     proxy.gateway.apply(&Table { webhooks, ..Table::default() });

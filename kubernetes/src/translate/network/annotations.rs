@@ -1,30 +1,30 @@
 //! The annotations of an Ingress. Those of ingress-nginx become route options where there is an equivalent.
 
-use super::routes::Routes;
+use super::routes::RouteTranslator;
 use crate::object::Object;
 use rswarm_control::model::Labels;
 
 const PREFIXES: [&str; 2] = ["nginx.ingress.kubernetes.io/", "ingress.kubernetes.io/"];
 /// Words in the domains of annotations that configure ingress controllers and certificates.
-const CONTROLLERS: &str =
+const CONTROLLER_KEYWORDS: &str =
     "ingress nginx traefik haproxy konghq contour apisix cert-manager external-dns gke.io";
 /// Words in the names of their annotations that may restrict access.
-const RESTRICTIONS: &str = "auth jwt allowlist allow-list whitelist denylist deny-list blacklist blocklist source-range \
+const ACCESS_CONTROL_KEYWORDS: &str = "auth jwt allowlist allow-list whitelist denylist deny-list blacklist blocklist source-range \
     cidr snippet middlewares plugins security waf tls.options";
 /// The longest value that becomes options, which every route copies.
 const OPTION_BYTES_MAX: usize = 4096;
 
 /// The value of an ingress-nginx annotation.
-pub(super) fn nginx<'a>(ingress: &'a Object, name: &str) -> Option<&'a str> {
+pub(super) fn nginx_annotation<'a>(ingress: &'a Object, name: &str) -> Option<&'a str> {
     PREFIXES.iter().find_map(|prefix| ingress.annotation(&format!("{prefix}{name}")))
 }
 
 /// The options of all routes of an Ingress.
-pub(super) fn options(routes: &mut Routes<'_, '_>, ingress: &Object) -> Vec<String> {
+pub(super) fn options(routes: &mut RouteTranslator<'_, '_>, ingress: &Object) -> Vec<String> {
     let mut options = Vec::new();
     for (key, field) in ingress.at("metadata.annotations").map() {
         let (domain, name) = key.split_once('/').unwrap_or((key, key));
-        if !has_word(domain, CONTROLLERS) {
+        if !contains_any_keyword(domain, CONTROLLER_KEYWORDS) {
             continue;
         }
         let known = PREFIXES
@@ -36,7 +36,7 @@ pub(super) fn options(routes: &mut Routes<'_, '_>, ingress: &Object) -> Vec<Stri
                 options.extend(ranges.split(',').map(|range| format!("allow={}", range.trim())));
             }
             ("auth-type", "basic") => {
-                let secret = nginx(ingress, "auth-secret").unwrap_or_default();
+                let secret = nginx_annotation(ingress, "auth-secret").unwrap_or_default();
                 let secret = secret.strip_prefix(&format!("{}/", routes.context.namespace)).unwrap_or(secret);
                 let name = routes.add_secret(secret, &["auth"], "htpasswd", Labels::new());
                 if name.is_none() {
@@ -48,7 +48,7 @@ pub(super) fn options(routes: &mut Routes<'_, '_>, ingress: &Object) -> Vec<Stri
                 // Without any route, a less specific one would serve the protected path.
                 options.push(name.map_or("maintenance".into(), |name| format!("basic-auth={name}")));
             }
-            ("auth-secret", _) if nginx(ingress, "auth-type").is_some() => {}
+            ("auth-secret", _) if nginx_annotation(ingress, "auth-type").is_some() => {}
             ("rewrite-target" | "use-regex" | "ssl-redirect" | "force-ssl-redirect", _)
             | ("proxy-body-size", "0")
             | ("auth-secret-type", "auth-file") => {}
@@ -65,7 +65,7 @@ pub(super) fn options(routes: &mut Routes<'_, '_>, ingress: &Object) -> Vec<Stri
                 .error(&field, "a route leads to one Service; let it select both workloads, or use `rswarm service update --canary`"),
             (_, value)
                 if value == "internal"
-                    || has_word(name, RESTRICTIONS)
+                    || contains_any_keyword(name, ACCESS_CONTROL_KEYWORDS)
                         && name != "auth-realm"
                         && !["", "false"].contains(&value) =>
             {
@@ -81,6 +81,6 @@ pub(super) fn options(routes: &mut Routes<'_, '_>, ingress: &Object) -> Vec<Stri
     options
 }
 
-fn has_word(text: &str, words: &str) -> bool {
+fn contains_any_keyword(text: &str, words: &str) -> bool {
     words.split_whitespace().any(|word| text.contains(word))
 }

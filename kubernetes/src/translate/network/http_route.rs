@@ -1,6 +1,6 @@
 //! An HTTPRoute becomes routes of the built-in gateway. Its Gateways supply only hostnames and certificates.
 
-use super::routes::{EXACT_PATH, ROUTES_MAX, Routes};
+use super::routes::{EXACT_PATH, ROUTES_MAX, RouteTranslator};
 use crate::diagnostic::Diagnostics;
 use crate::json::Json;
 use crate::object::{Field, Object};
@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 /// The Gateway API's limit on the items of most lists.
 const ITEMS_MAX: usize = 64;
 
-pub(super) fn translate<'a>(routes: &mut Routes<'a, '_>, route: &'a Object) {
+pub(super) fn translate<'a>(routes: &mut RouteTranslator<'a, '_>, route: &'a Object) {
     let spec = route.at("spec");
-    reject_others(&spec, "parentRefs hostnames rules", routes.diagnostics);
+    reject_unsupported_fields(&spec, "parentRefs hostnames rules", routes.diagnostics);
     let origins = origins(routes, &spec);
     let count: usize = spec["rules"].items().iter().map(|rule| rule["matches"].items().len().max(1)).sum();
     if count > ROUTES_MAX || origins.len().max(spec["parentRefs"].items().len()) > ITEMS_MAX {
@@ -21,13 +21,13 @@ pub(super) fn translate<'a>(routes: &mut Routes<'a, '_>, route: &'a Object) {
         );
     }
     for rule in spec.at("rules").list() {
-        reject_others(&rule, "name matches filters backendRefs timeouts", routes.diagnostics);
+        reject_unsupported_fields(&rule, "name matches filters backendRefs timeouts", routes.diagnostics);
         let Some(backend) = backend(routes, &rule) else { continue };
         let options = options(&rule, routes.diagnostics);
         let mut conditions = rule.at("matches").list();
         conditions.extend(conditions.is_empty().then(|| rule.at("matches")));
         for condition in conditions {
-            reject_others(&condition, "path", routes.diagnostics);
+            reject_unsupported_fields(&condition, "path", routes.diagnostics);
             let (path, mut options) = (condition["path"]["value"].as_str().unwrap_or("/"), options.clone());
             options.retain(|option| option != "strip-prefix" || path != "/");
             match (condition["path"]["type"].text(), path.starts_with('/')) {
@@ -45,7 +45,7 @@ pub(super) fn translate<'a>(routes: &mut Routes<'a, '_>, route: &'a Object) {
 }
 
 /// The route's hosts. They require TLS if all its listeners do.
-fn origins(routes: &mut Routes<'_, '_>, spec: &Field<'_>) -> BTreeSet<String> {
+fn origins(routes: &mut RouteTranslator<'_, '_>, spec: &Field<'_>) -> BTreeSet<String> {
     let mut listeners = Vec::new();
     for parent in spec.at("parentRefs").list().into_iter().take(ITEMS_MAX) {
         if !["", "Gateway"].contains(&parent["kind"].text()) {
@@ -53,7 +53,8 @@ fn origins(routes: &mut Routes<'_, '_>, spec: &Field<'_>) -> BTreeSet<String> {
                 .diagnostics
                 .error(&parent, "routes inside a service mesh are not supported; name a Gateway");
         }
-        let gateway = routes.context.get("Gateway", parent["name"].text()).filter(|_| is_local(&parent));
+        let gateway =
+            routes.context.get("Gateway", parent["name"].text()).filter(|_| is_same_namespace(&parent));
         if gateway.is_none() {
             routes.diagnostics.warn(
                 &parent,
@@ -68,7 +69,9 @@ fn origins(routes: &mut Routes<'_, '_>, spec: &Field<'_>) -> BTreeSet<String> {
         listeners
             .extend(gateway.into_iter().flat_map(|it| it.at("spec.listeners").list()).filter(is_attached));
     }
-    for secret in listeners.iter().flat_map(|it| it.at("tls.certificateRefs").list()).filter(is_local) {
+    for secret in
+        listeners.iter().flat_map(|it| it.at("tls.certificateRefs").list()).filter(is_same_namespace)
+    {
         routes.add_certificate(&secret.at("name"));
     }
     let mut hosts = spec["hostnames"].strings();
@@ -80,11 +83,11 @@ fn origins(routes: &mut Routes<'_, '_>, spec: &Field<'_>) -> BTreeSet<String> {
     hosts.into_iter().map(|host| if is_secure { format!("https://{host}") } else { host }).collect()
 }
 
-fn is_local(reference: &Field<'_>) -> bool {
+fn is_same_namespace(reference: &Field<'_>) -> bool {
     ["", reference.object.namespace()].contains(&reference["namespace"].text())
 }
 
-fn backend<'a>(routes: &mut Routes<'_, '_>, rule: &Field<'a>) -> Option<Field<'a>> {
+fn backend<'a>(routes: &mut RouteTranslator<'_, '_>, rule: &Field<'a>) -> Option<Field<'a>> {
     let mut backends = rule.at("backendRefs").list().into_iter().filter(|it| it["weight"] != 0);
     let Some(backend) = backends.next() else {
         if rule["filters"].items().iter().any(|it| it["requestRedirect"]["scheme"] == "https") {
@@ -99,10 +102,10 @@ fn backend<'a>(routes: &mut Routes<'_, '_>, rule: &Field<'a>) -> Option<Field<'a
             .diagnostics
             .error(&second, "a route leads to one Service; let it select both workloads, or use `rswarm service update --canary`");
     }
-    if !is_local(&backend) || !["", "Service"].contains(&backend["kind"].text()) {
+    if !is_same_namespace(&backend) || !["", "Service"].contains(&backend["kind"].text()) {
         routes.diagnostics.error(&backend, "the backend must be a Service in the same namespace");
     }
-    reject_others(&backend, "group kind name namespace port weight", routes.diagnostics);
+    reject_unsupported_fields(&backend, "group kind name namespace port weight", routes.diagnostics);
     Some(backend)
 }
 
@@ -116,7 +119,7 @@ fn options(rule: &Field<'_>, diagnostics: &mut Diagnostics) -> Vec<String> {
             "URLRewrite"
                 if matches!(filter["urlRewrite"]["path"]["replacePrefixMatch"].as_str(), Some("" | "/")) =>
             {
-                reject_others(&filter.at("urlRewrite"), "path", diagnostics);
+                reject_unsupported_fields(&filter.at("urlRewrite"), "path", diagnostics);
                 options.push("strip-prefix".into());
                 continue;
             }
@@ -139,7 +142,7 @@ fn options(rule: &Field<'_>, diagnostics: &mut Diagnostics) -> Vec<String> {
     options
 }
 
-fn reject_others(field: &Field<'_>, supported: &str, diagnostics: &mut Diagnostics) {
+fn reject_unsupported_fields(field: &Field<'_>, supported: &str, diagnostics: &mut Diagnostics) {
     for (key, value) in field.map() {
         if supported.split(' ').all(|it| it != key) && !value.as_array().is_some_and(Vec::is_empty) {
             diagnostics.error(&value, format!("not supported; use only {}", supported.replace(' ', ", ")));

@@ -1,7 +1,7 @@
 //! An Ingress becomes routes of the built-in gateway, with the behavior of ingress-nginx where the API leaves it open.
 
-use super::annotations::{self, nginx};
-use super::routes::{EXACT_PATH, Routes};
+use super::annotations::{self, nginx_annotation};
+use super::routes::{EXACT_PATH, RouteTranslator};
 use crate::json::Json;
 use crate::object::{Field, Object};
 use std::collections::BTreeSet;
@@ -17,7 +17,7 @@ const WILDCARDS: [(&str, &str); 7] = [
     ("", "/"),
 ];
 
-pub(super) fn translate<'a>(routes: &mut Routes<'a, '_>, ingress: &'a Object) {
+pub(super) fn translate<'a>(routes: &mut RouteTranslator<'a, '_>, ingress: &'a Object) {
     let options = annotations::options(routes, ingress);
     let class = ingress.at("spec.ingressClassName").present();
     let class =
@@ -35,8 +35,8 @@ pub(super) fn translate<'a>(routes: &mut Routes<'a, '_>, ingress: &'a Object) {
     let origin = |host: &str| {
         let has_tls = secured.contains(host)
             || host.split_once('.').is_some_and(|(_, domain)| secured.contains(&format!("*.{domain}")));
-        let redirects = has_tls && nginx(ingress, "ssl-redirect") != Some("false")
-            || nginx(ingress, "force-ssl-redirect") == Some("true")
+        let redirects = has_tls && nginx_annotation(ingress, "ssl-redirect") != Some("false")
+            || nginx_annotation(ingress, "force-ssl-redirect") == Some("true")
             || ingress.annotation("kubernetes.io/ingress.allow-http") == Some("false");
         format!("{}{}", if redirects { "https://" } else { "" }, if host.is_empty() { "*" } else { host })
     };
@@ -65,7 +65,7 @@ pub(super) fn translate<'a>(routes: &mut Routes<'a, '_>, ingress: &'a Object) {
     }
 }
 
-fn add<'a>(routes: &mut Routes<'a, '_>, address: &str, backend: &Field<'a>, options: Vec<String>) {
+fn add<'a>(routes: &mut RouteTranslator<'a, '_>, address: &str, backend: &Field<'a>, options: Vec<String>) {
     let service = backend.at("service");
     routes.add(address, &service, service["port"].get("name").unwrap_or(&service["port"]["number"]), options);
 }
@@ -82,7 +82,7 @@ fn parse_path<'a>(entry: &Field<'a>) -> Result<(&'a str, Vec<String>), &'static 
         return Err("expected a path such as /api; regular expressions may only end it, as in /api(/|$)(.*)");
     }
     let mut options = Vec::from_iter((entry["pathType"] == "Exact").then(|| EXACT_PATH.to_owned()));
-    match nginx(entry.object, "rewrite-target") {
+    match nginx_annotation(entry.object, "rewrite-target") {
         Some(target) if target != strip && path != "/" => {
             return Err(
                 "`rewrite-target` can only strip a prefix: use the path /api(/|$)(.*) with the target /$2",

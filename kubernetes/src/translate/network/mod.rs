@@ -64,9 +64,12 @@ pub fn translate<'a>(
         workload.pods = pods::classes(context, &named_pods, workload.object);
     }
     let backends = service::translate(context, workloads, diagnostics);
-    let mut routes = routes::Routes { context, workloads, contents, diagnostics, backends };
-    context.of_kind("Ingress").into_iter().for_each(|object| ingress::translate(&mut routes, object));
-    context.of_kind("HTTPRoute").into_iter().for_each(|object| http_route::translate(&mut routes, object));
+    let mut routes = routes::RouteTranslator { context, workloads, contents, diagnostics, backends };
+    context.objects_of_kind("Ingress").into_iter().for_each(|object| ingress::translate(&mut routes, object));
+    context
+        .objects_of_kind("HTTPRoute")
+        .into_iter()
+        .for_each(|object| http_route::translate(&mut routes, object));
     policy::translate(context, &named_pods, workloads, diagnostics);
     workloads.iter_mut().for_each(pods::finish);
     NetworkPlan::new(context, workloads)

@@ -2,7 +2,7 @@
 //! They join it from the start, because joining later would restart them.
 
 use super::policy::is_default_deny;
-use super::service::is_on_host;
+use super::service::uses_host_network;
 use super::{Context, Workload};
 use crate::object::Object;
 use rswarm_control::admission::{DEFAULT_NETWORK, Request, ShareAction};
@@ -27,11 +27,12 @@ pub struct NetworkPlan {
 impl NetworkPlan {
     pub(super) fn new(context: &Context<'_>, workloads: &mut [Workload<'_>]) -> Self {
         for workload in workloads {
-            let first = if is_on_host(workload) { HOST_NETWORK } else { DEFAULT_NETWORK };
+            let first = if uses_host_network(workload) { HOST_NETWORK } else { DEFAULT_NETWORK };
             let extra_networks =
                 workload.object.annotation(NETWORKS_ANNOTATION).unwrap_or_default().split(',').map(str::trim);
             let extra_networks = extra_networks.filter(|name| !name.is_empty() && *name != first);
-            workload.service.networks = [first].into_iter().chain(extra_networks).map(joined).collect();
+            workload.service.networks =
+                [first].into_iter().chain(extra_networks).map(network_attachment).collect();
         }
         let stored = context
             .state
@@ -40,7 +41,7 @@ impl NetworkPlan {
         let had_default_deny = stored
             .filter_map(|it| serde_json::from_str(&it.json).ok())
             .any(|it| is_default_deny(&Object(it)));
-        let has_default_deny = context.of_kind("NetworkPolicy").into_iter().any(is_default_deny);
+        let has_default_deny = context.objects_of_kind("NetworkPolicy").into_iter().any(is_default_deny);
         Self {
             namespace: context.namespace.to_owned(),
             isolation: (had_default_deny != has_default_deny).then_some(has_default_deny),
@@ -58,7 +59,7 @@ impl NetworkPlan {
     ) -> Vec<Request> {
         let network = state.network_by_name(CLUSTER_NETWORK);
         let mut is_needed = false;
-        for workload in workloads.iter_mut().filter(|it| !is_on_host(it)) {
+        for workload in workloads.iter_mut().filter(|it| !uses_host_network(it)) {
             let service = &mut workload.service;
             let name = qualify(&self.namespace, &service.spec.name);
             let current = state.service_by_name(&name).map(|it| it.desired_spec());
@@ -71,7 +72,7 @@ impl NetworkPlan {
             };
             is_needed |= joins;
             if joins && service.networks.iter().all(|it| it.network != CLUSTER_NETWORK) {
-                service.networks.push(joined(CLUSTER_NETWORK));
+                service.networks.push(network_attachment(CLUSTER_NETWORK));
             }
             // A selector must not reveal the workloads of namespaces that cannot connect anyway.
             let networks = service
@@ -99,7 +100,7 @@ impl NetworkPlan {
     }
 }
 
-fn joined(network: &str) -> Joined {
+fn network_attachment(network: &str) -> Joined {
     Joined { network: network.to_owned(), ..Joined::default() }
 }
 

@@ -6,7 +6,7 @@ use super::{Context, Workload};
 use crate::diagnostic::Diagnostics;
 use crate::json::Json;
 use crate::object::{Field, Object};
-use crate::translate::labels::{self, JOB_NAME, LEGACY_JOB_NAME, OPAQUE, POD_INDEX, POD_NAME};
+use crate::translate::labels::{self, JOB_NAME, LEGACY_JOB_NAME, OPAQUE_LABELS, POD_INDEX, POD_NAME};
 use crate::translate::{service_name, template_hash};
 use rswarm_control::model::{SlotSelector, TaskSelector, TaskSubset, qualify};
 use serde_json::{Value, json};
@@ -38,8 +38,8 @@ impl NamedPods {
     pub(super) fn new(context: &Context<'_>, diagnostics: &mut Diagnostics) -> Self {
         let mut named_pods = Self::default();
         let mut labels =
-            Vec::from_iter(context.of_kind("Service").into_iter().map(|it| it.at("spec.selector")));
-        for policy in context.of_kind("NetworkPolicy") {
+            Vec::from_iter(context.objects_of_kind("Service").into_iter().map(|it| it.at("spec.selector")));
+        for policy in context.objects_of_kind("NetworkPolicy") {
             let peers = policy.at("spec.ingress").list().into_iter().flat_map(|rule| rule.at("from").list());
             for selector in peers.map(|peer| peer.at("podSelector")).chain([policy.at("spec.podSelector")]) {
                 labels.push(selector.at("matchLabels"));
@@ -82,7 +82,7 @@ impl NamedPods {
             JOB_NAME | LEGACY_JOB_NAME if texts().any(|name| is_cron_run(context, name)) => {
                 diagnostics.error(field, "a single run of a CronJob cannot be selected; use a label of its pod template")
             }
-            _ if OPAQUE.contains(&key) && !values.is_empty() => {
+            _ if OPAQUE_LABELS.contains(&key) && !values.is_empty() => {
                 diagnostics.error(field, format!("pods cannot be selected by the value of `{key}`; use `{JOB_NAME}` or a label of their template"))
             }
             _ => {}
@@ -105,7 +105,7 @@ pub(super) fn classes(context: &Context<'_>, named_pods: &NamedPods, object: &Ob
             ["containers", "initContainers"].into_iter().flat_map(|key| template["spec"][key].items());
         let ports = Vec::from_iter(containers.flat_map(|it| it["ports"].items()));
         for ordinal in ordinals.iter().copied().map(Some).chain([None]) {
-            let labels = labels::for_selectors(kind, name, template, hash, ordinal);
+            let labels = labels::selectable_labels(kind, name, template, hash, ordinal);
             classes.push(PodClass {
                 template: u64::from_str_radix(hash, 16).unwrap_or_default(),
                 ordinal,
@@ -145,7 +145,7 @@ pub(super) fn finish(workload: &mut Workload<'_>) {
     let (classes, endpoint) = (std::mem::take(&mut workload.pods), &mut workload.service.spec.endpoint);
     let templates = Vec::from_iter(by_template(&classes));
     let Some((current, earlier)) = templates.split_last() else { return };
-    endpoint.allow = rest_of(current).allow.clone();
+    endpoint.allow = catch_all_rules(current).allow.clone();
     let is_like_current =
         |classes: &[PodClass]| classes.iter().zip(*current).all(|(a, b)| a.rules == b.rules);
     for classes in earlier.iter().filter(|it| !is_like_current(it)) {
@@ -166,21 +166,21 @@ fn by_template(classes: &[PodClass]) -> impl Iterator<Item = &[PodClass]> {
     classes.split_inclusive(|it| it.ordinal.is_none())
 }
 
-fn rest_of(template: &[PodClass]) -> &TaskSubset {
+fn catch_all_rules(template: &[PodClass]) -> &TaskSubset {
     &template[template.len() - 1].rules
 }
 
 /// The subsets of one template's pods: ordinals with the same rules together, then the rest.
 fn subsets(classes: &[PodClass], template: Option<u64>) -> Vec<TaskSubset> {
     let mut groups: Vec<(&TaskSubset, BTreeSet<u32>)> = Vec::new();
-    for class in classes.iter().filter(|it| it.rules != *rest_of(classes)) {
+    for class in classes.iter().filter(|it| it.rules != *catch_all_rules(classes)) {
         match groups.iter_mut().find(|(rules, _)| **rules == class.rules) {
             Some((_, ordinals)) => ordinals.extend(class.ordinal),
             None => groups.push((&class.rules, class.ordinal.into_iter().collect())),
         }
     }
     let groups = groups.into_iter().map(|(rules, ordinals)| (rules, SlotSelector::In(ordinals)));
-    let subsets = groups.chain([(rest_of(classes), SlotSelector::All)]);
+    let subsets = groups.chain([(catch_all_rules(classes), SlotSelector::All)]);
     subsets
         .map(|(rules, slots)| TaskSubset { tasks: TaskSelector { template, slots }, ..rules.clone() })
         .collect()
@@ -207,5 +207,5 @@ fn is_cron_run(context: &Context<'_>, name: &str) -> bool {
         let suffix = name.strip_prefix(&service_name(job.name())).and_then(|it| it.strip_prefix('-'));
         suffix.is_some_and(|it| it.len() >= 8 && it.chars().all(|c| c.is_ascii_digit() || c == '-'))
     };
-    context.get("Job", name).is_none() && context.of_kind("CronJob").iter().any(is_run_of)
+    context.get("Job", name).is_none() && context.objects_of_kind("CronJob").iter().any(is_run_of)
 }

@@ -1,7 +1,7 @@
 //! The ingress rules of NetworkPolicies become allow lists.
 
 use super::pods::{self, NamedPods, PodClass};
-use super::service::{is_on_host, protocol, target_port};
+use super::service::{protocol, target_port, uses_host_network};
 use super::{Context, Workload};
 use crate::diagnostic::Diagnostics;
 use crate::json::Json;
@@ -24,10 +24,11 @@ pub(super) fn translate(
     workloads: &mut [Workload<'_>],
     diagnostics: &mut Diagnostics,
 ) {
-    let policies = context.of_kind("NetworkPolicy");
+    let policies = context.objects_of_kind("NetworkPolicy");
     let objects = context.all().chain(context.foreign.iter().copied()).filter(|_| !policies.is_empty());
     let candidates = Vec::from_iter(objects.map(|it| (it, pods::classes(context, named_pods, it))));
-    let exposed = workloads.iter().map(|it| &it.service.spec.endpoint).filter(|it| it.has_clients());
+    let exposed =
+        workloads.iter().map(|it| &it.service.spec.endpoint).filter(|it| it.is_exposed_externally());
     let exposed = BTreeSet::from_iter(exposed.filter_map(|it| Some(it.frontend()?.name().to_owned())));
     for policy in policies {
         check_egress(policy, diagnostics);
@@ -41,20 +42,22 @@ pub(super) fn translate(
         let is_selected = |class: &PodClass| matches_pod(&selector, &class.pod);
         for workload in workloads.iter_mut().filter(|it| it.pods.iter().any(is_selected)) {
             let key = workload.object.key();
-            if is_on_host(workload) {
+            if uses_host_network(workload) {
                 diagnostics
                     .warn(&selector, format!("{key} uses the host network, where policies do not apply"));
                 continue;
             }
             let endpoint = &workload.service.spec.endpoint;
-            if endpoint.has_clients() || endpoint.named.iter().any(|it| exposed.contains(it.name())) {
+            if endpoint.is_exposed_externally() || endpoint.named.iter().any(|it| exposed.contains(it.name()))
+            {
                 diagnostics.warn(
                     &selector,
                     format!("the published ports and HTTP routes of {key} bypass this policy"),
                 );
             }
             let selected = workload.pods.iter_mut().filter(|it| is_selected(it));
-            let excessive = Vec::from_iter(selected.filter_map(|class| allow(class, &rules).err()));
+            let excessive =
+                Vec::from_iter(selected.filter_map(|class| extend_allow_list(class, &rules).err()));
             if let Some(rule) = excessive.first() {
                 let (max, fix) = (Allow::LIST_MAX - 1, "select whole namespaces, or omit the ports");
                 diagnostics
@@ -65,7 +68,7 @@ pub(super) fn translate(
 }
 
 /// Adds a policy's rules to the allow list of some pods. The error is the rule that makes it too long.
-fn allow<'a, 'b>(
+fn extend_allow_list<'a, 'b>(
     class: &mut PodClass,
     rules: &[(&'b Field<'a>, BTreeSet<Client>)],
 ) -> Result<(), &'b Field<'a>> {
@@ -104,14 +107,14 @@ fn has_type(policy: &Object, name: &str) -> bool {
 fn check_egress(policy: &Object, diagnostics: &mut Diagnostics) {
     let rules = policy.at("spec.egress");
     if has_type(policy, "Egress")
-        && !rules.items().iter().any(|rule| rule["ports"].items().is_empty() && is_everyone(&rule["to"]))
+        && !rules.items().iter().any(|rule| rule["ports"].items().is_empty() && allows_all_peers(&rule["to"]))
     {
         diagnostics
             .error(&rules, "egress cannot be restricted; remove these rules, and Egress from `policyTypes`");
     }
 }
 
-fn is_everyone(peers: &Value) -> bool {
+fn allows_all_peers(peers: &Value) -> bool {
     let is_any = |block: &Value| block["cidr"] == "0.0.0.0/0" && block["except"].items().is_empty();
     peers.items().is_empty() || peers.items().iter().any(|peer| is_any(&peer["ipBlock"]))
 }
@@ -136,7 +139,7 @@ fn clients(
     {
         diagnostics.error(port, "allow lists need a TCP or UDP port; give one, or omit `ports` to allow all");
     }
-    if is_everyone(&rule["from"]) {
+    if allows_all_peers(&rule["from"]) {
         return [(Allow::EVERYONE.to_owned(), None)].into();
     }
     let mut clients = BTreeSet::new();
@@ -184,7 +187,7 @@ fn namespaces<'a>(context: &Context<'a>, selector: &'a Value) -> BTreeSet<&'a st
         selector::matches(selector, &labels.into())
     };
     let stored = context.state.namespaces().map(|it| it.name.as_str());
-    let declared = context.of_kind("Namespace").into_iter().map(Object::name);
+    let declared = context.objects_of_kind("Namespace").into_iter().map(Object::name);
     let selected_name = selector["matchLabels"][NAME_LABEL].as_str();
     stored
         .chain(declared)

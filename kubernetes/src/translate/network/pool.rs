@@ -16,7 +16,8 @@ pub(super) fn former_backends<'a>(
         |it: &&NamedEndpoint| it.ports().is_some_and(|ports| !ports.is_empty() || it.role().is_some());
     let mut backends = BTreeMap::<_, BTreeSet<_>>::new();
     for (index, workload) in workloads.iter().enumerate().filter(|(_, it)| has_endpoints(it)) {
-        let endpoints = deployed(context, &workload.service.spec.name).into_iter().flat_map(|it| &it.named);
+        let endpoints =
+            deployed_endpoint(context, &workload.service.spec.name).into_iter().flat_map(|it| &it.named);
         for endpoint in endpoints.filter(was_used) {
             backends.entry(endpoint.name()).or_default().insert(index);
         }
@@ -26,7 +27,7 @@ pub(super) fn former_backends<'a>(
 
 /// Whether a Service is a pool already.
 pub(super) fn exists(context: &Context<'_>, service: &Object) -> bool {
-    deployed(context, &placeholder_name(service)).is_some_and(|it| it.frontend().is_some())
+    deployed_endpoint(context, &placeholder_name(service)).is_some_and(|it| it.frontend().is_some())
 }
 
 /// Turns the endpoints of a Service into backends, adds their frontend, and returns its index.
@@ -37,8 +38,8 @@ pub(super) fn create<'a>(
     let mut named_endpoint = endpoint(service, |port| u16::try_from(port["port"].as_u64()?).ok())?;
     named_endpoint.set_role(PoolRole::Frontend);
     for workload in workloads.iter_mut() {
-        let of_classes = workload.pods.iter_mut().flat_map(|it| &mut it.rules.named);
-        let endpoints = of_classes.chain(&mut workload.service.spec.endpoint.named);
+        let class_endpoints = workload.pods.iter_mut().flat_map(|it| &mut it.rules.named);
+        let endpoints = class_endpoints.chain(&mut workload.service.spec.endpoint.named);
         endpoints
             .filter(|it| it.name() == named_endpoint.name())
             .for_each(|it| it.set_role(PoolRole::Backend));
@@ -50,6 +51,6 @@ pub(super) fn create<'a>(
     Ok(workloads.len() - 1)
 }
 
-fn deployed<'a>(context: &Context<'a>, service: &str) -> Option<&'a EndpointSpec> {
+fn deployed_endpoint<'a>(context: &Context<'a>, service: &str) -> Option<&'a EndpointSpec> {
     Some(&context.state.service_by_name(&qualify(context.namespace, service))?.desired_spec().endpoint)
 }

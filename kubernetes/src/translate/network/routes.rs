@@ -16,7 +16,7 @@ pub(super) const EXACT_PATH: &str = "exact-path";
 pub(super) const ROUTES_MAX: usize = 128;
 
 /// The state of the translation of routes.
-pub(super) struct Routes<'a, 'b> {
+pub(super) struct RouteTranslator<'a, 'b> {
     pub context: &'b Context<'a>,
     pub workloads: &'b mut Vec<Workload<'a>>,
     pub contents: &'b mut Vec<Content<'a>>,
@@ -24,7 +24,7 @@ pub(super) struct Routes<'a, 'b> {
     pub backends: Backends<'a>,
 }
 
-impl<'a> Routes<'a, '_> {
+impl<'a> RouteTranslator<'a, '_> {
     /// Routes an address to the Service that `backend` names. `port` is the name or number of one of its ports.
     pub fn add(&mut self, address: &str, backend: &Field<'a>, port: &Value, mut options: Vec<String>) {
         let (Backend { workload: index, target, targets }, app_protocol) =
@@ -89,10 +89,10 @@ impl<'a> Routes<'a, '_> {
         let name = backend["name"].text();
         let found = self.context.get("Service", name).zip(self.backends.get_mut(name));
         let (service, serving) = found.ok_or_else(|| format!("Service {name} exists"))?;
-        let is_meant = |it: &Field<'_>| {
+        let is_requested_port = |it: &Field<'_>| {
             (it["port"] == *port || it["name"] == *port) && protocol(it) == Some(Protocol::Tcp)
         };
-        let found = service.at("spec.ports").list().into_iter().find(is_meant);
+        let found = service.at("spec.ports").list().into_iter().find(is_requested_port);
         let port = found.ok_or_else(|| format!("Service {name} has a TCP port {port}"))?;
         // A headless Service needs a frontend only for routes.
         if serving.len() > 1 {

@@ -56,7 +56,7 @@ pub(crate) fn target_port(port: &Value, pod: &Value) -> Option<u16> {
     })
 }
 
-pub(super) fn is_on_host(workload: &Workload<'_>) -> bool {
+pub(super) fn uses_host_network(workload: &Workload<'_>) -> bool {
     workload.template["spec"]["hostNetwork"].is_true()
 }
 
@@ -79,18 +79,24 @@ pub(super) fn translate<'a>(
         }
     }
     let mut former = pool::former_backends(context, workloads);
-    for service in context.of_kind("Service") {
-        check(context, service, diagnostics);
+    for service in context.objects_of_kind("Service") {
+        check_unsupported_values(context, service, diagnostics);
         let labeled =
             service.0["spec"]["selector"].string_map().into_iter().filter_map(|it| by_label.get(&it));
         let candidates = Vec::from_iter(labeled.min_by_key(|it| it.len()).into_iter().flatten().copied());
         let selected = select(service, &candidates, workloads, diagnostics);
-        let namesake = by_name.get(service.name()).copied().filter(|it| has_endpoints(&workloads[*it]));
+        let same_name_workload =
+            by_name.get(service.name()).copied().filter(|it| has_endpoints(&workloads[*it]));
         let former = former.remove(service.name()).unwrap_or_default();
-        let serving =
-            connect(context, service, Members { selected, former, namesake }, workloads, diagnostics)
-                .inspect_err(|error| diagnostics.error(&service.at("spec"), error.to_string()))
-                .unwrap_or_default();
+        let serving = connect(
+            context,
+            service,
+            RelatedWorkloads { selected, former, same_name_workload },
+            workloads,
+            diagnostics,
+        )
+        .inspect_err(|error| diagnostics.error(&service.at("spec"), error.to_string()))
+        .unwrap_or_default();
         if matches!(service.at("spec.type").text(), "NodePort" | "LoadBalancer") {
             for port in service.at("spec.ports").list() {
                 if let Some(backend) = find_backend(&port, &serving, workloads) {
@@ -104,19 +110,19 @@ pub(super) fn translate<'a>(
 }
 
 /// The indexes of the workloads that concern a Service.
-struct Members {
+struct RelatedWorkloads {
     selected: Vec<usize>,
     /// Those that it has led to before this write.
     former: BTreeSet<usize>,
     /// The one that has the Service's name.
-    namesake: Option<usize>,
+    same_name_workload: Option<usize>,
 }
 
 /// Adds the endpoints of a Service, and returns its [`Backends`].
 fn connect<'a>(
     context: &Context<'_>,
     service: &'a Object,
-    Members { mut selected, former, namesake }: Members,
+    RelatedWorkloads { mut selected, former, same_name_workload }: RelatedWorkloads,
     workloads: &mut Vec<Workload<'a>>,
     diagnostics: &mut Diagnostics,
 ) -> Result<Vec<usize>, InvalidEndpoint> {
@@ -132,7 +138,7 @@ fn connect<'a>(
         selected.push(workloads.len());
         workloads.push(placeholder(service));
     }
-    let extra_backends = former.into_iter().filter(|_| is_pool).chain(namesake);
+    let extra_backends = former.into_iter().filter(|_| is_pool).chain(same_name_workload);
     for index in BTreeSet::from_iter(extra_backends.chain(selected.iter().copied())) {
         add_endpoint(service, &mut workloads[index], selected.contains(&index), diagnostics)?;
     }
@@ -196,7 +202,9 @@ fn add_endpoint(
         if is_selected { endpoint(service, |port| target_port(port, newest?))? } else { unselected };
     let is_unresolved = |port: &Field<'_>| newest.is_some_and(|pod| target_port(port, pod).is_none());
     let missing = Vec::from_iter(service.at("spec.ports").list().into_iter().filter(is_unresolved));
-    for port in missing.iter().filter(|_| named_endpoint.ports().is_some() && !is_idle(workload)) {
+    for port in
+        missing.iter().filter(|_| named_endpoint.ports().is_some() && !is_job_or_scaled_to_zero(workload))
+    {
         let key = workload.object.key();
         diagnostics
             .warn(&port.at("targetPort"), format!("{key} has no such port, so it refuses these connections"));
@@ -208,10 +216,10 @@ fn add_endpoint(
 }
 
 pub(super) fn has_endpoints(workload: &Workload<'_>) -> bool {
-    workload.cron.is_none() && !is_on_host(workload)
+    workload.cron.is_none() && !uses_host_network(workload)
 }
 
-fn is_idle(workload: &Workload<'_>) -> bool {
+fn is_job_or_scaled_to_zero(workload: &Workload<'_>) -> bool {
     workload.service.spec.mode.is_job() || workload.object.0["spec"]["replicas"] == 0
 }
 
@@ -331,7 +339,7 @@ fn publish(port: &Field<'_>, backend: &Backend, workload: &mut Workload<'_>, dia
 }
 
 /// Reports the values that have no effect, or that restrict access in a way that is not enforced.
-fn check(context: &Context<'_>, service: &Object, diagnostics: &mut Diagnostics) {
+fn check_unsupported_values(context: &Context<'_>, service: &Object, diagnostics: &mut Diagnostics) {
     let spec = service.at("spec");
     for port in spec.at("ports").list() {
         if protocol(&port).is_none() {

@@ -1,6 +1,6 @@
 //! Persistent storage. A claim becomes a named volume, unless a PersistentVolume supplies a directory or an NFS export.
 
-use super::{Context, Diagnostics, Pod, absolute_path};
+use super::{Context, Diagnostics, PodTranslator, absolute_path};
 use crate::claims::{CLAIM, VOLUME, is_reserved_for, satisfies, template_of, volume_name};
 use crate::json::Json;
 use crate::object::{Field, Object};
@@ -8,7 +8,7 @@ use crate::translate::placement;
 use rswarm_control::model::{ContainerSpec, Mount, Propagation, VolumeScope, VolumeSpec};
 use serde_json::Value;
 
-impl Pod<'_> {
+impl PodTranslator<'_> {
     pub(super) fn mount_inline_storage(
         &mut self,
         volume: &Field<'_>,
@@ -29,7 +29,7 @@ impl Pod<'_> {
         container: &mut ContainerSpec,
     ) {
         if !claim["spec"]["volumeName"].is_null()
-            || self.context.of_kind(VOLUME).iter().any(|it| satisfies(it, claim))
+            || self.context.objects_of_kind(VOLUME).iter().any(|it| satisfies(it, claim))
         {
             self.diagnostics
                 .warn(claim, "each pod gets a new volume on its node; PersistentVolumes are not used");
@@ -51,7 +51,7 @@ impl Pod<'_> {
         let name = reference["claimName"].text();
         let claim = self.context.get("PersistentVolumeClaim", name).map_or(&Value::Null, |it| &it.0);
         if claim.is_null()
-            && !self.context.of_kind("StatefulSet").iter().any(|set| template_of(set, name).is_some())
+            && !self.context.objects_of_kind("StatefulSet").iter().any(|set| template_of(set, name).is_some())
         {
             return self
                 .diagnostics
@@ -64,7 +64,7 @@ impl Pod<'_> {
                 .list()
                 .iter()
                 .map(placement::term_constraints)
-                .reduce(|a, b| placement::either(a?, b?))
+                .reduce(|a, b| placement::union_constraints(a?, b?))
             {
                 Some(Ok(mut constraints)) => {
                     constraints.retain(|it| !self.task.placement.constraints.contains(it));
@@ -90,7 +90,7 @@ impl Pod<'_> {
 
 /// Reports the claims that wait for a PersistentVolume.
 pub fn check_claims(context: &Context<'_>, diagnostics: &mut Diagnostics) {
-    for claim in context.of_kind(CLAIM) {
+    for claim in context.objects_of_kind(CLAIM) {
         bound_volume(context, &claim.0, &claim.at("spec.volumeName"), diagnostics);
     }
 }

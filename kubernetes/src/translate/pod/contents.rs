@@ -1,6 +1,6 @@
 //! Each key of a ConfigMap or Secret becomes a config or secret. Pull secrets also become registry credentials.
 
-use super::Pod;
+use super::PodTranslator;
 use crate::diagnostic::Diagnostics;
 use crate::json::Json;
 use crate::object::{Field, Object};
@@ -28,7 +28,7 @@ pub fn content_name(object: &str, key: &str) -> String {
 pub fn contents<'a>(context: &Context<'a>, diagnostics: &mut Diagnostics) -> Vec<Content<'a>> {
     let mut contents = Vec::new();
     for (source, kind) in [("ConfigMap", ContentKind::Config), ("Secret", ContentKind::Secret)] {
-        for object in context.of_kind(source).into_iter().filter(|it| !is_helm_record(it)) {
+        for object in context.objects_of_kind(source).into_iter().filter(|it| !is_helm_record(it)) {
             if object.0["type"] == "kubernetes.io/service-account-token" {
                 diagnostics.warn(&object.at("type"), "no token is generated; use `rswarm kubeconfig`");
             }
@@ -64,7 +64,7 @@ fn is_helm_record(object: &Object) -> bool {
 /// A namespace has one credential for each registry.
 fn credentials<'a>(context: &Context<'a>, diagnostics: &mut Diagnostics) -> BTreeMap<String, Content<'a>> {
     let pods = context.all().filter_map(|it| Some(it.pod_template()?.at("spec")));
-    let users = pods.chain(context.of_kind("ServiceAccount").into_iter().map(Object::root));
+    let users = pods.chain(context.objects_of_kind("ServiceAccount").into_iter().map(Object::root));
     let mut names = BTreeSet::new();
     for reference in users.flat_map(|it| it.at("imagePullSecrets").list()) {
         let name = reference.at("name").text();
@@ -120,7 +120,7 @@ pub(super) fn keys(object: &Object) -> impl Iterator<Item = &str> {
     ["data", "binaryData"].into_iter().flat_map(|name| object.0[name].entries()).map(|(key, _)| key.as_str())
 }
 
-impl<'a> Pod<'a> {
+impl<'a> PodTranslator<'a> {
     /// The ConfigMap or Secret that `reference` names.
     pub(super) fn find_source(&mut self, kind: &str, reference: &Field<'_>) -> Option<&'a Object> {
         let name = reference["secretName"].as_str().unwrap_or(reference["name"].text());

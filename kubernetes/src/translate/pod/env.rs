@@ -1,7 +1,7 @@
 //! A container's variables, and the downward API.
 
 use super::contents::{FILES_MAX, keys};
-use super::{Pod, resources};
+use super::{PodTranslator, resources};
 use crate::json::Json;
 use crate::object::{Field, Object};
 use crate::quantity;
@@ -13,7 +13,7 @@ const ENV_BYTES_MAX: usize = 1 << 20;
 /// Literal text, followed by a value that only the node knows.
 pub(super) type DownwardValue = (String, Option<TaskField>);
 
-impl Pod<'_> {
+impl PodTranslator<'_> {
     pub(super) fn set_env(&mut self, from: &Field<'_>, container: &mut ContainerSpec) {
         container.options.expands_variables = true;
         if from["env"].items().len() > VARIABLES_MAX || from["envFrom"].items().len() > FILES_MAX {
@@ -23,14 +23,21 @@ impl Pod<'_> {
         }
         if self.spec["enableServiceLinks"].is_true() {
             container.env.extend(
-                self.context.of_kind("Service").into_iter().flat_map(service_links).take(VARIABLES_MAX),
+                self.context
+                    .objects_of_kind("Service")
+                    .into_iter()
+                    .flat_map(service_links)
+                    .take(VARIABLES_MAX),
             );
         }
         for entry in from.at("envFrom").list() {
-            let Some((source, _)) = self.find_either(&entry, ["configMapRef", "secretRef"]) else { continue };
+            let Some((source, _)) = self.find_config_map_or_secret(&entry, ["configMapRef", "secretRef"])
+            else {
+                continue;
+            };
             let mut data_keys = keys(source).filter(|key| source.0["data"].get(key).is_some());
             data_keys.try_for_each(|key| {
-                self.add_key(&format!("{}{key}", entry["prefix"].text()), source, key, container)
+                self.add_env_from_key(&format!("{}{key}", entry["prefix"].text()), source, key, container)
             });
         }
         for entry in from.at("env").list() {
@@ -38,13 +45,13 @@ impl Pod<'_> {
             if origin.is_null() {
                 add_literal(name, entry["value"].text().to_owned(), container);
             } else if let Some((source, reference)) =
-                self.find_either(&origin, ["configMapKeyRef", "secretKeyRef"])
+                self.find_config_map_or_secret(&origin, ["configMapKeyRef", "secretKeyRef"])
             {
                 if self.has_key(source, reference["key"].text(), &reference) {
-                    self.add_key(name, source, reference["key"].text(), container);
+                    self.add_env_from_key(name, source, reference["key"].text(), container);
                 }
             } else if let Some(value) = self.downward_value(&origin, from) {
-                add_downward(name, value, container);
+                add_downward_env(name, value, container);
                 if container.env.iter().map(|it| it.value.len()).sum::<usize>() > ENV_BYTES_MAX {
                     return self.diagnostics.error(&entry, "the variables exceed 1 MiB; use a volume");
                 }
@@ -52,14 +59,14 @@ impl Pod<'_> {
         }
     }
 
-    fn add_key(
+    fn add_env_from_key(
         &mut self,
         name: &str,
         source: &Object,
         key: &str,
         container: &mut ContainerSpec,
     ) -> Option<()> {
-        remove_source(name, &mut container.options);
+        remove_env_source(name, &mut container.options);
         container.env.retain(|it| it.name != name);
         let file = ContentFile {
             target: name.into(),
@@ -130,7 +137,7 @@ impl Pod<'_> {
         };
         let (parse, unit): (fn(&_) -> _, u64) =
             if name == "cpu" { (quantity::nanos, 1_000_000_000) } else { (quantity::units, 1) };
-        let amount = parse(resources::amount(container, side, name));
+        let amount = parse(resources::resource_quantity(container, side, name));
         if amount.is_none() && side == "limits" {
             self.diagnostics
                 .warn(reference, "the container has no such limit, so the value is omitted; set the limit");
@@ -140,9 +147,9 @@ impl Pod<'_> {
     }
 }
 
-impl<'a> Pod<'a> {
+impl<'a> PodTranslator<'a> {
     /// The ConfigMap or the Secret that one of these fields names, with that field.
-    pub(super) fn find_either<'f>(
+    pub(super) fn find_config_map_or_secret<'f>(
         &mut self,
         parent: &Field<'f>,
         fields: [&str; 2],
@@ -154,7 +161,7 @@ impl<'a> Pod<'a> {
     }
 }
 
-fn remove_source(name: &str, options: &mut RuntimeOptions) {
+fn remove_env_source(name: &str, options: &mut RuntimeOptions) {
     options.field_env.remove(name);
     options.secrets.retain(|it| it.target != name);
     options.configs.retain(|it| it.target != name);
@@ -172,12 +179,12 @@ fn add_literal(name: &str, mut value: String, container: &mut ContainerSpec) {
             value = value.replace(&reference, &format!("$({alias})"));
         }
     }
-    remove_source(name, options);
+    remove_env_source(name, options);
     container.env.push(EnvVar { name: name.into(), value });
 }
 
-fn add_downward(name: &str, (text, field): DownwardValue, container: &mut ContainerSpec) {
-    remove_source(name, &mut container.options);
+fn add_downward_env(name: &str, (text, field): DownwardValue, container: &mut ContainerSpec) {
+    remove_env_source(name, &mut container.options);
     container.env.retain(|it| it.name != name);
     let mut value = text.replace('$', "$$");
     if let Some(field) = field {

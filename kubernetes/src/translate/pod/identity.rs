@@ -1,6 +1,6 @@
 //! A pod's names, DNS settings, host ports and service account.
 
-use super::Pod;
+use super::PodTranslator;
 use super::env::DownwardValue;
 use crate::json::Json;
 use crate::object::Field;
@@ -12,7 +12,7 @@ const NAME_MAX: usize = 64;
 /// The longest name of a CronJob whose pod names always fit in a hostname.
 const CRON_NAME_MAX: usize = 30;
 
-impl Pod<'_> {
+impl PodTranslator<'_> {
     pub(super) fn pod_name(&self) -> DownwardValue {
         let name = self.template.object.name();
         match self.template.object.kind() {
@@ -135,7 +135,8 @@ impl Pod<'_> {
         let account = self.context.get("ServiceAccount", name);
         let default = account.and_then(|it| it.0["automountServiceAccountToken"].as_bool());
         let wants_token = self.spec["automountServiceAccountToken"].as_bool().or(default).unwrap_or(true);
-        let bindings = ["RoleBinding", "ClusterRoleBinding"].map(|kind| self.context.of_kind(kind)).concat();
+        let bindings =
+            ["RoleBinding", "ClusterRoleBinding"].map(|kind| self.context.objects_of_kind(kind)).concat();
         let has_roles = bindings.iter().flat_map(|it| it.0["subjects"].items()).any(|it| {
             it["kind"] == "ServiceAccount"
                 && it["name"] == name

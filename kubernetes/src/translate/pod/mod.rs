@@ -35,7 +35,7 @@ pub fn translate(context: &Context<'_>, workload: &mut Workload<'_>, diagnostics
     }
     let task = Arc::make_mut(&mut service.task);
     task.containers.clear();
-    let mut pod = Pod { context, template, spec, task, diagnostics };
+    let mut pod = PodTranslator { context, template, spec, task, diagnostics };
     for (index, from) in main.iter().chain(&init).enumerate() {
         let role = match (index < main.len(), from["restartPolicy"].text()) {
             (true, "") => ContainerRole::Main,
@@ -57,7 +57,7 @@ pub fn translate(context: &Context<'_>, workload: &mut Workload<'_>, diagnostics
 }
 
 /// A pod template that is being translated.
-struct Pod<'a> {
+struct PodTranslator<'a> {
     context: &'a Context<'a>,
     template: Field<'a>,
     spec: Field<'a>,
@@ -65,7 +65,7 @@ struct Pod<'a> {
     diagnostics: &'a mut Diagnostics,
 }
 
-impl Pod<'_> {
+impl PodTranslator<'_> {
     fn add_container(&mut self, from: &Field<'_>, role: ContainerRole) {
         let grace = self.spec["terminationGracePeriodSeconds"].as_u64().unwrap_or(30);
         let mut container = ContainerSpec {

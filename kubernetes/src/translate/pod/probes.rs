@@ -1,6 +1,6 @@
 //! Probes and lifecycle hooks.
 
-use super::Pod;
+use super::PodTranslator;
 use crate::json::Json;
 use crate::object::Field;
 use rswarm_control::model::{
@@ -8,7 +8,7 @@ use rswarm_control::model::{
 };
 use std::time::Duration;
 
-impl Pod<'_> {
+impl PodTranslator<'_> {
     pub(super) fn set_probes(&mut self, from: &Field<'_>, container: &mut ContainerSpec) {
         // Kubernetes ignores an image's HEALTHCHECK.
         container.health.test = HealthTest::None;
@@ -40,7 +40,7 @@ impl Pod<'_> {
     /// A probe and its initial delay.
     fn probe(&mut self, from: &Field<'_>, name: &str) -> Option<(Readiness, Duration)> {
         let field = from.at(name).present()?;
-        let probe = self.action(&field, from)?;
+        let probe = self.translate_handler(&field, from)?;
         if field["successThreshold"].as_u64() > Some(1) {
             self.diagnostics.warn(&field.at("successThreshold"), "one success is enough");
         }
@@ -56,11 +56,12 @@ impl Pod<'_> {
     fn hook(&mut self, container: &Field<'_>, path: &str) -> Option<LifecycleHook> {
         let field = container.at(path).present()?;
         let sleep = Duration::from_secs(field["sleep"]["seconds"].as_u64().unwrap_or(0));
-        let action = if field["sleep"].is_null() { Some(self.action(&field, container)?) } else { None };
+        let action =
+            if field["sleep"].is_null() { Some(self.translate_handler(&field, container)?) } else { None };
         Some(LifecycleHook { action, sleep, ..LifecycleHook::default() })
     }
 
-    fn action(&mut self, handler: &Field<'_>, container: &Field<'_>) -> Option<Probe> {
+    fn translate_handler(&mut self, handler: &Field<'_>, container: &Field<'_>) -> Option<Probe> {
         if let Some(command) = handler.at("exec.command").present() {
             return Some(Probe::Command(command.strings()));
         }

@@ -1,6 +1,6 @@
 //! A container's requests and limits.
 
-use super::Pod;
+use super::PodTranslator;
 use crate::object::Field;
 use crate::quantity::{nanos, units};
 use rswarm_control::model::{ContainerSpec, Resources};
@@ -11,17 +11,17 @@ const NANO_CPUS_MIN: u64 = 1_000_000;
 const MEMORY_BYTES_MIN: u64 = 4 << 20;
 
 /// An entry of a container's `limits` or `requests`. A request defaults to its limit.
-pub(super) fn amount<'a>(container: &'a Value, side: &str, name: &str) -> &'a Value {
+pub(super) fn resource_quantity<'a>(container: &'a Value, side: &str, name: &str) -> &'a Value {
     container["resources"][side].get(name).unwrap_or(&container["resources"]["limits"][name])
 }
 
-impl Pod<'_> {
+impl PodTranslator<'_> {
     pub(super) fn set_resources(&mut self, from: &Field<'_>, container: &mut ContainerSpec) {
         let at_least = |amount: Option<u64>, min| amount.filter(|it| *it > 0).map_or(0, |it| it.max(min));
         [container.resources.limits, container.resources.reservations] =
             ["limits", "requests"].map(|side| Resources {
-                nano_cpus: at_least(nanos(amount(from, side, "cpu")), NANO_CPUS_MIN),
-                memory_bytes: at_least(units(amount(from, side, "memory")), MEMORY_BYTES_MIN),
+                nano_cpus: at_least(nanos(resource_quantity(from, side, "cpu")), NANO_CPUS_MIN),
+                memory_bytes: at_least(units(resource_quantity(from, side, "memory")), MEMORY_BYTES_MIN),
             });
         for side in ["requests", "limits"] {
             for (name, field) in from.at("resources").at(side).map() {

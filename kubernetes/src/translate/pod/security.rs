@@ -1,12 +1,12 @@
 //! Security contexts and host namespaces. rswarm's stricter defaults apply to whatever a manifest omits.
 
-use super::Pod;
+use super::PodTranslator;
 use crate::json::Json;
 use crate::object::Field;
 use rswarm_control::model::{ContainerSpec, RuntimeOptions, Seccomp, Userns};
 use rswarm_formats::short::normalize_capability;
 
-impl Pod<'_> {
+impl PodTranslator<'_> {
     pub(super) fn set_security(&mut self, from: &Field<'_>, container: &mut ContainerSpec) {
         let (container_context, shared) = (from.at("securityContext"), self.spec.at("securityContext"));
         let setting = |name| container_context.at(name).present().unwrap_or_else(|| shared.at(name));

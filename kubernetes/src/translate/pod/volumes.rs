@@ -1,7 +1,7 @@
 //! Volume mounts. ConfigMaps, Secrets and the downward API become single files in a content directory.
 
 use super::contents::{FILES_MAX, keys};
-use super::{Pod, absolute_path};
+use super::{PodTranslator, absolute_path};
 use crate::json::Json;
 use crate::object::Field;
 use crate::quantity::units;
@@ -12,7 +12,7 @@ use serde_json::Value;
 
 const FIELD_FILE_BYTES_MAX: usize = 256 << 10;
 
-impl Pod<'_> {
+impl PodTranslator<'_> {
     pub(super) fn set_mounts(&mut self, from: &Field<'_>, container: &mut ContainerSpec) {
         let mut mounts = from.at("volumeMounts").list();
         if mounts.len() > FILES_MAX {
@@ -84,9 +84,9 @@ impl Pod<'_> {
                         format!("use subPath instead of subPathExpr, and at most {FILES_MAX} sources"),
                     );
                 }
-                parts
-                    .iter()
-                    .try_for_each(|part| self.project(part, &mut files, from, &mut container.options));
+                parts.iter().try_for_each(|part| {
+                    self.add_projected_files(part, &mut files, from, &mut container.options)
+                });
                 if files.count == 0 && files.subpath != "/" {
                     self.diagnostics.warn(
                         &mount.at("subPath"),
@@ -102,7 +102,7 @@ impl Pod<'_> {
     }
 
     /// Adds the files of one source. Returns `None` if the container has too many.
-    fn project(
+    fn add_projected_files(
         &mut self,
         part: &Field<'_>,
         files: &mut Projection,
@@ -115,7 +115,9 @@ impl Pod<'_> {
         }
         for item in part.at("downwardAPI.items").list() {
             let Some((text, field)) = self.downward_value(&item, from) else { continue };
-            let Some((target, mode)) = files.place(item["path"].text(), &item, options) else { continue };
+            let Some((target, mode)) = files.reserve_target(item["path"].text(), &item, options) else {
+                continue;
+            };
             options.field_files.push(FieldFile { target, text, field, mode });
             let bytes: usize = options.field_files.iter().map(|it| it.text.len()).sum();
             if options.field_files.len() > FILES_MAX || bytes > FIELD_FILE_BYTES_MAX {
@@ -124,7 +126,7 @@ impl Pod<'_> {
                 return None;
             }
         }
-        let Some((source, reference)) = self.find_either(part, ["configMap", "secret"]) else {
+        let Some((source, reference)) = self.find_config_map_or_secret(part, ["configMap", "secret"]) else {
             return Some(());
         };
         let selected: Vec<_> = match reference["items"].items() {
@@ -133,7 +135,7 @@ impl Pod<'_> {
         };
         for (key, path, item) in selected {
             if self.has_key(source, key, &reference)
-                && let Some((target, mode)) = files.place(path, item, options)
+                && let Some((target, mode)) = files.reserve_target(path, item, options)
             {
                 self.add_content(
                     source,
@@ -160,9 +162,14 @@ struct Projection {
 
 impl Projection {
     /// Makes room for a file of the volume, and returns its path in the container and its mode, if it is mounted.
-    fn place(&mut self, path: &str, item: &Value, options: &mut RuntimeOptions) -> Option<(String, u32)> {
+    fn reserve_target(
+        &mut self,
+        path: &str,
+        item: &Value,
+        options: &mut RuntimeOptions,
+    ) -> Option<(String, u32)> {
         let path = absolute_path(path);
-        let rest = below(&path, &self.subpath)?;
+        let rest = strip_parent(&path, &self.subpath)?;
         let target = format!("{}{rest}", self.target);
         self.count += 1;
         self.is_file |= rest.is_empty();
@@ -172,13 +179,13 @@ impl Projection {
 }
 
 /// The rest of `path`, if it is `parent` or inside it.
-fn below<'a>(path: &'a str, parent: &str) -> Option<&'a str> {
+fn strip_parent<'a>(path: &'a str, parent: &str) -> Option<&'a str> {
     path.strip_prefix(parent.trim_end_matches('/')).filter(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 fn remove_files(path: &str, options: &mut RuntimeOptions) {
     for files in [&mut options.secrets, &mut options.configs] {
-        files.retain(|it| it.as_env || below(&it.target, path).is_none());
+        files.retain(|it| it.as_env || strip_parent(&it.target, path).is_none());
     }
-    options.field_files.retain(|it| below(&it.target, path).is_none());
+    options.field_files.retain(|it| strip_parent(&it.target, path).is_none());
 }

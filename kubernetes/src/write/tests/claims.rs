@@ -172,7 +172,7 @@ fn a_namespace_is_deleted_only_after_its_claims_and_stays_until_the_nodes_have_e
         assert!(cluster.column("Namespace", "status.phase").ends_with("Terminating"));
     }
     assert!(
-        !cluster.write(Write { is_due: true, ..deletion("Namespace", "team") }),
+        !cluster.write(Write { is_follow_up: true, ..deletion("Namespace", "team") }),
         "waiting writes nothing"
     );
     cluster.report_copies(&[]);

@@ -62,7 +62,7 @@ impl Transport {
             }
         }
         assert_eq!(self.peer.connections().collect::<BTreeSet<_>>(), self.open);
-        assert!(self.open.len() <= ESTABLISHED_MAX);
+        assert!(self.open.len() <= PEER_CONNECTIONS_MAX);
         assert_eq!(self.peer.liveness().is_suspect(), self.reported_suspect);
         assert!(!is_tick || self.peer.deadline().is_none_or(|at| at > self.now), "the caller would spin");
         assert!(self.peer.deadline().is_some() || (self.reported_suspect && !self.peer.is_dialer));

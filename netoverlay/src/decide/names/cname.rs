@@ -5,7 +5,7 @@ use hickory_proto::{
     rr::{Name, RData, Record, rdata::CNAME},
 };
 
-use super::{Resolution, TTL, Transport, finish};
+use super::{Resolution, TTL, Transport, build_response};
 
 /// The maximum length of a chain, which also ends loops.
 const TARGETS_MAX: usize = 8;
@@ -32,7 +32,7 @@ impl CnameChain {
         let (request, upstream) = (Message::from_vec(query_bytes).ok()?, Message::from_vec(upstream).ok()?);
         let records = self.records(request.queries.first()?).chain(upstream.answers).collect();
         let Resolution::Reply(mut reply) =
-            finish(&request, upstream.metadata.response_code, records, transport)
+            build_response(&request, upstream.metadata.response_code, records, transport)
         else {
             return None;
         };

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use hickory_proto::rr::Name;
 
-use super::{NameEntry, NetworkNames, Owner, key, split_namespace, srv};
+use super::{NameEntry, NetworkNames, Owner, normalize_name, split_namespace, srv};
 use crate::table::{NamedEndpoint, NetworkId, Service, Table};
 
 /// A network, namespace, stack and name. A lookup combines the endpoints that have all four in common.
@@ -45,7 +45,7 @@ impl NetworkNames {
                 NamedEndpoint::Cname(host) => (Vec::new(), Name::from_ascii(format!("{host}.")).ok()),
             };
             let srv = match endpoint {
-                NamedEndpoint::Mapped(_, ports) => Some(srv::of_virtual_ip(service, name, ports).into()),
+                NamedEndpoint::Mapped(_, ports) => Some(srv::virtual_ip_records(service, name, ports).into()),
                 NamedEndpoint::Headless { .. } => {
                     Some(self.add_srv_targets(service, owner, name, &addresses, hostnames).into())
                 }
@@ -53,7 +53,7 @@ impl NetworkNames {
             };
             let entry = NameEntry { owner: owner.clone(), is_task_name: false, addresses, cname, srv };
             for name in [name, &format!("{name}.{}", owner.namespace)] {
-                self.addresses.entry(key(name)).or_default().push(entry.clone());
+                self.addresses.entry(normalize_name(name)).or_default().push(entry.clone());
             }
         }
     }

@@ -11,7 +11,7 @@ use hickory_proto::{
     rr::{Name, RData, Record, rdata::SRV},
 };
 
-use super::{NameTable, NetworkNames, Owner, TTL, key, split_namespace};
+use super::{NameTable, NetworkNames, Owner, TTL, normalize_name, split_namespace};
 use crate::table::{NetworkId, PortMap, Service, SrvPorts, Table};
 
 /// The most records in a response. More do not fit in a message.
@@ -34,7 +34,7 @@ pub(super) fn hostnames(table: &Table) -> Hostnames<'_> {
     endpoints.map(|it| ((it.network, it.address), &it.names[..])).collect()
 }
 
-pub(super) fn of_virtual_ip(service: &Service, name: &str, ports: &PortMap) -> Vec<SrvRecord> {
+pub(super) fn virtual_ip_records(service: &Service, name: &str, ports: &PortMap) -> Vec<SrvRecord> {
     let target = format!("{name}.{}.svc.cluster.local.", split_namespace(&service.name).0);
     let named_ports = service.srv.get(name).into_iter().flatten().map(|(label, port)| (label.clone(), *port));
     let all_ports = named_ports.chain(ports.keys().map(|(_, port)| (String::new(), *port)));
@@ -83,7 +83,7 @@ impl NameTable {
         query: &Name,
         rotation: usize,
     ) -> Option<(ResponseCode, Vec<Record>)> {
-        let text = key(&query.to_utf8());
+        let text = normalize_name(&query.to_utf8());
         let (label, name) = match text.splitn(3, '.').collect::<Vec<_>>()[..] {
             [port, protocol @ ("_tcp" | "_udp"), name] if port.starts_with('_') => {
                 (Some(format!("{port}.{protocol}")), name)

@@ -103,13 +103,13 @@ pub(super) fn put_route(writer: &mut Writer, route: &Route, dev_index: Option<u3
             put_ip(writer, kind, address);
         }
     }
-    put_numbers(writer, [(libc::RTA_OIF, dev_index), (libc::RTA_TABLE, route.table)]);
+    put_optional_u32s(writer, [(libc::RTA_OIF, dev_index), (libc::RTA_TABLE, route.table)]);
 }
 
 pub(super) fn put_rule(writer: &mut Writer, rule: &Rule<'_>) {
     let action = if rule.table.is_some() { FR_ACT_TO_TBL } else { FR_ACT_BLACKHOLE };
     writer.put_raw(&[family(rule.ipv6), 0, 0, 0, 0, 0, 0, action, 0, 0, 0, 0]);
-    put_numbers(
+    put_optional_u32s(
         writer,
         [(FRA_PRIORITY, Some(rule.priority)), (FRA_FWMARK, rule.mark), (FRA_TABLE, rule.table)],
     );
@@ -170,7 +170,7 @@ fn put_ip(writer: &mut Writer, kind: u16, address: IpAddr) {
 }
 
 /// Writes the numbers that are set. Unlike netfilter, route netlink uses the host's byte order.
-fn put_numbers(writer: &mut Writer, numbers: impl IntoIterator<Item = (u16, Option<u32>)>) {
+fn put_optional_u32s(writer: &mut Writer, numbers: impl IntoIterator<Item = (u16, Option<u32>)>) {
     for (kind, number) in numbers {
         if let Some(number) = number {
             writer.put_attribute(kind, &number.to_ne_bytes());

@@ -21,8 +21,8 @@ pub const NAME_LEN_MAX: usize = 15;
 
 /// The number of attempts and the initial delay while a namespace that is being torn down still holds a link name.
 /// The delay doubles each time, for a total of 2 s.
-const HELD_NAME_TRIES: u32 = 11;
-const HELD_NAME_DELAY: Duration = Duration::from_millis(1);
+const NAME_IN_USE_ATTEMPTS: u32 = 11;
+const NAME_IN_USE_RETRY_DELAY: Duration = Duration::from_millis(1);
 
 /// The links of one namespace. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -250,7 +250,7 @@ impl Links {
     }
 
     /// Sets the maximum number of segments in a GSO packet on link `name`.
-    pub async fn set_segments_max(&self, name: &str, segments: u32) -> Result<()> {
+    pub async fn set_gso_max_segments(&self, name: &str, segments: u32) -> Result<()> {
         self.set_attribute(name, "set gso_max_segs of", libc::IFLA_GSO_MAX_SEGS, &segments.to_ne_bytes())
             .await
     }
@@ -262,7 +262,7 @@ impl Links {
         let added = self.change(libc::RTM_NEWADDR, NLM_F_CREATE | NLM_F_EXCL, action, |w| {
             message::put_address(w, index, address, prefix_len)
         });
-        ignore_error(added.await, Error::is_present)
+        ignore_error(added.await, Error::already_exists)
     }
 
     /// Removes an address from link `name`, if it has it.
@@ -323,7 +323,7 @@ impl Links {
         let action = format!("add routing rule {}", rule.priority);
         let added =
             self.change(libc::RTM_NEWRULE, NLM_F_CREATE | NLM_F_EXCL, action, |w| message::put_rule(w, rule));
-        ignore_error(added.await, Error::is_present)
+        ignore_error(added.await, Error::already_exists)
     }
 
     /// Enables proxy ARP on link `name`, without a delay.
@@ -337,10 +337,10 @@ impl Links {
 
     async fn create_link(&self, action: String, body: impl Fn(&mut Writer)) -> Result<()> {
         let create = || self.change(libc::RTM_NEWLINK, NLM_F_CREATE | NLM_F_EXCL, action.clone(), &body);
-        let mut delay = HELD_NAME_DELAY;
-        for _ in 1..HELD_NAME_TRIES {
+        let mut delay = NAME_IN_USE_RETRY_DELAY;
+        for _ in 1..NAME_IN_USE_ATTEMPTS {
             match create().await {
-                Err(error) if error.is_present() => {
+                Err(error) if error.already_exists() => {
                     tokio::time::sleep(delay).await;
                     delay *= 2;
                 }

@@ -75,8 +75,9 @@ impl Nft {
                 ));
             })?;
             for (table, name, flags) in listed_sets {
-                let is_its = |other: &&mut Table| other.name == table && other.family == family.to_string();
-                let Some(owner) = tables.iter_mut().find(is_its) else { continue };
+                let is_owning_table =
+                    |other: &&mut Table| other.name == table && other.family == family.to_string();
+                let Some(owner) = tables.iter_mut().find(is_owning_table) else { continue };
                 let mut set =
                     Set { has_intervals: flags.unwrap_or(0) & SET_INTERVAL != 0, elements: Vec::new() };
                 let mut is_complete = true;

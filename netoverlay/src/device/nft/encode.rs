@@ -249,7 +249,7 @@ impl Transaction {
     fn anonymous_maps(&mut self, family: Family, table: &str, rule: &Rule) -> Vec<u32> {
         let mut ids = Vec::new();
         for statement in &rule.0 {
-            let Statement::Dnat(Target::Of(_, addresses, _)) = statement else { continue };
+            let Statement::Dnat(Target::OneOf(_, addresses, _)) = statement else { continue };
             self.anonymous_set_count += 1;
             let id = self.anonymous_set_count;
             ids.push(id);
@@ -458,21 +458,21 @@ fn write_statement(
 ) {
     match statement {
         Statement::Is(field, value) => {
-            load_all(w, family, &[*field]);
+            load_fields(w, family, &[*field]);
             compare(w, true, &value_bytes(value));
         }
         Statement::IsNot(field, value) => {
-            load_all(w, family, &[*field]);
+            load_fields(w, family, &[*field]);
             compare(w, false, &value_bytes(value));
         }
-        Statement::AnyOf(field, bits) => {
-            load_all(w, family, &[*field]);
+        Statement::AnyBitSet(field, bits) => {
+            load_fields(w, family, &[*field]);
             let mask = if field.len() == 1 { vec![*bits as u8] } else { bits.to_ne_bytes().to_vec() };
             mask_register(w, &mask);
             compare(w, false, &vec![0; mask.len()]);
         }
         Statement::Within(field, address, prefix_len) => {
-            load_all(w, family, &[*field]);
+            load_fields(w, family, &[*field]);
             let address = address_bytes(*address);
             let mask = prefix_mask(address.len(), *prefix_len);
             mask_register(w, &mask);
@@ -481,11 +481,11 @@ fn write_statement(
         }
         Statement::In(fields, set) => lookup(w, family, fields, set, false, None),
         Statement::NotIn(fields, set) => lookup(w, family, fields, set, true, None),
-        Statement::PickIn(pick, modulus, set) => {
-            write_pick(w, family, *pick, *modulus);
+        Statement::SelectionInSet(pick, modulus, set) => {
+            write_target_selection(w, family, *pick, *modulus);
             lookup(w, family, &[], set, false, None);
         }
-        Statement::VerdictOf(fields, map) => lookup(w, family, fields, map, false, Some(VERDICT_REGISTER)),
+        Statement::VerdictMap(fields, map) => lookup(w, family, fields, map, false, Some(VERDICT_REGISTER)),
         Statement::Verdict(verdict) => write_expression(w, "immediate", |w| {
             w.put_u32(1, VERDICT_REGISTER);
             w.put_nested(2, |w| verdict.write(w));
@@ -517,7 +517,7 @@ fn write_statement(
             Field::Mark.load(w, REGISTER);
             store(w, "ct", 3);
         }
-        Statement::ClampMss => write_clamp(w),
+        Statement::ClampMss => write_mss_clamp(w),
         Statement::Counter => write_expression(w, "counter", |_| {}),
     }
 }
@@ -529,8 +529,8 @@ fn write_dnat(w: &mut Writer, family: Family, target: &Target, maps: &mut impl I
             let port_register = port.map(|port| write_nat_port(w, port));
             write_nat(w, true, address_family(*address), port_register);
         }
-        Target::Of(pick, addresses, port) => {
-            write_pick(w, family, *pick, addresses.len() as u32);
+        Target::OneOf(pick, addresses, port) => {
+            write_target_selection(w, family, *pick, addresses.len() as u32);
             let id = maps.next().expect("each such target had its map made before the rule");
             write_expression(w, "lookup", |w| {
                 w.put_string(1, ANONYMOUS_MAP);
@@ -557,7 +557,7 @@ fn write_nat_port(w: &mut Writer, port: u16) -> u32 {
 }
 
 /// Loads a number below `modulus`.
-fn write_pick(w: &mut Writer, family: Family, pick: TargetSelection, modulus: u32) {
+fn write_target_selection(w: &mut Writer, family: Family, pick: TargetSelection, modulus: u32) {
     match pick {
         TargetSelection::RoundRobin | TargetSelection::Random => write_expression(w, "numgen", |w| {
             w.put_u32(1, REGISTER);
@@ -599,7 +599,7 @@ fn write_reject(w: &mut Writer, family: Family, reject_with: RejectWith) {
 }
 
 /// Overwrites the TCP MSS option with the route's MSS, in network byte order, if the option is larger.
-fn write_clamp(w: &mut Writer) {
+fn write_mss_clamp(w: &mut Writer) {
     write_expression(w, "rt", |w| {
         w.put_u32(1, REGISTER);
         w.put_u32(2, 3);
@@ -629,7 +629,7 @@ fn write_expression(w: &mut Writer, name: &str, body: impl FnOnce(&mut Writer)) 
 
 /// Loads fields into consecutive registers. In an `inet` table, an IPv4 or IPv6 field matches only packets of that
 /// family.
-fn load_all(w: &mut Writer, family: Family, fields: &[Field]) {
+fn load_fields(w: &mut Writer, family: Family, fields: &[Field]) {
     if family == Family::Inet
         && let Some(number) = fields.iter().find_map(|field| field.address_family())
     {
@@ -647,7 +647,7 @@ fn load_all(w: &mut Writer, family: Family, fields: &[Field]) {
 }
 
 fn lookup(w: &mut Writer, family: Family, fields: &[Field], set: &str, invert: bool, into: Option<u32>) {
-    load_all(w, family, fields);
+    load_fields(w, family, fields);
     write_expression(w, "lookup", |w| {
         w.put_string(1, set);
         w.put_u32(2, REGISTER);

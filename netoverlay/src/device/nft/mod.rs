@@ -229,7 +229,7 @@ pub enum Target {
     One(IpAddr, Option<u16>),
     /// One of these addresses; at least one, all of the table's family (which must not be `inet`).
     /// The port changes too, if one is given.
-    Of(TargetSelection, Vec<IpAddr>, Option<u16>),
+    OneOf(TargetSelection, Vec<IpAddr>, Option<u16>),
 }
 
 /// How a packet is rejected.
@@ -251,7 +251,7 @@ pub enum Statement {
     /// Matches if the field has another value.
     IsNot(Field, Value),
     /// Matches if one of the bits is set.
-    AnyOf(Field, u32),
+    AnyBitSet(Field, u32),
     /// Matches if the address is within the prefix.
     Within(Field, IpAddr, u8),
     /// Matches if the concatenation of the fields is an element of the set.
@@ -259,9 +259,9 @@ pub enum Statement {
     /// Matches if the concatenation of the fields is not an element of the set.
     NotIn(Vec<Field>, String),
     /// Picks a number below the modulus, and matches if it is in the set, whose key is a [`Field::Mark`].
-    PickIn(TargetSelection, u32, String),
+    SelectionInSet(TargetSelection, u32, String),
     /// Looks up the fields in a verdict map; continues if they are not found.
-    VerdictOf(Vec<Field>, String),
+    VerdictMap(Vec<Field>, String),
     /// Ends with a verdict.
     Verdict(Verdict),
     /// Rewrites the destination.
@@ -395,12 +395,12 @@ impl fmt::Display for Statement {
         match self {
             Self::Is(field, value) => write!(f, "{field} {value}"),
             Self::IsNot(field, value) => write!(f, "{field} != {value}"),
-            Self::AnyOf(field, bits) => write!(f, "{field} & {bits:#x} != 0"),
+            Self::AnyBitSet(field, bits) => write!(f, "{field} & {bits:#x} != 0"),
             Self::Within(field, address, prefix_len) => write!(f, "{field} {address}/{prefix_len}"),
             Self::In(fields, set) => write!(f, "{} @{set}", join_parts(fields)),
             Self::NotIn(fields, set) => write!(f, "{} != @{set}", join_parts(fields)),
-            Self::PickIn(pick, modulus, set) => write!(f, "{pick} mod {modulus} @{set}"),
-            Self::VerdictOf(fields, map) => write!(f, "{} vmap @{map}", join_parts(fields)),
+            Self::SelectionInSet(pick, modulus, set) => write!(f, "{pick} mod {modulus} @{set}"),
+            Self::VerdictMap(fields, map) => write!(f, "{} vmap @{map}", join_parts(fields)),
             Self::Verdict(verdict) => write!(f, "{verdict}"),
             Self::Dnat(target) => write!(f, "dnat to {target}"),
             Self::Snat(address) => write!(f, "snat to {address}"),
@@ -425,7 +425,7 @@ impl fmt::Display for Target {
             Self::One(address, None) => write!(f, "{address}"),
             Self::One(IpAddr::V4(address), Some(port)) => write!(f, "{address}:{port}"),
             Self::One(IpAddr::V6(address), Some(port)) => write!(f, "[{address}]:{port}"),
-            Self::Of(pick, addresses, port) => {
+            Self::OneOf(pick, addresses, port) => {
                 write!(f, "{pick} mod {} map {{", addresses.len())?;
                 for (index, address) in addresses.iter().enumerate() {
                     let comma = if index == 0 { "" } else { "," };

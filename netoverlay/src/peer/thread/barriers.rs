@@ -27,7 +27,7 @@ pub(super) struct Barriers {
     /// Barriers to be sent when the devices have been read.
     due: Vec<PendingBarrier>,
     /// Barriers that have not been acknowledged yet.
-    open: FastMap<u64, (ConnectionHandle, mpsc::Sender<bool>)>,
+    unacknowledged: FastMap<u64, (ConnectionHandle, mpsc::Sender<bool>)>,
     /// The callers whose barriers were acknowledged in this iteration.
     acknowledged: Vec<mpsc::Sender<bool>>,
 }
@@ -40,10 +40,10 @@ struct PendingBarrier {
 
 impl Barriers {
     fn request(&mut self, handle: ConnectionHandle, reply: mpsc::Sender<bool>) {
-        self.open.retain(|_, (_, reply)| !reply.is_closed());
-        if self.open.len() < PENDING_MAX {
+        self.unacknowledged.retain(|_, (_, reply)| !reply.is_closed());
+        if self.unacknowledged.len() < PENDING_MAX {
             self.count += 1;
-            self.open.insert(self.count, (handle, reply));
+            self.unacknowledged.insert(self.count, (handle, reply));
             self.due.push(PendingBarrier {
                 handle,
                 barrier: Barrier { number: self.count, is_ack: false },
@@ -53,11 +53,11 @@ impl Barriers {
     }
 
     /// Handles a received barrier. The packets before it are delivered later in this iteration.
-    pub fn take(&mut self, handle: ConnectionHandle, barrier: Barrier) {
+    pub fn receive(&mut self, handle: ConnectionHandle, barrier: Barrier) {
         if barrier.is_ack {
             // Only the peer to which a barrier was sent may acknowledge it.
-            if self.open.get(&barrier.number).is_some_and(|(sent, _)| *sent == handle)
-                && let Some((_, reply)) = self.open.remove(&barrier.number)
+            if self.unacknowledged.get(&barrier.number).is_some_and(|(sent, _)| *sent == handle)
+                && let Some((_, reply)) = self.unacknowledged.remove(&barrier.number)
             {
                 self.acknowledged.push(reply);
             }
@@ -86,7 +86,7 @@ impl Barriers {
     /// Drops the barriers of a connection that is gone.
     pub fn remove_connection(&mut self, handle: ConnectionHandle) {
         self.due.retain(|due| due.handle != handle);
-        for (_, (_, reply)) in self.open.extract_if(|_, (sent, _)| *sent == handle) {
+        for (_, (_, reply)) in self.unacknowledged.extract_if(|_, (sent, _)| *sent == handle) {
             let _ = reply.try_send(false);
         }
     }

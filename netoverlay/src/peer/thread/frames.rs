@@ -63,7 +63,7 @@ fn stride(shape: SegmentSizes) -> usize {
 }
 
 /// Where the payload begins in each frame.
-fn payload_at(shape: SegmentSizes) -> usize {
+fn payload_offset(shape: SegmentSizes) -> usize {
     SEALED_HEADER_LEN + HEADER_LEN + shape.headers
 }
 
@@ -79,7 +79,7 @@ impl Frames {
         let mut slices = Vec::with_capacity(SEGMENTS_MAX + 2);
         slices.push(IoSliceMut::new(&mut self.head[..VIRTIO_HEADER_LEN + shape.headers]));
         for frame in self.bytes.chunks_exact_mut(stride(shape)).take(SEGMENTS_MAX) {
-            slices.push(IoSliceMut::new(&mut frame[payload_at(shape)..][..shape.size]));
+            slices.push(IoSliceMut::new(&mut frame[payload_offset(shape)..][..shape.size]));
         }
         slices.push(IoSliceMut::new(&mut buffer[overflow_offset..]));
         rustix::io::readv(device, &mut slices)
@@ -97,7 +97,7 @@ impl Frames {
             buffer[..length.min(head + self.payload_max(shape))].split_at_mut(length.min(head));
         first.copy_from_slice(&self.head[..first.len()]);
         for (part, frame) in tail.chunks_mut(shape.size).zip(self.bytes.chunks_exact(stride(shape))) {
-            part.copy_from_slice(&frame[payload_at(shape)..][..part.len()]);
+            part.copy_from_slice(&frame[payload_offset(shape)..][..part.len()]);
         }
     }
 
@@ -163,7 +163,7 @@ impl Driver {
         let (virtio, packet) = head[..VIRTIO_HEADER_LEN + shape.headers].split_first_chunk()?;
         let headers = Headers::parse(virtio, packet).ok()?.filter(|headers| headers.sizes() == shape)?;
         // If there is no route, the regular path counts the drop.
-        let slot = self.routes.outgoing_by_headers(network, packet, length - VIRTIO_HEADER_LEN).ok()?;
+        let slot = self.routes.route_outgoing_by_headers(network, packet, length - VIRTIO_HEADER_LEN).ok()?;
         let handle = self.peers.get(slot as usize)?.state.usable_connection()?;
         let link = self.links.get_mut(&handle)?;
         let packet_max = usize::from(link.packet_max()?);

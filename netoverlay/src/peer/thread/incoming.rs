@@ -6,7 +6,7 @@ use std::{io::IoSlice, os::fd::OwnedFd, sync::atomic::Ordering, time::Instant};
 use bytes::BytesMut;
 use quinn_proto::DatagramEvent;
 
-use super::{Driver, link::transmit_out};
+use super::{Driver, link::send_transmit};
 use crate::{
     decide::{
         datagram::{self, Datagram},
@@ -31,7 +31,7 @@ impl Driver {
             let Some(received) = self.socket.receive(&mut buffer) else { break };
             let datagrams = buffer[..received.length].chunks_mut(received.segment);
             for (at, datagram) in (0..).step_by(received.segment).zip(datagrams) {
-                if !seal::is_foreign(datagram) {
+                if !seal::is_non_quic(datagram) {
                     self.read_quic(BytesMut::from(&*datagram), received.path, now);
                 } else if let Some((slot, length)) = self.open_sealed(datagram, received.path, now) {
                     opened.push((slot, at + SEALED_HEADER_LEN..at + SEALED_HEADER_LEN + length));
@@ -51,7 +51,7 @@ impl Driver {
                 }
             }
             Some(DatagramEvent::NewConnection(incoming)) => self.accept(incoming, now),
-            Some(DatagramEvent::Response(transmit)) => transmit_out(&self.socket, &transmit, &self.out),
+            Some(DatagramEvent::Response(transmit)) => send_transmit(&self.socket, &transmit, &self.out),
             None => {}
         }
     }
@@ -63,7 +63,7 @@ impl Driver {
         let mut count = 0;
         for (slot, datagram) in datagrams {
             #[cfg(test)]
-            super::restart::inject_panic(super::restart::FROM_PEER, datagram);
+            super::restart::inject_panic(super::restart::PEER_PANIC_SUFFIX, datagram);
             let (flags, network, packet) = match datagram::read(datagram) {
                 Ok(Datagram::Packet { flags, network, packet }) => (flags, network, packet),
                 // Control messages and padding arrive only as QUIC datagrams.

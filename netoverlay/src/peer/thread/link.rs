@@ -34,7 +34,7 @@ const LARGE_PACKET_BYTES: usize = 1100;
 /// How long path MTU discovery runs on a new connection. During this time, an oversized packet might fit soon.
 const PROBING_PERIOD: Duration = Duration::from_secs(1);
 /// While large packets are sent, the path is tested this often.
-const PATH_TEST_INTERVAL: Duration = Duration::from_millis(200);
+const MTU_PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// The delay from replacing a packet key to the QUIC key update, which covers both directions.
 const KEY_UPDATE_DELAY: Duration = Duration::from_secs(1);
 
@@ -108,7 +108,7 @@ pub(super) struct Link {
     /// Whether large non-QUIC packets were sent since the last MTU probe. They get no ACKs, so their loss is invisible.
     pub needs_mtu_probe: bool,
     /// When QUIC's own keys are to be updated.
-    pub update_at: Option<Instant>,
+    pub key_update_at: Option<Instant>,
 }
 
 impl Link {
@@ -149,7 +149,7 @@ impl Link {
     }
 
     /// Whether path MTU discovery has had time to finish.
-    pub fn is_probed(&self, now: Instant) -> bool {
+    pub fn is_mtu_discovery_done(&self, now: Instant) -> bool {
         now.duration_since(self.since) >= PROBING_PERIOD
     }
 
@@ -158,12 +158,12 @@ impl Link {
     /// ahead, and neither side could decrypt the other's packets.
     pub fn schedule_key_update(&mut self, now: Instant) {
         if self.connection.side().is_client() {
-            self.update_at.get_or_insert(now + KEY_UPDATE_DELAY);
+            self.key_update_at.get_or_insert(now + KEY_UPDATE_DELAY);
         }
     }
 
-    pub fn update_if_due(&mut self, now: Instant) {
-        if self.update_at.take_if(|at| *at <= now).is_some() {
+    pub fn update_keys_if_due(&mut self, now: Instant) {
+        if self.key_update_at.take_if(|at| *at <= now).is_some() {
             self.connection.force_key_update();
         }
     }
@@ -181,7 +181,7 @@ impl Link {
     /// Whether to probe the path now, which is done periodically while large unacknowledged packets are sent.
     /// QUIC notices if the test packet is lost.
     pub fn should_probe_path(&mut self, now: Instant) -> bool {
-        let due = self.needs_mtu_probe && now.duration_since(self.mtu_probed_at) >= PATH_TEST_INTERVAL;
+        let due = self.needs_mtu_probe && now.duration_since(self.mtu_probed_at) >= MTU_PROBE_INTERVAL;
         if due {
             (self.mtu_probed_at, self.needs_mtu_probe) = (now, false);
         }
@@ -234,13 +234,13 @@ impl Link {
         for _ in 0..TRANSMITS_MAX {
             out.clear();
             let Some(transmit) = self.connection.poll_transmit(now, segments, out) else { return false };
-            transmit_out(socket, &transmit, out);
+            send_transmit(socket, &transmit, out);
         }
         true
     }
 }
 
-pub(super) fn transmit_out(socket: &Udp, transmit: &Transmit, bytes: &[u8]) {
+pub(super) fn send_transmit(socket: &Udp, transmit: &Transmit, bytes: &[u8]) {
     socket.send(
         Path { remote: transmit.destination, local: transmit.src_ip },
         &bytes[..transmit.size],

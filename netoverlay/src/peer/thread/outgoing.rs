@@ -120,6 +120,6 @@ impl Driver {
             self.counters.count(DropReason::Malformed);
         }
         self.counters.sent.fetch_add(sent, Ordering::Relaxed);
-        packet_max.filter(|_| is_too_big && link.is_some_and(|link| link.is_probed(now)))
+        packet_max.filter(|_| is_too_big && link.is_some_and(|link| link.is_mtu_discovery_done(now)))
     }
 }

@@ -149,13 +149,14 @@ impl Driver {
 
     pub(super) fn record_rejection(&mut self, from: SocketAddr, why: String, now: Instant) {
         tracing::debug!(%from, why, "overlay connection rejected");
-        if self.refusals_from.is_none_or(|last| now.duration_since(last) >= REJECTION_REPORT_INTERVAL) {
-            self.refusals_from = Some(now);
+        if self.rejection_reported_at.is_none_or(|last| now.duration_since(last) >= REJECTION_REPORT_INTERVAL)
+        {
+            self.rejection_reported_at = Some(now);
             let _ = self.events.send(Event::Refused { from, why });
         }
     }
 
-    pub(super) fn link_event(&mut self, handle: ConnectionHandle, event: QuicEvent, now: Instant) {
+    pub(super) fn handle_link_event(&mut self, handle: ConnectionHandle, event: QuicEvent, now: Instant) {
         let Some(link) = self.links.get_mut(&handle) else { return };
         match event {
             // Events that were queued before a connection was closed are still delivered.

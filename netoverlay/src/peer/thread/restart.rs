@@ -62,7 +62,7 @@ impl Driver {
         if catch_unwind(AssertUnwindSafe(|| drop((endpoint, links)))).is_err() {
             tracing::error!("cannot drop the connections from before the restart; leaking their memory");
         }
-        let mut restarted = Self::begin(config, quic, socket, wake, counters, events, accepted);
+        let mut restarted = Self::from_parts(config, quic, socket, wake, counters, events, accepted);
         (restarted.pending, restarted.devices) = (pending, devices);
         restarted.peers = peers;
         for slot in 0..restarted.peers.len() {
@@ -85,9 +85,9 @@ fn panic_message(panic: &(dyn Any + Send)) -> String {
 
 /// In tests, a packet that ends with one of these suffixes makes the thread panic.
 #[cfg(test)]
-pub(super) const FROM_CONTAINER: &[u8] = b"from a container: panic";
+pub(super) const CONTAINER_PANIC_SUFFIX: &[u8] = b"from a container: panic";
 #[cfg(test)]
-pub(super) const FROM_PEER: &[u8] = b"from a peer: panic";
+pub(super) const PEER_PANIC_SUFFIX: &[u8] = b"from a peer: panic";
 
 #[cfg(test)]
 pub(super) fn inject_panic(suffix: &[u8], bytes: &[u8]) {

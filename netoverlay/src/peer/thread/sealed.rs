@@ -63,8 +63,8 @@ impl Driver {
     /// Tells a sender that its key is unknown here, as happens after a restart.
     fn send_unknown_key(&mut self, index: u32, from: Path, now: Instant) {
         self.counters.count(DropReason::Forged);
-        if self.unknown_at.is_none_or(|last| now.duration_since(last) >= UNKNOWN_KEY_INTERVAL) {
-            self.unknown_at = Some(now);
+        if self.unknown_key_sent_at.is_none_or(|last| now.duration_since(last) >= UNKNOWN_KEY_INTERVAL) {
+            self.unknown_key_sent_at = Some(now);
             self.socket.send(
                 from,
                 &seal::unknown_key_response(index),
@@ -98,10 +98,10 @@ impl Driver {
         if let Some(expired) = link.keys.remove_expired_key(now) {
             self.keys.remove(&expired);
         }
-        link.update_if_due(now);
+        link.update_keys_if_due(now);
         match link.keys.due_offer(now) {
-            Some(DueOffer::Again(offer)) => link.send_offer(&offer),
-            Some(DueOffer::Another) => self.offer_key(handle, now),
+            Some(DueOffer::Resend(offer)) => link.send_offer(&offer),
+            Some(DueOffer::NewKey) => self.offer_key(handle, now),
             None => {}
         }
     }

@@ -504,7 +504,7 @@ impl Earlier {
                         out.clear();
                         self.connection = self.endpoint.accept(incoming, now, &mut out, None).ok();
                     }
-                    Some(DatagramEvent::Response(transmit)) => transmit_out(&self.socket, &transmit, &out),
+                    Some(DatagramEvent::Response(transmit)) => send_transmit(&self.socket, &transmit, &out),
                     None => {}
                 }
             }
@@ -522,7 +522,7 @@ impl Earlier {
         }
         out.clear();
         while let Some(transmit) = connection.poll_transmit(now, 1, &mut out) {
-            transmit_out(&self.socket, &transmit, &out);
+            send_transmit(&self.socket, &transmit, &out);
             out.clear();
         }
         while let Some(event) = connection.poll_endpoint_events() {

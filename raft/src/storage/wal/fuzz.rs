@@ -43,7 +43,7 @@ fn begin(dir: &Path, number: u64) -> (Segment, Vec<u8>) {
         std::fs::File::create(segment_path(dir, number)).expect("the fuzzing directory should be writable");
     let segment = Segment {
         number,
-        file: Medium::new(file, &Media::default()),
+        file: SegmentFile::new(file, &StorageBackend::default()),
         key: header.key(&MasterKey::FUZZ),
         end_offset: 0,
         durable_offset: 0,
@@ -67,6 +67,6 @@ pub(crate) fn recover_twice(dir: &Path) {
         assert_eq!(last.log_id.index.checked_add(1), Some(first.next));
     }
     let (second, _) = recover(dir, IDENTITY, &MasterKey::FUZZ).expect("it was just read");
-    let describe = |log: &Recovered| format!("{log:?}");
+    let describe = |log: &RecoveredLog| format!("{log:?}");
     assert_eq!(describe(&first), describe(&second));
 }

@@ -37,19 +37,19 @@ use tokio::sync::oneshot;
 
 use self::recover::{ClosedSegment, recover};
 use self::segment::{
-    Body, FRAME_BYTES, ForcedEpoch, HEADER_BYTES, Header, Kind, MaybeLogId, Record, Segment, State,
+    Body, FRAME_HEADER_BYTES, ForcedEpoch, HEADER_BYTES, Header, Kind, MaybeLogId, Record, Segment, State,
     segment_path,
 };
 use self::spares::{SPARE_FILE, SpareSegments};
 use super::Identity;
-use super::medium::{Media, Medium};
+use super::medium::{SegmentFile, StorageBackend};
 use super::seal::{MasterKey, TAG_BYTES, random_bytes, sync_dir};
 use crate::failpoint::check_failpoint;
 use crate::format::{EntryField, LogIdPb, VotePb};
 use crate::types::{Entry, LogId, Payload, Types, Vote};
 use crate::{ClusterEpoch, OpenError};
 
-pub(crate) use self::recover::Recovered;
+pub(crate) use self::recover::RecoveredLog;
 pub(super) use self::rekey::stage_rekeyed;
 pub(crate) use self::segment::segment_numbers;
 
@@ -113,7 +113,7 @@ pub(crate) struct Wal {
     closing: Arc<AtomicBool>,
     /// The simulated writer, which replaces the thread.
     #[cfg(feature = "sim")]
-    simulated: Option<simulated::Simulated>,
+    simulated: Option<simulated::SimulatedWriter>,
     #[cfg(test)]
     pub(crate) fail_sync: Arc<std::sync::atomic::AtomicBool>,
 }
@@ -126,14 +126,14 @@ impl Wal {
         key: Arc<MasterKey>,
         segment_bytes: u64,
         epoch: ClusterEpoch,
-        media: &Media,
-    ) -> Result<(Self, Recovered), OpenError> {
+        backend: &StorageBackend,
+    ) -> Result<(Self, RecoveredLog), OpenError> {
         let (mut recovered, old) = recover(dir, identity, &key)?;
         if old.is_empty() {
             recovered.epoch = epoch;
         }
 
-        let spares = SpareSegments::new(dir, segment_bytes, media.gauge.clone())
+        let spares = SpareSegments::new(dir, segment_bytes, backend.gauge.clone())
             .map_err(|error| OpenError::io(dir, error))?;
         let closing = spares.closing();
         let mut writer = Writer {
@@ -141,7 +141,7 @@ impl Wal {
             identity,
             key,
             segment_bytes,
-            media: media.clone(),
+            backend: backend.clone(),
             spares,
             closed_segments: old,
             state: State {
@@ -166,8 +166,8 @@ impl Wal {
 
         let (ops, queue) = channel();
         #[cfg(feature = "sim")]
-        if let Some(disk) = media.sim.disk.clone() {
-            let simulated = simulated::Simulated::start(writer, disk, media.sim.clone());
+        if let Some(disk) = backend.sim.disk.clone() {
+            let simulated = simulated::SimulatedWriter::start(writer, disk, backend.sim.clone());
             let wal = Self {
                 ops,
                 thread: Mutex::new(None),
@@ -248,7 +248,7 @@ struct Writer {
     identity: Identity,
     key: Arc<MasterKey>,
     segment_bytes: u64,
-    media: Media,
+    backend: StorageBackend,
     spares: SpareSegments,
     closed_segments: VecDeque<ClosedSegment>,
     state: State,
@@ -273,7 +273,7 @@ impl Writer {
                     closing = true;
                     break;
                 }
-                self.take(op);
+                self.handle_op(op);
                 if self.buffer.len() < BATCH_BYTES {
                     next = queue.try_recv().ok();
                 }
@@ -291,7 +291,7 @@ impl Writer {
         }
     }
 
-    fn take(&mut self, op: Op) {
+    fn handle_op(&mut self, op: Op) {
         if let Some(reason) = &self.failed {
             return reject(op, || io::Error::other(reason.clone()));
         }
@@ -300,7 +300,7 @@ impl Writer {
             Op::Append { entries, done } => (Some(done), self.append(&entries)),
             Op::Vote { vote, done } => {
                 let written = check_failpoint("log.vote")
-                    .and_then(|()| self.put(Kind::Vote(vote.into())))
+                    .and_then(|()| self.buffer_record(Kind::Vote(vote.into())))
                     .and_then(|()| check_failpoint("log.voted"));
                 self.state.vote = Some(vote.into());
                 (Some(done), written)
@@ -308,14 +308,16 @@ impl Writer {
             Op::Committed(id) => {
                 let id = id.map(LogIdPb::from);
                 let written = self
-                    .put(Kind::Committed(MaybeLogId { id }))
+                    .buffer_record(Kind::Committed(MaybeLogId { id }))
                     .and_then(|()| check_failpoint("log.committed"));
                 self.state.committed = id;
                 (None, written)
             }
             Op::Truncate { after, done } => {
                 let written = check_failpoint("log.truncate")
-                    .and_then(|()| self.put(Kind::Truncate(MaybeLogId { id: after.map(LogIdPb::from) })))
+                    .and_then(|()| {
+                        self.buffer_record(Kind::Truncate(MaybeLogId { id: after.map(LogIdPb::from) }))
+                    })
                     .and_then(|()| check_failpoint("log.truncated"));
                 self.state.next = after.map_or(0, |id| id.index + 1);
                 self.state.last = after.map(LogIdPb::from);
@@ -335,7 +337,7 @@ impl Writer {
     fn append(&mut self, entries: &[Entry]) -> io::Result<()> {
         check_failpoint("log.append")?;
         for entry in entries {
-            self.put_body(&EntryField::new(entry))?;
+            self.buffer_frame(&EntryField::new(entry))?;
             self.record_append(entry.log_id);
             if let Payload::Membership(membership) = &entry.payload {
                 let joint = membership.get_joint_config().len() > 1;
@@ -354,7 +356,7 @@ impl Writer {
 
     fn force_new_epoch(&mut self, epoch: ClusterEpoch, vote: Vote, entry: &Entry) -> io::Result<()> {
         let forced = ForcedEpoch { epoch: epoch.0, vote: vote.into(), entry: entry.into() };
-        self.put(Kind::Forced(forced))?;
+        self.buffer_record(Kind::Forced(forced))?;
         self.state.epoch = epoch.0;
         self.state.vote = Some(vote.into());
         self.record_append(entry.log_id);
@@ -363,7 +365,7 @@ impl Writer {
 
     fn purge(&mut self, upto: LogId) -> io::Result<()> {
         check_failpoint("log.purge")?;
-        self.put(Kind::Purge(upto.into()))?;
+        self.buffer_record(Kind::Purge(upto.into()))?;
         self.state.purged = Some(upto.into());
         if upto.index + 1 > self.state.next {
             self.state.next = upto.index + 1;
@@ -387,12 +389,12 @@ impl Writer {
     }
 
     /// Seals a record into the buffer, and begins a new segment if it does not fit into the current one.
-    fn put(&mut self, kind: Kind) -> io::Result<()> {
-        self.put_body(&Record { kind: Some(kind) })
+    fn buffer_record(&mut self, kind: Kind) -> io::Result<()> {
+        self.buffer_frame(&Record { kind: Some(kind) })
     }
 
-    fn put_body(&mut self, body: &impl Body) -> io::Result<()> {
-        let len = FRAME_BYTES + body.size() + TAG_BYTES;
+    fn buffer_frame(&mut self, body: &impl Body) -> io::Result<()> {
+        let len = FRAME_HEADER_BYTES + body.size() + TAG_BYTES;
         let segment = self.segment.as_ref().expect("open begins with a segment");
         let end = segment.end_offset + (self.buffer.len() + len) as u64;
         if segment.frames > 1 && end > self.segment_bytes {
@@ -471,7 +473,7 @@ impl Writer {
             }
             None => self.closed_segments.back().map_or(1, |old| old.number + 1),
         };
-        let file = Medium::new(self.spares.take()?, &self.media);
+        let file = SegmentFile::new(self.spares.take()?, &self.backend);
         check_failpoint("log.roll.spare")?;
         let header = Header { identity: self.identity, number, salt: random_bytes() };
         let mut segment = Segment {
@@ -516,7 +518,7 @@ impl Writer {
         }
         self.dirty = true;
         let closed = self.flush().and_then(|()| {
-            self.put(Kind::Closed(true))?;
+            self.buffer_record(Kind::Closed(true))?;
             self.dirty = true;
             self.flush()
         });

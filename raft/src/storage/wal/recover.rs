@@ -15,7 +15,7 @@ use crate::{ClusterEpoch, OpenError};
 
 /// The content of the log's files.
 #[derive(Debug, Default)]
-pub(crate) struct Recovered {
+pub(crate) struct RecoveredLog {
     pub(crate) vote: Option<Vote>,
     pub(crate) committed: Option<LogId>,
     pub(crate) purged: Option<LogId>,
@@ -25,7 +25,7 @@ pub(crate) struct Recovered {
     pub(crate) epoch: ClusterEpoch,
     /// The index the next entry will have.
     pub(super) next: u64,
-    began: bool,
+    has_replayed_state: bool,
 }
 
 /// A segment that is no longer written to.
@@ -38,9 +38,9 @@ pub(super) fn recover(
     dir: &Path,
     identity: Identity,
     key: &MasterKey,
-) -> Result<(Recovered, VecDeque<ClosedSegment>), OpenError> {
+) -> Result<(RecoveredLog, VecDeque<ClosedSegment>), OpenError> {
     let numbers = segment_numbers(dir).map_err(|error| OpenError::io(dir, error))?;
-    let mut recovered = Recovered::default();
+    let mut recovered = RecoveredLog::default();
     let mut old = VecDeque::new();
     for (at, &number) in numbers.iter().enumerate() {
         let path = segment_path(dir, number);
@@ -88,7 +88,7 @@ fn next_index(id: LogId) -> Result<u64, Malformed> {
     id.index.checked_add(1).ok_or(Malformed("log index overflow"))
 }
 
-impl Recovered {
+impl RecoveredLog {
     /// Replays a recorded operation. Returns the index if the record is an entry.
     fn replay(&mut self, record: Record) -> Result<Option<u64>, Malformed> {
         match record.kind.ok_or(Malformed("unknown record type"))? {
@@ -147,11 +147,11 @@ impl Recovered {
     }
 
     fn replay_state(&mut self, state: State) -> Result<(), Malformed> {
-        let has_started = self.began || self.next > 0;
+        let has_started = self.has_replayed_state || self.next > 0;
         if has_started && (state.next != self.next || state.last.map(LogId::from) != self.last) {
             return Err(Malformed("a segment does not follow the one before it"));
         }
-        self.began = true;
+        self.has_replayed_state = true;
         self.vote = state.vote.map(Vote::from);
         self.committed = state.committed.map(LogId::from);
         self.purged = state.purged.map(LogId::from);

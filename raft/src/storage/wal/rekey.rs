@@ -7,7 +7,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use super::super::Dir;
 use super::super::seal::{MasterKey, staged_path};
 use super::recover::recover;
-use super::segment::{FRAME_BYTES, Frame, HEADER_BYTES, Header, checksum, segment_path};
+use super::segment::{FRAME_HEADER_BYTES, Frame, HEADER_BYTES, Header, checksum, segment_path};
 use crate::OpenError;
 
 /// Every frame keeps its offset, because later frames refer to it.
@@ -22,13 +22,13 @@ pub(crate) fn stage_rekeyed(dir: &Dir, next: &MasterKey) -> Result<(), OpenError
         let mut out = bytes[..HEADER_BYTES].to_vec();
         while let Some(frame) = Frame::parse_at(&bytes, out.len()) {
             let (start, number) = (out.len(), frame.number.into());
-            let (head, body) = bytes[start..frame.end].split_at_mut(FRAME_BYTES);
+            let (head, body) = bytes[start..frame.end].split_at_mut(FRAME_HEADER_BYTES);
             let damaged = || OpenError::damaged(&path, start as u64, "a record was not sealed with this key");
             out.extend_from_slice(head);
             out.extend_from_slice(old.open(number, &head[8..16], body).ok_or_else(damaged)?);
-            new.seal(number, &head[8..16], &mut out, start + FRAME_BYTES);
+            new.seal(number, &head[8..16], &mut out, start + FRAME_HEADER_BYTES);
             let sum = checksum(&out[start..]);
-            out[start + 16..start + FRAME_BYTES].copy_from_slice(&sum.to_le_bytes());
+            out[start + 16..start + FRAME_HEADER_BYTES].copy_from_slice(&sum.to_le_bytes());
         }
         let staged = staged_path(&path);
         let file = OpenOptions::new().create_new(true).write(true).mode(0o600).open(&staged);

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use prost::Message;
 
-use super::super::medium::Medium;
+use super::super::medium::SegmentFile;
 use super::super::seal::{FileKey, MasterKey, SALT_BYTES};
 use super::super::{FORMAT, Identity};
 use crate::OpenError;
@@ -15,7 +15,7 @@ use crate::format::{EntryField, EntryPb, LogIdPb, VotePb};
 const MAGIC: &[u8; 8] = b"RSWRWAL\n";
 pub(super) const HEADER_BYTES: usize = 64;
 pub(super) const FRAME_MAGIC: [u8; 4] = [0xd7, b'r', b'e', b'c'];
-pub(super) const FRAME_BYTES: usize = 20;
+pub(super) const FRAME_HEADER_BYTES: usize = 20;
 
 /// The content of a segment's first frame: all state from older segments except their entries.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
@@ -112,7 +112,7 @@ impl Body for EntryField<'_> {
 
 pub(super) struct Segment {
     pub(super) number: u64,
-    pub(super) file: Medium,
+    pub(super) file: SegmentFile,
     pub(super) key: FileKey,
     /// The position of the next frame.
     pub(super) end_offset: u64,
@@ -125,13 +125,13 @@ pub(super) struct Segment {
 impl Segment {
     pub(super) fn seal(&mut self, record: &impl Body, out: &mut Vec<u8>) {
         let start = out.len();
-        out.resize(start + FRAME_BYTES, 0);
+        out.resize(start + FRAME_HEADER_BYTES, 0);
         record.put(out);
         let mut aad = [0; 8];
         aad[..4].copy_from_slice(&self.frames.to_le_bytes());
         aad[4..].copy_from_slice(&(self.durable_offset as u32).to_le_bytes());
-        self.key.seal(self.frames.into(), &aad, out, start + FRAME_BYTES);
-        let body = (out.len() - start - FRAME_BYTES) as u32;
+        self.key.seal(self.frames.into(), &aad, out, start + FRAME_HEADER_BYTES);
+        let body = (out.len() - start - FRAME_HEADER_BYTES) as u32;
         let frame = &mut out[start..];
         frame[..4].copy_from_slice(&FRAME_MAGIC);
         frame[4..8].copy_from_slice(&body.to_le_bytes());
@@ -144,7 +144,7 @@ impl Segment {
 
 /// The checksum of a frame, which covers everything except itself.
 pub(super) fn checksum(frame: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c(&frame[..16]), &frame[FRAME_BYTES..])
+    crc32c::crc32c_append(crc32c::crc32c(&frame[..16]), &frame[FRAME_HEADER_BYTES..])
 }
 
 pub(super) struct Header {
@@ -230,7 +230,7 @@ pub(super) fn read_frames(
         let mut aad = [0; 8];
         aad[..4].copy_from_slice(&frame.number.to_le_bytes());
         aad[4..].copy_from_slice(&frame.durable.to_le_bytes());
-        let body = &mut bytes[offset + FRAME_BYTES..frame.end];
+        let body = &mut bytes[offset + FRAME_HEADER_BYTES..frame.end];
         let record = key.open(number.into(), &aad, body).ok_or(OpenError::damaged(
             path,
             offset as u64,
@@ -259,7 +259,7 @@ pub(super) fn read_frames(
 
 /// Whether a readable frame after `offset` records that the data at `offset` was durable.
 pub(super) fn was_durable(bytes: &[u8], offset: usize) -> bool {
-    (offset..bytes.len().saturating_sub(FRAME_BYTES))
+    (offset..bytes.len().saturating_sub(FRAME_HEADER_BYTES))
         .filter(|at| bytes[*at..].starts_with(&FRAME_MAGIC))
         .filter_map(|at| Frame::parse_at(bytes, at))
         .any(|frame| frame.durable as usize > offset)
@@ -274,9 +274,9 @@ pub(super) struct Frame {
 impl Frame {
     /// The frame at `offset`, if it is complete.
     pub(super) fn parse_at(bytes: &[u8], offset: usize) -> Option<Self> {
-        let head: &[u8; FRAME_BYTES] = bytes.get(offset..)?.first_chunk()?;
+        let head: &[u8; FRAME_HEADER_BYTES] = bytes.get(offset..)?.first_chunk()?;
         let read_u32 = |at: usize| u32::from_le_bytes(head[at..at + 4].try_into().expect("four bytes"));
-        let end = (offset + FRAME_BYTES).checked_add(read_u32(4) as usize)?;
+        let end = (offset + FRAME_HEADER_BYTES).checked_add(read_u32(4) as usize)?;
         let frame = bytes.get(offset..end)?;
         let is_intact = head[..4] == FRAME_MAGIC && read_u32(16) == checksum(frame);
         is_intact.then(|| Self { number: read_u32(8), durable: read_u32(12), end })

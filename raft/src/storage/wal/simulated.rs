@@ -12,7 +12,7 @@ use crate::sim::{Disk, Sim};
 const DISK_FULL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The handle to the simulated writer. Closing it fails operations that are still queued.
-pub(super) struct Simulated {
+pub(super) struct SimulatedWriter {
     ops: UnboundedSender<Op>,
     writer: Shared,
 }
@@ -26,7 +26,7 @@ impl Shared {
     }
 }
 
-impl Simulated {
+impl SimulatedWriter {
     pub(super) fn start(writer: Writer, disk: Disk, sim: Sim) -> Self {
         let (ops, queue) = unbounded_channel();
         let writer = Shared(Arc::new(Mutex::new(Some(writer))));
@@ -57,7 +57,7 @@ async fn run(shared: Shared, mut queue: UnboundedReceiver<Op>, disk: Disk, sim: 
         let mut next = Some(first);
         while let Some(op) = next {
             match shared.writer().as_mut() {
-                Some(writer) => writer.take(op),
+                Some(writer) => writer.handle_op(op),
                 None => reject(op, closed_error),
             }
             next = queue.try_recv().ok();
@@ -69,9 +69,9 @@ async fn run(shared: Shared, mut queue: UnboundedReceiver<Op>, disk: Disk, sim: 
                 writer.acknowledge();
             }
         }
-        let gauge = shared.writer().as_ref().map(|writer| writer.media.gauge.clone());
+        let gauge = shared.writer().as_ref().map(|writer| writer.backend.gauge.clone());
         if let Some(gauge) = gauge {
-            gauge.begin();
+            gauge.begin_sync();
         }
         tokio::time::sleep(disk.sync_time()).await;
         if let Some(writer) = shared.writer().as_mut() {

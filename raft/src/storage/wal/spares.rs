@@ -39,7 +39,7 @@ impl SpareSegments {
         let dir = dir.to_owned();
         let thread = std::thread::Builder::new()
             .name("raft-spare".into())
-            .spawn(move || prepare_all(&dir, segment_bytes, &gauge, &requests, &spares))?;
+            .spawn(move || run_preallocator(&dir, segment_bytes, &gauge, &requests, &spares))?;
         let closing = Arc::default();
         let spares = Self { requests: Some(request_sender), ready, thread: Some(thread), closing };
         spares.prepare();
@@ -82,7 +82,7 @@ impl Drop for SpareSegments {
     }
 }
 
-fn prepare_all(
+fn run_preallocator(
     dir: &Path,
     segment_bytes: u64,
     gauge: &DiskGauge,

@@ -23,9 +23,9 @@ fn entry(term: u64, index: u64, len: usize) -> Entry {
     Entry { log_id: log_id(term, index), payload }
 }
 
-fn open(dir: &Path) -> Result<(Wal, Recovered), OpenError> {
+fn open(dir: &Path) -> Result<(Wal, RecoveredLog), OpenError> {
     let key = Arc::new(MasterKey::load_or_create(dir, true).unwrap());
-    Wal::open(dir, IDENTITY, key, 16 << 10, ClusterEpoch::FIRST, &Media::default())
+    Wal::open(dir, IDENTITY, key, 16 << 10, ClusterEpoch::FIRST, &StorageBackend::default())
 }
 
 type Notify = oneshot::Receiver<io::Result<()>>;
@@ -54,7 +54,7 @@ fn newest(dir: &Path) -> PathBuf {
     segment_path(dir, *segment_numbers(dir).unwrap().last().unwrap())
 }
 
-fn indexes(recovered: &Recovered) -> Vec<u64> {
+fn indexes(recovered: &RecoveredLog) -> Vec<u64> {
     recovered.entries.iter().map(|entry| entry.log_id.index).collect()
 }
 
@@ -197,7 +197,7 @@ fn a_record_moved_to_another_place_is_rejected() {
     let (one, other) = (starts[2], starts[3]);
     let len = Frame::parse_at(&good, one).unwrap().end - one;
     assert_eq!(len, Frame::parse_at(&good, other).unwrap().end - other);
-    bad[one + FRAME_BYTES..one + len].copy_from_slice(&good[other + FRAME_BYTES..other + len]);
+    bad[one + FRAME_HEADER_BYTES..one + len].copy_from_slice(&good[other + FRAME_HEADER_BYTES..other + len]);
     let sum = checksum(&bad[one..one + len]);
     bad[one + 16..one + 20].copy_from_slice(&sum.to_le_bytes());
     std::fs::write(&path, &bad).unwrap();

@@ -45,12 +45,12 @@ impl RingBuffers {
             let values = message.milli_cpus.into_iter().zip(message.memory_kib).take(steps_max);
             let values = values.map(|(milli_cpus, memory_kib)| Measurement { milli_cpus, memory_kib });
             let mut values: VecDeque<Measurement> = values.collect();
-            let mut its_end = end;
+            let mut series_end = end;
             while *values.back()? == MISSING_SAMPLE {
                 values.pop_back();
-                its_end = its_end.checked_sub(1)?;
+                series_end = series_end.checked_sub(1)?;
             }
-            Some((message.task, Series { end_step: its_end, values }))
+            Some((message.task, Series { end_step: series_end, values }))
         });
         Self { steps_max, end_step: end, series: series.collect() }
     }

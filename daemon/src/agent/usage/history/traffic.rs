@@ -22,8 +22,8 @@ impl Traffic {
         Self { histories: [hour, day], ..Self::default() }
     }
 
-    pub(super) fn steps(&self, of_day: bool) -> Vec<pb::TrafficStep> {
-        self.histories[usize::from(of_day)].clone()
+    pub(super) fn steps(&self, use_last_day: bool) -> Vec<pb::TrafficStep> {
+        self.histories[usize::from(use_last_day)].clone()
     }
 
     /// Adds the increase since the last sample. The first sample is only a baseline: the gateway may be much older.
@@ -81,9 +81,12 @@ mod tests {
         for (step, total) in (0..).zip([Some(100), Some(107), None, Some(110), Some(2)]) {
             traffic.add(step * 30_000, Vec::from_iter(total.map(count)));
         }
-        let counts = |of_day| {
+        let counts = |use_last_day| {
             Vec::from_iter(
-                traffic.steps(of_day).iter().map(|it| it.services.get("web").map_or(0, |it| it.latencies[0])),
+                traffic
+                    .steps(use_last_day)
+                    .iter()
+                    .map(|it| it.services.get("web").map_or(0, |it| it.latencies[0])),
             )
         };
         assert_eq!((counts(false), counts(true)), (vec![7, 0, 3, 2], vec![12]));

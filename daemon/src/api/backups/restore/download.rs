@@ -1,6 +1,6 @@
 //! Makes a node download a snapshot as a stale copy.
 
-use super::super::snapshots::Source;
+use super::super::snapshots::SnapshotSource;
 use crate::api::control::Control;
 use crate::backups::store;
 use crate::manager::cluster::Cluster;
@@ -20,7 +20,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(300);
 /// Downloads a snapshot as a copy of the volume `target`. Returns the request that makes that copy current.
 pub async fn download(
     control: &Control,
-    source: &Source,
+    source: &SnapshotSource,
     snapshot: &pb::BackupSnapshot,
     (node, target): (&Node, &str),
     report: impl Fn(pb::BackupProgress),
@@ -48,7 +48,7 @@ pub async fn download(
     let generation = loop {
         let status = timeout(REPORT_TIMEOUT, statuses.message()).await.map_err(|_| interrupted())?;
         if status.as_ref().is_err_and(|error| error.message().contains(rswarm_backup::Error::DAMAGED)) {
-            record_finding(
+            record_repository_problem(
                 control,
                 &snapshot.volume,
                 BackupAction::RecordDamage(snapshot.destination.clone()),
@@ -76,7 +76,7 @@ pub async fn download(
 }
 
 /// Records what is wrong with a repository, for `status` and the next backup.
-pub async fn record_finding(control: &Control, volume: &str, action: BackupAction) {
+pub async fn record_repository_problem(control: &Control, volume: &str, action: BackupAction) {
     let record = async {
         let (volume, now) = (volume.to_owned(), control.manager()?.wall_time().await?);
         control

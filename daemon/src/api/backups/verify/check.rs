@@ -28,12 +28,12 @@ const OUTPUT_BYTES_MAX: usize = 64 << 10;
 
 /// The result of a verification. `error` is empty if it passed.
 #[derive(Default)]
-pub(super) struct Outcome {
+pub(super) struct VerifyOutcome {
     pub(super) error: String,
     pub(super) output: Vec<u8>,
 }
 
-impl Outcome {
+impl VerifyOutcome {
     pub(super) fn failure(error: impl Into<String>) -> Self {
         Self { error: error.into(), output: Vec::new() }
     }
@@ -45,7 +45,7 @@ impl Outcome {
 }
 
 impl VerifyJob {
-    pub(super) async fn check(&self) -> Result<Outcome, Status> {
+    pub(super) async fn check(&self) -> Result<VerifyOutcome, Status> {
         let limit = Some(Duration::from_nanos(self.request.timeout_ns))
             .filter(|it| !it.is_zero())
             .unwrap_or(DEFAULT_TIMEOUT);
@@ -56,7 +56,7 @@ impl VerifyJob {
             is_lost(state, node)
                 || state.service_by_name(&self.plan.name).is_none()
                 || self
-                    .task_in(state)
+                    .find_verification_task(state)
                     .is_some_and(|task| task.observed >= Observed::Running && !is_awaited(&task))
         };
         wait_until(&self.cluster, limit, is_decided).await;
@@ -81,14 +81,14 @@ impl VerifyJob {
         let is_checked = task.status.health != Health::Unchecked;
         if self.request.command.is_empty() {
             return if is_checked {
-                Ok(Outcome::default())
+                Ok(VerifyOutcome::default())
             } else {
                 Err(rejected(no_check_error(&self.request.volume)))
             };
         }
         self.report_step("running the command".into());
         loop {
-            let mut outcome = Outcome::failure(TIMED_OUT);
+            let mut outcome = VerifyOutcome::failure(TIMED_OUT);
             let result = timeout_at(deadline, self.run_command(&task, &mut outcome)).await.unwrap_or(Ok(()));
             // Without a health check, only the command can tell when the service has started.
             let is_final =
@@ -106,7 +106,7 @@ impl VerifyJob {
         }
     }
 
-    async fn run_command(&self, task: &Task, outcome: &mut Outcome) -> Result<(), Status> {
+    async fn run_command(&self, task: &Task, outcome: &mut VerifyOutcome) -> Result<(), Status> {
         let exec = pb::ExecStream { args: self.request.command.clone(), ..Default::default() };
         let open = pb::EnterOpen {
             task: task.id.to_string(),
@@ -134,13 +134,13 @@ impl VerifyJob {
     }
 
     /// Describes a container that has stopped or is not healthy, with the end of its log if that can be read.
-    async fn container_failure(&self, task: &Task) -> Outcome {
+    async fn container_failure(&self, task: &Task) -> VerifyOutcome {
         let problem = if task.is_live() { "did not become healthy within --timeout" } else { "stopped" };
         self.outcome_with_log(task, format!("the container {problem}: {}", task.status_text())).await
     }
 
-    async fn outcome_with_log(&self, task: &Task, error: String) -> Outcome {
-        let mut outcome = Outcome { error, output: Vec::new() };
+    async fn outcome_with_log(&self, task: &Task, error: String) -> VerifyOutcome {
+        let mut outcome = VerifyOutcome { error, output: Vec::new() };
         let read = async {
             let request =
                 pb::TaskLogsRequest { task_id: task.id.to_string(), tail: LOG_LINES, ..Default::default() };
@@ -157,7 +157,7 @@ impl VerifyJob {
         outcome
     }
 
-    fn task_in(&self, state: &State) -> Option<Arc<Task>> {
+    fn find_verification_task(&self, state: &State) -> Option<Arc<Task>> {
         state
             .tasks_of(state.service_by_name(&self.plan.name)?.id)
             .min_by_key(|task| task.meta.number)
@@ -166,8 +166,9 @@ impl VerifyJob {
 
     fn task(&self) -> Result<Arc<Task>, Status> {
         let (state, node) = (self.cluster.state(), &self.plan.node);
-        let task =
-            self.task_in(&state).filter(|task| task.observed != Observed::Shutdown && !is_lost(&state, node));
+        let task = self
+            .find_verification_task(&state)
+            .filter(|task| task.observed != Observed::Shutdown && !is_lost(&state, node));
         task.ok_or_else(|| Status::aborted(format!("the container on {} was lost or removed", node.hostname)))
     }
 

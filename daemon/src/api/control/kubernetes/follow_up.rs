@@ -19,7 +19,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(40);
 
 impl Control {
     /// Applies what a stack's rollback or removal means outside it: quotas, grants, isolation and other workloads.
-    pub(in crate::api) async fn follow_stack_change(
+    pub(in crate::api) async fn propagate_stack_change(
         &self,
         before: &Arc<State>,
         owner: &str,

@@ -88,7 +88,7 @@ pub(super) fn response(
 }
 
 /// The result of a dry run, with a plan that is valid while its objects keep their versions.
-pub(super) fn rehearsal(
+pub(super) fn dry_run_response(
     state: &State,
     mut request: pb::WriteObjectsRequest,
     plan: &Plan,

@@ -1,6 +1,6 @@
 //! Executes a write: plans it, uploads its values, resolves its images and commits it.
 
-use super::super::{Control, is_repeated, rejected};
+use super::super::{Control, is_already_applied, rejected};
 use super::wire;
 use crate::api::{set::apply_set_response, set_images::keep_existing_digests};
 use futures_util::future::BoxFuture;
@@ -22,7 +22,7 @@ use tonic::Status;
 /// A translation reads all objects of its namespace, so writes to one namespace take turns.
 static NAMESPACE_LOCKS: [Mutex<()>; 256] = [const { Mutex::const_new(()) }; 256];
 /// A log entry with payloads ends once it has this many bytes.
-const UPLOAD_BYTES: usize = 1 << 20;
+const PAYLOAD_BATCH_BYTES: usize = 1 << 20;
 /// A payload can expire between two attempts to plan.
 const ATTEMPTS_MAX: usize = 4;
 
@@ -44,7 +44,7 @@ impl Control {
         Box::pin(async move {
             write.authorize(self.caller()).map_err(rejected)?;
             let state = self.cluster()?.unrestricted().read_linearizable().await?;
-            admission::has_level(&state, rswarm_control::level::NAMESPACES).map_err(rejected)?;
+            admission::require_feature_level(&state, rswarm_control::level::NAMESPACES).map_err(rejected)?;
             let stripe = |name| {
                 BuildHasherDefault::<DefaultHasher>::default().hash_one(name) as usize % NAMESPACE_LOCKS.len()
             };
@@ -76,7 +76,7 @@ impl Control {
         mode: Mode<'_>,
     ) -> Result<pb::WriteObjectsResponse, Status> {
         let id = if let Mode::Commit(id) = mode { id } else { None };
-        if is_repeated(&*self.unrestricted_state()?, id) {
+        if is_already_applied(&*self.unrestricted_state()?, id) {
             write.objects.iter_mut().for_each(|it| it.1 = None);
             write.deletions.iter_mut().for_each(|it| it.1 = None);
         }
@@ -99,7 +99,7 @@ impl Control {
                     (self.simulate_batch(batch).await?, self.preview(plan.steps.clone()).await?);
                 let request =
                     pb::WriteObjectsRequest { namespace: write.namespace.clone(), ..request.clone() };
-                let rehearsal = Some(wire::rehearsal(&before, request, &plan, &outcome));
+                let rehearsal = Some(wire::dry_run_response(&before, request, &plan, &outcome));
                 return Ok(pb::WriteObjectsResponse {
                     rehearsal,
                     warnings,
@@ -131,14 +131,15 @@ impl Control {
         let wall = self.manager()?.wall_time().await?;
         for _ in 0..ATTEMPTS_MAX {
             let write = write.clone();
-            let mut plan =
-                self.compute(move |state, caller, now| plan(state, caller, &write, now, wall)).await?;
+            let mut plan = self
+                .with_state_blocking(move |state, caller, now| plan(state, caller, &write, now, wall))
+                .await?;
             if plan.diagnostics.has_errors() || plan.uploads.is_empty() {
                 return Ok(plan);
             }
             while !plan.uploads.is_empty() {
                 let (mut steps, mut size) = (Vec::new(), 0);
-                while size < UPLOAD_BYTES
+                while size < PAYLOAD_BATCH_BYTES
                     && let Some(bytes) = plan.uploads.pop_first()
                 {
                     size += bytes.len().max(1024);
@@ -170,22 +171,25 @@ impl Control {
                 Err(error) => return Err(error),
             }
             if step.as_editor_of.is_some() {
-                control.check_sources(&mut step.request).await?;
+                control.check_images_and_uploads(&mut step.request).await?;
             }
         }
         Ok(warnings)
     }
 
     async fn preview(&self, steps: Vec<BatchStep>) -> Result<State, Status> {
-        self.compute(move |state, caller, now| preview_batch(state, caller, &steps, now)).await
+        self.with_state_blocking(move |state, caller, now| preview_batch(state, caller, &steps, now)).await
     }
 
     async fn simulate_batch(&self, batch: Request) -> Result<DryRunOutcome, Status> {
-        Ok(self.compute(move |state, caller, now| simulate_as(state, caller, &batch, now)).await?.0)
+        Ok(self
+            .with_state_blocking(move |state, caller, now| simulate_as(state, caller, &batch, now))
+            .await?
+            .0)
     }
 
     /// Evaluates the latest state on a blocking thread.
-    async fn compute<T: Send + 'static>(
+    async fn with_state_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&State, &Caller, Timestamp) -> Result<T, Rejection> + Send + 'static,
     ) -> Result<T, Status> {

@@ -51,7 +51,7 @@ impl Cloudflare {
     pub(super) fn new(token: &str, server: Option<&str>) -> Result<Self> {
         let server = server.unwrap_or(DEFAULT_API_URL).trim_end_matches('/');
         ensure!(
-            certificates::is_url(server),
+            certificates::is_secure_url(server),
             "invalid rswarm.dns.server label `{server}`: must start with https://"
         );
         Ok(Self { https: HttpsClient::new()?, server: server.to_owned(), token: token.trim().to_owned() })

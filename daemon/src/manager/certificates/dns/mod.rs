@@ -30,19 +30,19 @@ pub(super) struct ChallengeRecords<'a> {
     domain: &'a str,
     /// The name of the records.
     name: String,
-    writer: DnsSolver,
+    solver: DnsSolver,
     /// How many times the order has failed so far.
     failures: u32,
 }
 
 impl<'a> ChallengeRecords<'a> {
-    pub(super) async fn new(orders: &'a OrderManager, host: &'a str, writer: DnsSolver) -> Self {
+    pub(super) async fn new(orders: &'a OrderManager, host: &'a str, solver: DnsSolver) -> Self {
         let state = orders.cluster.state();
         let failure = state.certificate(host).and_then(|existing| existing.failure.as_ref());
         let failures = failure.map_or(0, |failure| failure.count);
         let domain = host.strip_prefix("*.").unwrap_or(host);
         let mut records =
-            Self { orders, domain, name: format!("_acme-challenge.{domain}"), writer, failures };
+            Self { orders, domain, name: format!("_acme-challenge.{domain}"), solver, failures };
         if let Some(target) = records.delegated_name().await {
             records.name = target;
         }
@@ -53,7 +53,7 @@ impl<'a> ChallengeRecords<'a> {
     /// they can come from a wildcard record, which a TXT record at the challenge name overrides. User-supplied commands
     /// get the original name and can follow CNAMEs themselves.
     async fn delegated_name(&self) -> Option<String> {
-        let DnsSolver::Provider { name, token, server } = &self.writer else { return None };
+        let DnsSolver::Provider { name, token, server } = &self.solver else { return None };
         let target = cname::resolve_cname(&self.name).await?;
         self.cloudflare_client(name, *token, server.as_deref())
             .ok()?
@@ -71,7 +71,7 @@ impl<'a> ChallengeRecords<'a> {
                 .context("cannot create the DNS-01 challenge record")?;
         }
         // A user-supplied command waits for propagation itself, so only a provider needs the wait.
-        if let DnsSolver::Provider { name, token, server } = &self.writer {
+        if let DnsSolver::Provider { name, token, server } = &self.solver {
             let servers =
                 self.cloudflare_client(name, *token, server.as_deref())?.name_servers(&self.name).await?;
             match timeout(PROPAGATION_DELAY_MAX, servers::await_propagation(&servers, &self.name, texts))
@@ -117,7 +117,7 @@ impl<'a> ChallengeRecords<'a> {
     async fn change_record(&self, action: Action, text: &str) -> Result<()> {
         let name = &self.name;
         let changed = async {
-            match &self.writer {
+            match &self.solver {
                 DnsSolver::Command { service, words: args } => {
                     let arguments = [action.as_str().to_owned(), format!("{name}."), text.to_owned()];
                     let args = args.iter().cloned().chain(arguments).collect();

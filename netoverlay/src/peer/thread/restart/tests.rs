@@ -82,9 +82,12 @@ async fn packets_arrive_within_half_a_second_of_a_panic_over_bytes_of_containers
     }
     exchange(&members, "first").await;
     // On the dialing node, and on the accepting one.
-    for (at, sends, ending) in
-        [(0, 0, FROM_CONTAINER), (1, 1, FROM_CONTAINER), (0, 1, FROM_PEER), (1, 0, FROM_PEER)]
-    {
+    for (at, sends, ending) in [
+        (0, 0, CONTAINER_PANIC_SUFFIX),
+        (1, 1, CONTAINER_PANIC_SUFFIX),
+        (0, 1, PEER_PANIC_SUFFIX),
+        (1, 0, PEER_PANIC_SUFFIX),
+    ] {
         let before = members[at].mesh.counters().restarts();
         members[sends].send(&packet(sends, ending));
         let why = members[at].restarted().await;
@@ -104,7 +107,7 @@ async fn a_thread_that_panics_on_every_read_restarts_at_most_three_times_a_secon
     let mut member = Member::start(&TestCa::new(), 0);
     let begun = Instant::now();
     for _ in 0..8 {
-        member.send(&packet(0, FROM_CONTAINER));
+        member.send(&packet(0, CONTAINER_PANIC_SUFFIX));
         member.restarted().await;
     }
     // Pauses of 25, 50, 100, 200, then 400 ms each; the first restart is immediate.
