@@ -42,8 +42,8 @@ fn main() {
     }
     // Not position-independent, because relocated pages would be private memory in every container.
     cargo.env("CARGO_ENCODED_RUSTFLAGS", "-Ctarget-feature=+crt-static\x1f-Crelocation-model=static");
-    let status = cargo.status().unwrap_or_else(|error| panic!("cannot run cargo to build them: {error}"));
-    assert!(status.success(), "`cargo build -p rswarm-shim -p rswarm-demo` shows why they do not build");
+    let status = cargo.status().unwrap_or_else(|error| panic!("cannot run cargo to build the shim: {error}"));
+    assert!(status.success(), "`cargo build -p rswarm-shim -p rswarm-demo` failed; run it for details");
     let programs = target_dir.join(&target).join("shim");
     println!("cargo::rustc-env=RSWARM_SHIM={}", programs.join("rswarm-shim").display());
     println!("cargo::rustc-env=RSWARM_DEMO={}", programs.join("rswarm-demo").display());

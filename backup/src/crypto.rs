@@ -84,7 +84,7 @@ pub fn random<const N: usize>() -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     SystemRandom::new()
         .fill(&mut bytes)
-        .map_err(|_| io::Error::other("the system provides no random numbers"))?;
+        .map_err(|_| io::Error::other("the system's random number generator failed"))?;
     Ok(bytes)
 }
 

@@ -115,7 +115,7 @@ impl Storage for DirectoryStorage {
 
 fn read_range(path: &Path, offset: u64, length: u64) -> io::Result<Bytes> {
     if length > FILE_BYTES_MAX || !fs::metadata(path)?.is_file() {
-        return Err(io::Error::other(format!("it is not a file of at most {} MiB", FILE_BYTES_MAX >> 20)));
+        return Err(io::Error::other(format!("not a regular file of at most {} MiB", FILE_BYTES_MAX >> 20)));
     }
     let mut bytes = vec![0; length as usize];
     File::open(path)?.read_exact_at(&mut bytes, offset)?;

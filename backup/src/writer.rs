@@ -79,11 +79,16 @@ impl SnapshotWriter {
     /// Adds contents to the last entry, at increasing offsets. Whatever is not written is a hole.
     pub fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<()> {
         self.run_unless_failed(|writer| {
-            let file =
-                writer.file.as_mut().ok_or_else(|| io::Error::other("the contents belong to no file"))?;
+            let file = writer
+                .file
+                .as_mut()
+                .ok_or_else(|| io::Error::other("received file contents without a preceding file entry"))?;
             let end = offset.saturating_add(bytes.len() as u64);
             if offset < file.offset || end > file.node.size {
-                return Err(Error::invalid_entry(&file.path, "its contents overlap or exceed its size"));
+                return Err(Error::invalid_entry(
+                    &file.path,
+                    "the file's contents overlap or exceed its size",
+                ));
             }
             writer.chunker.write_hole(&mut writer.uploader, offset - mem::replace(&mut file.offset, end))?;
             writer.chunker.write(&mut writer.uploader, bytes)
@@ -145,13 +150,13 @@ impl SnapshotWriter {
         }
         let node = Node::from_entry(name, &entry).ok_or_else(|| invalid("the file type is not supported"))?;
         if node.size > FILE_SIZE_MAX {
-            return Err(invalid("it is larger than 32 TiB"));
+            return Err(invalid("the file is larger than 32 TiB"));
         } else if node.kind != NodeKind::Dir {
             self.file = Some(OpenFile { path: entry.path, node, offset: 0 });
         } else if self.directories.len() < DEPTH_MAX {
             self.directories.push((node, OpenTree { path: entry.path, ..OpenTree::default() }));
         } else {
-            return Err(invalid("it is nested too deeply"));
+            return Err(invalid("the directory is nested too deeply"));
         }
         Ok(())
     }

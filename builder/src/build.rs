@@ -131,7 +131,7 @@ impl<'a> Build<'a> {
                 if let Err(error) =
                     std::thread::Builder::new().name("build-stage".into()).spawn_scoped(scope, run)
                 {
-                    finish(Err(error).context("cannot start a thread"));
+                    finish(Err(error).context("cannot start a thread for the build stage"));
                 }
             }
         });

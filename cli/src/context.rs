@@ -161,7 +161,7 @@ impl Context {
         write!(self.err, "Are you sure you want to continue? [y/N] ")?;
         self.err.flush()?;
         let mut line = String::new();
-        io::stdin().read_line(&mut line).context("cannot read the answer")?;
+        io::stdin().read_line(&mut line).context("cannot read the answer to the confirmation prompt")?;
         Ok(matches!(line.trim(), "y" | "Y" | "yes"))
     }
 

@@ -46,7 +46,9 @@ impl Job {
             use_colors: false,
             terminal_width: 80,
             build_command: Default::default,
-            check_machine: |_| Box::pin(async { anyhow::bail!("a server cannot check its machine") }),
+            check_machine: |_| {
+                Box::pin(async { anyhow::bail!("machine checks are not available in embedded commands") })
+            },
         };
         let work = async {
             match self {

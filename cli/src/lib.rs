@@ -341,7 +341,7 @@ pub fn run_in_context(
     }
     let result = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime.block_on(run(&mut cx)),
-        Err(error) => Err(anyhow::Error::new(error).context("cannot start")),
+        Err(error) => Err(anyhow::Error::new(error).context("cannot start the async runtime")),
     };
     let result = result.and_then(|()| Ok(cx.print_staleness()?));
     ExitCode::from(report_error(result, &mut cx))

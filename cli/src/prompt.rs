@@ -23,7 +23,7 @@ pub fn prompt_user(cx: &mut Context, prompt: &str, secret: bool, hint: &str) -> 
     cx.err.flush()?;
     let echo_guard = if secret { Some(NoEcho::new(&stdin)?) } else { None };
     let mut line = String::new();
-    stdin.lock().take(RESPONSE_MAX).read_line(&mut line).context("cannot read the answer")?;
+    stdin.lock().take(RESPONSE_MAX).read_line(&mut line).context("cannot read the answer to the prompt")?;
     if echo_guard.is_some() {
         writeln!(cx.err)?;
     }

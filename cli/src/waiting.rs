@@ -51,11 +51,11 @@ impl Waiting {
         let failure = tokio::select! {
             // Elsewhere a closed pipe counts as success, but here the result is still unknown.
             done = work => match done {
-                Err(error) if crate::is_broken_pipe(&error) => Failure::general("the output was closed"),
+                Err(error) if crate::is_broken_pipe(&error) => Failure::general("the output was closed before the result was known"),
                 done => return done,
             },
             () = tokio::time::sleep(timeout.saturating_sub(started_at.elapsed())), if self.timeout.is_some() => {
-                Failure::new(ExitStatus::TimedOut, format!("no result after {}", format_duration(timeout)))
+                Failure::new(ExitStatus::TimedOut, format!("timed out with no result after {}", format_duration(timeout)))
             }
             () = interrupted() => Failure::new(ExitStatus::Interrupted, "interrupted"),
         };

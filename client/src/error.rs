@@ -49,7 +49,7 @@ impl From<&Status> for Error {
             _ if message.starts_with("h2 protocol error") => failed("the connection was interrupted")
                 .with_help("a node, the leader or the network may have failed; see `rswarm status`"),
             Code::Unimplemented if message.is_empty() => failed("the daemon does not support this request")
-                .with_help("it runs a different version; see `rswarm version`"),
+                .with_help("the daemon runs a different version; see `rswarm version`"),
             Code::Unimplemented
                 if ["no such call:", "unknown RPC method:"].iter().any(|it| message.starts_with(it)) =>
             {

@@ -373,6 +373,6 @@ where
 {
     M::try_from(wire).map_err(|invalid| {
         let error = Error::new(Code::Internal, format!("invalid response from the daemon: {invalid}"));
-        error.with_help("it runs a different version; see `rswarm version`")
+        error.with_help("the daemon runs a different version; see `rswarm version`")
     })
 }

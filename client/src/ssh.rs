@@ -112,7 +112,7 @@ async fn dial(address: &SshAddress) -> Result<BufReader<UnixStream>> {
     let failed =
         |reason: &str| Error::new(Code::Unavailable, format!("cannot connect to {address}: {reason}"));
     let (mut ssh, stream) = spawn(address).map_err(|error| failed(&error.to_string()))?;
-    let stderr = tokio::spawn(read_stderr(ssh.stderr.take().expect("it is piped")));
+    let stderr = tokio::spawn(read_stderr(ssh.stderr.take().expect("stderr is piped")));
     let (mut stream, mut line) = (BufReader::new(stream).take(OUTPUT_BYTES_MAX), Vec::new());
     while stream.read_until(b'\n', &mut line).await.is_ok_and(|count| count > 0) {
         if line.ends_with(GREETING) {

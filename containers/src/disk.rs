@@ -22,7 +22,7 @@ pub fn write_without_sync(path: &Path, bytes: &[u8]) -> Result<()> {
 }
 
 fn replace(path: &Path, bytes: &[u8], durably: bool, failpoint: impl Fn(&str)) -> Result<()> {
-    let dir = path.parent().context("a file has a directory")?;
+    let dir = path.parent().context("the file path has no parent directory")?;
     let tmp = path.with_extension("tmp");
     let write = || -> std::io::Result<()> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;

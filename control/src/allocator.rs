@@ -98,7 +98,7 @@ fn allocate_addresses(
 ) -> Result<Vec<(NetworkId, Ipv4Addr)>, String> {
     let mut addresses: Vec<(NetworkId, Ipv4Addr)> = Vec::new();
     for id in &task.spec.networks {
-        let Some(network) = state.network(*id) else { return Err(format!("network {id} is gone")) };
+        let Some(network) = state.network(*id) else { return Err(format!("network {id} no longer exists")) };
         let allocated = match fixed.get(id) {
             Some(address) => Some(
                 address_in_use_error(state, &task.service_name, *id, *address).map_or(Ok(*address), Err)?,
@@ -221,7 +221,7 @@ fn allocate_vips(
             reserved.insert(vip);
             Ok((*id, vip))
         }
-        (None, None) => Err(format!("network {id} is gone")),
+        (None, None) => Err(format!("network {id} no longer exists")),
     };
     networks.iter().map(vip).collect()
 }

@@ -134,7 +134,7 @@ fn check_api_token(bytes: &[u8]) -> Result<(), String> {
     let token = bytes.trim_ascii();
     match !token.is_empty() && token.iter().all(|it| (b' '..=b'~').contains(it)) {
         true => Ok(()),
-        false => Err("it must be one line of ASCII text".into()),
+        false => Err("the token must be one line of ASCII text".into()),
     }
 }
 

@@ -198,7 +198,7 @@ impl Config {
 /// The egress probe's target. The environment variable overrides the configuration file.
 fn egress_target(configured: Option<String>) -> Result<EgressTarget> {
     let text = std::env::var("RSWARM_EGRESS_TARGET").ok().or(configured).unwrap_or_default();
-    text.parse().context("egress-target")
+    text.parse().context("invalid egress-target")
 }
 
 fn parse_size(key: &str, text: Option<String>) -> Result<Option<u64>> {

@@ -83,7 +83,7 @@ async fn run_components(
     unix_socket::serve(&config.socket, None, admin, connector.clone(), stop.clone()).await?;
     if let Some(GroupSocket { path, group, grant }) = config.group_socket.clone() {
         let served = unix_socket::serve(&path, Some(group), grant, connector.clone(), stop.clone()).await;
-        served.context("cannot use group-socket")?;
+        served.context("cannot listen on the socket configured in [group-socket]")?;
     }
     let images = Store::open(config.state_dir.join("images"))
         .with_context(|| format!("cannot open the image store in {}", config.state_dir.display()))?;
@@ -299,8 +299,8 @@ fn lock_directory(dir: &Path, name: &str, description: &str, flag: &str) -> Resu
 /// Installs the signal handlers, and returns a future that waits for a stop signal.
 fn stop_signal() -> Result<impl Future<Output = &'static str>> {
     use tokio::signal::unix::{SignalKind, signal};
-    let mut term = signal(SignalKind::terminate()).context("cannot wait for signals")?;
-    let mut int = signal(SignalKind::interrupt()).context("cannot wait for signals")?;
+    let mut term = signal(SignalKind::terminate()).context("cannot install a signal handler")?;
+    let mut int = signal(SignalKind::interrupt()).context("cannot install a signal handler")?;
     Ok(async move {
         tokio::select! {
             _ = term.recv() => "SIGTERM",

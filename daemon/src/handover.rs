@@ -71,7 +71,8 @@ pub fn hand_over(run_dir: &Path, sockets: Sockets) -> Result<Option<u32>> {
     for batch in sockets.chunks(FDS_PER_MESSAGE) {
         let names: Vec<&str> = batch.iter().map(|(name, _)| name.as_str()).collect();
         let descriptors: Vec<BorrowedFd<'_>> = batch.iter().map(|(_, socket)| socket.as_fd()).collect();
-        send(sender.as_fd(), names.join("\n").as_bytes(), &descriptors).context("too many sockets")?;
+        send(sender.as_fd(), names.join("\n").as_bytes(), &descriptors)
+            .context("too many sockets to hand over")?;
     }
     let socket_path = run_dir.join(HANDOVER_SOCKET);
     let _ = std::fs::remove_file(&socket_path);

@@ -32,10 +32,10 @@ pub fn check(state: &State, changes: &[Change]) -> Result<(), Rejection> {
     for (name, bytes, is_renewed) in certificates::certificates_in_changes(state, changes) {
         let checked = parse(name, bytes, is_renewed, true).and_then(|certificate| {
             let now = clock::now().0 / 1000;
-            ensure!(is_renewed || certificate.validity.end > now, "it has expired");
+            ensure!(is_renewed || certificate.validity.end > now, "the certificate has expired");
             ensure!(
                 is_renewed || certificate.validity.start <= now + CLOCK_SKEW_SECONDS,
-                "it is not valid yet"
+                "the certificate is not valid yet"
             );
             Ok(())
         });
@@ -51,7 +51,7 @@ pub fn check(state: &State, changes: &[Change]) -> Result<(), Rejection> {
 }
 
 fn parse(secret: &str, bytes: &[u8], is_renewed: bool, checks_key: bool) -> Result<ParsedCertificate> {
-    let pem = str::from_utf8(bytes).ok().context("it is not in PEM format")?;
+    let pem = str::from_utf8(bytes).ok().context("the data is not in PEM format")?;
     let hosts = rswarm_gateway::certificate_names(pem)?;
     if checks_key {
         rswarm_gateway::check_key_pair(pem)?;

@@ -48,7 +48,12 @@ pub fn start(
             client: tls::client(credentials, ALPN)?,
             server_name: ca::any_node_name(&identity.cluster),
             identity: Arc::new(node_of),
-            reset_key: Some(reset_key.as_ref().try_into().context("SHA-256 has 32 bytes")?),
+            reset_key: Some(
+                reset_key
+                    .as_ref()
+                    .try_into()
+                    .context("the SHA-256 digest for the reset key is not 32 bytes")?,
+            ),
             underlay,
         },
         run_dir: config.run_dir.join("overlay"),

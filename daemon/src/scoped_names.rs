@@ -90,10 +90,10 @@ impl TranslatedBody {
         let Some(mut prefix) = self.buffer.get(..PREFIX_BYTES) else { return Ok(None) };
         let (compression, length) = (prefix.get_u8(), prefix.get_u32() as usize);
         if compression != 0 || self.direction == Direction::Request && length > REQUEST_BYTES_MAX {
-            return Err(Status::invalid_argument("the message is compressed or too large"));
+            return Err(Status::invalid_argument("the gRPC message is compressed or too large"));
         }
         let Some(message) = self.buffer[PREFIX_BYTES..].get(..length) else { return Ok(None) };
-        let malformed = || Status::invalid_argument("the message is malformed");
+        let malformed = || Status::invalid_argument("the gRPC message is malformed");
         let message =
             translate(message, self.layout, &self.namespace, self.direction).ok_or_else(malformed)?;
         self.buffer.advance(PREFIX_BYTES + length);

@@ -134,7 +134,7 @@ pub(crate) async fn prune(api: &Api, call: &mut Call) -> Result<Reply, Failure> 
 /// Rejects the network `connect` and `disconnect` requests.
 pub(crate) async fn reject_connect(_: &Api, _: &mut Call) -> Result<Reply, Failure> {
     Err(Failure::unsupported(
-        "a container keeps the networks with which it was started; change those of its service with \
+        "cannot change the networks of a running container; change its service's networks with \
          `docker service update --network-add` or `--network-rm`, or name them in `rswarm run --network`",
     ))
 }

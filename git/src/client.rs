@@ -48,7 +48,10 @@ impl Client {
     /// Downloads a pack with the ref's commit and files, without its history.
     pub async fn download(&mut self, head: &Head) -> Result<Vec<u8>> {
         let (server, want) = (self.discover().await?, format!("want {}", head.object));
-        ensure!(server.has("shallow") || server.has("fetch=shallow"), "the server lacks shallow fetches");
+        ensure!(
+            server.has("shallow") || server.has("fetch=shallow"),
+            "the server does not support shallow fetches"
+        );
         let request = if server.is_version_2 {
             command("fetch", &["ofs-delta", "no-progress", "deepen 1", &want, "done"])
         } else {

@@ -33,7 +33,7 @@ impl Commit {
         while let Ok(tag) = objects.get(id, Kind::Tag) {
             id = TagRef::from_bytes(tag, Sha1)?.target();
         }
-        ensure!(id == ObjectId::from_hex(head.commit.as_bytes())?, "the server sent another commit");
+        ensure!(id == ObjectId::from_hex(head.commit.as_bytes())?, "the server sent the wrong commit");
         let data = objects.get(id, Kind::Commit)?;
         let commit = CommitRef::from_bytes(data, Sha1)?;
         let author = format!("{:.200}", commit.author.to_string().split_inclusive('>').next().unwrap_or(""));
@@ -58,14 +58,14 @@ impl std::fmt::Debug for Commit {
 }
 
 fn verify_commit(data: &[u8], signers: &AllowedSigners) -> Result<()> {
-    let (signature, signed) = CommitRefIter::signature(data, Sha1)?.context("it is not signed")?;
+    let (signature, signed) = CommitRefIter::signature(data, Sha1)?.context("the commit is not signed")?;
     signers.verify(&signature, &signed.to_bstring())
 }
 
 fn verify_tag(data: &[u8], reference: &str, signers: &AllowedSigners) -> Result<()> {
-    let (signature, signed) = TagRefIter::signature(data).context("it is not signed")?;
+    let (signature, signed) = TagRefIter::signature(data).context("the tag is not signed")?;
     // Otherwise, anyone who can push could publish an old release as the highest version.
     let name = TagRef::from_bytes(data, Sha1)?.name;
-    ensure!(reference == format!("refs/tags/{name}"), "it was signed under the name {name}");
+    ensure!(reference == format!("refs/tags/{name}"), "the tag was signed under the name {name}");
     signers.verify(signature.data, &signed.to_bstring())
 }

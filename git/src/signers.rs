@@ -40,7 +40,7 @@ impl AllowedSigners {
     }
 
     pub(crate) fn verify(&self, armored: &[u8], message: &[u8]) -> Result<()> {
-        const INVALID: &str = "its signature is invalid";
+        const INVALID: &str = "the signature is invalid";
         let body = armored.trim_ascii().strip_prefix(b"-----BEGIN SSH SIGNATURE-----");
         let body = body.context("only SSH signatures are supported; for a merge on GitHub, sign a tag")?;
         let mut body = body.strip_suffix(b"-----END SSH SIGNATURE-----").context(INVALID)?.to_vec();
@@ -51,10 +51,10 @@ impl AllowedSigners {
 
         let name = format!("SHA256:{}", BASE64_STANDARD_NO_PAD.encode(digest(&SHA256, key)));
         let mut signers = self.0.iter().filter(|signer| signer.key == key).peekable();
-        ensure!(signers.peek().is_some(), "its key {name} is not an allowed signer");
+        ensure!(signers.peek().is_some(), "the signing key {name} is not an allowed signer");
         // Git uses the commit's date, but the holder of an expired key can choose that.
         let is_current = signers.any(|signer| signer.validity.contains(&Timestamp::now()));
-        ensure!(is_current, "its key {name} has expired or is not valid yet");
+        ensure!(is_current, "the signing key {name} has expired or is not valid yet");
 
         let algorithm = match hash {
             b"sha256" => &SHA256,
@@ -82,7 +82,7 @@ fn parse_line(line: &str) -> Result<Option<Signer>> {
         match (name.to_ascii_lowercase().as_str(), value.trim_matches('"')) {
             ("namespaces", "*") => {}
             ("namespaces", list) if list.contains(['*', '?', '!']) => {
-                bail!("list namespaces without patterns")
+                bail!("wildcards and negation are not supported; list namespaces without patterns")
             }
             ("namespaces", list) if list.split(',').any(|name| name == "git") => {}
             ("namespaces", _) => return Ok(None),

@@ -105,7 +105,7 @@ impl Query {
             && objects.iter().any(is_hidden)
         {
             call.warnings.push(
-                "Secrets are write-only, so their values are placeholders; only editors can read Helm's"
+                "Secrets are write-only, so their values are placeholders; only editors can read Helm's Secrets"
                     .into(),
             );
         }

@@ -157,7 +157,7 @@ fn fill_identity_from_url(call: &Call, resource: &Resource, object: &mut Object)
         Ok(())
     };
     if !object.0.is_object() {
-        return Err(ApiError::bad_request("the request must result in an object"));
+        return Err(ApiError::bad_request("the request body or patch result must be a JSON object"));
     }
     set(&mut object.0, "apiVersion", &call.target.api_version)?;
     set(&mut object.0, "kind", resource.kind)?;

@@ -170,7 +170,11 @@ impl<'a> PodChecker<'a> {
         for (name, source) in self.spec.at("volumes").list().iter().flat_map(Field::map) {
             // The baseline has reported host paths.
             let is_other = !["name", "hostPath"].contains(&name) && !is_listed(RESTRICTED_VOLUMES, name);
-            self.forbid(source, |_| is_other, "this type of volume is forbidden; use a claim");
+            self.forbid(
+                source,
+                |_| is_other,
+                "this type of volume is forbidden; use a PersistentVolumeClaim",
+            );
         }
         let version = self.version;
         for context in self.security_contexts() {

@@ -219,7 +219,7 @@ impl Network {
         }
         // Gives up on a node that acknowledges nothing after about 100 s instead of 15 minutes.
         if let Err(error) = netns.set_sysctls(&[("net/ipv4/tcp_retries2", "8")]) {
-            tracing::debug!(%error, "cannot shorten retransmissions");
+            tracing::debug!(%error, "cannot lower the TCP retransmission limit (tcp_retries2)");
         }
         links.set_up("lo").await?;
         links.ensure_address("lo", spec.gateway.into(), 32).await?;

@@ -419,7 +419,7 @@ pub enum InvalidTable {
         what: String,
     },
     /// An entry refers to an entry that is not in the table.
-    #[error("the overlay's table names {what}, but does not list it")]
+    #[error("the overlay's table refers to {what}, but does not list it")]
     Missing {
         /// A description of the missing entry.
         what: String,
@@ -433,7 +433,7 @@ pub enum InvalidTable {
         network: NetworkId,
     },
     /// A table older than the current one.
-    #[error("table {given} is older than the current table {current}")]
+    #[error("overlay table {given} is older than the current table {current}")]
     Stale {
         /// The generation of the rejected table.
         given: u64,

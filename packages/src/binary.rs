@@ -78,18 +78,22 @@ impl Binary {
 /// Checks that this is a static executable for the target. The offsets are those of elf(5) for 64 bits.
 fn check_elf(bytes: &[u8], target: Target) -> Result<()> {
     const PT_INTERP: u64 = 3;
-    ensure!(bytes.starts_with(b"\x7fELF\x02\x01"), "it is not a 64-bit Linux executable");
+    ensure!(bytes.starts_with(b"\x7fELF\x02\x01"), "the file is not a 64-bit Linux executable");
     let number = |offset: u64, size: usize| -> Result<u64> {
         let field = usize::try_from(offset).ok().and_then(|offset| bytes.get(offset..)?.get(..size));
-        Ok(field.context("it is truncated")?.iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte)))
+        Ok(field
+            .context("the binary is truncated")?
+            .iter()
+            .rev()
+            .fold(0, |sum, byte| sum << 8 | u64::from(*byte)))
     };
     if number(18, 2)? != target.elf_machine() {
-        bail!("it is not built for {}; check --target", target.name());
+        bail!("the binary is not built for {}; check --target", target.name());
     }
     let (table, entry_size, entries) = (number(32, 8)?, number(54, 2)?, number(56, 2)?);
     for index in 0..entries {
         if number(table.saturating_add(index * entry_size), 4)? == PT_INTERP {
-            bail!("it is dynamically linked; build it inside the checkout, without RUSTFLAGS");
+            bail!("the binary is dynamically linked; build it inside the checkout, without RUSTFLAGS");
         }
     }
     Ok(())

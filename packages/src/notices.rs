@@ -31,7 +31,8 @@ pub(crate) fn render(crates: &[Crate], toolchain: &Toolchain) -> Result<String> 
     write_heading(&mut out, &format!("GNU C Library (glibc) {glibc}"));
     out += include_str!("glibc-notice.txt");
     let lgpl = LGPL_PATHS.iter().map(Path::new).find(|path| path.exists());
-    let lgpl = lgpl.with_context(|| format!("cannot find the LGPL; install it as one of {LGPL_PATHS:?}"))?;
+    let lgpl =
+        lgpl.with_context(|| format!("cannot find the LGPL text; install it as one of {LGPL_PATHS:?}"))?;
     let copyright = GLIBC_COPYRIGHT_PATHS.iter().map(Path::new).find(|path| path.exists());
     for path in [lgpl].into_iter().chain(copyright) {
         write!(
@@ -90,7 +91,7 @@ fn read_text(path: &Path) -> Result<String> {
 /// A crate's license files with their names, including those of C libraries that it bundles. For a crate that ships
 /// none, these are the standard texts of the licenses that it declares.
 fn license_files(package: &Crate, toolchain: &Toolchain) -> Result<Vec<(String, PathBuf)>> {
-    let root = package.manifest_path.parent().context("a manifest has a directory")?;
+    let root = package.manifest_path.parent().context("the crate's manifest path has no parent directory")?;
     let mut files = Vec::new();
     for path in files_under(root)? {
         let relative = path.strip_prefix(root)?;

@@ -32,7 +32,8 @@ impl Toolchain {
             command_output(Command::new(rustc).current_dir(workspace()).args(args))
         };
         let rust_version = rustc(&["--version"])?;
-        let rust_version = rust_version.split_whitespace().nth(1).context("rustc prints no version")?.into();
+        let rust_version =
+            rust_version.split_whitespace().nth(1).context("cannot parse `rustc --version`")?.into();
         let rust_docs = Path::new(rustc(&["--print", "sysroot"])?.trim()).join("share/doc/rust");
 
         let variable = target.cargo_variable("LINKER");

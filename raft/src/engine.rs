@@ -82,7 +82,7 @@ impl Core {
             Ok(permit) => permit,
             Err(_) => match tokio::time::timeout_at(deadline, self.proposals.acquire()).await {
                 Ok(Ok(permit)) => permit,
-                Ok(Err(_)) => return Err(ProposeError::Stopped("it was shut down".into())),
+                Ok(Err(_)) => return Err(ProposeError::Stopped("the log was shut down".into())),
                 Err(_) => return Err(ProposeError::Unavailable),
             },
         };

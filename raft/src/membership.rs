@@ -153,7 +153,7 @@ impl Core {
     }
 
     async fn apply_change(&self, change: &ChangePb, deadline: Instant) -> Result<(), ChangeError> {
-        let timed_out = |_| ChangeError::Unknown("another change is in progress".into());
+        let timed_out = |_| ChangeError::Unknown("another membership change is in progress".into());
         let _guard = timeout_at(deadline, self.membership_lock.lock()).await.map_err(timed_out)?;
         let status = self.status();
         if !status.is_leader() {

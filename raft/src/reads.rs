@@ -27,7 +27,7 @@ impl ReadQueue {
     }
 
     pub(crate) async fn send_request(&self, max_wait: Duration) -> Result<u64, ReadError> {
-        let stopped = || ReadError::Stopped("it was shut down".into());
+        let stopped = || ReadError::Stopped("the log was shut down".into());
         let deadline = Instant::now() + max_wait;
         let (response, result) = oneshot::channel();
         let pending = async {

@@ -442,16 +442,22 @@ pub(crate) fn open(
     }
     if envelope.cluster != identity.cluster.0 {
         let theirs = ClusterTag(envelope.cluster);
-        return Err(format!("the message is from cluster {theirs}, this is {}", identity.cluster).into());
+        return Err(format!(
+            "the message is from cluster {theirs}, but this is cluster {}",
+            identity.cluster
+        )
+        .into());
     }
     let theirs = ClusterEpoch(envelope.epoch.max(ClusterEpoch::FIRST.0));
     if theirs != identity.epoch {
         return Err(epoch_mismatch(identity.epoch, theirs));
     }
     if envelope.to != local_id.0 {
-        return Err(
-            format!("the message is meant for manager {}, this is {local_id}", RaftId(envelope.to)).into()
-        );
+        return Err(format!(
+            "the message is meant for manager {}, but this is manager {local_id}",
+            RaftId(envelope.to)
+        )
+        .into());
     }
     if envelope.from == local_id.0 {
         return Err(

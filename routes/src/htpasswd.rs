@@ -36,5 +36,5 @@ pub(crate) fn parse_users<'a>(
         }
         users.insert(user.to_owned(), hash.to_owned());
     }
-    if users.is_empty() { Err("it has no users".into()) } else { Ok(users) }
+    if users.is_empty() { Err("the htpasswd list has no users".into()) } else { Ok(users) }
 }

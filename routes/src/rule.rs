@@ -164,7 +164,7 @@ pub(crate) fn parse_hostname(text: &str) -> Result<String, &'static str> {
     let name = text.strip_suffix('.').unwrap_or(text);
     match name.len() <= 253 && name.split('.').all(is_label) {
         true => Ok(name.to_ascii_lowercase()),
-        false => Err("its host is not a valid name"),
+        false => Err("the host is not a valid name"),
     }
 }
 

@@ -59,7 +59,7 @@ impl Entry {
 impl Manifest {
     /// Encodes the manifest. The digest of these bytes identifies the upload.
     pub fn encode(&self) -> Vec<u8> {
-        serde_json::to_vec(self).expect("its keys are strings")
+        serde_json::to_vec(self).expect("a manifest's map keys are strings")
     }
 
     /// Decodes an untrusted manifest. No path in the result escapes the tree or passes through a symlink.
@@ -67,7 +67,7 @@ impl Manifest {
         let invalid =
             |reason: &str| io::Error::new(io::ErrorKind::InvalidData, format!("invalid manifest: {reason}"));
         if bytes.len() > MANIFEST_BYTES_MAX {
-            return Err(invalid("it is too large"));
+            return Err(invalid("the manifest is too large"));
         }
         let manifest: Self = serde_json::from_slice(bytes).map_err(|error| invalid(&error.to_string()))?;
         for (path, entry) in &manifest.entries {

@@ -54,9 +54,7 @@ pub struct Index {
 impl Key {
     pub fn of(value: &impl Serialize) -> Self {
         let mut hasher = Context::new(&SHA256);
-        hasher.update(
-            &serde_json::to_vec(value).expect("the parts of keys have no maps with other keys than strings"),
-        );
+        hasher.update(&serde_json::to_vec(value).expect("cache key inputs serialize to JSON"));
         hasher.into()
     }
 }
@@ -83,7 +81,7 @@ impl Index {
     }
 
     pub fn save(&self, directory: &Path) {
-        let bytes = serde_json::to_vec(self).expect("its keys are strings");
+        let bytes = serde_json::to_vec(self).expect("the index has only string map keys");
         if let Err(error) = rswarm_containers::disk::write_without_sync(&directory.join("index.json"), &bytes)
         {
             tracing::warn!("cannot save the build cache's index: {error:#}");

@@ -69,7 +69,7 @@ async fn relay(session: &Session, ssh_id: &str, mut stream: UnixStream) {
     };
     let mut exchange = async || {
         let length = stream.read_u32().await?;
-        ensure!((1..=MESSAGE_BYTES_MAX).contains(&length), "invalid message length");
+        ensure!((1..=MESSAGE_BYTES_MAX).contains(&length), "invalid SSH agent message length");
         let mut message = vec![0; length as usize];
         stream.read_exact(&mut message).await?;
         let response = forward(message).await?.context("the agent closed the connection")?;

@@ -41,7 +41,7 @@ pub fn open(
         let relay = container.supervise(agents, async {
             let (mut attached, mut output) = container.attach().await?;
             let (input, messages) =
-                (attached.take_input().context("the shell has no input")?, session.shell_input());
+                (attached.take_input().context("cannot attach to the shell's stdin")?, session.shell_input());
             options.terminal.iter().for_each(|size| resize(&input, size));
             session.send_async(Output::ShellStarted(failure)).await;
             let write = async {

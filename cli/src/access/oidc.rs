@@ -44,8 +44,8 @@ impl OidcFlow<'_> {
             browser::open(&url);
         }
         let code = timeout(BROWSER_TIMEOUT, receive_code(&listener, &state)).await.ok();
-        let code =
-            code.context("the browser did not return within 10 minutes; without one here, use --device")?;
+        let code = code
+            .context("the browser login timed out after 10 minutes; without a local browser, use --device")?;
         self.log_in(Credential::AuthorizationCode(code?)).await
     }
 

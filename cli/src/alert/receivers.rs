@@ -66,7 +66,7 @@ fn reject_namespace(cx: &Context) -> Result<()> {
 
 /// Errors name the option instead of the path, which may be a URL that was passed by mistake.
 fn read_url(option: &str, path: Option<String>) -> Result<Option<String>> {
-    let context = || format!("cannot read the file of {option}");
+    let context = || format!("cannot read the file given to {option}");
     let file: Box<dyn Read> = match path.as_deref() {
         None => return Ok(None),
         Some("-") => Box::new(std::io::stdin()),

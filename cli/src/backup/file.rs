@@ -16,7 +16,7 @@ const SECRET_FILE_BYTES_MAX: u64 = 64 << 10;
 pub(super) async fn back_up(cx: &mut Context, output: &Path, passphrase_file: Option<&Path>) -> Result<()> {
     let to_stdout = output.as_os_str() == "-";
     if to_stdout && std::io::stdout().is_terminal() {
-        let failure = Failure::usage_error("standard output is a terminal");
+        let failure = Failure::usage_error("cannot write the backup: standard output is a terminal");
         return Err(failure.with_help("specify a file with --output, or redirect standard output").into());
     }
     let (key, passphrase) = match passphrase_file {

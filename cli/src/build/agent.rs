@@ -50,8 +50,10 @@ impl Agents {
     /// Returns the agent's response, or `None` if the request closes its connection.
     pub async fn forward(&self, request: pb::BuildAgentRequest) -> Result<Option<Bytes>> {
         let pb::BuildAgentRequest { ssh_id, connection, message } = request;
-        let socket =
-            self.sockets.get(&ssh_id).with_context(|| format!("pass `--ssh {ssh_id}` to forward it"))?;
+        let socket = self
+            .sockets
+            .get(&ssh_id)
+            .with_context(|| format!("pass `--ssh {ssh_id}` to forward the agent"))?;
         if !message.is_empty() && !ALLOWED_MESSAGE_PREFIXES.iter().any(|start| message.starts_with(start)) {
             return Ok(Some(SSH_AGENT_FAILURE.into()));
         }
@@ -68,7 +70,11 @@ impl Agents {
         stream.write_u32(message.len().try_into()?).await?;
         stream.write_all(&message).await?;
         let length = stream.read_u32().await?;
-        ensure!(length <= MESSAGE_BYTES_MAX, "its response is larger than {} KiB", MESSAGE_BYTES_MAX >> 10);
+        ensure!(
+            length <= MESSAGE_BYTES_MAX,
+            "the agent's response is larger than {} KiB",
+            MESSAGE_BYTES_MAX >> 10
+        );
         let mut response = vec![0; length as usize];
         stream.read_exact(&mut response).await?;
         self.idle.borrow_mut().insert(key, stream);

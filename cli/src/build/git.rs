@@ -66,7 +66,8 @@ impl GitSource<'_> {
         let revision = self.fetch(root).await?;
         // For an annotated tag, the checksum may be that of the tag or of its commit.
         let ids = git(&["rev-parse", revision, &format!("{revision}^{{commit}}")]).await;
-        let ids = ids.ok().with_context(|| format!("it has no commit `{}`", self.url.reference))?;
+        let ids =
+            ids.ok().with_context(|| format!("the repository has no commit `{}`", self.url.reference))?;
         let (commit, checksum) = (ids.lines().last().unwrap_or_default(), self.checksum.to_lowercase());
         ensure!(
             ids.lines().any(|id| id.starts_with(&checksum)),
@@ -93,7 +94,7 @@ impl GitSource<'_> {
         let view = Some(CheckoutView { committed_seconds, keep_git_dir: self.keep_git_dir });
         match resolve(&Directory::new(root, view)?, self.url.directory.as_bytes())? {
             Some((path, Kind::Directory)) => Ok(Directory::new(&root.join(OsStr::from_bytes(&path)), view)?),
-            _ => bail!("it has no directory `{}`", self.url.directory),
+            _ => bail!("the repository has no directory `{}`", self.url.directory),
         }
     }
 

@@ -235,7 +235,7 @@ fn read_file(path: &Path, bytes_max: usize) -> Result<Vec<u8>> {
 fn read_limited(input: impl Read, bytes_max: usize) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     input.take(bytes_max as u64 + 1).read_to_end(&mut bytes)?;
-    ensure!(bytes.len() <= bytes_max, "it is larger than {} KiB", bytes_max >> 10);
+    ensure!(bytes.len() <= bytes_max, "the input is larger than {} KiB", bytes_max >> 10);
     Ok(bytes)
 }
 
@@ -274,6 +274,6 @@ mod tests {
     #[tokio::test]
     async fn an_oversized_secret_is_rejected() {
         let error = Inputs::default().add_secret("a", Secret::Value(vec![0; SECRET_BYTES_MAX + 1])).await;
-        assert_eq!(error.unwrap_err().to_string(), "it is larger than 500 KiB");
+        assert_eq!(error.unwrap_err().to_string(), "the input is larger than 500 KiB");
     }
 }

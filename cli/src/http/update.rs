@@ -86,7 +86,7 @@ impl Update {
     fn apply_to(&self, mut gateways: pb::GatewaySettings) -> Result<pb::GatewaySettings> {
         for block in self.trusted_rm.iter().map(ToString::to_string) {
             let Some(at) = gateways.trusted.iter().position(|trusted| *trusted == block) else {
-                let failure = Failure::general(format!("{block} is not trusted"));
+                let failure = Failure::general(format!("cannot remove the proxy: {block} is not trusted"));
                 return Err(failure
                     .with_help(format!("trusted proxies: {}", gateways.trusted.join(", ")))
                     .into());
@@ -119,6 +119,9 @@ mod tests {
         let all = vec!["10.0.0.0/8".to_owned(), "192.0.2.1".to_owned()];
         assert_eq!(change(&["10.1.0.0/8", "192.0.2.1/32"], &[], None), Ok((all, true)));
         assert_eq!(change(&[], &["10.0.0.0/8"], Some(false)), Ok((vec![], false)));
-        assert_eq!(change(&[], &["10.0.0.0/9"], None), Err("10.0.0.0/9 is not trusted".into()));
+        assert_eq!(
+            change(&[], &["10.0.0.0/9"], None),
+            Err("cannot remove the proxy: 10.0.0.0/9 is not trusted".into())
+        );
     }
 }

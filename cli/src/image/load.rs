@@ -29,7 +29,7 @@ impl Load {
                 Box::new(file.with_context(|| format!("cannot read {}", path.display()))?)
             }
             _ if std::io::stdin().is_terminal() => {
-                let failure = Failure::usage_error("standard input is a terminal");
+                let failure = Failure::usage_error("cannot read an archive: standard input is a terminal");
                 return Err(failure
                     .with_help("specify a file with --input, or pipe an archive to standard input")
                     .into());

@@ -36,8 +36,14 @@ impl Prune {
             return Ok(());
         }
         let request = pb::PruneImagesRequest { all: self.all, before_ms, labels, ..Default::default() };
-        let pruned =
-            cx.client().await?.local.prune_images(request).await.into_message().context("cannot prune")?;
+        let pruned = cx
+            .client()
+            .await?
+            .local
+            .prune_images(request)
+            .await
+            .into_message()
+            .context("cannot prune images")?;
         if !pruned.deleted.is_empty() {
             writeln!(cx.out, "Deleted Images:")?;
             for name in &pruned.untagged {

@@ -20,14 +20,14 @@ impl Save {
     /// Runs the command. A failure leaves no partial archive.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         if self.output.is_none() && std::io::stdout().is_terminal() {
-            let failure = Failure::usage_error("standard output is a terminal");
+            let failure = Failure::usage_error("cannot write the archive: standard output is a terminal");
             return Err(failure
                 .with_help("specify a file with --output, or redirect standard output")
                 .into());
         }
         let request = pb::SaveImagesRequest { names: self.images };
         let stream = cx.client().await?.local.save_images(request).await;
-        let mut stream = stream.into_message().context("cannot save")?;
+        let mut stream = stream.into_message().context("cannot save the images")?;
         let Some(path) = &self.output else { return copy(&mut stream, cx.out.raw_writer()).await };
         // An existing archive of this name is kept until the new one is complete.
         let part = temp_path(path);
@@ -50,7 +50,7 @@ fn temp_path(path: &Path) -> PathBuf {
 }
 
 async fn copy(stream: &mut tonic::Streaming<pb::ImageChunk>, out: &mut impl Write) -> Result<()> {
-    while let Some(chunk) = stream.message().await.into_message().context("cannot save")? {
+    while let Some(chunk) = stream.message().await.into_message().context("cannot save the images")? {
         out.write_all(&chunk.data).context("cannot write the archive")?;
     }
     out.flush().context("cannot write the archive")

@@ -41,7 +41,10 @@ impl Apply {
             stack.ok_or(Failure::usage_error("the stack has no name").with_help("add --stack NAME"))?;
         reject_namespace_prefix(&stack)?;
         self.wait.print_notes(cx, &hooks::remove_unused(&mut documents))?;
-        ensure!(!documents.is_empty(), "the manifests contain only hooks that do not run");
+        ensure!(
+            !documents.is_empty(),
+            "the manifests contain only hooks that do not run on install or upgrade"
+        );
         let encode = |object: &&Object| pb::KubernetesObject { json: object.0.to_string(), version: None };
         let request = |objects: &[&Object]| pb::WriteObjectsRequest {
             objects: objects.iter().map(encode).collect(),

@@ -155,6 +155,6 @@ fn read_limited(from: impl Read) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     match from.take(READ_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 {
         ..=READ_BYTES_MAX => Ok(bytes),
-        _ => Err(io::Error::other(format!("it exceeds {} MiB", READ_BYTES_MAX >> 20))),
+        _ => Err(io::Error::other(format!("the input exceeds {} MiB", READ_BYTES_MAX >> 20))),
     }
 }

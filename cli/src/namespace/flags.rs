@@ -86,7 +86,7 @@ impl NamespaceOptions {
             let parsed =
                 self.default_constraint.iter().filter(|it| *it != "none").map(|it| it.parse::<Constraint>());
             namespace.defaults.constraints =
-                parsed.collect::<Result<_, _>>().context("--default-constraint")?;
+                parsed.collect::<Result<_, _>>().context("invalid --default-constraint")?;
         }
         if let Some(zone) = &self.default_timezone {
             namespace.defaults.timezone = if zone == "none" { String::new() } else { zone.clone() };

@@ -28,7 +28,7 @@ impl Rm {
                 let id = super::find(&nodes, &node_list.self_id, node)?.id.to_string();
                 anyhow::ensure!(
                     crate::volume::cluster::confirm_data_loss(cx, &id).await?,
-                    "`{node}` was not removed"
+                    "canceled; node `{node}` was not removed"
                 );
             }
             let (force, keep_volumes) = (self.force, self.keep_volumes);

@@ -158,7 +158,7 @@ impl ContextFile {
     fn remove(&mut self, name: &str) -> Result<()> {
         anyhow::ensure!(name != DEFAULT_CONTEXT, "the default context cannot be removed");
         if name == self.current() {
-            let failure = Failure::general(format!("`{name}` is the current context"));
+            let failure = Failure::general(format!("`{name}` is the current context and cannot be removed"));
             return Err(failure.with_help("run `rswarm context use default` first").into());
         }
         self.hosts.remove(name).map(drop).with_context(|| format!("no such context: {name}"))

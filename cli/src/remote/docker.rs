@@ -46,7 +46,7 @@ impl Docker {
             &format!("unix://{}", socket.display()),
             "rswarm on this machine",
         )
-        .context("cannot write the context")?;
+        .context("cannot write the Docker context")?;
         writeln!(cx.out, "Wrote {}. To use the Docker CLI with this node, run:\n", file.display())?;
         writeln!(cx.out, "    docker --context {name} ps\n    docker context use {name}")?;
         if !socket.exists() {

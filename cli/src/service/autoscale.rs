@@ -105,7 +105,9 @@ impl PolicyOptions {
         set(&mut policy.idle_timeout, self.idle_timeout);
         set(&mut policy.wake_timeout, self.wake_timeout);
         if self.cpu == Some(0) && policy.rps == 0 {
-            return Err(Failure::usage_error("--cpu 0 leaves no target; set --rps, or use --disable"));
+            return Err(Failure::usage_error(
+                "--cpu 0 leaves no target to scale on; set --rps, or use --disable",
+            ));
         }
         if policy.min > 0 && self.idle_timeout.or(self.wake_timeout).is_some() {
             return Err(Failure::usage_error("--idle-timeout and --wake-timeout require --min 0"));

@@ -260,9 +260,10 @@ fn final_outcome(
         }
         State::Failed if progress.inconclusive => {
             let failure = Failure::new(ExitStatus::Inconclusive, format!("`{name}`: {}", progress.message));
-            Some(Err(
-                failure.with_help(format!("it keeps running until there is evidence; {}", canary_hint(name)))
-            ))
+            Some(Err(failure.with_help(format!(
+                "the canary keeps running until there is enough data to judge it; {}",
+                canary_hint(name)
+            ))))
         }
         State::Settled if progress.job => Some(Ok(match progress.desired {
             1 => "completed, 1 task finished".into(),

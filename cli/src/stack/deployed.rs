@@ -181,7 +181,7 @@ impl DeployedState {
                 && list_written_files(client, volume, "").await?.count > 0
             {
                 let message = format!(
-                    "{outer} would get the local {path}, without the container's changes in volume {volume}"
+                    "mounting {outer} would use the local {path}, without the container's changes in volume {volume}"
                 );
                 let copy = format!("rswarm volume export {volume} | tar -xO > {path}");
                 return Err(Failure::general(message)

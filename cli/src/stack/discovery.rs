@@ -30,9 +30,10 @@ pub(super) fn find_stacks(
         let is_broken_parent =
             |it: &&StackSource| it.name.is_err() && path.starts_with(root.join(&it.directory));
         let name = match stacks.iter().find(is_broken_parent) {
-            Some(parent) => {
-                Err(anyhow!("fix the stack in `{}` first, which may include it", parent.directory))
-            }
+            Some(parent) => Err(anyhow!(
+                "fix the stack in `{}` first, which may include this directory",
+                parent.directory
+            )),
             None => open_stack(root, &directory, layout).and_then(|mut source| {
                 let name = source.name(cx)?;
                 if candidates.iter().any(|(other, _)| other != path && other.starts_with(path)) {
@@ -50,7 +51,7 @@ pub(super) fn find_stacks(
         if stacks.iter().all(|it| it.directory != *directory)
             && is_behind_link_or_submodule(root, directory, layout)
         {
-            let reason = "it has become a link or a submodule, which is not searched; restore the directory, or delete it";
+            let reason = "the path has become a link or a submodule, which is not searched; restore the directory, or delete it";
             stacks.push(StackSource { directory: directory.clone(), name: Err(reason.into()) });
         }
     }

@@ -189,7 +189,7 @@ fn walk_files(
 
 fn path_to_str(path: &Path) -> Result<&str> {
     path.to_str()
-        .with_context(|| format!("the name is not UTF-8; rename the file, or list it in {IGNORE_FILE}"))
+        .with_context(|| format!("the file name is not UTF-8; rename the file, or list it in {IGNORE_FILE}"))
 }
 
 #[cfg(test)]

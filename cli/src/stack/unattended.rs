@@ -40,7 +40,7 @@ pub fn prepare(
         let mode = DeployMode { prune: stack.prune, compose_project, ..DeployMode::default() };
         let set = deploy_or_prepare(&mut cx, source, &stack.name, mode, BuildPolicy::RequireImage, &options)
             .await?;
-        set.context("no request was prepared")
+        set.context("the sync produced no deployment request")
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let set = runtime
@@ -61,7 +61,7 @@ fn connect(api: UnixStream) -> io::Result<Connection> {
 
 fn context(connection: Option<Connection>, printed: CapturedOutput) -> Context {
     let mut cx = Context::with_stdio(Target::with_connection(connection), false, Default::default, |_| {
-        Box::pin(async { anyhow::bail!("a sync cannot check the machine") })
+        Box::pin(async { anyhow::bail!("host checks are not available during a Git sync") })
     });
     cx.out = Output::new(Box::new(io::sink()), false);
     cx.err = Output::new(Box::new(printed), false);

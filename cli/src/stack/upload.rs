@@ -142,7 +142,7 @@ impl Uploader<'_> {
         let has_volume = mounted.volume.is_some();
         ensure!(
             is_absent || local.is_file() == mounted.is_file,
-            "it is no longer a directory, but its volume was created for one"
+            "the local path is no longer a directory, but its volume was created for one"
         );
         if !self.deployed.existing_objects.supports_uploads {
             ensure!(

@@ -101,14 +101,18 @@ fn set<T>(field: &mut T, new_value: Option<T>) {
 
 /// Errors name the option instead of the path, which may be a token that was passed by mistake.
 fn read_option_file(option: &str, path: Option<String>) -> Result<Option<String>> {
-    let context = || format!("cannot read the file of {option}");
+    let context = || format!("cannot read the file passed to {option}");
     let file: Box<dyn Read> = match path.as_deref() {
         None | Some("") => return Ok(path),
         Some("-") => Box::new(std::io::stdin()),
         Some(path) => Box::new(std::fs::File::open(path).with_context(context)?),
     };
     let text = std::io::read_to_string(file.take(FILE_BYTES_MAX + 1)).with_context(context)?;
-    ensure!(text.len() as u64 <= FILE_BYTES_MAX, "the file of {option} exceeds {} KiB", FILE_BYTES_MAX >> 10);
-    ensure!(!text.trim().is_empty(), "the file of {option} is empty");
+    ensure!(
+        text.len() as u64 <= FILE_BYTES_MAX,
+        "the file passed to {option} exceeds {} KiB",
+        FILE_BYTES_MAX >> 10
+    );
+    ensure!(!text.trim().is_empty(), "the file passed to {option} is empty");
     Ok(Some(text.trim().to_owned()))
 }

@@ -147,8 +147,9 @@ impl Cp {
                 let source =
                     std::path::absolute(local_path).context("cannot determine the current directory")?;
                 let name = base_name(&source);
-                stream_options.name =
-                    name.into_string().map_err(|name| anyhow::anyhow!("{name:?} is not UTF-8"))?;
+                stream_options.name = name
+                    .into_string()
+                    .map_err(|name| anyhow::anyhow!("the file name {name:?} is not UTF-8"))?;
                 stream_options.contents = means_directory_contents(local_path);
                 Some(source)
             }

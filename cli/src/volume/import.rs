@@ -117,7 +117,7 @@ async fn upload_files(
     let mut progress = cx.new_progress();
     loop {
         let response = match responses.message().await {
-            Ok(response) => response.context("the daemon has stopped")?,
+            Ok(response) => response.context("the daemon has stopped before completing the import")?,
             // A read error takes precedence, because the daemon only saw a truncated archive.
             Err(status) if feeder.is_finished() => {
                 feeder.await?.with_context(unreadable)?;

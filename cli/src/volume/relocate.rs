@@ -158,9 +158,12 @@ async fn wait_for_transfer(
         let target = listed.node_names.get(&transfer.target).unwrap_or(&transfer.target);
         let (mut lines, mut services, mut is_done) = (Vec::new(), BTreeSet::new(), true);
         for initial in moving_volumes {
-            let now =
-                listed.volumes.iter().find(|listed| listed.name == initial.name).context("it was removed")?;
-            let volume = now.volume.as_ref().context("it was removed")?;
+            let now = listed
+                .volumes
+                .iter()
+                .find(|listed| listed.name == initial.name)
+                .context("the volume was removed")?;
+            let volume = now.volume.as_ref().context("the volume was removed")?;
             let incoming = now
                 .copies
                 .iter()
@@ -186,7 +189,7 @@ async fn wait_for_transfer(
                 }
                 None => {
                     return Err(Failure::general(&volume.failure)
-                        .with_help("its tasks keep running on the old copy")
+                        .with_help("the volume's tasks keep running on the old copy")
                         .into());
                 }
             };

@@ -71,7 +71,7 @@ impl Verify {
             }
             match event
                 .map_err(|status| failure_from_status(&status))?
-                .context("the leader has stopped")?
+                .context("the leader has stopped before completing the verification")?
                 .what
             {
                 Some(What::Progress(step)) => progress.show_backup(&mut cx.err, &self.volume, &step)?,

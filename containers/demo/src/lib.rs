@@ -171,7 +171,7 @@ async fn serve(options: Demo) -> io::Result<ExitCode> {
     stop.cancel();
     let drained = async { while servers.join_next().await.is_some() {} };
     if tokio::time::timeout(DRAIN_TIMEOUT, drained).await.is_err() {
-        log_line("stopping although requests are open");
+        log_line("stopping with requests still in flight");
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -309,7 +309,7 @@ async fn handle(
     };
     let number = |key: &str, default: u64| query(key).map_or(Ok(default), |value| value.parse::<u64>());
     let bad = |key: &str| {
-        text_response(StatusCode::BAD_REQUEST, &format!("`{key}` is not a number this accepts\n"))
+        text_response(StatusCode::BAD_REQUEST, &format!("`{key}` is not a valid number or is out of range\n"))
     };
 
     Ok(match request.uri().path() {
@@ -388,7 +388,7 @@ async fn handle(
         }
         "/shouted" => text_response(StatusCode::OK, "done\n"),
         path @ ("/append" | "/rows") => match (&state.rows_path, number("row", 0)) {
-            (None, _) => text_response(StatusCode::NOT_FOUND, "there is no --rows\n"),
+            (None, _) => text_response(StatusCode::NOT_FOUND, "the demo was started without --rows\n"),
             (_, Err(_)) => bad("row"),
             (Some(file), Ok(row)) => {
                 let result = if path == "/rows" { std::fs::read_to_string(file) } else { append(file, row) };
@@ -417,7 +417,7 @@ fn allocate_memory(state: &State, bytes: u64) -> Response<Full<Bytes>> {
     let mut block = Vec::new();
     let requested_bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
     if block.try_reserve_exact(requested_bytes).is_err() {
-        return text_response(StatusCode::INSUFFICIENT_STORAGE, "the system does not give that much\n");
+        return text_response(StatusCode::INSUFFICIENT_STORAGE, "cannot allocate that much memory\n");
     }
     block.resize(requested_bytes, 1_u8);
     let mut ballast = state.allocated_memory.lock().unwrap_or_else(std::sync::PoisonError::into_inner);

@@ -262,7 +262,8 @@ impl Cgroup {
 
     fn join(&self, root: &Path, list: &str, pid: i32) -> io::Result<()> {
         let file = root.join(&self.path).join(list);
-        fs::write(&file, pid.to_string()).map_err(|error| with_path_context(&file, "cannot join", error))
+        fs::write(&file, pid.to_string())
+            .map_err(|error| with_path_context(&file, "cannot join cgroup", error))
     }
 
     /// Moves a process into the unified hierarchy on a hybrid host, where that hierarchy has no controllers.

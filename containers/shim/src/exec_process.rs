@@ -123,7 +123,7 @@ fn enter_container(target: &OwnedFd, program: &ProcessLaunch<'_>, reports: &Owne
             let mut message = vec![b'P'];
             message.extend_from_slice(&child.pid.to_le_bytes());
             sys::send_with_fds(reports.as_raw_fd(), &message, &[child.pidfd.as_raw_fd()])
-                .map_err(|error| StartFailure::from_io("report the pid", &error))?;
+                .map_err(|error| StartFailure::from_io("send the exec process's PID to the shim", &error))?;
             // SAFETY: exits without running the shim's exit handlers or destructors.
             unsafe { libc::_exit(0) }
         }

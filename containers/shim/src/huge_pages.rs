@@ -100,7 +100,11 @@ impl Cgroup {
             self.set(controller, &max, &bytes.to_string(), true).map_err(|error| match error.kind() {
                 io::ErrorKind::ResourceBusy => io::Error::new(
                     error.kind(),
-                    format!("it uses more than {} MiB in huge pages of {}", bytes >> 20, name(*size)),
+                    format!(
+                        "the container uses more than {} MiB in huge pages of {}",
+                        bytes >> 20,
+                        name(*size)
+                    ),
                 ),
                 _ => error,
             })?;

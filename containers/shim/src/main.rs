@@ -164,8 +164,9 @@ fn run(bundle: &Bundle, run_directory: &Path) -> Result<()> {
     let mut outputs = vec![(Stream::Stdout, stdout), (Stream::Stderr, stderr)];
     if let Some(terminal) = &terminal {
         // A container with a terminal does not use the pipes.
-        let copy =
-            terminal.try_clone().map_err(|error| StartFailure::from_io("copy the terminal", &error))?;
+        let copy = terminal
+            .try_clone()
+            .map_err(|error| StartFailure::from_io("duplicate the terminal descriptor", &error))?;
         outputs = vec![(Stream::Stdout, copy)];
     }
     for (_, output) in &outputs {

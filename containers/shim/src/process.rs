@@ -96,7 +96,7 @@ pub fn kill_and_reap(child: &Child) {
 pub fn exec_on_terminal(program: &ProcessLaunch<'_>, size: WindowSize, report: &OwnedFd) -> Result<()> {
     let (master, slave) = terminal::open(size)?;
     sys::send_with_fds(report.as_raw_fd(), b"T", &[master.as_raw_fd()])
-        .map_err(|error| StartFailure::from_io("hand over the terminal", &error))?;
+        .map_err(|error| StartFailure::from_io("send the terminal to the shim", &error))?;
     drop(master);
     if program.is_main_process {
         rootfs::mount_console(&slave)?;

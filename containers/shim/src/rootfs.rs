@@ -99,7 +99,7 @@ fn pivot_into(mount_point: &Path) -> Result<()> {
     let name = c_path(mount_point)?;
     // SAFETY: C strings that outlive the calls, in a single-threaded process.
     unsafe {
-        check(libc::chdir(name.as_ptr()), "enter the root")?;
+        check(libc::chdir(name.as_ptr()), "chdir to the container's rootfs")?;
         let dot = c".".as_ptr();
         let pivoted = libc::syscall(libc::SYS_pivot_root, dot, dot);
         check(pivoted, "pivot_root (not possible on the initial ramdisk: use switch_root first)")?;
@@ -277,7 +277,10 @@ fn populate_dev(dev: &OwnedFd) -> Result<()> {
     for (target, name) in DEV_SYMLINKS {
         let (target, name) = (c_string(target)?, c_string(name)?);
         // SAFETY: as above.
-        check(unsafe { libc::symlinkat(target.as_ptr(), dev.as_raw_fd(), name.as_ptr()) }, "link in /dev")?;
+        check(
+            unsafe { libc::symlinkat(target.as_ptr(), dev.as_raw_fd(), name.as_ptr()) },
+            "create a symlink in /dev",
+        )?;
     }
     Ok(())
 }
@@ -327,7 +330,9 @@ fn mask_path(root: &OwnedFd, target: &OwnedFd) -> Result<()> {
     if is_directory(target)? {
         let empty = FileSystem::open("tmpfs")?;
         for (key, value) in [("size", "0"), ("nr_inodes", "2")] {
-            empty.set(key, Some(value.as_bytes())).map_err(|error| StartFailure::from_io("mask", &error))?;
+            empty
+                .set(key, Some(value.as_bytes()))
+                .map_err(|error| StartFailure::from_io("mask a directory", &error))?;
         }
         let attributes = MOUNT_RDONLY | MOUNT_NOSUID | MOUNT_NODEV | MOUNT_NOEXEC;
         return sys::move_mount(&empty.mount(attributes)?, target);
@@ -387,7 +392,7 @@ fn set_sysctls(bundle: &Bundle, root: &OwnedFd) -> Result<()> {
             let mut status: libc::statfs = std::mem::zeroed();
             check(libc::fstatfs(file.as_raw_fd(), &raw mut status), "fstatfs")?;
             if status.f_type as i64 != PROC_MAGIC {
-                return Err(StartFailure::setup_error(format!("set {name}: {path} is not in proc")));
+                return Err(StartFailure::setup_error(format!("set {name}: {path} is not on procfs")));
             }
             let written = libc::write(file.as_raw_fd(), value.as_ptr().cast(), value.len());
             let rejected = io::Error::last_os_error().raw_os_error() == Some(libc::EINVAL);

@@ -116,7 +116,7 @@ impl<'a> OciRuntime<'a> {
         let state_dir = sys::open(&self.state_dir, libc::O_PATH | libc::O_DIRECTORY)?;
         // The path may be longer than a socket address allows.
         let path = format!("/proc/self/fd/{}/{CONSOLE_SOCKET}", state_dir.as_raw_fd());
-        UnixListener::bind(path).map_err(|error| StartFailure::from_io("listen for a terminal", &error))
+        UnixListener::bind(path).map_err(|error| StartFailure::from_io("bind the console socket", &error))
     }
 
     fn create(&self, stdio: [RawFd; 3], terminal: bool) -> Result<()> {

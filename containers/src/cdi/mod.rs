@@ -190,7 +190,7 @@ impl DeviceRegistry {
         };
         if let Some(duplicate) = &definition.duplicate_file {
             bail!(
-                "it is defined in both {} and {}: remove one",
+                "the device is defined in both {} and {}: remove one",
                 definition.path.display(),
                 duplicate.display()
             );

@@ -271,7 +271,7 @@ pub(super) fn record_lost_exit(entry: &ContainerEntry, start_error: Option<Strin
         ..ExitRecord::default()
     };
     if let Err(error) = record::write(&entry.directory, &exit) {
-        tracing::warn!(container = %entry.id, %error, "cannot record the exit");
+        tracing::warn!(container = %entry.id, %error, "cannot write the container's exit record");
     }
     exit
 }

@@ -66,7 +66,7 @@ pub(super) fn open_root_with_mounts(directory: &Path) -> io::Result<OwnedFd> {
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new()
             .spawn_scoped(scope, || assemble_mounts(&root, directory, &bound, &subpaths))?;
-        thread.join().map_err(|_| io::Error::other("a thread panicked"))?
+        thread.join().map_err(|_| io::Error::other("the thread that recreates the mounts panicked"))?
     })
 }
 

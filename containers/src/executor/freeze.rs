@@ -136,7 +136,10 @@ impl FrozenWriters {
         let deadline = self.since + limit;
         for entry in &self.writers.entries {
             let Some(cgroup) = &entry.meta.cgroup else {
-                return Err(Error::Shim { id: entry.id.clone(), message: "it has no cgroup".into() });
+                return Err(Error::Shim {
+                    id: entry.id.clone(),
+                    message: "cannot freeze the container: it has no cgroup".into(),
+                });
             };
             if cgroup.is_frozen() {
                 continue;
@@ -161,7 +164,7 @@ impl FrozenWriters {
             let _ = dropped.recv_timeout(deadline.saturating_duration_since(Instant::now()));
             locked(&frozen).take();
         });
-        watchdog.map(|_| Some(freeze)).map_err(io_error("cannot start a thread"))
+        watchdog.map(|_| Some(freeze)).map_err(io_error("cannot start the thread that thaws containers"))
     }
 }
 
@@ -176,7 +179,9 @@ pub(super) fn thaw_if_marked(entry: &ContainerEntry) {
     let marker = entry.run_directory.join(FROZEN_FILE);
     let Some(cgroup) = entry.meta.cgroup.as_ref().filter(|_| marker.exists()) else { return };
     match cgroup.thaw() {
-        Err(error) if cgroup.is_frozen() => tracing::error!(container = entry.id, %error, "cannot thaw"),
+        Err(error) if cgroup.is_frozen() => {
+            tracing::error!(container = entry.id, %error, "cannot thaw the container")
+        }
         _ => drop(fs::remove_file(marker)),
     }
     *locked(&entry.frozen_until) = Some(Instant::now());

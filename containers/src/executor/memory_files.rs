@@ -284,7 +284,9 @@ fn mount_into_container(
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().name("mounts".into());
         let thread = thread.spawn_scoped(scope, || replace_mounts(&container, memory, mounts))?;
-        thread.join().map_err(|_| io::Error::other("a thread panicked"))?
+        thread
+            .join()
+            .map_err(|_| io::Error::other("the thread that replaces the container's mounts panicked"))?
     })
 }
 

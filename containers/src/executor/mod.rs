@@ -543,7 +543,7 @@ impl Executor {
             Ok(())
         })
         .await
-        .map_err(io_error("cannot purge"))
+        .map_err(io_error("cannot purge the container directories and cgroups"))
     }
 
     /// The reason why huge page limits cannot be enforced on this host, or `None` if they can. Unlike other limits,

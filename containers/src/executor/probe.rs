@@ -93,7 +93,7 @@ impl Executor {
                         probe_protocols::check_grpc(self.dial_probe(id, *port).await?, *port, service).await;
                     checked
                         .map(|()| "SERVING".to_owned())
-                        .map_err(|error| format!("gRPC check of port {port}: {error}"))
+                        .map_err(|error| format!("gRPC check of port {port} failed: {error}"))
                 });
                 timeout(limit, check).await.unwrap_or_else(|_| Err(timeout_message(limit)))
             }

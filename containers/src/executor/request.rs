@@ -209,7 +209,7 @@ pub(super) fn validate(request: &ContainerRequest) -> Result<(), Error> {
         );
     }
     if request.lower_dirs.is_empty() {
-        return reject("it has no layers".into());
+        return reject("the image has no layers".into());
     }
     if request.hostname.len() > 64 || !request.hostname.bytes().all(is_allowed) {
         return reject(format!("{:?} is not a valid hostname of at most 64 bytes", request.hostname));
@@ -219,7 +219,7 @@ pub(super) fn validate(request: &ContainerRequest) -> Result<(), Error> {
     }
     let texts = request.args.iter().chain(&request.env).chain([&request.workdir, &request.user]);
     if texts.into_iter().any(|text| text.contains('\0')) {
-        return reject("its command, environment, user or workdir contains a NUL byte".into());
+        return reject("the command, environment, user or workdir contains a NUL byte".into());
     }
     if let Some(entry) = request.env.iter().find(|entry| entry.find('=').is_none_or(|at| at == 0)) {
         return reject(format!("environment entry {entry:?} is not NAME=value"));

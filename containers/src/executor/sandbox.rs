@@ -129,7 +129,9 @@ impl Executor {
         let members = self.sandbox_members(&sandbox.id);
         let largest = members.iter().filter_map(|entry| Some(entry.meta.sandbox.as_ref()?.shm_bytes)).max();
         let result = sandbox.set_up_mounts(largest.unwrap_or(sandbox.shm_bytes));
-        result.map_err(|error| io::Error::other(format!("scratch volumes and shared memory: {error}")))
+        result.map_err(|error| {
+            io::Error::other(format!("cannot set up scratch volumes and shared memory: {error}"))
+        })
     }
 
     pub(super) async fn delete_sandbox(&self, sandbox: &str) -> Result<()> {
@@ -210,6 +212,8 @@ fn pin_ipc_namespace(path: &Path) -> io::Result<()> {
             unshare(CloneFlags::CLONE_NEWIPC)?;
             mount(Some("/proc/thread-self/ns/ipc"), path, None::<&str>, MsFlags::MS_BIND, None::<&str>)
         })?;
-        Ok(thread.join().map_err(|_| io::Error::other("a thread panicked"))??)
+        Ok(thread
+            .join()
+            .map_err(|_| io::Error::other("the thread that creates the IPC namespace panicked"))??)
     })
 }

@@ -298,7 +298,7 @@ fn run_helper(program: &str, server: &str) -> std::io::Result<Option<Vec<u8>>> {
             None => std::thread::sleep(Duration::from_millis(5)),
         }
     };
-    let response = reader.join().map_err(|_| std::io::Error::other("cannot read its output"))??;
+    let response = reader.join().map_err(|_| std::io::Error::other("cannot read the helper's output"))??;
     Ok(status.success().then_some(response))
 }
 

@@ -132,7 +132,7 @@ impl Index {
     /// # Panics
     /// If there is no such image. Callers must take the digest from this index.
     pub fn image(&self, digest: &Digest) -> Image {
-        let record = self.images.get(digest).expect("references lead to images");
+        let record = self.images.get(digest).expect("the digest must come from this index");
         let image_references = self.references.iter().filter(|(_, image)| *image == digest);
         let references: BTreeSet<Reference> =
             image_references.map(|(reference, _)| self.display_name(reference, digest)).collect();

@@ -391,7 +391,7 @@ impl Store {
     pub(super) fn verify_and_unpack(&self, manifest: &Digest, _adding: &AddLock) -> Result<ImageRecord> {
         let subject = format!("manifest {manifest}");
         if !self.has_blob(manifest) {
-            return rejected_error(subject, "it is missing");
+            return rejected_error(subject, "the manifest blob is missing");
         }
         let parsed = Manifest::parse(&subject, &self.read_verified_blob(manifest)?)?;
         let (record, layers) = self.build_record(&subject, &parsed)?;

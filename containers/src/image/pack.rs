@@ -92,7 +92,9 @@ impl Packer<'_> {
                 return Err(locate(io::Error::other("names that start with `.wh.` are reserved in images")));
             }
             if depth >= DEPTH_MAX {
-                return Err(locate(io::Error::other(format!("deeper than {DEPTH_MAX} directories"))));
+                return Err(locate(io::Error::other(format!(
+                    "the path is deeper than {DEPTH_MAX} directories"
+                ))));
             }
             let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
             let opened: OwnedFd = match openat(directory, &name, flags, Mode::empty()) {
@@ -194,7 +196,7 @@ impl Packer<'_> {
             |name: &str| matches!(name, "trusted.overlay.metacopy" | "trusted.overlay.redirect");
         if xattrs.iter().any(|(name, _)| refers_to_lower(name)) {
             return Err(io::Error::other(
-                "its data is in a lower layer, because this kernel enables overlayfs's metacopy or redirect_dir",
+                "the file's data is in a lower layer, because this kernel enables overlayfs's metacopy or redirect_dir",
             ));
         }
         let stored = xattrs.iter().filter(|(name, _)| is_image_xattr(name));

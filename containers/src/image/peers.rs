@@ -151,7 +151,7 @@ impl PeerFetcher {
                         return Ok(PeerFetch::Stored);
                     }
                     Err(PeerError::Unavailable(error)) => {
-                        tracing::debug!(node, %digest, %error, "node sent no blob")
+                        tracing::debug!(node, %digest, %error, "cannot fetch the blob from a peer")
                     }
                     Err(PeerError::Corrupt(what)) => {
                         tracing::warn!(node, %digest, what, "peer sent a corrupt blob; no longer fetching from it");

@@ -351,9 +351,8 @@ impl BlockingWorkers {
             Ok(result) => result,
             Err(error) => match error.try_into_panic() {
                 Ok(panic) => std::panic::resume_unwind(panic),
-                Err(_) => {
-                    Err(std::io::Error::other("rswarm is shutting down")).io_context(|| "finish".into())
-                }
+                Err(_) => Err(std::io::Error::other("rswarm is shutting down"))
+                    .io_context(|| "finish the operation".into()),
             },
         }
     }
@@ -657,7 +656,7 @@ impl<'a> PullSource<'a> {
             Err(request_error) => return Ok(Err(request_error)),
         };
         if stream.start_offset != ingest.size() {
-            ingest.restart().io_context(|| "restart a blob".into())?;
+            ingest.restart().io_context(|| "restart a blob download".into())?;
         }
         loop {
             let chunk = match self.remote.next_chunk(&mut stream).await {

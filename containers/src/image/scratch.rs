@@ -123,7 +123,7 @@ impl Write for BlobWriter {
         if self.size + bytes.len() as u64 > self.max_bytes {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                format!("larger than {} bytes", self.max_bytes),
+                format!("the blob is larger than {} bytes", self.max_bytes),
             ));
         }
         let n = self.file.write(bytes)?;

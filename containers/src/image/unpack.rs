@@ -118,7 +118,7 @@ pub fn decompress<'a>(blob: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
         Compression::None => Box::new(blob),
         Compression::Unsupported => {
             return Err(invalid_layer_error(
-                "it is compressed with xz or bzip2; only gzip, zstd and plain tar are supported",
+                "the data is compressed with xz or bzip2; only gzip, zstd and plain tar are supported",
             ));
         }
     })
@@ -463,10 +463,10 @@ fn split_components(path: &[u8]) -> io::Result<Vec<&[u8]>> {
     let parts: Vec<&[u8]> =
         path.split(|byte| *byte == b'/').filter(|part| !matches!(*part, b"" | b".")).collect();
     if parts.contains(&&b".."[..]) {
-        return Err(invalid_layer_error("its path contains `..`"));
+        return Err(invalid_layer_error("the path contains `..`"));
     }
     if parts.len() > DEPTH_MAX {
-        return Err(invalid_layer_error(format!("its path is deeper than {DEPTH_MAX} directories")));
+        return Err(invalid_layer_error(format!("the path is deeper than {DEPTH_MAX} directories")));
     }
     Ok(parts)
 }

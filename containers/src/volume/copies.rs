@@ -109,7 +109,11 @@ impl VolumeStore {
                 let from = self.copy_path(name, location, generation);
                 let record = io_context(name, "read the record of its copy", read_record(&from))?;
                 if location == CopyLocation::Incoming && record.generation != generation {
-                    return io_context(name, "use its new copy", Err(io::Error::other("it is incomplete")));
+                    return io_context(
+                        name,
+                        "use its new copy",
+                        Err(io::Error::other("the received copy is incomplete")),
+                    );
                 }
                 // A record without files, or a directory without a record, is not an active copy.
                 // It would still block the rename.

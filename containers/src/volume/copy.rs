@@ -54,7 +54,7 @@ struct HardLinks<'a> {
 
 fn copy_children(from: &OwnedFd, to: &OwnedFd, path: &Path, links: &mut HardLinks<'_>) -> io::Result<()> {
     if path.components().count() > DEPTH_MAX {
-        return Err(io::Error::other(format!("it is deeper than {DEPTH_MAX} directories")));
+        return Err(io::Error::other(format!("the tree is deeper than {DEPTH_MAX} directories")));
     }
     for entry in Dir::read_from(from)? {
         let entry = entry?;

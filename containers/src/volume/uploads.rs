@@ -26,7 +26,7 @@ impl VolumeStore {
                 return Ok(());
             }
             Err(io::Error::other(format!(
-                "it needs {} MiB, and {} MiB are free; delete older ones with `rswarm volume rm --snapshot` on that node, or \
+                "{} MiB needed, but only {} MiB free; delete old snapshots with `rswarm volume rm --snapshot` on that node, or \
                  sync the files with `rswarm cp`",
                 needed.div_ceil(1 << 20),
                 free >> 20

@@ -119,7 +119,9 @@ pub(super) fn create_link(
             Account::clone(own)
         }
         None => find(state, User, account_name(new)).and_then(|user| {
-            require(user.issuer.is_empty(), || format!("user {} logs in through OIDC", user.name()))?;
+            require(user.issuer.is_empty(), || {
+                format!("cannot create a link: user {} logs in through OIDC", user.name())
+            })?;
             require(!user.disabled, || format!("user {} is disabled", user.name()))?;
             Ok(user)
         })?,

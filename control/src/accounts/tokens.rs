@@ -50,7 +50,7 @@ pub(super) fn create(
         account.parent = parent.key;
     }
     require(ancestors(state, &account).count() <= ANCESTORS_MAX, || {
-        format!("a token can depend on at most {ANCESTORS_MAX} creators; create it as a user")
+        format!("tokens can be nested at most {ANCESTORS_MAX} levels deep; create this token as a user")
     })?;
     Ok(vec![put(Account { grants: vec![grant.clone()], token: Some(token), ..account })])
 }

@@ -221,7 +221,7 @@ fn check_options(is_cluster: bool, spec: &BackupSpec) -> Result<(), &'static str
         ),
         (
             spec.freeze_max.max(spec.hook_timeout) > TIME_LIMIT_MAX,
-            "the freeze limit and the hook timeout are at most 24h",
+            "the freeze limit and the hook timeout must be at most 24h",
         ),
         (
             [&spec.before, &spec.after].iter().any(|hook| hook.first().is_some_and(String::is_empty))
@@ -234,7 +234,7 @@ fn check_options(is_cluster: bool, spec: &BackupSpec) -> Result<(), &'static str
         ),
         (
             spec.retention == Some(Retention::default()),
-            "the retention keeps no snapshots; set at least one count",
+            "the retention policy keeps no snapshots; set at least one count",
         ),
     ];
     rules.into_iter().find(|(is_broken, _)| *is_broken).map_or(Ok(()), |(_, why)| Err(why))

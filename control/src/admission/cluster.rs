@@ -143,7 +143,7 @@ pub(super) fn rotate_token(state: &State, role: Role, secret: &SecretString) -> 
         Role::Manager => tokens.manager = secret.clone(),
     }
     if tokens.worker == tokens.manager {
-        return validate::invalid("the two join tokens must differ");
+        return validate::invalid("the worker and manager join tokens must differ");
     }
     Ok((vec![Change::SetTokens { version: cluster.meta.version, tokens }], RequestResult::Done))
 }

@@ -19,7 +19,7 @@ pub(super) fn check_compatible(task: &TaskSpec) -> Result<(), String> {
         );
     }
     if first.resources != ContainerResources::default() {
-        return Err("the first container has the resources of the task; set them there".into());
+        return Err("the first container uses the resources of the task; set them on the task instead".into());
     }
     if !task.is_group() {
         return Ok(());
@@ -69,7 +69,10 @@ fn check_additional_container(first: &ContainerSpec, other: &ContainerSpec) -> R
         );
     }
     if other.role != ContainerRole::Main && other.awaits_healthy {
-        return Err("it starts before the main containers, so it cannot wait for them".into());
+        return Err(
+            "an init container or sidecar starts before the main containers, so it cannot wait for them"
+                .into(),
+        );
     }
     Ok(())
 }

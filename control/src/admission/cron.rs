@@ -176,7 +176,8 @@ pub(crate) fn queue_run(
     {
         at = at.after(Duration::from_secs(1));
     }
-    let name = run_name(state, job, at, manual).ok_or("all names for a run at this time are taken")?;
+    let name = run_name(state, job, at, manual)
+        .ok_or("cannot name the run: all names for this timestamp are taken")?;
     let replaced = active.iter().filter(|_| job.spec.overlap == Overlap::Replace);
     let mut changes: Vec<Change> = replaced
         .flat_map(|run| job.end_run(state, run, (CronRunState::Replaced, format!("replaced by {name}")), now))
@@ -188,7 +189,10 @@ pub(crate) fn queue_run(
 /// Checks that no other service has taken the names of a queued run.
 pub(crate) fn check_run(state: &State, job: &CronJob, run: &CronRun) -> Result<(), Rejection> {
     if is_name_taken(state, &run.name) {
-        return Err(Rejection::AlreadyExists(format!("the name {} is taken", run.name)));
+        return Err(Rejection::AlreadyExists(format!(
+            "the name {} is taken by another service or cron job",
+            run.name
+        )));
     }
     names::check_dns_names(state, &job.run_spec(run), None)
 }

@@ -33,7 +33,7 @@ pub(super) fn evict(
     }
     if service.spec.mode.is_job() && !task.is_live() && task.observed != Observed::Completed {
         return Err(Rejection::Invalid(format!(
-            "task {} records the failure of its job; remove the job instead",
+            "cannot evict task {}: it records the failure of its job; remove the job instead",
             task.name()
         )));
     }

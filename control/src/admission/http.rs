@@ -123,12 +123,12 @@ fn check_label_settings(settings: &LabelSettings) -> Result<(), Rejection> {
     let names: Vec<&String> = lists.flatten().collect();
     if names.len() > OPTIONS_MAX || settings.constraints.len() > OPTION_BYTES_MAX {
         return invalid(format!(
-            "at most {OPTIONS_MAX} names and {OPTION_BYTES_MAX} bytes of constraints are allowed"
+            "at most {OPTIONS_MAX} names and {OPTION_BYTES_MAX} bytes of constraints are allowed in the label settings"
         ));
     }
     let is_name = |name: &str| (1..=128).contains(&name.len()) && name.bytes().all(|c| c.is_ascii_graphic());
     if let Some(name) = names.into_iter().find(|name| !is_name(name)) {
-        return invalid(format!("invalid name {name:?}"));
+        return invalid(format!("invalid name {name:?} in the Traefik label settings"));
     }
     let evaluated = labels::satisfies(&Default::default(), &settings.constraints);
     evaluated.map(drop).or_else(|error| invalid(format!("the constraints are invalid: {error}")))

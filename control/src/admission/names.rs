@@ -85,7 +85,7 @@ fn check_endpoint_pools(spec: &ServiceSpec) -> Result<(), Rejection> {
         } else if !spec.endpoint.allow.is_empty() {
             "a frontend cannot have an allow list; give one to each backend"
         } else if endpoint.ports().into_iter().flatten().any(|((port, _), target)| port != target) {
-            "a frontend cannot map ports; its backends do"
+            "a frontend cannot map ports; map them on its backends"
         } else {
             continue;
         };

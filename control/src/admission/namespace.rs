@@ -127,7 +127,7 @@ fn check_settings(settings: &Namespace, now: Timestamp) -> Result<(), Rejection>
 fn remove(state: &State, name: &str) -> Result<Vec<Change>, Rejection> {
     let version = find_namespace(state, name)?.version;
     if name == DEFAULT_NAMESPACE {
-        return invalid("the namespace default cannot be removed");
+        return invalid("the default namespace cannot be removed");
     }
     check_empty(state, name, "still has")?;
     let mut changes = vec![namespaces::touch(state, name)];

@@ -80,7 +80,9 @@ pub(super) fn apply_action(
         return Err(no_such_namespace(namespace));
     }
     if owner == namespace {
-        return invalid(format!("network {name} belongs to namespace {namespace}; name another namespace"));
+        return invalid(format!(
+            "network {name} belongs to namespace {namespace}; share it with another namespace"
+        ));
     }
     let mut network = unshared_from(&before, namespace);
     match action {

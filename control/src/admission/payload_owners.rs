@@ -33,7 +33,7 @@ pub(super) fn check_uploaded_by_caller(
     match owns_all_payloads || caller.is_cluster_admin() {
         true => Ok(()),
         false => Err(Rejection::Conflict(
-            "the uploaded data has expired, or is another client's; upload it again".into(),
+            "the uploaded data has expired, or belongs to another client; upload it again".into(),
         )),
     }
 }

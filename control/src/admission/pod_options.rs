@@ -70,7 +70,9 @@ fn check_container(spec: &ContainerSpec) -> Result<(), Rejection> {
         probe("startup probe", &startup.probe)?;
         let times = [startup.interval, startup.timeout];
         if startup.retries == 0 || !times.iter().all(|time| PROBE_DURATION_RANGE.contains(time)) {
-            return invalid("startup probe: retries must be at least 1, and times between 1 ms and 24 h");
+            return invalid(
+                "startup probe: retries must be at least 1, and the interval and timeout between 1 ms and 24 h",
+            );
         }
     }
     if options.field_files.iter().map(|file| file.text.len()).sum::<usize>() > FIELD_FILE_BYTES_MAX {
@@ -123,7 +125,7 @@ fn check_hook(hook_name: &str, hook: &LifecycleHook) -> Result<(), Rejection> {
         _ if user.is_empty() && workdir.is_empty() && env.is_empty() => return Ok(()),
         _ => {
             return invalid(format!(
-                "{hook_name}: only a command has a user, a working directory and variables"
+                "{hook_name}: only a command hook can set a user, a working directory or environment variables"
             ));
         }
     };
@@ -144,7 +146,7 @@ fn check_variables(spec: &ContainerSpec) -> Result<(), Rejection> {
         if file.on_change != OnChange::Restart {
             let name = sanitize_for_display(&file.name);
             return invalid(format!(
-                "{kind} {name}: a variable changes only with a restart; remove on-change"
+                "{kind} {name}: an environment variable changes only with a restart; remove on-change"
             ));
         }
         resolved.push(file.display_target());

@@ -34,7 +34,7 @@ pub(super) fn validate_with_defaults(
     let first_slot = |spec: &ServiceSpec| spec.ordering().map(|it| it.first_slot);
     if before.is_some_and(|before| first_slot(before) != first_slot(spec)) {
         return invalid(format!(
-            "whether service {} is ordered, and its first slot, cannot change; remove it and create it again",
+            "the ordering and first slot of service {} cannot change; remove it and create it again",
             spec.name
         ));
     }

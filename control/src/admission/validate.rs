@@ -311,7 +311,7 @@ fn check_mounts(mounts: &[Mount]) -> Result<(), Rejection> {
             Mount::Bind { scope: VolumeScope::Single, .. }
             | Mount::Volume { scope: VolumeScope::Single | VolumeScope::Shared, .. } => {
                 return invalid(
-                    "mount: the scope of a volume can be `node`, and that of a path `node` or `shared`",
+                    "mount: invalid scope; a volume supports `node`, and a bind mount supports `node` or `shared`",
                 );
             }
             Mount::Bind { source, .. } if !is_path(source) => {
@@ -335,7 +335,7 @@ fn check_mounts(mounts: &[Mount]) -> Result<(), Rejection> {
                     || source.is_empty() && !read_only =>
             {
                 return invalid(format!(
-                    "mount: the upload at `{target}` needs a SHA-256, and either a plain local volume or `readonly`"
+                    "mount: the upload at `{target}` needs a SHA-256 digest, and either a plain local volume or `readonly`"
                 ));
             }
             Mount::Volume { source, spec, .. } => {

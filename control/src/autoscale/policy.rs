@@ -17,7 +17,7 @@ const SCHEDULE_BYTES_MAX: usize = 128;
 pub fn check_policy(policy: &AutoscalePolicy) -> Result<(), String> {
     let (min, max) = (policy.min, policy.max);
     if max < min.max(1) {
-        return Err(format!("the maximum is {max}, but must be at least {}", min.max(1)));
+        return Err(format!("the maximum replica count is {max}, but must be at least {}", min.max(1)));
     }
     for (name, value, min_secs, max_hours) in [
         ("warmup", policy.warmup, 0, 1),
@@ -102,7 +102,7 @@ pub(crate) fn route_conflict(state: &State, policy: &AutoscalePolicy, spec: &Ser
     let reason = if policy.min == 0 && !has_route() {
         "a minimum of 0 requires an HTTP route, because only requests wake a service; add a route, or raise the minimum"
     } else if policy.min == 0 && !spec.endpoint.ports.is_empty() {
-        "a minimum of 0 excludes published ports, because they cannot wake a service; remove them, or raise the minimum"
+        "a minimum of 0 replicas excludes published ports, which cannot wake a service; remove them, or raise the minimum"
     } else if policy.rps != 0 && !has_route() {
         "a request rate target requires an HTTP route; add a route, or use a CPU target"
     } else {

@@ -22,7 +22,7 @@ pub fn choose_cluster_snapshot<'a>(
     sorted.sort_by_key(|snapshot| snapshot.time);
     let (candidates, ambiguity): (Vec<_>, _) = if matches!(requested, "" | "latest") {
         let latest: BTreeMap<_, _> = sorted.iter().map(|snapshot| (&snapshot.cluster, *snapshot)).collect();
-        (latest.into_values().collect(), "it has backups of several clusters")
+        (latest.into_values().collect(), "the destination has backups of several clusters")
     } else {
         (
             sorted.iter().copied().filter(|it| it.id.starts_with(requested)).collect(),
@@ -33,7 +33,7 @@ pub fn choose_cluster_snapshot<'a>(
         [only] => return Ok(only),
         [] if sorted.is_empty() => {
             return Err(
-                "it has no cluster backup: pass the destination as it was given to `rswarm backup set`"
+                "the destination has no cluster backup: specify it as it was given to `rswarm backup set`"
                     .into(),
             );
         }

@@ -134,9 +134,9 @@ pub fn choose_node(state: &State, names: &[String], to: &str) -> Result<(Arc<Nod
     let best = capable_nodes(state).min_by_key(rank);
     let node = match (to, anchor) {
         ("", Some((_, home))) => find_target(state, &home.id.to_string())?,
-        ("", None) => {
-            best.cloned().ok_or_else(|| Rejection::FailedPrecondition("no node is ready".into()))?
-        }
+        ("", None) => best
+            .cloned()
+            .ok_or_else(|| Rejection::FailedPrecondition("no node is ready to restore the backup".into()))?,
         _ => find_target(state, to)?,
     };
     let host = &node.hostname;

@@ -60,7 +60,8 @@ pub(crate) fn warnings(state: &State, service: &Service) -> Vec<String> {
     }
     let slots = desired_task_count(state, service);
     if canary.config.replicas > slots {
-        warnings.push(format!("the canary of {name} has at most one task for each replica: {slots}"));
+        warnings
+            .push(format!("the canary of {name} has at most one task for each replica ({slots} in total)"));
     }
     warnings
 }

@@ -38,17 +38,19 @@ pub enum Issuer<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoIssuer {
     /// No ACME server is configured.
-    #[error("run `rswarm http enable --acme-email ADDRESS`, or add your own")]
+    #[error("ACME is off; run `rswarm http enable --acme-email ADDRESS`, or add your own certificate")]
     Disabled,
     /// The host is private, and the cluster's CA is not enabled.
-    #[error("no public CA serves this name; run `rswarm http enable --internal-ca`, or add your own")]
+    #[error(
+        "no public CA serves this name; run `rswarm http enable --internal-ca`, or add your own certificate"
+    )]
     Private,
     /// No CA accepts the name.
     #[error("CAs do not issue certificates for IP addresses, single labels or names with `_`")]
     InvalidName,
     /// A wildcard needs DNS-01.
     #[error(
-        "a wildcard needs the DNS-01 challenge; add a DNS provider with the label rswarm.dns, or add your own"
+        "a wildcard needs the DNS-01 challenge; add a DNS provider with the label rswarm.dns, or add your own certificate"
     )]
     NoDnsProvider,
 }

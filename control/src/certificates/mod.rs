@@ -198,7 +198,7 @@ pub fn blocking_rate_limit(state: &State, host: &str, now: Timestamp) -> Option<
             Some(format!("the cluster has placed {ORDERS_MAX} orders in 3 hours"))
         }
         None if host_allowed_at.is_some_and(|at| at > now) => {
-            Some(format!("it was ordered {HOST_ORDERS_MAX} times in a day"))
+            Some(format!("the certificate was ordered {HOST_ORDERS_MAX} times in a day"))
         }
         None => None,
     }

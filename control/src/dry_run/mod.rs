@@ -106,9 +106,9 @@ pub fn simulate_as(
     let (changes, response) = admit_as(state, caller, None, request, now)?;
     let mut simulation = Simulation::new(state, now);
     if !changes.is_empty() {
-        simulation
-            .commit(changes)
-            .map_err(|stale| Rejection::Conflict(format!("the cluster changes too fast: {stale}")))?;
+        simulation.commit(changes).map_err(|stale| {
+            Rejection::Conflict(format!("the dry run conflicts with a concurrent change: {stale}"))
+        })?;
     }
     let requested = simulation.state().clone();
     let finished = simulation.run_to_completion();

@@ -90,7 +90,7 @@ impl VolumeSpec {
             ));
         }
         if kind == "none" && !files.is_directory() {
-            return Err("a volume of type none is a directory: add o=bind".into());
+            return Err("a volume of type none must be a bind mount: add o=bind".into());
         }
         Ok(Some(files))
     }

@@ -117,7 +117,7 @@ fn hosts_quota_violation(namespace: &Namespace, claim: &HostClaim) -> Option<Str
         return None;
     }
     if matches!(claim.host, HostRule::Any | HostRule::Pattern(_)) {
-        return Some("that needs `*` in its hosts quota".into());
+        return Some("a catch-all or pattern needs `*` in its hosts quota".into());
     }
     let host = host_text(&claim.host);
     let covers_host =

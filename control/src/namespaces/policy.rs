@@ -177,7 +177,7 @@ fn check_bounds(namespace: &Namespace, spec: &ServiceSpec) -> Vec<(String, Strin
         if limit == 0 && namespace.limit(limits_quota).is_some() {
             violations.push((
                 format!("the {limits_quota} quota"),
-                format!("{location}it has no {resource} limit; set --limit-{resource}"),
+                format!("{location}the container has no {resource} limit; set --limit-{resource}"),
             ));
         }
         if effective < min {
@@ -188,7 +188,7 @@ fn check_bounds(namespace: &Namespace, spec: &ServiceSpec) -> Vec<(String, Strin
         } else if effective == 0 && namespace.limit(resource).is_some() {
             violations.push((
                 format!("the {resource} quota"),
-                format!("{location}its use is unbounded; set {flags}"),
+                format!("{location}{resource} use is unbounded; set {flags}"),
             ));
         }
     }

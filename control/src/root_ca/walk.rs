@@ -93,7 +93,7 @@ impl RandomWalk {
                 let _ = self.testbed.submit(&requested);
             }
             1 => {
-                let machine = self.machines.get_mut(&node).expect("it is one");
+                let machine = self.machines.get_mut(&node).expect("the node is part of the simulation");
                 machine.is_up = !machine.is_up;
                 (machine.from_leader, machine.to_leader) = Default::default();
                 self.send_roots(true);
@@ -119,7 +119,7 @@ impl RandomWalk {
         let signer = self.testbed.state.cluster().expect("a cluster").signing_ca();
         let (issuer, crossed) = (signer.cert_pem.to_owned(), signer.cross_pem.is_some());
         let cluster_root = self.testbed.state.cluster().expect("a cluster").ca_cert_pem.clone();
-        let machine = self.machines.get_mut(&node).expect("it is one");
+        let machine = self.machines.get_mut(&node).expect("the node is part of the simulation");
         let Some(report) = machine.from_leader.pop_front() else { return };
         machine.trusted_roots = report.trusted_roots;
         if report.wanted_issuer.is_some_and(|wanted_issuer| wanted_issuer != machine.cert) && !fails {
@@ -147,7 +147,7 @@ impl RandomWalk {
             return;
         };
         if let Some(note) = record_certificate_report(&self.testbed.state, node, &trusted_roots, &issuer) {
-            self.testbed.commit(vec![note]).expect("never stale");
+            self.testbed.commit(vec![note]).expect("a fresh certificate report must commit");
         }
     }
 

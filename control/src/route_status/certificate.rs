@@ -107,7 +107,7 @@ impl<'a> RouteInspector<'a> {
             let has_none = self.certificates.0.is_empty()
                 && matches!(route.rule.host, HostRule::Any | HostRule::Pattern(_));
             return (is_required && has_none)
-                .then(|| "no certificate: the route names no host; add your own".into());
+                .then(|| "no certificate: the route names no host; add your own certificate".into());
         };
         let status = self.certificate_status(&name);
         let is_expected = match certificates::select_issuer(self.state, self.settings, &name) {

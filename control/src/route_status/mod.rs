@@ -33,13 +33,15 @@ pub enum RouteProblem {
     #[error("a route of service {0} takes precedence")]
     Outranked(String),
     /// An unprotected router gets requests that this route should protect.
-    #[error("it protects nothing, because the unprotected {0} takes precedence; give it a higher priority")]
+    #[error(
+        "the route protects nothing, because the unprotected {0} takes precedence; give it a higher priority"
+    )]
     Bypassed(String),
     /// The route redirects to itself.
-    #[error("it redirects to itself; https:// before the host redirects HTTP to HTTPS")]
+    #[error("the route redirects to itself; to redirect HTTP to HTTPS, put https:// before the host")]
     RedirectLoop,
     /// The route rejects the specific request being explained.
-    #[error("the request gets {0}")]
+    #[error("the request is rejected with {0}")]
     Rejected(&'static str),
     /// The service has no ready task, though it should.
     #[error("no task of {0} is ready")]
@@ -63,10 +65,10 @@ pub enum RouteProblem {
     #[error("service {0} publishes port {1}, so no route is served there")]
     PortTaken(String, u16),
     /// The route redirects to HTTPS, but no HTTPS route matches.
-    #[error("it redirects to HTTPS, where no route matches")]
+    #[error("the route redirects to HTTPS, where no route matches")]
     NoHttpsRoute,
     /// The route is in maintenance mode.
-    #[error("it is in maintenance mode")]
+    #[error("the route is in maintenance mode")]
     Maintenance,
 }
 

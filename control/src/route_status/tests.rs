@@ -99,8 +99,7 @@ fn an_https_route_needs_a_valid_certificate() {
     let mut testbed = testbed();
     let web = testbed.service(native("web", &["https://example.com", "*.example.org"]));
     run(&mut testbed);
-    let missing =
-        "example.com=80: no certificate: run `rswarm http enable --acme-email ADDRESS`, or add your own";
+    let missing = "example.com=80: no certificate: ACME is off; run `rswarm http enable --acme-email ADDRESS`, or add your own certificate";
     assert_eq!(listed(&testbed, &[]), ["*.example.org=80", missing]);
     assert!(service_warnings(&testbed.state, web)[0].contains("example.com has no certificate"));
     let now = testbed.now.0 / 1000;

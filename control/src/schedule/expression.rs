@@ -73,7 +73,7 @@ impl Pattern {
 /// The error is the reason, with a fix.
 pub(super) fn parse(text: &str) -> Result<Expression, String> {
     if text.len() > EXPRESSION_BYTES_MAX {
-        return Err(format!("it is longer than {EXPRESSION_BYTES_MAX} bytes"));
+        return Err(format!("the expression is longer than {EXPRESSION_BYTES_MAX} bytes"));
     }
     if text.chars().any(|c| !c.is_ascii_graphic() && c != ' ' && c != '\t') {
         return Err("only printable ASCII characters are allowed".into());

@@ -135,7 +135,7 @@ pub fn node_with_copy(state: &State, name: &str) -> Result<Arc<Node>, Rejection>
     match nodes.iter().filter_map(|node| state.node(*node)).collect::<Vec<_>>()[..] {
         [only] => Ok(only.clone()),
         _ => Err(Rejection::FailedPrecondition(format!(
-            "volume {name} has no single current copy; choose one of `rswarm volume ls --cluster` with --node"
+            "volume {name} has no single current copy; choose one with --node (see `rswarm volume ls --cluster`)"
         ))),
     }
 }

@@ -213,7 +213,7 @@ fn choose_target<'a>(
             state.nodes().filter(is_candidate).filter_map(|node| target_rejection_reason(state, units, node));
         match list(reasons) {
             reasons if reasons.is_empty() => "the cluster has no other node".to_owned(),
-            reasons => format!("no other node can take it: {reasons}"),
+            reasons => format!("no other node can take the volume: {reasons}"),
         }
     })
 }

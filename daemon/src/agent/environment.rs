@@ -48,7 +48,9 @@ impl TaskRunner {
             let mut remaining = TOTAL_BYTES_MAX;
             let mut expand = |text: &str, env: &BTreeMap<String, String>| {
                 let value = expand_variables(text, env, VALUE_BYTES_MAX.min(remaining));
-                let value = value.context("too large with $(NAME) expanded (126 KiB each, 1 MiB in all)")?;
+                let value = value.context(
+                    "the value is too large with $(NAME) expanded (maximum 126 KiB each, 1 MiB in total)",
+                )?;
                 remaining -= value.len();
                 anyhow::Ok(value)
             };
@@ -77,8 +79,9 @@ impl TaskRunner {
         let env = self.resolve_process(task, spec, BTreeMap::new())?.env;
         for path in request.options.subpaths.values_mut() {
             let expanded = expand_variables(path, &env, VALUE_BYTES_MAX).filter(|it| !it.contains("$("));
-            *path = expanded
-                .with_context(|| format!("subpath {path:?}: use only literal and field variables"))?;
+            *path = expanded.with_context(|| {
+                format!("cannot expand subpath {path:?}: use only literal and field variables")
+            })?;
         }
         Ok(())
     }
@@ -86,7 +89,12 @@ impl TaskRunner {
 
 /// The data of a secret or config as the value of a variable. Errors do not reveal it.
 pub(super) fn variable_value(bytes: &[u8]) -> Result<String> {
-    ensure!(bytes.len() <= VALUE_BYTES_MAX, "a variable holds at most 126 KiB; mount it as a file");
+    ensure!(
+        bytes.len() <= VALUE_BYTES_MAX,
+        "an environment variable holds at most 126 KiB; mount it as a file"
+    );
     let text = str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
-    Ok(text.context("a variable must be UTF-8 without NUL; mount it as a file")?.to_owned())
+    Ok(text
+        .context("an environment variable must be UTF-8 without NUL bytes; mount it as a file")?
+        .to_owned())
 }

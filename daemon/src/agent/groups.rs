@@ -118,7 +118,7 @@ impl AgentLoop {
             match ProgressFile::new(&self.run_dir, task).save(progress) {
                 Ok(()) => saved.clone_from(progress),
                 Err(error) => {
-                    tracing::warn!(%task, %error, "cannot save the task's progress for the next daemon")
+                    tracing::warn!(%task, %error, "cannot save the state of the task's container group")
                 }
             }
         }

@@ -266,12 +266,12 @@ impl HealthChecker {
                 }
                 Status::Unhealthy if check.recovers => {
                     if after != before {
-                        tracing::warn!(task = %self.id, output = probed.summary, "unhealthy");
+                        tracing::warn!(task = %self.id, output = probed.summary, "the container is unhealthy");
                         self.send_observation(Observation::Degraded(probed.summary)).await;
                     }
                 }
                 Status::Unhealthy => {
-                    tracing::warn!(task = %self.id, output = probed.summary, "unhealthy");
+                    tracing::warn!(task = %self.id, output = probed.summary, "the container is unhealthy");
                     return self.send_observation(Observation::Unhealthy(probed.summary)).await;
                 }
                 Status::Starting | Status::Healthy => {}

@@ -96,7 +96,7 @@ impl NodeApi {
 
 fn container_id_for_task(task: &str) -> Result<String, Status> {
     let id: ContainerId =
-        task.parse().map_err(|error| Status::invalid_argument(format!("task `{task}`: {error}")))?;
+        task.parse().map_err(|error| Status::invalid_argument(format!("invalid task `{task}`: {error}")))?;
     Ok(id.to_string())
 }
 

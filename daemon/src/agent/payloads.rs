@@ -78,7 +78,8 @@ impl PayloadStore {
     pub fn read_gateway_file(&self, id: PayloadId) -> Option<String> {
         let read =
             self.open(std::iter::once((id, "a gateway file".to_owned()))).and_then(|open| open.read(id));
-        let text = read.and_then(|bytes| String::from_utf8(bytes).ok().context("not valid UTF-8"));
+        let text =
+            read.and_then(|bytes| String::from_utf8(bytes).ok().context("the file is not valid UTF-8"));
         text.inspect_err(|error| tracing::warn!(payload = %id, "cannot read a gateway file: {error:#}")).ok()
     }
 
@@ -99,7 +100,7 @@ pub struct OpenPayloads(BTreeMap<PayloadId, File>);
 impl OpenPayloads {
     /// The bytes of a payload.
     pub fn read(&self, id: PayloadId) -> Result<Vec<u8>> {
-        let file = self.0.get(&id).context("the payload was not opened")?;
+        let file = self.0.get(&id).context("cannot read a secret or config whose payload was not opened")?;
         let mut bytes = vec![0; file.metadata()?.len() as usize];
         file.read_exact_at(&mut bytes, 0)?;
         Ok(bytes)

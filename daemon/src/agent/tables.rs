@@ -91,7 +91,7 @@ impl TableManager {
         let generation = message.generation;
         match EndpointTable::try_from(message) {
             Ok(table) => self.pending_table = Some(PendingTable { generation, full_table: Some(table) }),
-            Err(error) => tracing::error!(%error, "cannot decode the table from the leader"),
+            Err(error) => tracing::error!(%error, "cannot decode the endpoint table from the leader"),
         }
     }
 
@@ -115,7 +115,7 @@ impl TableManager {
                 self.outbox.request_resync(had);
             }
             Err(DeltaError::Unreadable { had, error }) => {
-                tracing::error!(%error, "cannot decode the table from the leader");
+                tracing::error!(%error, "cannot decode the endpoint table from the leader");
                 // If a full directory cannot be decoded, resending it would not help. A resync is requested when
                 // the next delta fails to apply.
                 if message.follows != 0 {
@@ -151,7 +151,7 @@ impl TableManager {
         let targets = routes.target_ports(table);
         let translated = table::to_overlay_table(table, &targets, generation, self.node, self.my_addr);
         if let Err(error) = overlay.take(translated).await {
-            tracing::warn!(%error, "the overlay rejected the table");
+            tracing::warn!(%error, "the overlay rejected the endpoint table");
             return false;
         }
         self.ports.send_replace(published_ports(table));

@@ -112,7 +112,7 @@ impl TaskRunner {
                 fetched.await.inspect(|()| progress(String::new()))
             }
         };
-        result.with_context(|| format!("cannot get {}", upload.path))
+        result.with_context(|| format!("cannot fetch the uploaded files of {}", upload.path))
     }
 }
 

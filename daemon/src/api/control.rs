@@ -751,8 +751,9 @@ impl pb::control_server::Control for Control {
     async fn leave(&self, request: Request<pb::LeaveClusterRequest>) -> Reply<pb::LeaveClusterResponse> {
         let request_id = request_id(&request)?;
         let pb::LeaveClusterRequest { node, force, keep_volumes } = request.into_inner();
-        let node =
-            node.parse().map_err(|error| Status::invalid_argument(format!("node `{node}`: {error}")))?;
+        let node = node
+            .parse()
+            .map_err(|error| Status::invalid_argument(format!("invalid node `{node}`: {error}")))?;
         let before = self.cluster()?.state();
         let (_, after) = self
             .admit(request_id, with_keep_volumes(keep_volumes, AdmissionRequest::Leave { node, force }))

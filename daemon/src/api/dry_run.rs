@@ -198,7 +198,9 @@ impl Control {
                 update.version = 0;
                 Ok(Vec::new())
             }
-            Some(What::WriteObjects(_)) => Err(Status::invalid_argument("use the dry run of WriteObjects")),
+            Some(What::WriteObjects(_)) => {
+                Err(Status::invalid_argument("Kubernetes writes must use the dry run of WriteObjects"))
+            }
             Some(
                 What::PromoteCanary(pb::PromoteCanaryRequest { service }) | What::RemoveService(service),
             ) => {
@@ -211,9 +213,9 @@ impl Control {
                 update.version = 0;
                 Ok(Vec::new())
             }
-            None => {
-                Err(Status::invalid_argument("what: is missing; the sender may be running a newer version"))
-            }
+            None => Err(Status::invalid_argument(
+                "the planned request type is missing; the sender may be running a newer version",
+            )),
         }
     }
 
@@ -260,7 +262,9 @@ impl Control {
                         .with_abandon_data(abandon_data),
                 ))
             }
-            Some(What::WriteObjects(_)) => Err(Status::invalid_argument("use the dry run of WriteObjects")),
+            Some(What::WriteObjects(_)) => {
+                Err(Status::invalid_argument("Kubernetes writes must use the dry run of WriteObjects"))
+            }
             Some(What::PromoteCanary(it)) => Ok(AdmissionRequest::PromoteCanary { service: it.service }),
             Some(What::RemoveService(service)) => Ok(AdmissionRequest::RemoveService { service }),
             Some(What::RemoveSet(pb::RemoveSetRequest { owner })) => {
@@ -276,9 +280,9 @@ impl Control {
             Some(What::Rebalance(pb::RebalanceRequest { services, author })) => {
                 Ok(with_author(author, AdmissionRequest::Rebalance { services }))
             }
-            None => {
-                Err(Status::invalid_argument("what: is missing; the sender may be running a newer version"))
-            }
+            None => Err(Status::invalid_argument(
+                "the planned request type is missing; the sender may be running a newer version",
+            )),
         }
     }
 }

@@ -54,7 +54,7 @@ where
 fn error_message(status: &Status) -> String {
     match status.code() {
         tonic::Code::Unimplemented => {
-            "it runs an older version that does not support this request".to_owned()
+            "the node runs an older version that does not support this request".to_owned()
         }
         _ => status.message().to_owned(),
     }

@@ -79,7 +79,7 @@ impl Control {
                     && container.image_digest != self.shared_digest(namespace_of(&spec.name), container).await
                 {
                     return Err(Status::failed_precondition(format!(
-                        "service {} can do more than the editors of its namespace, who can change its private image \
+                        "service {} has more privileges than the editors of its namespace, who can change its private image \
                          {}\nhelp: choose the image as NAME@DIGEST, or remove the private one with `rswarm image rm`",
                         spec.name, container.image
                     )));

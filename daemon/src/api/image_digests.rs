@@ -132,7 +132,7 @@ impl Control {
             };
             if reference.digest().is_some() {
                 if previous.is_none() && self.is_private_only(lookup, &reference).await {
-                    resolution.warnings.push(format!("service {name} can do more than the editors of its namespace, who may have built or changed {}", container.image));
+                    resolution.warnings.push(format!("service {name} has more privileges than the editors of its namespace, who may have built or changed {}", container.image));
                 }
                 // Docker clients set the platforms when they pin a digest.
                 if index == 0 && task.placement.platforms.is_empty() && spec.spelling.is_none() {

@@ -273,7 +273,7 @@ async fn read(
             }
             if !cursor.wait_for_retry(&view, &source.task, |state| target.is_over(state)).await {
                 let message =
-                    format!("the log of {task} is incomplete, because node {node} has not returned");
+                    format!("the log of {task} is incomplete, because node {node} is still unreachable");
                 let is_over = target.is_over(&view.state()) || cursor.is_past_deadline();
                 break if is_over { Err(Status::data_loss(message)) } else { Ok(note(message)) };
             }

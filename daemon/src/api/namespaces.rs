@@ -141,18 +141,18 @@ fn status(state: &State, name: &str) -> Result<pb::NamespaceStatus, Status> {
 
 /// Adds a node's measurements. The error describes those that are missing.
 fn add_report(sum: &mut pb::NamespaceUsageResponse, report: pb::NodeUse, seconds: u32) -> Result<(), String> {
-    let period = report.namespaces.ok_or("its version does not measure namespaces")?;
+    let period = report.namespaces.ok_or("its rswarm version does not measure usage by namespace")?;
     add_usage(&mut sum.namespaces, &period.namespaces, 1.0);
     for (name, bytes) in report.volumes.iter().flat_map(|it| &it.bytes) {
         let total = sum.volume_bytes.entry(name.clone()).or_default();
         *total = total.saturating_add(*bytes);
     }
     match u64::from(seconds).saturating_sub(period.sampled_ms / 1000) {
-        _ if period.sampled_ms == 0 => Err("it has no samples yet".into()),
+        _ if period.sampled_ms == 0 => Err("no usage samples are available yet".into()),
         missing if missing > GAP_SECONDS_MIN => {
-            Err(format!("it has no samples for {missing} of {seconds} seconds"))
+            Err(format!("its usage history has no samples for {missing} of {seconds} seconds"))
         }
-        _ if report.volumes.is_none() => Err("it is still measuring its volumes".into()),
+        _ if report.volumes.is_none() => Err("volume sizes are still being measured".into()),
         _ => Ok(()),
     }
 }

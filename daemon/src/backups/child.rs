@@ -52,7 +52,7 @@ fn perform_job(daemon: &UnixStream) -> Result<Output> {
     };
     let storage: Arc<dyn Storage> = Arc::new(Cancelable(storage));
     let open = || Repository::open(storage.clone(), &password);
-    let existing = || open()?.context("there is no repository");
+    let existing = || open()?.context("there is no repository at the backup destination");
     let (mut snapshots, mut output) = (Vec::new(), Output::default());
     match operation {
         Operation::ListVolumes => bail!("only the daemon can list these repositories"),

@@ -53,7 +53,7 @@ pub(crate) fn isolate_process(
     let _ = setrlimit(Resource::RLIMIT_CORE, 1, 1);
 
     let user = unprivileged_uid(uid);
-    enter_empty_root(etc_files).context("cannot change its root directory")?;
+    enter_empty_root(etc_files).context("cannot change the process's root directory")?;
     populate()?;
     if let Some(user) = user {
         setgroups(&[])?;

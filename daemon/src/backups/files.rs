@@ -38,7 +38,10 @@ impl LocalRepositories {
     fn perform(&self, request: pb::RepositoryRequest) -> io::Result<pb::RepositoryResponse> {
         let storage = DirectoryStorage::new(self.root.join(repository_path(&request.volume)?));
         let (path, mut response) = (request.path.as_str(), pb::RepositoryResponse::default());
-        match request.operation.ok_or_else(|| io::Error::other("unknown operation: upgrade the node"))? {
+        match request
+            .operation
+            .ok_or_else(|| io::Error::other("unknown repository operation: upgrade the node"))?
+        {
             Operation::List(_) => {
                 response
                     .files

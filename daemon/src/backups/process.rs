@@ -93,9 +93,11 @@ fn exchange_with_process(socket: &UnixStream, job: &Job, tree: &Tree) -> Result<
     }
     match tree {
         Tree::None => {}
-        Tree::Upload(root, progress) => send_tree(socket, root, progress).context("cannot read the files")?,
+        Tree::Upload(root, progress) => {
+            send_tree(socket, root, progress).context("cannot read the files to back up")?
+        }
         Tree::Download(root, progress) => {
-            return receive_tree(socket, root, progress).context("cannot write the files");
+            return receive_tree(socket, root, progress).context("cannot write the files being restored");
         }
     }
     Ok(protocol::receive::<Frame>(socket).and_then(|frame| frame.to_value()).ok())

@@ -65,7 +65,8 @@ impl pb::blobs_server::Blobs for Blobs {
 
     async fn turn(&self, request: Request<Streaming<pb::BlobTurn>>) -> Reply<Self::TurnStream> {
         let node = access::calling_node(&request)?;
-        let manager = (self.manager)().ok_or_else(|| Status::failed_precondition("not a manager"))?;
+        let manager =
+            (self.manager)().ok_or_else(|| Status::failed_precondition("this node is not a manager"))?;
         let slot = self.watch_permits.clone().try_acquire_owned();
         let slot = slot.map_err(|_| Status::resource_exhausted("too many blobs are being fetched"))?;
         let mut input = request.into_inner();

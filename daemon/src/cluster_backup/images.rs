@@ -66,7 +66,7 @@ async fn export_one(
         // The image may not have been replicated to this manager yet.
         Err(Error::NotFound(_)) if reference.digest().is_some() => {
             let copied = images.pull_from_peers(&Platform::host(), reference, &host.registries, drop).await;
-            copied.context("cannot get it from a registry or a node")?;
+            copied.context("cannot get the image from a registry or a node")?;
             Ok(export().await??)
         }
         exported => Ok(exported?),

@@ -98,7 +98,10 @@ fn unreachable_target(target: &str, error: &str) -> ProbeResult {
 /// Resolves a name to an IPv4 address, since container networks are IPv4-only.
 async fn resolve(name: &str) -> Result<SocketAddr> {
     let result = tokio::time::timeout(TIMEOUT * 2, tokio::net::lookup_host(name)).await;
-    result.context("the DNS lookup timed out")??.find(SocketAddr::is_ipv4).context("it has no IPv4 address")
+    result
+        .context("the DNS lookup timed out")??
+        .find(SocketAddr::is_ipv4)
+        .context("the hostname has no IPv4 address")
 }
 
 async fn resolvers() -> Vec<SocketAddr> {

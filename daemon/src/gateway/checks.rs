@@ -49,7 +49,7 @@ fn challenge_certificate(response: &ChallengeResponse) -> Result<Certificate> {
     let mut params = CertificateParams::new([response.host.clone()]).context("invalid hostname")?;
     let expected = digest(&SHA256, response.text.as_bytes());
     params.custom_extensions = vec![CustomExtension::new_acme_identifier(expected.as_ref())];
-    let generated = params.self_signed(&key).context("cannot sign a certificate")?;
+    let generated = params.self_signed(&key).context("cannot sign the challenge certificate")?;
     Ok(Certificate {
         name: response.host.clone(),
         pem: format!("{}{}", generated.pem(), key.serialize_pem()),

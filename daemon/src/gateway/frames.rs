@@ -27,5 +27,8 @@ pub async fn receive<T: DeserializeOwned>(stream: &mut UnixStream) -> Result<Opt
     }
     let mut bytes = vec![0; length];
     stream.read_exact(&mut bytes).await?;
-    Ok(Some(serde_json::from_slice(&bytes).context("cannot parse a message")?))
+    Ok(Some(
+        serde_json::from_slice(&bytes)
+            .context("cannot parse a message between the daemon and the gateway")?,
+    ))
 }

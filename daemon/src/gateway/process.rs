@@ -181,7 +181,7 @@ async fn serve(
             control = Some(std::os::unix::net::UnixListener::from(socket));
             continue;
         }
-        let port: u16 = name.parse().context("a socket has no port")?;
+        let port: u16 = name.parse().context("the name of an inherited socket is not a port number")?;
         let listener = std::net::TcpListener::from(socket);
         listeners.push((listener.local_addr()?, OwnedFd::from(listener.try_clone()?)));
         let served = gateway.clone().serve_on(workers.clone(), listener, port == TLS_PORT, closing.clone());

@@ -33,7 +33,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// # Errors
 /// If binding the socket or accepting a connection fails.
 pub async fn serve(directory: &Path, overlay: &Overlay, leader: &Arc<LeaderLink>) -> Result<()> {
-    let listener = listen(&directory.join(TASKS_SOCKET)).context("cannot listen")?;
+    let listener =
+        listen(&directory.join(TASKS_SOCKET)).context("cannot listen on the gateway's task socket")?;
     let mut open = JoinSet::new();
     loop {
         let (stream, _) = listener.accept().await?;
@@ -101,13 +102,13 @@ fn send(stream: &UnixStream, sockets: &[impl AsFd]) -> Result<()> {
 }
 
 async fn connect(call: ConnectRequest, overlay: &Overlay) -> Result<Option<TaskConnection>> {
-    let network = NetworkId::new(call.task.network).context("there is no such network")?;
+    let network = NetworkId::new(call.task.network).context("the gateway requested an invalid network ID")?;
     let task = SocketAddrV4::new(call.task.address, call.port);
     overlay.connect_to_task(network, task).await.map(Some).with_context(|| format!("cannot reach {task}"))
 }
 
 fn create_sockets(supply: SocketsRequest, overlay: &Overlay) -> Result<Vec<TcpStream>> {
-    let network = NetworkId::new(supply.network).context("there is no such network")?;
+    let network = NetworkId::new(supply.network).context("the gateway requested an invalid network ID")?;
     let sockets = overlay.gateway_sockets(network, supply.sockets.min(SOCKETS_MAX));
     sockets.with_context(|| format!("cannot create sockets in network {network}"))
 }
@@ -116,7 +117,7 @@ fn create_sockets(supply: SocketsRequest, overlay: &Overlay) -> Result<Vec<TcpSt
 async fn read_request(stream: &mut UnixStream) -> Result<Request> {
     let mut line = Vec::new();
     while !line.ends_with(b"\n") {
-        anyhow::ensure!(line.len() < LINE_MAX, "the line is too long");
+        anyhow::ensure!(line.len() < LINE_MAX, "the gateway's request line is too long");
         stream
             .read_buf(&mut line)
             .await

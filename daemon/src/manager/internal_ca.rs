@@ -52,20 +52,20 @@ impl InternalRootCa {
         // Any user can read the first part, so it must not have a key in another format.
         let (cert_pem, key_pem) = parts
             .filter(|(cert_pem, _)| !cert_pem.contains("PRIVATE KEY"))
-            .context("it must hold a CA certificate followed by its PKCS#8 key, in PEM")?;
-        let der = ca::pem_to_der(cert_pem).ok().context("it has no certificate before the key")?;
-        let (_, cert) = X509Certificate::from_der(&der).ok().context("its certificate is malformed")?;
-        let key = KeyPair::from_pem(key_pem).ok().context("its key is malformed or unsupported")?;
+            .context("the secret must hold a CA certificate followed by its PKCS#8 key, in PEM")?;
+        let der = ca::pem_to_der(cert_pem).ok().context("the secret has no certificate before the key")?;
+        let (_, cert) = X509Certificate::from_der(&der).ok().context("the CA certificate is malformed")?;
+        let key = KeyPair::from_pem(key_pem).ok().context("the CA key is malformed or unsupported")?;
         let can_sign = cert.key_usage().is_ok_and(|usage| usage.is_none_or(|it| it.value.key_cert_sign()));
-        ensure!(cert.is_ca() && can_sign, "its certificate is not that of a CA");
+        ensure!(cert.is_ca() && can_sign, "the certificate is not a CA certificate");
         ensure!(
             *cert.public_key().subject_public_key.data == *key.public_key_raw(),
-            "its key does not match its certificate"
+            "the CA key does not match its certificate"
         );
         let (valid, now) = (ca::validity(cert_pem)?, clock::now().0 / 1000);
-        ensure!(now < valid.end, "its certificate has expired");
-        ensure!(valid.start <= now + BACKDATE.as_secs(), "its certificate is not valid yet");
-        ensure!(Issuer::from_ca_cert_pem(cert_pem, key).is_ok(), "its certificate is unsupported");
+        ensure!(now < valid.end, "the CA certificate has expired");
+        ensure!(valid.start <= now + BACKDATE.as_secs(), "the CA certificate is not valid yet");
+        ensure!(Issuer::from_ca_cert_pem(cert_pem, key).is_ok(), "the CA certificate is unsupported");
         Ok(Self { cert_pem: cert_pem.to_owned(), key_pem: key_pem.to_owned() })
     }
 

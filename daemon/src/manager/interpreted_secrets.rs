@@ -37,5 +37,5 @@ fn validate(format: Format, bytes: &[u8]) -> Result<(), String> {
             (Credentials::from_json(bytes).is_ok(), "a username and password, or a token")
         }
     };
-    if is_valid { Ok(()) } else { Err(format!("it must hold {expected}")) }
+    if is_valid { Ok(()) } else { Err(format!("the secret must hold {expected}")) }
 }

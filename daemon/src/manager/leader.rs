@@ -183,8 +183,10 @@ pub async fn run_leader(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, sto
             tracing::debug!(changes, compute_ms, took_ms, "reconcile pass");
             match committed {
                 Ok(()) => continue,
-                Err(WriteError::Propose(error)) => tracing::debug!(%error, "cannot propose"),
-                Err(error) => tracing::warn!(%error, "cannot propose"),
+                Err(WriteError::Propose(error)) => {
+                    tracing::debug!(%error, "cannot commit the changes of a reconcile pass")
+                }
+                Err(error) => tracing::warn!(%error, "cannot commit the changes of a reconcile pass"),
             }
             drop(id_guard);
             tokio::select! {

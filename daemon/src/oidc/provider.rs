@@ -141,7 +141,10 @@ impl Provider {
                 self.client.send_request(request.body(Bytes::from(form.unwrap_or_default()))?).await?;
             let (status, json) = (response.status(), serde_json::from_slice::<Value>(response.body()).ok());
             let is_oauth_error = is_post && json.as_ref().is_some_and(|json| json["error"].is_string());
-            ensure!(status.is_success() || status.is_client_error() && is_oauth_error, "status {status}");
+            ensure!(
+                status.is_success() || status.is_client_error() && is_oauth_error,
+                "unexpected HTTP status {status}"
+            );
             json.context("the response is not JSON")
         };
         let result = tokio::time::timeout(REQUEST_TIMEOUT, exchange).await;

@@ -59,7 +59,11 @@ pub fn layer<S>(roles: Arc<dyn Roles>) -> impl Layer<S, Service = AccessService<
 
 /// The client of a request that has passed [`layer`].
 pub fn caller<T>(request: &tonic::Request<T>) -> Result<Arc<Caller>, Status> {
-    request.extensions().get().cloned().ok_or_else(|| Status::internal("the call has no caller"))
+    request
+        .extensions()
+        .get()
+        .cloned()
+        .ok_or_else(|| Status::internal("the request has no authenticated caller"))
 }
 
 /// The other end of a request's connection.

@@ -74,9 +74,9 @@ impl Fetcher {
         let (mut batches, mut bytes) = (request(&mut client, digest, Vec::new()).await?, Vec::new());
         while let Some(batch) = next(&mut batches).await? {
             batch.chunks.iter().for_each(|chunk| bytes.extend_from_slice(&chunk.data));
-            ensure!(bytes.len() <= MANIFEST_BYTES_MAX, "its manifest is too large");
+            ensure!(bytes.len() <= MANIFEST_BYTES_MAX, "the upload's manifest is too large");
         }
-        ensure!(upload::digest(&bytes) == digest, "its manifest is corrupt");
+        ensure!(upload::digest(&bytes) == digest, "the upload's manifest is corrupt");
         let store = self.store.clone();
         let (missing, manifest) = blocking(move || {
             let digest = store.add_manifest(&bytes)?;

@@ -79,14 +79,14 @@ impl Supervisor {
     async fn run_until_idle(&mut self, mut pending: Option<oneshot::Sender<UnixStream>>) -> Result<()> {
         let (mut child, control) = spawn_ui(&self.member.host_services().config.cgroup_parent)?;
         let (greeting, _) =
-            timeout(START_TIMEOUT, control.receive_socket()).await.context("it did not start")??;
-        ensure!(greeting == READY, "it did not start: {greeting}");
+            timeout(START_TIMEOUT, control.receive_socket()).await.context("the process did not start")??;
+        ensure!(greeting == READY, "the process did not start: {greeting}");
         let (mut api, mut used_at) = (JoinSet::new(), Instant::now());
         let mut check = Box::pin(sleep(CHECK_INTERVAL));
         loop {
             if let Some(request) = pending.take() {
                 let opened = timeout(START_TIMEOUT, control.open_when_writable()).await;
-                drop(request.send(opened.context("it is unresponsive")??));
+                drop(request.send(opened.context("the process is unresponsive")??));
                 used_at = Instant::now();
             }
             tokio::select! {
@@ -96,7 +96,7 @@ impl Supervisor {
                     Ok((_, Some(stream))) => self.connect_to_api(stream, &mut api),
                     _ => {
                         child.start_kill()?;
-                        bail!("it exited ({})", child.wait().await?);
+                        bail!("the process exited ({})", child.wait().await?);
                     }
                 },
                 () = &mut check => {
@@ -138,6 +138,6 @@ fn spawn_ui(cgroup_parent: &str) -> Result<(Child, ControlSocket)> {
         .process_group(0)
         .kill_on_drop(true)
         .spawn()
-        .context("it did not start")?;
+        .context("the process did not start")?;
     Ok((child, ControlSocket::new(control)?))
 }

@@ -25,7 +25,7 @@ pub fn parse_content_file(text: &str) -> Result<ContentFile, String> {
         }
     }
     if file.name.is_empty() {
-        return Err("source= is missing: the name of the secret or config".into());
+        return Err("source= is missing; set it to the name of the secret or config".into());
     }
     // Normalize the default target, so that both spellings compare equal.
     if file.target == file.name {

@@ -54,7 +54,7 @@ pub fn mount(text: &str) -> Result<Mount, String> {
     if let Some(kind) = kind.filter(|kind| !["bind", "tmpfs", "volume"].contains(kind)) {
         return Err(format!("mount type={kind} is not supported; expected volume, bind or tmpfs"));
     }
-    let target = target.ok_or("target= is missing: the path in the container")?;
+    let target = target.ok_or("target= is missing; set it to the path in the container")?;
     require_absolute(&target)?;
     if (no_copy || spec != VolumeSpec::default()) && !matches!(kind, Some("volume") | None) {
         return Err("options that begin with volume- are for type=volume".into());
@@ -77,7 +77,7 @@ pub fn mount(text: &str) -> Result<Mount, String> {
             Mount::Volume { source, target, read_only, no_copy, spec, scope, upload: None }
         }
         Some("bind") => {
-            let source = source.ok_or("source= is missing: the path on the node")?;
+            let source = source.ok_or("source= is missing; set it to the path on the node")?;
             require_absolute(&source)?;
             Mount::Bind { source, target, read_only, propagation: propagation.unwrap_or_default(), scope }
         }

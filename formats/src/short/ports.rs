@@ -116,7 +116,11 @@ pub fn port(text: &str) -> Result<PortSpec, String> {
             }
         }
     }
-    if spec.target == 0 { Err("target= is missing: the port in the container".into()) } else { Ok(spec) }
+    if spec.target == 0 {
+        Err("target= is missing; set it to the port in the container".into())
+    } else {
+        Ok(spec)
+    }
 }
 
 /// `tcp` or `udp`, in either case.

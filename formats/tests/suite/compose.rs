@@ -830,9 +830,10 @@ fn services_that_share_a_network_namespace_become_one_task() {
     assert_eq!(vpn.task.container_resources(1).0.memory_bytes, 8 << 20);
     assert!(vpn.task.restart.in_place && vpn.depends_on.contains_key("shop_db"));
     assert!(valid.services["shop_web"].spec.depends_on.contains_key("shop_vpn"));
-    for (app, expected) in
-        [("ports: ['80:80']", "set it there"), ("x-role: init, depends_on: [vpn]", "starts later")]
-    {
+    for (app, expected) in [
+        ("ports: ['80:80']", "set this key on that service"),
+        ("x-role: init, depends_on: [vpn]", "starts later"),
+    ] {
         assert!(diagnostics(&project(app), Outcome::Rejected).concat().contains(expected), "{app}");
     }
 }

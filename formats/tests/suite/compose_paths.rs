@@ -66,7 +66,7 @@ fn a_path_is_a_volume_if_any_service_writes_to_it() {
         (
             "{type: bind, source: ./x, target: /x, bind: {create_host_path: false}}",
             "",
-            "cannot copy `./x` into the cluster: it does not exist, and `create_host_path` is false",
+            "cannot copy `./x` into the cluster: the path does not exist, and `create_host_path` is false",
         ),
         ("'./acme:/a'", "", "/a=s_file.acme<./acme"),
         ("'./acme:/a:ro'", "", "/a=<./acme:ro"),

@@ -27,7 +27,7 @@ pub(super) async fn serve(call: &mut Call) -> Result<Option<Response>> {
     {
         return Err(ApiError::new(
             StatusCode::CONFLICT,
-            format!("precondition failed: the pod has another {key}"),
+            format!("precondition failed: the pod has a different {key}"),
         ));
     }
     call.caller.require(Action::SignalTask, target::namespace(call))?;

@@ -35,7 +35,8 @@ pub(super) async fn serve(call: &mut Call) -> Result<Response> {
     let mut measured = BTreeMap::new();
     for node in call.client.diagnostics.usage(request).await?.into_inner().nodes {
         call.warnings.extend(
-            (!node.problem.is_empty()).then(|| format!("no metrics of node {}: {}", node.node, node.problem)),
+            (!node.problem.is_empty())
+                .then(|| format!("no metrics from node {}: {}", node.node, node.problem)),
         );
         let usage = node.r#use.unwrap_or_default();
         measured.extend(usage.each.into_iter().chain(usage.machine.map(|used| (node.node, used))));

@@ -133,7 +133,7 @@ async fn read_messages(
         };
         let length_max = if opcode >= CLOSE { 125 } else { MESSAGE_BYTES_MAX - message.len() };
         if second & 0x80 == 0 || length > length_max as u64 {
-            return Err(io::Error::other("a frame is not masked, or too long"));
+            return Err(io::Error::other("a WebSocket frame is not masked, or is too long"));
         }
         let (mask, mut payload) = (reader.read_u32().await?.to_be_bytes(), vec![0; length as usize]);
         reader.read_exact(&mut payload).await?;

@@ -138,7 +138,7 @@ impl<'a> Converter<'a> {
         let name = format!("SECRET_{secret}_{key}")
             .to_uppercase()
             .replace(|it: char| !it.is_ascii_alphanumeric(), "_");
-        self.diagnostics.warn(field, format!("set {name} when you deploy"));
+        self.diagnostics.warn(field, format!("the Secret's value is not copied; set {name} when you deploy"));
         format!("${{{name}:?}}").into()
     }
 
@@ -206,7 +206,10 @@ impl<'a> Converter<'a> {
                 };
                 let (name, content) = (format!("{}_{key}", object.name()), self.take(&data));
                 let (section, definition) = if kind == "Secret" {
-                    self.diagnostics.warn(&data, format!("write the value to secrets/{name}"));
+                    self.diagnostics.warn(
+                        &data,
+                        format!("the Secret's value is not copied; write the value to secrets/{name}"),
+                    );
                     ("secrets", json!({"file": format!("secrets/{name}")}))
                 } else {
                     ("configs", json!({"content": content}))

@@ -47,7 +47,7 @@ fn the_result_is_a_valid_stack_without_secrets_and_omissions_are_reported() {
     let text = to_compose(&crate::manifest::objects(MANIFESTS), &mut diagnostics);
     assert!(!text.contains("hunter2") && !text.contains("aHVudGVy"));
     expect_test::expect![[r#"
-        Deployment/web: spec.template.spec.containers[0].env[0].valueFrom.secretKeyRef: set SECRET_DB_PASSWORD when you deploy
+        Deployment/web: spec.template.spec.containers[0].env[0].valueFrom.secretKeyRef: the Secret's value is not copied; set SECRET_DB_PASSWORD when you deploy
         Deployment/web: spec.template.spec.containers[1].readinessProbe: not converted
     "#]].assert_eq(&diagnostics.to_string());
 

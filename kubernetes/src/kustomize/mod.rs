@@ -53,7 +53,9 @@ fn accumulate(
     let parents = [parents, std::slice::from_ref(&file.directory)].concat();
     for entry in [file.list("resources"), file.list("bases")].concat() {
         match loader.load_nested(file, &entry)? {
-            Some(base) if base.is_component() => return Err(file.error(&entry, "list it under `components`")),
+            Some(base) if base.is_component() => {
+                return Err(file.error(&entry, "this is a Component; list it under `components`"));
+            }
             Some(base) => {
                 let mut own = Vec::new();
                 accumulate(loader, &base, &parents, &mut own)?;

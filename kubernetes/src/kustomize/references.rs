@@ -105,6 +105,6 @@ fn find_target(
     }
     match candidates.iter().all(|item| item.object.name() == candidates[0].object.name()) {
         true => Ok(candidates.first().map(|item| item.object.key())),
-        false => Err(format!("several objects were once named {kind}/{name}")),
+        false => Err(format!("ambiguous reference: several objects were once named {kind}/{name}")),
     }
 }

@@ -22,7 +22,7 @@ pub(super) fn apply(target: &mut Value, operation: &Value, budget: &mut Budget) 
         "move" => remove(target, pointer("from")?, budget)?,
         "remove" => return remove(target, path, budget).map(drop),
         "test" if target.pointer(path).unwrap_or(&Value::Null) == operand? => return Ok(()),
-        "test" => return Err("the test failed".into()),
+        "test" => return Err("the test failed: the value at the path differs".into()),
         _ => return Err("`op` must be add, remove, replace, move, copy or test".into()),
     };
     budget.charge(&value, path.matches('/').count())?;

@@ -107,7 +107,8 @@ fn limit_disruptions(budget: &Field<'_>, workload: &mut Workload<'_>, diagnostic
         return;
     };
     if allowed == 0 && replicas > 0 {
-        diagnostics.warn(budget, "this would block every drain, so one pod at a time may be disrupted");
+        diagnostics
+            .warn(budget, "this budget would block every drain, so one pod at a time may be disrupted");
     }
     let limit = &mut spec.scheduling.get_or_insert_default().max_disrupted;
     *limit = if *limit == 0 { allowed.max(1) } else { allowed.clamp(1, *limit) };

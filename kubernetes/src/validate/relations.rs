@@ -64,7 +64,7 @@ pub(super) fn check_workload(template: &Field<'_>, diagnostics: &mut Diagnostics
     let matches = if kind == "ReplicationController" { selector::contains_all } else { selector::matches };
     match kind {
         "Job" | "CronJob" if *policy == "Always" => {
-            diagnostics.error(&policy, "a job needs OnFailure or Never")
+            diagnostics.error(&policy, "a job needs OnFailure or Never as its restart policy")
         }
         "Pod" | "Job" | "CronJob" => {}
         _ if *policy != "Always" => diagnostics.error(&policy, format!("a {kind} supports only Always")),
@@ -101,12 +101,12 @@ fn check_service(spec: &Field<'_>, diagnostics: &mut Diagnostics) {
         diagnostics.error(&spec.at("ports"), "at least one port is required");
     }
     if unique_values(&ports, "name", diagnostics).len() < ports.len() && ports.len() > 1 {
-        diagnostics.error(&spec.at("ports"), "each of several ports needs its own `name`");
+        diagnostics.error(&spec.at("ports"), "each port of a multi-port Service needs its own `name`");
     }
     for port in
         ports.iter().filter_map(|port| port.at("nodePort").present()).filter(|_| spec["type"] == "ClusterIP")
     {
-        diagnostics.error(&port, "needs the type NodePort or LoadBalancer");
+        diagnostics.error(&port, "a Service with a nodePort needs the type NodePort or LoadBalancer");
     }
 }
 

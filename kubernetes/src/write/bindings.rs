@@ -52,7 +52,7 @@ impl Planner<'_> {
                 if let Some(data_source) = data_source {
                     self.plan
                         .diagnostics
-                        .warn(&claim.root(), format!("it gets the existing data of {data_source}"));
+                        .warn(&claim.root(), format!("the claim gets the existing data of {data_source}"));
                 }
             }
             if let Some(volume) = bound {
@@ -90,7 +90,7 @@ impl Planner<'_> {
         if !is_bound(volume, holder, &claim)
             || !volume.at("spec.claimRef").is_null() && !is_reserved_for(volume, &claim.0)
         {
-            let message = format!("it is bound to the claim {holder}; delete that first");
+            let message = format!("the volume is bound to the claim {holder}; delete the claim first");
             self.plan.diagnostics.error(&volume.at("spec"), message);
         }
     }

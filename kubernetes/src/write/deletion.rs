@@ -65,7 +65,7 @@ impl Planner<'_> {
             && let Some(user) = non_kubernetes_users(state, &volume_of(key)).first()
         {
             return Err(Rejection::FailedPrecondition(format!(
-                "{key} holds the data of {user}, which has no manifest; remove that or its mount first, or keep the data with `rswarm delete -f`"
+                "{key} holds the data of {user}, which has no manifest; remove {user} or its mount first, or keep the data with `rswarm delete -f`"
             )));
         }
         match key.kind.as_str() {
@@ -73,7 +73,7 @@ impl Planner<'_> {
             CLAIM | VOLUME if is_guarded => match find_storage_consumer(state, key) {
                 Some(user) => {
                     let minutes = DELETION_TIMEOUT.as_secs() / 60;
-                    self.warn(key, format!("{user} uses it, so it is deleted only if that is deleted or scaled down within {minutes} minutes; apply it again to cancel"));
+                    self.warn(key, format!("{user} uses it, so it is deleted only if {user} is deleted or scaled down within {minutes} minutes; apply it again to cancel"));
                     self.mark_deleted(key);
                     return Ok(());
                 }
@@ -122,7 +122,7 @@ impl Planner<'_> {
             .find(|it| it.name == name && !it.is_external() && !it.is_deleted());
         let Some(entry) = entry else { return };
         if let Some(home) = entry.volume.and_then(|it| self.state.node(it.home?)) {
-            self.warn(claim, format!("its data is erased in {RETENTION_HOURS} hours, or with its namespace; until then, `rswarm volume adopt {name} --node {}` recovers it", home.hostname));
+            self.warn(claim, format!("the claim's data is erased in {RETENTION_HOURS} hours, or with its namespace; until then, `rswarm volume adopt {name} --node {}` recovers it", home.hostname));
         }
         self.delete_volume(name, Duration::from_secs(RETENTION_HOURS * 3600));
     }

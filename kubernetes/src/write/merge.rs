@@ -190,22 +190,25 @@ impl Planner<'_> {
             before.map(|it| &it.owner).filter(|it| owner.is_some_and(|new_owner| new_owner != *it))
         {
             let other = if other.is_empty() { "the Kubernetes API".into() } else { format!("stack {other}") };
-            diagnostics.error(&root, format!("it belongs to {other}; change it there, or delete it first"));
+            diagnostics
+                .error(&root, format!("the object belongs to {other}; change it there, or delete it first"));
         }
         // The deletion of a namespace relies on that of its claims.
         if (before.is_none() || key.kind == CLAIM)
             && self.state.manifest("", "Namespace", &key.namespace).is_some_and(|it| it.deleted_at.is_some())
         {
-            diagnostics.error(&root, "its namespace is being deleted; wait until it is gone");
+            diagnostics.error(&root, "the object's namespace is being deleted; wait until it is gone");
         } else if before.is_some_and(|it| it.deleted_at.is_some()) {
-            diagnostics.warn(&root, "its deletion is canceled");
+            diagnostics.warn(&root, "the object's pending deletion is canceled");
         }
         if secrets::has_placeholder(object) {
-            diagnostics
-                .error(&root, "it contains the placeholder of a write-only Secret; supply the real value");
+            diagnostics.error(
+                &root,
+                "the object contains the placeholder of a write-only Secret; supply the real value",
+            );
         }
         if !self.submitted.insert(key) {
-            diagnostics.error(&root, "it is declared twice");
+            diagnostics.error(&root, "the object is declared twice");
         }
     }
 
@@ -284,7 +287,8 @@ fn check_size(object: &Object, json: &str, values: &[(String, Vec<u8>)], diagnos
         || values.len() > KEYS_MAX
         || values.iter().map(|it| it.1.len()).sum::<usize>() > VALUES_BYTES_MAX
     {
-        let message = format!("it is too large (maximum 512 KiB, plus {KEYS_MAX} values with 1 MiB in all)");
+        let message =
+            format!("the object is too large (maximum 512 KiB, plus {KEYS_MAX} values with 1 MiB in all)");
         diagnostics.error(&object.root(), message);
     }
 }

@@ -48,7 +48,11 @@ impl OtlpEndpoint {
         let Some(rejection) = posted.with_context(|| format!("cannot export {kind} to {server}"))? else {
             return Ok(None);
         };
-        tracing::warn!(kind, reason = rejection.reason, "the OTLP endpoint objected to an export");
+        tracing::warn!(
+            kind,
+            reason = rejection.reason,
+            "the OTLP endpoint reported a problem with the exported data"
+        );
         Ok(rejection
             .is_loss
             .then(|| format!("{server} has rejected {kind} as invalid, so they were dropped")))

@@ -54,7 +54,9 @@ pub enum Egress {
 pub async fn probe_egress(target: SocketAddr, timeout: Duration) -> Result<Egress> {
     let target = SocketAddr::new(target.ip().to_canonical(), target.port());
     if target.is_ipv6() {
-        return Ok(Egress::Untestable { reason: "it is an IPv6 address, and container networks are IPv4" });
+        return Ok(Egress::Untestable {
+            reason: "the target is an IPv6 address, and container networks are IPv4",
+        });
     }
     let host = Netns::current()?;
     let is_own = interfaces::list(&Links::open(&host)?)
@@ -62,7 +64,7 @@ pub async fn probe_egress(target: SocketAddr, timeout: Duration) -> Result<Egres
         .iter()
         .any(|interface| interface.has_address(target.ip()));
     if is_own || target.ip().is_loopback() || target.ip().is_unspecified() {
-        return Ok(Egress::Untestable { reason: "it is an address of this host" });
+        return Ok(Egress::Untestable { reason: "the target is an address of this host" });
     }
     // The uplink disappears with this namespace, even if the process is killed.
     let scratch = Netns::anonymous()?;

@@ -63,7 +63,7 @@ pub(super) enum Unreachable {
     Reset(#[from] Reset),
     #[error("connection refused")]
     Refused,
-    #[error("that node has another table")]
+    #[error("the task is not a backend in its node's routing table")]
     NotPublished,
 }
 

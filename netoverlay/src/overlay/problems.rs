@@ -187,7 +187,7 @@ fn unreachable_peer(peer: &PeerStatus, listen: SocketAddr, firewall: &Firewall) 
         let fix = format!(
             "check that its daemon runs, and allow UDP to {address} and back in every firewall and security group"
         );
-        ("it does not respond".into(), fix)
+        ("the node does not respond".into(), fix)
     };
     let message = format!("the overlay cannot reach the node at {address}: {cause}");
     Problem { kind: ProblemKind::PeerUnreachable { peer: peer.node.clone() }, message, fix }

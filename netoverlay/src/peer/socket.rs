@@ -132,7 +132,7 @@ impl Udp {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 let timeout = Timespec {
                     tv_sec: 0,
-                    tv_nsec: i64::try_from(SEND_TIMEOUT.as_nanos()).expect("milliseconds fit"),
+                    tv_nsec: i64::try_from(SEND_TIMEOUT.as_nanos()).expect("the send timeout fits in an i64"),
                 };
                 let mut fds = [PollFd::new(&self.socket, PollFlags::OUT)];
                 rustix::event::poll(&mut fds, Some(&timeout))?;

@@ -75,7 +75,7 @@ pub(super) fn endpoint_config(secret: Option<[u8; 32]>, underlay: Underlay) -> E
     }
     // Keep the QUIC bit fixed, to distinguish QUIC packets from packets sealed outside of QUIC.
     config.grease_quic_bit(false);
-    config.max_udp_payload_size(underlay.payload_max()).expect("a link carries what QUIC needs");
+    config.max_udp_payload_size(underlay.payload_max()).expect("the payload size is valid for QUIC");
     config
 }
 
@@ -113,7 +113,7 @@ fn transport_config(underlay: Underlay) -> TransportConfig {
         .initial_mtu(INITIAL_MTU.min(underlay.payload_max()))
         .mtu_discovery_config(Some(discovery))
         .initial_rtt(INITIAL_RTT)
-        .max_idle_timeout(Some(IdleTimeout::try_from(IDLE_TIMEOUT).expect("10 s fit")))
+        .max_idle_timeout(Some(IdleTimeout::try_from(IDLE_TIMEOUT).expect("the idle timeout is in range")))
         .keep_alive_interval(Some(KEEP_ALIVE))
         .ack_frequency_config(Some(ack))
         .datagram_receive_buffer_size(Some(16 << 20))

@@ -43,7 +43,7 @@ impl Underlay {
     pub fn with_mtu(mtu: u32, address: IpAddr) -> Self {
         let udp = if address.is_ipv4() { UDP_IPV4_OVERHEAD } else { UDP_IPV6_OVERHEAD };
         let payload = (mtu.min(JUMBO_MTU).saturating_sub(udp)).max(PAYLOAD_MIN);
-        Self { payload: u16::try_from(payload).expect("jumbo frames are shorter") }
+        Self { payload: u16::try_from(payload).expect("the jumbo frame size fits in a u16") }
     }
 
     /// The largest UDP payload, in bytes.

@@ -352,7 +352,7 @@ fn the_internal_ca_can_be_replaced_only_by_a_ca_with_its_key() {
     for (data, reason) in [
         ("garbage".to_owned(), "must hold a CA certificate"),
         (format!("{root}{}", other.serialize_pem()), "does not match"),
-        (format!("{leaf}{}", key.serialize_pem()), "not that of a CA"),
+        (format!("{leaf}{}", key.serialize_pem()), "not a CA certificate"),
     ] {
         for options in [&[][..], &["--dry-run"]] {
             let output = update(&data, options);

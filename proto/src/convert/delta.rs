@@ -148,7 +148,7 @@ fn decode_rows(group: &pb::TableRows, rows: &mut Vec<(NetworkAddress, TaskEntry)
     let (addresses, slots) =
         (group.addresses.len() + group.address_steps.len(), group.slots.len() + group.slot_steps.len());
     if addresses != count || slots != count || ![0, count].contains(&group.tasks.len()) {
-        let problem = "the lists differ in length".to_owned();
+        let problem = "the address, slot, node and task lists differ in length".to_owned();
         return Err(Invalid::new("nodes", Problem::Malformed(problem)));
     }
     rows.reserve(count);

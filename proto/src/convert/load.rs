@@ -38,7 +38,8 @@ impl OnWire<Vec<u64>> for Histogram {
 
     fn from_wire(wire: Vec<u64>) -> Result<Self, Invalid> {
         check_counts(&wire)?;
-        wire.try_into().map_err(|_| Problem::Malformed("has the wrong number of buckets".into()).into())
+        wire.try_into()
+            .map_err(|_| Problem::Malformed("the histogram has the wrong number of buckets".into()).into())
     }
 }
 

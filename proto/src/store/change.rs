@@ -28,7 +28,7 @@ impl OnWire<Bytes> for RequestId {
 
     fn from_wire(wire: Bytes) -> Result<Self, Invalid> {
         let bytes = <[u8; 16]>::try_from(&*wire);
-        let bytes = bytes.map_err(|_| Problem::Malformed("it must have 16 bytes".into()))?;
+        let bytes = bytes.map_err(|_| Problem::Malformed("a request ID must have 16 bytes".into()))?;
         Ok(Self(u128::from_be_bytes(bytes)))
     }
 }

@@ -124,7 +124,7 @@ pub fn read_snapshot(from: &mut dyn Read) -> Result<State, SnapshotError> {
         let damaged = |why: String| SnapshotError::Damaged { record, why };
         read_record(from, &mut buffer, record)?;
         let message = disk::Record::decode(buffer.as_slice()).map_err(|error| damaged(error.to_string()))?;
-        let payload = message.what.ok_or_else(|| damaged("it is of an unknown kind".into()))?;
+        let payload = message.what.ok_or_else(|| damaged("the record is of an unknown kind".into()))?;
         if matches!(payload, What::Head(_)) != (record == 0) {
             return Err(damaged("the header must be the first record and appear only once".into()));
         }
@@ -243,7 +243,7 @@ fn read_record(from: &mut dyn Read, buffer: &mut Vec<u8>, record: u64) -> Result
     if length > RECORD_BYTES_MAX {
         return Err(SnapshotError::Damaged {
             record,
-            why: format!("its length, {length} bytes, exceeds the limit"),
+            why: format!("the record's length, {length} bytes, exceeds the limit"),
         });
     }
     buffer.clear();

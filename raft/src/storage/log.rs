@@ -253,7 +253,7 @@ impl RaftLogStorage<Types> for LogStore {
             entries.iter().zip(next..).find(|(entry, next)| entry.log_id.index != *next)
         {
             let index = entry.log_id.index;
-            return Err(io::Error::other(format!("entry {index} would leave a hole at {hole}")));
+            return Err(io::Error::other(format!("log entry {index} would leave a hole at {hole}")));
         }
         memory.bytes += entries.iter().map(payload_len).sum::<usize>();
         memory.entries.extend(entries.iter().cloned());
@@ -267,7 +267,7 @@ impl RaftLogStorage<Types> for LogStore {
             let mut memory = self.write();
             let next = last.map_or(0, |id| id.index + 1);
             while memory.entries.back().is_some_and(|entry| entry.log_id.index >= next) {
-                let entry = memory.entries.pop_back().expect("there is a last one");
+                let entry = memory.entries.pop_back().expect("the log is not empty");
                 memory.bytes -= payload_len(&entry);
             }
             self.0.wal.push(Op::Truncate { after: last, done: Completion::Notify(done) });
@@ -283,7 +283,7 @@ impl RaftLogStorage<Types> for LogStore {
                 return Ok(());
             }
             while memory.entries.front().is_some_and(|entry| entry.log_id.index <= upto.index) {
-                let entry = memory.entries.pop_front().expect("there is a first one");
+                let entry = memory.entries.pop_front().expect("the log is not empty");
                 memory.bytes -= payload_len(&entry);
             }
             memory.purged = Some(upto);

@@ -283,7 +283,7 @@ impl Writer {
     pub(crate) fn finish(mut self) -> io::Result<SnapshotFile> {
         check_failpoint("snapshot.finish")?;
         self.seal_chunk(true)?;
-        let file = self.file.take().expect("only finish takes it");
+        let file = self.file.take().expect("the file is open until `finish`");
         file.into_inner().map_err(io::IntoInnerError::into_error)?.file.sync_all()?;
         check_failpoint("snapshot.synced")?;
         Ok(SnapshotFile { path: std::mem::take(&mut self.path), meta: self.meta.clone() })
@@ -304,7 +304,7 @@ impl Writer {
     }
 
     fn out(&mut self) -> &mut BufWriter<SnapshotOutput> {
-        self.file.as_mut().expect("only finish takes it")
+        self.file.as_mut().expect("the file is open until `finish`")
     }
 }
 

@@ -103,15 +103,15 @@ fn round_trip(body: Body) -> Body {
     match body {
         Body::Append(append) => {
             let full = append.full.clone();
-            let request = AppendRequest::try_from(append).expect("it made sense once");
+            let request = AppendRequest::try_from(append).expect("a stored message stays valid");
             let frame = encode_append(IDENTITY, RaftId(2), RaftId(3), &request, full);
-            open(IDENTITY, RaftId(3), frame).expect("it was just sealed").1
+            open(IDENTITY, RaftId(3), frame).expect("the frame was just encoded").1
         }
         Body::Vote(query) => Body::Vote(VoteRequest::from(query).into()),
         Body::PreVote(query) => Body::PreVote(VoteRequest::from(query).into()),
         Body::VoteDone(done) => Body::VoteDone(VoteDonePb::new(done.into(), done.removed_by)),
         Body::SnapshotBegin(begin) => {
-            let meta = SnapshotMeta::try_from(begin.meta).expect("it made sense once");
+            let meta = SnapshotMeta::try_from(begin.meta).expect("a stored message stays valid");
             Body::SnapshotBegin(SnapshotBeginPb { vote: begin.vote, meta: (&meta).into() })
         }
         body => body,

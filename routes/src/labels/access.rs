@@ -41,7 +41,7 @@ pub(super) fn parse_forward_auth(options: &mut Options<'_>) -> Result<Middleware
         cookies: options.list("addauthcookiestoresponse"),
         keeps_method: options.flag("preserverequestmethod")?.unwrap_or_default(),
     };
-    auth.split().ok_or("its address is not an HTTP URL")?;
+    auth.split().ok_or("the forwardAuth address is not an HTTP URL")?;
     Ok(Middleware::ForwardAuth(auth))
 }
 
@@ -71,7 +71,7 @@ pub(super) fn parse_rate_limit(options: &mut Options<'_>) -> Result<Option<Middl
 }
 
 pub(super) fn parse_in_flight_limit(options: &mut Options<'_>) -> Result<Middleware, String> {
-    let amount = options.number("amount")?.ok_or("its amount is missing")?;
+    let amount = options.number("amount")?.ok_or("the inFlightReq amount is missing")?;
     let key = client_key(options)?.unwrap_or(ClientKey::Host);
     Ok(Middleware::InFlightLimit(Limit { amount, key, scope: String::new() }))
 }

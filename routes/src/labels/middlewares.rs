@@ -113,7 +113,7 @@ fn parse_redirect(kind: &str, options: &mut Options<'_>) -> Result<Redirect, Str
     }
     let scheme = options.text("scheme").to_ascii_lowercase();
     if !["http", "https"].contains(&scheme.as_str()) {
-        return Err("its scheme is neither http nor https".into());
+        return Err("the redirect scheme is neither http nor https".into());
     }
     let port = Some(options.text("port")).filter(|port| !port.is_empty());
     let port = port.map(|port| port.parse().map_err(|_| format!("`{port}` is not a port"))).transpose()?;
@@ -123,7 +123,7 @@ fn parse_redirect(kind: &str, options: &mut Options<'_>) -> Result<Redirect, Str
 fn parse_rewrite(kind: &str, options: &mut Options<'_>) -> Result<PathRewrite, String> {
     let mut path = |name: &str| {
         let path = Some(options.text(name)).filter(|path| path.starts_with('/'));
-        path.map(str::to_owned).ok_or(format!("its {name} does not begin with `/`"))
+        path.map(str::to_owned).ok_or(format!("the {name} option does not begin with `/`"))
     };
     match kind {
         "addprefix" => path("prefix").map(PathRewrite::AddPrefix),
@@ -144,7 +144,9 @@ fn parse_rewrite(kind: &str, options: &mut Options<'_>) -> Result<PathRewrite, S
 }
 
 fn parse_regex(options: &mut Options<'_>) -> Result<Pattern, String> {
-    Pattern::new(Some(options.text("regex")).filter(|it| !it.is_empty()).ok_or("its regex is missing")?)
+    Pattern::new(
+        Some(options.text("regex")).filter(|it| !it.is_empty()).ok_or("the regex option is missing")?,
+    )
 }
 
 /// Resolves middleware names, in order. A name may end with its provider, as in `auth@swarm`. Middlewares of other
@@ -173,6 +175,6 @@ pub(super) fn resolve<'a>(
             resolved.middlewares.push(step);
         }
     }
-    resolved.middlewares.push(Middleware::Blocked("its middleware chains form a cycle".into()));
+    resolved.middlewares.push(Middleware::Blocked("the router's middleware chains form a cycle".into()));
     resolved
 }

@@ -214,7 +214,7 @@ impl<'a> LabelGroups<'a> {
         for ((name, kind), options) in std::mem::take(&mut self.middlewares) {
             let mut definition = MiddlewareDefinition::read(&name, &kind, options, warnings);
             if definitions.contains_key(&name) {
-                definition = MiddlewareDefinition::blocked(&name, "it has more than one kind");
+                definition = MiddlewareDefinition::blocked(&name, "the definition has more than one kind");
             }
             definitions.insert(name, definition);
         }

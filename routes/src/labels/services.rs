@@ -65,7 +65,7 @@ pub(super) fn select(name: &str, backends: &Backends, context: &Context<'_>) -> 
     let lowercase = name.to_ascii_lowercase();
     let (short, provider) = lowercase.split_once('@').unwrap_or((&lowercase, "swarm"));
     if provider == "internal" {
-        return Err(format!("{name} is part of Traefik"));
+        return Err(format!("{name} is part of Traefik and is not supported"));
     }
     if let Some(backend) = backends.get(short) {
         return backend.clone();
@@ -76,8 +76,8 @@ pub(super) fn select(name: &str, backends: &Backends, context: &Context<'_>) -> 
             read(&mut Options::default(), context.default_port, &mut Vec::new())
         }
         (Some(only), None) if short.is_empty() => only.clone(),
-        _ if short.is_empty() => Err("the labels define several services, and it names none".into()),
-        _ => Err(format!("the labels of this service do not define its service {name}")),
+        _ if short.is_empty() => Err("the labels define several services, but the router names none".into()),
+        _ => Err(format!("the labels of this service do not define the Traefik service {name}")),
     }
 }
 

@@ -17,7 +17,7 @@ pub(super) enum Expression {
 
 pub(super) fn parse(text: &str) -> Result<Expression, String> {
     if text.len() > TEXT_MAX {
-        return Err(format!("it is longer than {TEXT_MAX} bytes"));
+        return Err(format!("the expression is longer than {TEXT_MAX} bytes"));
     }
     let mut parser = Parser { rest: text.trim() };
     let expression = parser.parse_or(0)?;
@@ -54,7 +54,7 @@ impl Parser<'_> {
 
     fn parse_operand(&mut self, depth: usize) -> Result<Expression, String> {
         if depth > DEPTH_MAX {
-            return Err(format!("it is nested more than {DEPTH_MAX} levels deep"));
+            return Err(format!("the expression is nested more than {DEPTH_MAX} levels deep"));
         }
         if self.eat("!") {
             return Ok(Expression::Not(Box::new(self.parse_operand(depth + 1)?)));

@@ -57,8 +57,9 @@ impl Backend for Linux {
     }
 
     fn remove_tree(parent: &OwnedFd, name: &[u8], depth_max: usize) -> io::Result<()> {
-        let depth_max =
-            depth_max.checked_sub(1).ok_or_else(|| invalid_input("its directories are nested too deeply"))?;
+        let depth_max = depth_max
+            .checked_sub(1)
+            .ok_or_else(|| invalid_input("the directories to remove are nested too deeply"))?;
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let directory =
             match openat2(parent, name, flags, Mode::empty(), RESOLVE_FLAGS | ResolveFlags::NO_XDEV) {

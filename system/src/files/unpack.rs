@@ -153,10 +153,10 @@ impl Destination {
         let mut names: Vec<&[u8]> =
             path.split(|byte| *byte == b'/').filter(|name| !matches!(*name, b"" | b".")).collect();
         if names.contains(&&b".."[..]) {
-            return Err(invalid_input("its path contains `..`"));
+            return Err(invalid_input("the entry's path contains `..`"));
         }
         if names.len() > DEPTH_MAX {
-            return Err(invalid_input(format!("it is deeper than {DEPTH_MAX} directories")));
+            return Err(invalid_input(format!("the entry's path is deeper than {DEPTH_MAX} directories")));
         }
         // Archives of a file system root, or of a directory packed as `.`, have no top-level name.
         let has_name =

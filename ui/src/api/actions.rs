@@ -102,6 +102,6 @@ impl Button {
 impl Detail {
     pub(super) fn add_action(&mut self, action: Action, caller: &Caller) -> &mut Button {
         self.actions.push(Button::new(action, self, caller));
-        self.actions.last_mut().expect("one was just added")
+        self.actions.last_mut().expect("a button was just added")
     }
 }

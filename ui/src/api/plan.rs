@@ -151,7 +151,9 @@ impl Plan {
             Action::Scale => {
                 let replicas = request.number("replicas")?;
                 if !spec.mode.resize(replicas) {
-                    return Err(HttpError::rejected(format!("{name} runs one task on each eligible node")));
+                    return Err(HttpError::rejected(format!(
+                        "cannot scale: {name} runs one task on each eligible node"
+                    )));
                 }
                 self.command += &format!("={replicas}");
                 What::UpdateService(update_request(&service, &spec))

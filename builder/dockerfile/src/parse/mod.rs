@@ -114,7 +114,7 @@ fn parse_statement(
         return Err("the instruction is not valid text; save the file as UTF-8".to_owned());
     }
     if let Some(name) = &statement.unterminated {
-        return Err(format!("the heredoc does not end; add a line with only {}, not indented", quote(name)));
+        return Err(format!("unterminated heredoc; add a line with only {}, not indented", quote(name)));
     }
     let (keyword, _) = words::split_first(&statement.text);
     if !KEYWORDS.iter().any(|candidate| candidate.eq_ignore_ascii_case(keyword)) {

@@ -40,7 +40,7 @@ impl StdinContext {
         let mut head = Vec::new();
         input.by_ref().take(DOCKERFILE_BYTES_MAX as u64 + 1).read_to_end(&mut head)?;
         if let Some((name, _)) = COMPRESSIONS.iter().find(|(_, magic)| head.starts_with(magic)) {
-            bail!("it is compressed with {name}; pipe it through `{name} -d`");
+            bail!("the archive is compressed with {name}; pipe it through `{name} -d`");
         }
         let archive = if head.starts_with(b"\x1f\x8b") {
             Archive::read(&mut Gunzip::new(BufReader::new(head.chain(input))))?
@@ -143,7 +143,7 @@ impl Tree for Archive {
             (Some((entry, offset)), Some(file)) if entry.kind == Kind::File => {
                 Ok(Box::new(OffsetReader { file, offset: *offset }.take(entry.stamp.size)))
             }
-            _ => Err(io::Error::other("it is not a regular file")),
+            _ => Err(io::Error::other("the archive entry is not a regular file")),
         }
     }
 }

@@ -83,7 +83,7 @@ impl Tree for Directory {
         }
         match opened.map(File::from) {
             Some(file) if file.metadata()?.is_file() => Ok(Box::new(file)),
-            _ => Err(io::Error::other("it is not a regular file")),
+            _ => Err(io::Error::other("the path is not a regular file")),
         }
     }
 }

@@ -109,7 +109,7 @@ fn builtin_len(value: &Value) -> Result {
         Value::Nil => 0,
         other => return Err(format!("len of {other}")),
     };
-    Ok(Value::Int(i64::try_from(length).expect("a length fits")))
+    Ok(Value::Int(i64::try_from(length).expect("a length fits in an i64")))
 }
 
 fn builtin_index(value: &Value, key: &Value) -> Result {

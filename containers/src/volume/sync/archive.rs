@@ -119,7 +119,7 @@ fn read_header(file: &mut tar::Entry<'_, impl Read>) -> io::Result<Option<Entry>
         EntryType::Char => FileType::CharacterDevice,
         EntryType::Block => FileType::BlockDevice,
         EntryType::XGlobalHeader => return Ok(None),
-        _ => return Err(error_with_path(&path, io::Error::other("its type is not supported"))),
+        _ => return Err(error_with_path(&path, io::Error::other("the tar entry's type is not supported"))),
     };
     let mut attributes = Vec::new();
     for record in file.pax_extensions()?.into_iter().flatten() {
@@ -136,7 +136,8 @@ fn read_header(file: &mut tar::Entry<'_, impl Read>) -> io::Result<Option<Entry>
     let (header, is_link) = (file.header(), kind == EntryType::Link);
     let target = file.link_name_bytes().unwrap_or_default();
     let id = |id: u64| {
-        u32::try_from(id).map_err(|_| error_with_path(&path, io::Error::other("its owner is invalid")))
+        u32::try_from(id)
+            .map_err(|_| error_with_path(&path, io::Error::other("the tar entry's owner is invalid")))
     };
     let number = |number: io::Result<Option<u32>>| number.ok().flatten().unwrap_or(0);
     Ok(Some(Entry {

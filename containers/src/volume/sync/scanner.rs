@@ -126,7 +126,7 @@ impl Scanner {
         if depth > DEPTH_MAX {
             return Err(error_with_path(
                 path,
-                io::Error::other(format!("it is deeper than {DEPTH_MAX} directories")),
+                io::Error::other(format!("the tree is deeper than {DEPTH_MAX} directories")),
             ));
         }
         let attributes = self.read_xattrs(directory).map_err(|error| error_with_path(path, error))?;

@@ -146,7 +146,7 @@ impl Writer {
             FileType::Fifo | FileType::CharacterDevice | FileType::BlockDevice => {
                 mknodat(&*parent, name, kind, private, entry.device)?;
             }
-            FileType::Socket | FileType::Unknown => return Err(io::Error::other("its type is unknown")),
+            FileType::Socket | FileType::Unknown => return Err(io::Error::other("the file type is unknown")),
         }
         let (uid, gid) = owner(&entry)?;
         chownat(&*parent, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?;
@@ -255,7 +255,7 @@ fn split(path: &[u8]) -> io::Result<(&[u8], &[u8])> {
 
 fn owner(entry: &Entry) -> io::Result<(Uid, Gid)> {
     match entry.uid == u32::MAX || entry.gid == u32::MAX {
-        true => Err(io::Error::other("its owner is invalid")),
+        true => Err(io::Error::other("the file's owner is invalid")),
         false => Ok((Uid::from_raw(entry.uid), Gid::from_raw(entry.gid))),
     }
 }

@@ -49,9 +49,9 @@ pub(super) fn new_declaration(set: &DeclaredSet, fields: &BTreeSet<String>) -> D
 /// Checks that an object does not belong to another owner.
 pub(super) fn check_ownership(owner: Option<String>, set: &DeclaredSet) -> Result<(), Rejection> {
     match owner {
-        Some(owner) if owner != set.owner => {
-            Err(Rejection::FailedPrecondition(format!("it belongs to {owner}; remove it from there first")))
-        }
+        Some(owner) if owner != set.owner => Err(Rejection::FailedPrecondition(format!(
+            "it belongs to {owner}; remove it from that stack first"
+        ))),
         _ => Ok(()),
     }
 }

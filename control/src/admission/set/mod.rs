@@ -269,7 +269,9 @@ fn check_cron_jobs(set: &DeclaredSet) -> Result<(), Rejection> {
     for name in set.cron_jobs.keys() {
         validate::name("cron job", local_name(name))?;
         if specs().all(|spec| spec.name != *name) {
-            return validate::invalid(format!("cron job {name} has no template among the services"));
+            return validate::invalid(format!(
+                "cron job {name} has no template: the stack has no service of that name"
+            ));
         }
         if let Some(dependent) = specs().find(|spec| spec.depends_on.contains_key(name)) {
             let dependent = sanitize_for_display(&dependent.name);

@@ -51,7 +51,7 @@ pub(super) fn configure(
                 != (&sync.spec.url, &sync.spec.ca_pem, sync.spec.insecure) =>
         {
             return invalid(
-                "the stored token is only used with its URL and TLS settings\nhelp: add --token-file or --no-token",
+                "the stored token cannot be reused with another URL or TLS settings\nhelp: add --token-file or --no-token",
             );
         }
         None => {}
@@ -101,7 +101,7 @@ fn check_url(spec: &SyncSpec) -> Result<(), Rejection> {
 
 fn check_spec(spec: &SyncSpec) -> Result<(), Rejection> {
     if !spec.branch.is_empty() && !spec.tag.is_empty() {
-        return invalid("a sync follows either a branch or a tag");
+        return invalid("a sync can follow either a branch or a tag, not both");
     }
     let mut texts = vec![
         ("url", &spec.url),

@@ -156,7 +156,7 @@ pub(super) fn describe_exit(exit: &Observation) -> (Option<i32>, String) {
     };
     match (code, text) {
         (Some(number), "") => (code, format!("exited with code {number}")),
-        (None, "") => (code, "it is gone".to_owned()),
+        (None, "") => (code, "the container no longer exists".to_owned()),
         _ => (code, text.chars().take(EXIT_CHARS_MAX).collect()),
     }
 }

@@ -17,7 +17,7 @@ pub(super) async fn download_as_stale(
     request: pb::DownloadVolumeBackupRequest,
     sink: &Sink<pb::DownloadVolumeBackupStatus>,
 ) -> Result<()> {
-    let source = request.source.context("the request has no source")?;
+    let source = request.source.context("the download request does not specify a backup source")?;
     let (store, total_bytes) = (host.store.clone(), request.total_bytes);
     let created = run_blocking(move || {
         check_free_space(store.directory(), total_bytes).and_then(|()| store.create_temporary_copy())

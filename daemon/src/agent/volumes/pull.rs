@@ -48,7 +48,7 @@ impl VolumePull {
         if let Err(error) = self.run_to_completion().await {
             let error = match error.downcast_ref::<Status>() {
                 Some(status) if is_transient(status) => {
-                    format!("cannot reach the source: {}", status.message())
+                    format!("cannot reach the source node: {}", status.message())
                 }
                 Some(status) => status.message().to_owned(),
                 None => format!("{error:#}"),
@@ -202,7 +202,7 @@ impl VolumePull {
         let transfer = self.volumes.assigned_volume(&self.key.0).and_then(|volume| volume.active_move);
         transfer
             .filter(|transfer| transfer.generation == self.key.1)
-            .context("the move is no longer in progress")
+            .context("the volume move is no longer in progress")
     }
 
     fn update(&self, change: impl FnOnce(&mut IncomingMove)) {
@@ -212,7 +212,10 @@ impl VolumePull {
 
 impl Connection {
     async fn receive(&mut self) -> Result<pb::PullResponse, Status> {
-        self.responses.message().await?.ok_or_else(|| Status::unavailable("connection closed by the source"))
+        self.responses
+            .message()
+            .await?
+            .ok_or_else(|| Status::unavailable("connection closed by the source node"))
     }
 }
 
@@ -227,7 +230,7 @@ fn prepare_target(
     let needed = total_bytes.saturating_add(total_bytes / 10).saturating_sub(present);
     ensure!(
         needed <= free,
-        "the volume needs {} MiB, and its disk has {} MiB free",
+        "the volume needs {} MiB, but the target node's disk has {} MiB free",
         needed.div_ceil(1 << 20),
         free >> 20
     );

@@ -31,7 +31,7 @@ impl pb::volume_transfer_server::VolumeTransfer for TransferService {
         let target = access::calling_node(&request)?;
         let mut requests = request.into_inner();
         let Some(pb::PullRequest { what: Some(What::Open(open)) }) = requests.message().await? else {
-            return Err(Status::invalid_argument("the first message must name the move"));
+            return Err(Status::invalid_argument("the first message must identify the volume move"));
         };
         let source = TransferSource { volumes: self.0.clone(), open, target };
         let mut assignment = source.volumes.assignment.clone();
@@ -80,7 +80,7 @@ impl TransferSource {
                     manifest_bytes += manifest.encoded_len() + manifest.files.len() * size_of::<[u64; 16]>();
                     if manifest_bytes > MANIFEST_BYTES_MAX {
                         return Err(Status::failed_precondition(
-                            "the target's earlier copy has too many files",
+                            "the target node's existing copy of the volume has too many files",
                         ));
                     }
                     manifest
@@ -96,7 +96,9 @@ impl TransferSource {
                         .await
                         .map_err(error_status)?;
                 }
-                Some(What::Open(_)) | None => return Err(Status::invalid_argument("unexpected message")),
+                Some(What::Open(_)) | None => {
+                    return Err(Status::invalid_argument("unexpected message in a volume move"));
+                }
             }
         }
         Ok(())
@@ -131,7 +133,9 @@ impl TransferSource {
             if copy.is_none()
                 && rswarm_control::volume_copies::next_step(assigned.as_ref(), &copies).is_none()
             {
-                return Err(Status::failed_precondition("the source does not have the current copy"));
+                return Err(Status::failed_precondition(
+                    "the source node does not have the volume's current copy",
+                ));
             }
             tokio::select! {
                 changed = assignment.changed() => changed.map_err(|_| not_assigned_error())?,

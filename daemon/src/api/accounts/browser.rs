@@ -60,7 +60,7 @@ impl Control {
         let account = match request.user.as_str() {
             "" => accounts::account_key(&self.caller().identity).ok_or_else(|| {
                 Status::failed_precondition(
-                    "a link signs in a user, and this connection has none\nhelp: add --user NAME; `rswarm user add` creates a user",
+                    "cannot create a login link: this connection has no user\nhelp: add --user NAME; `rswarm user add` creates a user",
                 )
             })?,
             name => User.key(name),
@@ -99,7 +99,9 @@ impl Control {
         if !request.nonce_secret.bytes().all(|b| b.is_ascii_alphanumeric())
             || !ui::is_callback(state, &request.redirect_uri)
         {
-            return Err(Status::invalid_argument("expected a token, or an OIDC login that the web UI began"));
+            return Err(Status::invalid_argument(
+                "expected a token, or an OIDC login started from the web UI",
+            ));
         }
         let request = pb::LogInRequest {
             csr_pem: request.nonce_secret.clone(),

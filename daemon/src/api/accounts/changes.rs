@@ -142,9 +142,9 @@ fn oidc_warning(state: &State, operation: &Op) -> Option<String> {
             "groups come from an OIDC provider, and the cluster has none; see `rswarm update --oidc-issuer`"
                 .into(),
         ),
-        Op::RemoveUser { name } if name.starts_with(OIDC_USER_PREFIX) => {
-            Some(format!("{name} can log in again through a group with a role; only a disabled user cannot"))
-        }
+        Op::RemoveUser { name } if name.starts_with(OIDC_USER_PREFIX) => Some(format!(
+            "{name} can log in again through a group with a role; disable the user to prevent that"
+        )),
         _ => None,
     }
 }

@@ -237,7 +237,7 @@ impl RestoreJob {
                 return Ok(());
             }
         }
-        Err(Status::aborted("the volume keeps changing"))
+        Err(Status::aborted("cannot switch to the restored copy: the volume keeps changing"))
     }
 
     /// Waits until the node uses the new copy, and no task uses the previous one.

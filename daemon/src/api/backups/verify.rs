@@ -77,7 +77,7 @@ impl VerifyJob {
         self.control.audit_snapshot("backup.verify", volume, &snapshot);
         let VerifyOutcome { error, output } = match snapshot.total_bytes {
             // Most databases would initialize themselves, and then be healthy.
-            0 => VerifyOutcome::failure("it contains no data"),
+            0 => VerifyOutcome::failure("the snapshot contains no data"),
             _ => self.restore_and_check(&chosen).await?,
         };
         if self.cluster.state().backup_policy(volume).is_some() {

@@ -119,7 +119,7 @@ async fn attach(
             driver.record(BackupAction::StopWriters { run: driver.run.id, stop }).await;
         }
     }
-    Err(Status::unavailable("its daemon has stopped"))
+    Err(Status::unavailable("the node's daemon has stopped"))
 }
 
 async fn connect_agent(driver: &RunDriver<'_>, node: NodeId) -> Result<BackupAgentClient<Channel>, Status> {

@@ -30,10 +30,10 @@ pub(super) async fn copy_to_second_manager(
                 match tokio::time::timeout(TIMEOUT, client.copy_image(request)).await {
                     Ok(Ok(_)) => Ok(()),
                     Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
-                        Err(anyhow!("{hostname} runs an older rswarm"))
+                        Err(anyhow!("{hostname} runs an older rswarm that cannot copy images"))
                     }
                     Ok(Err(status)) => Err(anyhow!("{hostname}: {}", status.message())),
-                    Err(_) => Err(anyhow!("{hostname} timed out")),
+                    Err(_) => Err(anyhow!("copying the image to {hostname} timed out")),
                 }
             }));
         }

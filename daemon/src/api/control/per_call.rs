@@ -70,7 +70,9 @@ impl<S: Service<http::Request<Body>, Response = http::Response<Body>>> Service<h
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         match request.extensions().get::<Arc<Caller>>().cloned() {
             Some(caller) => Either::Left((self.create)(self.control.for_caller(caller)).call(request)),
-            None => Either::Right(ok(Status::internal("the call has no caller").into_http())),
+            None => {
+                Either::Right(ok(Status::internal("the request has no authenticated caller").into_http()))
+            }
         }
     }
 }

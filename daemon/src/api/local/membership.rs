@@ -43,7 +43,7 @@ pub(in crate::api) fn format_join_tokens(ca_pem: &str, tokens: &JoinTokens) -> R
 /// error, and the next attempt removes any remaining files.
 pub(in crate::api) fn clean_up_membership(state_dir: &Path) {
     if let Err(error) = remove_membership_files(state_dir) {
-        tracing::warn!(error = format!("{error:#}"), "cannot clean up");
+        tracing::warn!(error = format!("{error:#}"), "cannot clean up after a failed init, join or restore");
     }
 }
 
@@ -170,7 +170,7 @@ pub(in crate::api) async fn wait_for_leader_session(member: &Member) -> Result<(
         Ok(Err(_)) => bail!("the agent has stopped"),
         Err(_) => match member.agent().rejection_reason() {
             Some(reason) => bail!("{reason}"),
-            None => bail!("no response within {} s", READY_TIMEOUT.as_secs()),
+            None => bail!("the leader sent no response within {} s", READY_TIMEOUT.as_secs()),
         },
     }
 }

@@ -73,8 +73,9 @@ impl Sorting {
         mut lines: mpsc::Receiver<pb::LogLine>,
         sink: &Sink<pb::LogLine>,
     ) -> Result<(), Status> {
-        let send =
-            |line| async move { sink.send(Ok(line)).await.map_err(|_| Status::cancelled("disconnected")) };
+        let send = |line| async move {
+            sink.send(Ok(line)).await.map_err(|_| Status::cancelled("client disconnected"))
+        };
         let (mut sorter, mut has_overflowed) = (Sorter::new(self.tail, SORT_BYTES_MAX), false);
         while let Some(line) = lines.recv().await {
             if !self.is_enabled || !line.note.is_empty() {
@@ -199,7 +200,7 @@ impl Search {
                 .await
             {
                 self.is_incomplete.store(true, Ordering::Relaxed);
-                return self.send_note(format!("{context}: the node has not returned")).await;
+                return self.send_note(format!("{context}: the node is still unreachable")).await;
             }
         }
     }

@@ -217,7 +217,7 @@ impl OrderManager {
             .downgrade_to_level(state.feature_level());
         let written =
             self.cluster.commit(vec![next.into_change()], now).await.context("cannot record the order")?;
-        written.ok_or(WriteError::Stale).context("the order has changed")
+        written.ok_or(WriteError::Stale).context("the certificate order was modified concurrently")
     }
 
     /// Waits until all gateways have the challenge responses from a log entry.

@@ -59,7 +59,8 @@ fn parse_container_name(from: &Cursor<'_>, into: &mut Draft) {
     match name.split('.').try_for_each(|label| check_dns_label("container", label)) {
         Ok(()) => drop(into.aliases.insert(name.to_owned())),
         Err(_) if name.is_empty() => {}
-        Err(_) => from.warn("it is not a DNS name, so other containers cannot reach the service by it"),
+        Err(_) => from
+            .warn("the container name is not a DNS name, so other containers cannot reach the service by it"),
     }
 }
 
@@ -136,7 +137,7 @@ pub(super) fn parse_named_endpoints(from: &Cursor<'_>, into: &mut Draft) {
     let items = from.get("x-endpoints").map(|value| value.one_or_many()).unwrap_or_default();
     into.endpoint.named = items.iter().filter_map(|item| item.parse_with(str::parse)).collect();
     if let Some(misplaced) = from.get("deploy").and_then(|deploy| deploy.get("x-endpoints")) {
-        misplaced.warn("it has no effect under `deploy`; move it up, beside `image`");
+        misplaced.warn("`x-endpoints` has no effect under `deploy`; move it up, beside `image`");
     }
 }
 

@@ -48,14 +48,14 @@ pub(super) fn parse_policy(service: &Cursor<'_>, draft: &Draft) -> Option<Autosc
     } else if policy.rps == 0
         && from.get("cpu").is_some_and(|it| it.text().map(parse_cpu_target) == Some(Ok(0)))
     {
-        from.reject("`cpu: 0` leaves no target; set `rps`");
+        from.reject("`cpu: 0` leaves no target for autoscaling; set `rps`");
     } else if let Err(reason) = check_policy(&policy) {
         from.reject(reason);
     }
     for at in
         ["idle_timeout", "wake_timeout"].iter().filter_map(|key| from.get(key)).filter(|_| policy.min > 0)
     {
-        at.warn("has no effect without `min: 0`");
+        at.warn("this timeout has no effect without `min: 0`");
     }
     Some(policy)
 }

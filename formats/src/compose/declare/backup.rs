@@ -63,7 +63,7 @@ pub(super) fn add_policies(top: &Cursor<'_>, objects: &Objects, declared: &mut D
             declared.external.insert(("volume", volume.name.clone()));
         } else if !declared.services.values().any(|it| it.spec.task.volumes().any(|name| name == volume.name))
         {
-            from.warn("not applied, because no service of the active profiles mounts this volume");
+            from.warn("the backup policy is not applied, because no service of the active profiles mounts this volume");
             continue;
         }
         if let Some(secret) = secret {
@@ -118,7 +118,7 @@ fn parse_hook(from: &Cursor<'_>) -> Vec<String> {
 fn parse_time_limit(from: &Cursor<'_>) -> Duration {
     let limit = from.duration();
     if limit == Some(Duration::ZERO) {
-        from.reject("must be greater than zero; remove this key to use the default");
+        from.reject("the time limit must be greater than zero; remove this key to use the default");
     }
     limit.unwrap_or_default()
 }

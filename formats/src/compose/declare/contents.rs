@@ -115,7 +115,7 @@ fn parse_file_mode(from: &Cursor<'_>, into: &mut ContentFile) {
     let Some(bits) = from.parse_with(short::parse_permission_bits) else { return };
     into.mode = bits;
     if from.text().is_some_and(|text| !text.starts_with('0')) {
-        from.warn(format!("interpreted as octal 0{:o}", into.mode));
+        from.warn(format!("the file mode is interpreted as octal 0{:o}", into.mode));
     }
 }
 

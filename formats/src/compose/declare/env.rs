@@ -98,7 +98,7 @@ fn read_env_file(
 
 /// Lines of `NAME=VALUE` whose values are taken as they are, quotes included.
 fn parse_raw_env_file(bytes: &[u8]) -> Result<BTreeMap<String, String>, String> {
-    let text = std::str::from_utf8(bytes).map_err(|_| "it is not UTF-8".to_owned())?;
+    let text = std::str::from_utf8(bytes).map_err(|_| "the file is not UTF-8".to_owned())?;
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let lines = (1..).zip(text.lines().map(str::trim_start));
     let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));

@@ -16,14 +16,14 @@ pub(super) fn parse_routes(from: &Cursor<'_>, into: &mut Draft) {
         into.endpoint.http.extend(route);
     }
     if let Some(misplaced) = from.get("deploy").and_then(|deploy| deploy.get("x-http")) {
-        misplaced.warn("it has no effect under `deploy`; move it up, beside `image`");
+        misplaced.warn("`x-http` has no effect under `deploy`; move it up, beside `image`");
     }
     parse_expose(from, into);
 }
 
 fn parse_long_form(from: &Cursor<'_>) -> Option<HttpRoute> {
     let Some(route) = from.get("route") else {
-        from.reject("`route` is missing: the host, as in `route: example.com/api=8080`");
+        from.reject("`route` is missing; set it to the hostname, as in `route: example.com/api=8080`");
         return None;
     };
     let mut text = route.text()?.to_owned();
@@ -35,7 +35,7 @@ fn parse_long_form(from: &Cursor<'_>) -> Option<HttpRoute> {
         };
         // An empty allow list must not allow everyone.
         if values.is_empty() {
-            value.reject("a value is missing");
+            value.reject("a value is missing for this route option");
         }
         if !rswarm_routes::options::OPTION_NAMES.contains(&key) {
             value.reject(format!(

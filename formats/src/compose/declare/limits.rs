@@ -123,7 +123,7 @@ fn parse_platform(from: &Cursor<'_>, into: &mut Draft) {
         from.reject(format!("nodes run Linux, not `{}`", sanitize_for_display(os)));
     }
     if variant.is_some() {
-        from.warn("the variant is ignored: nodes are selected by architecture only");
+        from.warn("the platform variant is ignored: nodes are selected by architecture only");
     }
     if let Some(arch) = arch {
         match format!("node.platform.arch=={arch}").parse::<Constraint>() {

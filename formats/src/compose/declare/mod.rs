@@ -149,7 +149,9 @@ fn parse_project(scope: &ParseContext<'_>, options: &Options) -> Declared {
                     at.warn("not built: the service runs `image`; `rswarm up --build` builds it")
                 }
                 (false, true) => draft.container.image.clone_from(&build.image),
-                (false, false) => at.reject("cannot build here; use `rswarm up`, or set `image`"),
+                (false, false) => {
+                    at.reject("images cannot be built for this deployment; use `rswarm up`, or set `image`")
+                }
             }
         }
         let autoscale = autoscale::parse_policy(from, &draft);
@@ -157,7 +159,7 @@ fn parse_project(scope: &ParseContext<'_>, options: &Options) -> Declared {
         let service = draft.finish(from, key);
         if let Some(other) = names.insert(service.spec.name.clone(), key) {
             from.reject(format!(
-                "its name in the cluster conflicts with the service `{}`; rename one",
+                "this service's name in the cluster conflicts with the service `{}`; rename one",
                 sanitize_for_display(other)
             ));
         }
@@ -182,7 +184,7 @@ fn parse_project(scope: &ParseContext<'_>, options: &Options) -> Declared {
             keys.insert(&network.name, key).filter(|other| is_renamed(other) || is_renamed(key))
         {
             from.reject(format!(
-                "its name in the cluster conflicts with the network `{}`; rename one",
+                "this network's name in the cluster conflicts with the network `{}`; rename one",
                 sanitize_for_display(other)
             ));
         }

@@ -97,8 +97,9 @@ pub(super) fn parse_scope(from: &Cursor<'_>) -> VolumeScope {
 }
 
 fn parse_propagation(text: &str) -> Result<Propagation, String> {
-    Propagation::from_name(text)
-        .ok_or_else(|| format!("`{}` is not rprivate, rslave or rshared", sanitize_for_display(text)))
+    Propagation::from_name(text).ok_or_else(|| {
+        format!("propagation `{}` is not rprivate, rslave or rshared", sanitize_for_display(text))
+    })
 }
 
 fn volumes(from: &Cursor<'_>, into: &mut Draft) {

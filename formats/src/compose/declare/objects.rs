@@ -178,7 +178,8 @@ fn parse_network(from: &Cursor<'_>, key: &str) -> Object<NetworkSpec> {
 fn parse_driver(from: &Cursor<'_>, _: &mut NetworkSpec) {
     match from.text() {
         None | Some("overlay" | "bridge" | "default" | "") => {}
-        Some(HOST_NETWORK) => from.reject("write `network_mode: host` for the service instead"),
+        Some(HOST_NETWORK) => from
+            .reject("the host driver is not supported; write `network_mode: host` for the service instead"),
         Some(other) => from.reject(format!(
             "network driver `{}` is not supported; use overlay",
             sanitize_for_display(other)
@@ -202,7 +203,7 @@ fn parse_driver_opts(from: &Cursor<'_>, into: &mut NetworkSpec) {
             "com.docker.network.bridge.host_binding_ipv4" => {
                 value.warn("ignored: ports listen on all addresses; set the address on each port, as in `127.0.0.1:80:80`")
             }
-            "com.docker.network.driver.overlay.vxlanid_list" => value.warn("the cluster assigns the ID"),
+            "com.docker.network.driver.overlay.vxlanid_list" => value.warn("ignored: the cluster assigns the ID"),
             _ if name.starts_with("com.docker.network.bridge.") => {
                 value.warn("only applies to bridge networks")
             }

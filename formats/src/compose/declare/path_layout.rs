@@ -190,11 +190,11 @@ fn choose_storage(
         (Some(LocalPath::Absent | LocalPath::Empty), _)
             if content.is_some() && existing_volume(false).is_none() =>
         {
-            Storage::Rejected("it was deployed as a file, which is missing now".to_owned())
+            Storage::Rejected("the path was deployed as a file, which is missing now".to_owned())
         }
         (Some(LocalPath::Absent | LocalPath::Empty), _) if existing_volume(false).is_some() => volume(false),
         (Some(LocalPath::Absent), _) if mounts.iter().any(|it| it.must_exist) => {
-            Storage::Rejected("it does not exist, and `create_host_path` is false".to_owned())
+            Storage::Rejected("the path does not exist, and `create_host_path` is false".to_owned())
         }
         (Some(_), _) if is_written || is_in_volume || is_imported(false) => volume(false),
         (Some(_), _) => Storage::Immutable { is_file: false },

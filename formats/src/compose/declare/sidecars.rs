@@ -38,7 +38,9 @@ pub(super) fn link<'a>(
     let mut members = Vec::new();
     for (key, from) in services {
         let Some(owner) = owner_key(from) else {
-            from.get("x-role").iter().for_each(|role| role.reject("needs `network_mode: service:NAME`"));
+            from.get("x-role")
+                .iter()
+                .for_each(|role| role.reject("`x-role` needs `network_mode: service:NAME`"));
             continue;
         };
         let name = sanitize_for_display(owner);
@@ -46,7 +48,7 @@ pub(super) fn link<'a>(
             None => from.reject(format!("`network_mode`: the file has no service `{name}`")),
             Some((_, other)) if owner_key(other).is_some() => {
                 from.reject(format!(
-                    "`network_mode`: `{name}` has no network of its own; name the service that has"
+                    "`network_mode`: `{name}` has no network of its own; name the service whose network it joins"
                 ));
             }
             Some(_) => members.push(SidecarService { key, owner, from: from.clone(), after: Vec::new() }),
@@ -142,13 +144,13 @@ fn reject_owner_only_keys(from: &Cursor<'_>, owner: &str) {
         .map(|(_, at)| at);
     for at in OWNER_ONLY_KEYS.split(' ').filter_map(|key| from.get(key)).chain(deploy) {
         at.reject(format!(
-            "this service runs in the tasks of `{}`; set it there",
+            "this service runs in the tasks of `{}`; set this key on that service",
             sanitize_for_display(owner)
         ));
     }
     if let Some(build) = from.get("build") {
         build.reject(
-            "cannot be combined with `network_mode: service:NAME`; run `rswarm build`, and set `image`",
+            "`build` cannot be combined with `network_mode: service:NAME`; run `rswarm build`, and set `image`",
         );
     }
 }
@@ -168,7 +170,9 @@ pub(super) fn merge(members: &[SidecarService<'_>], services: &mut BTreeMap<Stri
         let has_other_policy = (member_task.restart.condition, member_task.restart.max_attempts)
             != (task.restart.condition, task.restart.max_attempts);
         if member.fields.contains("restart") && container.role == ContainerRole::Main && has_other_policy {
-            from.warn(format!("its restart policy is ignored; that of `{name}` applies to the whole task"));
+            from.warn(format!(
+                "this service's restart policy is ignored; that of `{name}` applies to the whole task"
+            ));
         }
         let has_own_bounds = member_task.resources.bounds != Default::default()
             && member_task.resources.bounds != task.resources.bounds;

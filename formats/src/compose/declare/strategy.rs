@@ -31,7 +31,7 @@ pub(super) fn parse_strategy(service: &Cursor<'_>) -> Option<RolloutStrategy> {
     if let Some(from) = service.get("x-canary") {
         match from.get("weight") {
             Some(_) => parse_object(&from, &[CANARY_KEYS], strategy.canary.get_or_insert_default()),
-            None => from.reject("needs a weight, as in `x-canary: {weight: 10%, duration: 5m}`"),
+            None => from.reject("a canary needs a weight, as in `x-canary: {weight: 10%, duration: 5m}`"),
         }
     }
     if let Some(from) = service.get("x-order") {

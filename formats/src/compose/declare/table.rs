@@ -99,11 +99,11 @@ pub(super) fn check_extension(parent: &Cursor<'_>, name: &str, value: &Cursor<'_
         }
     };
     if !std::ptr::eq(parent.node, parent.scope.root().node) {
-        return value.reject(format!("not supported here; {fix}"));
+        return value.reject(format!("this extension is not supported here; {fix}"));
     }
     // Top-level extensions hold YAML anchors, under any name.
     let mut objects = parent.node.get(section).into_iter().flat_map(|all| all.entries());
     if (!value.is_map() || value.get(key).is_some()) && objects.all(|(_, it)| it.get(name).is_none()) {
-        value.warn(format!("has no effect at the top level; {fix}"));
+        value.warn(format!("this extension has no effect at the top level; {fix}"));
     }
 }

@@ -48,11 +48,11 @@ fn parse_mtu(from: &mut Fields) -> Option<u32> {
     // `vni` is a read-only field in rswarm's own output.
     from.skip(&["vni"]);
     if from.has(VNI_OPTION) {
-        from.warn(VNI_OPTION, "the cluster assigns the ID");
+        from.warn(VNI_OPTION, "ignored: the cluster assigns the ID");
         from.skip(&[VNI_OPTION]);
     }
     if from.has("encrypted") {
-        from.warn("encrypted", "all networks are encrypted");
+        from.warn("encrypted", "ignored: all networks are encrypted");
         from.skip(&["encrypted"]);
     }
     from.parse_with(MTU_OPTION, str::parse)

@@ -62,14 +62,14 @@ pub(super) fn options(routes: &mut RouteTranslator<'_, '_>, ingress: &Object) ->
             }
             ("canary", "true") => routes
                 .diagnostics
-                .error(&field, "a route leads to one Service; let it select both workloads, or use `rswarm service update --canary`"),
+                .error(&field, "a route targets one Service; make it select both workloads, or use `rswarm service update --canary`"),
             (_, value)
                 if value == "internal"
                     || contains_any_keyword(name, ACCESS_CONTROL_KEYWORDS)
                         && name != "auth-realm"
                         && !["", "false"].contains(&value) =>
             {
-                let reason = "this may restrict access, and is not supported; remove it, or use ingress-nginx's \
+                let reason = "this annotation may restrict access, and is not supported; remove it, or use ingress-nginx's \
                     `allowlist-source-range` or `auth-type: basic`";
                 routes.diagnostics.error(&field, reason);
             }

@@ -100,7 +100,7 @@ fn backend<'a>(routes: &mut RouteTranslator<'_, '_>, rule: &Field<'a>) -> Option
     if let Some(second) = backends.next() {
         routes
             .diagnostics
-            .error(&second, "a route leads to one Service; let it select both workloads, or use `rswarm service update --canary`");
+            .error(&second, "a route targets one Service; make it select both workloads, or use `rswarm service update --canary`");
     }
     if !is_same_namespace(&backend) || !["", "Service"].contains(&backend["kind"].text()) {
         routes.diagnostics.error(&backend, "the backend must be a Service in the same namespace");
@@ -129,7 +129,7 @@ fn options(rule: &Field<'_>, diagnostics: &mut Diagnostics) -> Vec<String> {
             }
         };
         if let Some(added) = changes.at("add").present() {
-            diagnostics.warn(&added, "these replace existing headers, like `set`");
+            diagnostics.warn(&added, "added headers replace existing headers, like `set`");
         }
         let headers = changes["set"].items().iter().chain(changes["add"].items());
         options.extend(headers.map(|it| format!("{option}={}:{}", it["name"].text(), it["value"].text())));
@@ -145,7 +145,10 @@ fn options(rule: &Field<'_>, diagnostics: &mut Diagnostics) -> Vec<String> {
 fn reject_unsupported_fields(field: &Field<'_>, supported: &str, diagnostics: &mut Diagnostics) {
     for (key, value) in field.map() {
         if supported.split(' ').all(|it| it != key) && !value.as_array().is_some_and(Vec::is_empty) {
-            diagnostics.error(&value, format!("not supported; use only {}", supported.replace(' ', ", ")));
+            diagnostics.error(
+                &value,
+                format!("this field is not supported; use only {}", supported.replace(' ', ", ")),
+            );
         }
     }
 }

@@ -79,7 +79,9 @@ fn parse_path<'a>(entry: &Field<'a>) -> Result<(&'a str, Vec<String>), &'static 
         .unwrap_or_default();
     if path.contains(['(', '[', '*', '?', '|', '$', '^', '\\']) || !path.is_empty() && !path.starts_with('/')
     {
-        return Err("expected a path such as /api; regular expressions may only end it, as in /api(/|$)(.*)");
+        return Err(
+            "expected a path such as /api; a regular expression is allowed only as a suffix, as in /api(/|$)(.*)",
+        );
     }
     let mut options = Vec::from_iter((entry["pathType"] == "Exact").then(|| EXACT_PATH.to_owned()));
     match nginx_annotation(entry.object, "rewrite-target") {

@@ -44,7 +44,7 @@ pub(crate) const FIELDS: &[Support] = &[
     applied("HTTPIngressRuleValue", "paths"),
     applied("HTTPIngressPath", "path pathType backend"),
     whole("IngressBackend", "service"),
-    rejected("IngressBackend", "resource", "routes lead only to Services; use `service`"),
+    rejected("IngressBackend", "resource", "only Service backends are supported; use `service`"),
     whole("HTTPRoute", "spec"),
     applied("NetworkPolicy", "spec"),
     applied("NetworkPolicySpec", "policyTypes"),

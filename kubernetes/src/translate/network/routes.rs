@@ -119,7 +119,7 @@ impl<'a> RouteTranslator<'a, '_> {
     pub fn add_certificate(&mut self, secret: &Field<'_>) {
         let labels = [(CERTIFICATE_LABEL.to_owned(), String::new())].into();
         if self.add_secret(secret.text(), &["tls.crt", "tls.key"], "certificate", labels).is_none() {
-            let reason = "no such Secret has `tls.crt` and `tls.key`; `rswarm http enable` can obtain certificates instead";
+            let reason = "no Secret of this name has `tls.crt` and `tls.key`; `rswarm http enable` can obtain certificates instead";
             self.diagnostics.warn(secret, reason);
         }
     }

@@ -243,7 +243,7 @@ fn select(
         );
     }
     if selected.is_empty() && skipped.is_empty() && service.0["spec"]["type"] != "ExternalName" {
-        diagnostics.warn(&field, "it matches no pod template yet, so connections are refused");
+        diagnostics.warn(&field, "the selector matches no pod template yet, so connections are refused");
     }
     selected
 }

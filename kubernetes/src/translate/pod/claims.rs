@@ -77,10 +77,11 @@ impl PodTranslator<'_> {
         let storage = volume.map_or(&Value::Null, |it| &it.0["spec"]);
         let has_mode = |mode: &str| claim["spec"]["accessModes"].items().iter().any(|it| it == mode);
         if claim["spec"]["volumeMode"] == "Block" {
-            self.diagnostics.error(reference, "volumes are file systems; remove the claim's volumeMode");
+            self.diagnostics
+                .error(reference, "raw block volumes are not supported; remove the claim's volumeMode");
         } else if has_mode("ReadWriteOncePod") {
             self.diagnostics
-                .error(reference, "rswarm keeps a volume to one node, not to one pod; use ReadWriteOnce");
+                .error(reference, "rswarm restricts a volume to one node, not to one pod; use ReadWriteOnce");
         } else if has_mode("ReadWriteMany") && storage["nfs"].is_null() {
             self.diagnostics.warn(reference, "the volume is on one node, so its pods run there; use an NFS PersistentVolume to spread them");
         }

@@ -53,7 +53,9 @@ impl PodTranslator<'_> {
             } else if let Some(value) = self.downward_value(&origin, from) {
                 add_downward_env(name, value, container);
                 if container.env.iter().map(|it| it.value.len()).sum::<usize>() > ENV_BYTES_MAX {
-                    return self.diagnostics.error(&entry, "the variables exceed 1 MiB; use a volume");
+                    return self
+                        .diagnostics
+                        .error(&entry, "environment variables exceed 1 MiB; use a volume");
                 }
             }
         }

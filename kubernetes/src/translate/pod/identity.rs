@@ -77,7 +77,7 @@ impl PodTranslator<'_> {
         if *policy != "None" && !options.dns.servers.is_empty() {
             self.diagnostics.warn(
                 &config.at("nameservers"),
-                "these replace the node's DNS servers for names outside the cluster",
+                "these servers replace the node's DNS servers for names outside the cluster",
             );
         }
         options.dns.search = config["searches"].strings();

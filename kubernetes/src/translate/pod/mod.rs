@@ -43,7 +43,7 @@ pub fn translate(context: &Context<'_>, workload: &mut Workload<'_>, diagnostics
             (false, "Always") => ContainerRole::Sidecar,
             _ => {
                 let message =
-                    "only an init container can have its own policy, `Always`; set the pod's instead";
+                    "only an init container can have its own restart policy, `Always`; set the pod's instead";
                 pod.diagnostics.error(&from.at("restartPolicy"), message);
                 ContainerRole::Main
             }
@@ -81,11 +81,14 @@ impl PodTranslator<'_> {
         };
         container.options.stdin = from["stdin"].is_true();
         if from["imagePullPolicy"] == "Never" {
-            self.diagnostics.warn(&from.at("imagePullPolicy"), "the image is pulled if no node has it");
+            self.diagnostics
+                .warn(&from.at("imagePullPolicy"), "ignored: the image is pulled if no node has it");
         }
         if !matches!(from["terminationMessagePath"].text(), "" | "/dev/termination-log") {
-            self.diagnostics
-                .warn(&from.at("terminationMessagePath"), "the file is not read; write to the log instead");
+            self.diagnostics.warn(
+                &from.at("terminationMessagePath"),
+                "rswarm ignores this file; write to the log instead",
+            );
         }
         self.set_security(from, &mut container);
         self.set_env(from, &mut container);

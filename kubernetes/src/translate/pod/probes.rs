@@ -42,7 +42,8 @@ impl PodTranslator<'_> {
         let field = from.at(name).present()?;
         let probe = self.translate_handler(&field, from)?;
         if field["successThreshold"].as_u64() > Some(1) {
-            self.diagnostics.warn(&field.at("successThreshold"), "one success is enough");
+            self.diagnostics
+                .warn(&field.at("successThreshold"), "ignored: one success is enough to pass the probe");
         }
         let number = |name: &str, default: u32| field[name].integer().filter(|it| *it > 0).unwrap_or(default);
         let seconds = |name, default| Duration::from_secs(number(name, default).into());
@@ -81,7 +82,7 @@ impl PodTranslator<'_> {
         if !matches!(request["host"].text(), "" | "localhost" | "127.0.0.1" | "0.0.0.0" | "::1") {
             self.diagnostics.error(
                 &request.at("host"),
-                "requests go only to the pod itself; use a Host header, or `exec`",
+                "probe and hook requests go only to the pod itself; use a Host header, or `exec`",
             );
         }
         let headers = request["httpHeaders"].items().iter();

@@ -27,7 +27,7 @@ impl PodTranslator<'_> {
             for (name, field) in from.at("resources").at(side).map() {
                 let page_size = name.strip_prefix("hugepages-").and_then(|size| units(&size.into()));
                 match (name, if name == "cpu" { nanos(&field) } else { units(&field) }, page_size) {
-                    (_, None, _) => self.diagnostics.error(&field, "is negative or too large"),
+                    (_, None, _) => self.diagnostics.error(&field, "the quantity is negative or too large"),
                     ("memory", Some(1..MEMORY_BYTES_MIN), _) if side == "limits" => {
                         self.diagnostics
                             .error(&field, "must be at least 4Mi; note that `m` means thousandths of a byte");
@@ -46,7 +46,7 @@ impl PodTranslator<'_> {
                     _ if !self.task.containers.is_empty() => {
                         self.diagnostics.error(
                             &field,
-                            "only the first container gets devices and huge pages; list this one first",
+                            "only the first container gets devices and huge pages; list this container first",
                         );
                     }
                     (_, Some(bytes), Some(size)) => {

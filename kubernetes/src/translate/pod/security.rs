@@ -50,7 +50,7 @@ impl PodTranslator<'_> {
             "Unconfined" => options.seccomp = Seccomp::Unconfined,
             _ => self
                 .diagnostics
-                .error(&seccomp, "nodes have no profile files; use RuntimeDefault or Unconfined"),
+                .error(&seccomp, "nodes have no seccomp profile files; use RuntimeDefault or Unconfined"),
         }
         options.apparmor = self.apparmor_profile(&setting("appArmorProfile"), &container.name);
         self.set_namespaces(container);
@@ -88,7 +88,7 @@ impl PodTranslator<'_> {
                 let source_field = if field.is_null() { &annotation } else { field };
                 self.diagnostics.error(
                     source_field,
-                    "expected the runtime's default, unconfined, or a named profile of the node",
+                    "expected the runtime's default, unconfined, or the name of an AppArmor profile on the node",
                 );
                 String::new()
             }

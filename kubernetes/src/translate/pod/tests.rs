@@ -73,7 +73,10 @@ fn missing_references_and_unenforceable_restrictions_are_reported() {
     for (container, expected) in [
         ("envFrom: [{configMapRef: {name: absent}}]", "ConfigMap/absent does not exist"),
         ("env: [{name: X, valueFrom: {secretKeyRef: {name: db, key: X}}}]", "Secret/db has no key X"),
-        ("securityContext: {seccompProfile: {type: Localhost, localhostProfile: a}}", "no profile files"),
+        (
+            "securityContext: {seccompProfile: {type: Localhost, localhostProfile: a}}",
+            "no seccomp profile files",
+        ),
         ("securityContext: {seLinuxOptions: {level: s0}}", "SELinux"),
         ("livenessProbe: {tcpSocket: {port: 1, host: db}}", "only to the pod itself"),
     ] {

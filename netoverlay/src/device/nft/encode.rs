@@ -531,7 +531,7 @@ fn write_dnat(w: &mut Writer, family: Family, target: &Target, maps: &mut impl I
         }
         Target::OneOf(pick, addresses, port) => {
             write_target_selection(w, family, *pick, addresses.len() as u32);
-            let id = maps.next().expect("each such target had its map made before the rule");
+            let id = maps.next().expect("the map of a DNAT target is created before its rule");
             write_expression(w, "lookup", |w| {
                 w.put_string(1, ANONYMOUS_MAP);
                 w.put_u32(2, REGISTER);

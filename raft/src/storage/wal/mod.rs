@@ -325,7 +325,7 @@ impl Writer {
             }
             Op::Purge { upto, done } => (Some(done), self.purge(upto)),
             Op::Force { epoch, vote, entry, done } => (Some(done), self.force_new_epoch(epoch, vote, &entry)),
-            Op::Close => unreachable!("the caller ends its loop on it"),
+            Op::Close => unreachable!("the writer loop handles `Op::Close` itself"),
         };
         if let Some(done) = done {
             self.dirty = true;
@@ -350,7 +350,7 @@ impl Writer {
     fn record_append(&mut self, id: LogId) {
         self.state.next = id.index + 1;
         self.state.last = Some(id.into());
-        let segment = self.segment.as_mut().expect("put leaves a segment");
+        let segment = self.segment.as_mut().expect("a segment is open after a record was buffered");
         segment.max_index = segment.max_index.max(Some(id.index));
     }
 
@@ -395,20 +395,20 @@ impl Writer {
 
     fn buffer_frame(&mut self, body: &impl Body) -> io::Result<()> {
         let len = FRAME_HEADER_BYTES + body.size() + TAG_BYTES;
-        let segment = self.segment.as_ref().expect("open begins with a segment");
+        let segment = self.segment.as_ref().expect("`Wal::open` starts a segment");
         let end = segment.end_offset + (self.buffer.len() + len) as u64;
         if segment.frames > 1 && end > self.segment_bytes {
             self.dirty = true;
             self.flush()?;
             self.start_next_segment()?;
         }
-        let segment = self.segment.as_mut().expect("roll leaves a segment");
+        let segment = self.segment.as_mut().expect("a segment is open after a rollover");
         segment.seal(body, &mut self.buffer);
         Ok(())
     }
 
     fn write(&mut self) -> io::Result<()> {
-        let segment = self.segment.as_mut().expect("open begins with a segment");
+        let segment = self.segment.as_mut().expect("`Wal::open` starts a segment");
         if !self.buffer.is_empty() {
             check_failpoint("log.write")?;
             segment.file.write_all_at(&self.buffer, segment.end_offset)?;
@@ -430,7 +430,7 @@ impl Writer {
             if self.fail_sync.load(std::sync::atomic::Ordering::Relaxed) {
                 return Err(io::Error::other("the disk is on fire"));
             }
-            let segment = self.segment.as_mut().expect("open begins with a segment");
+            let segment = self.segment.as_mut().expect("`Wal::open` starts a segment");
             check_failpoint("log.sync")?;
             segment.file.sync_data()?;
             check_failpoint("log.synced")?;

@@ -45,7 +45,7 @@ pub(super) fn recover(
     for (at, &number) in numbers.iter().enumerate() {
         let path = segment_path(dir, number);
         if at > 0 && numbers[at - 1] + 1 != number {
-            return Err(OpenError::damaged(&path, 0, "the segment before it is missing"));
+            return Err(OpenError::damaged(&path, 0, "the previous segment is missing"));
         }
         let mut bytes = std::fs::read(&path).map_err(|error| OpenError::io(&path, error))?;
         let header = Header::decode(&bytes, &path, number, identity)?;
@@ -78,7 +78,7 @@ pub(super) fn recover(
     };
     if missing {
         let path = numbers.first().map_or(dir.to_owned(), |number| segment_path(dir, *number));
-        return Err(OpenError::damaged(&path, 0, "entries before it are missing, and were not compacted"));
+        return Err(OpenError::damaged(&path, 0, "earlier log entries are missing, and were not compacted"));
     }
     Ok((recovered, old))
 }

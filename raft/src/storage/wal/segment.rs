@@ -244,7 +244,7 @@ pub(super) fn read_frames(
         number += 1;
     }
     if number == 0 {
-        return Err(OpenError::damaged(path, offset as u64, "its first record is unreadable"));
+        return Err(OpenError::damaged(path, offset as u64, "the segment's first record is unreadable"));
     }
     let rest = &bytes[offset..];
     if rest.iter().all(|byte| *byte == 0) {

@@ -35,7 +35,7 @@ impl Control {
         };
         self.write_locally(write, Mode::Commit(None)).await.map(drop).map_err(|error| {
             Status::failed_precondition(format!(
-                "stack {owner} has changed, but the rest of its namespace has not: {}",
+                "stack {owner} has changed, but the rest of its namespace could not be updated: {}",
                 error.message()
             ))
         })

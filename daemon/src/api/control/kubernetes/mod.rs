@@ -41,7 +41,9 @@ impl pb::kubernetes_server::Kubernetes for Control {
             }
         }
         if !shared_view::share(&request, self.caller(), &view) {
-            return Err(Status::failed_precondition("only a manager's own process can read its view"));
+            return Err(Status::failed_precondition(
+                "only a manager's own process can read its view of the cluster state",
+            ));
         }
         Ok(Response::new(pb::GetViewResponse {}))
     }

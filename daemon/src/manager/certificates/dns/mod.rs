@@ -134,7 +134,7 @@ impl<'a> ChallengeRecords<'a> {
         };
         match timeout(RECORD_CHANGE_TIMEOUT, changed).await {
             Ok(changed) => changed,
-            Err(_) => bail!("timed out after {} s", RECORD_CHANGE_TIMEOUT.as_secs()),
+            Err(_) => bail!("the DNS record update timed out after {} s", RECORD_CHANGE_TIMEOUT.as_secs()),
         }
     }
 }
