@@ -60,7 +60,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let to = std::path::Path::new(&std::env::var("OUT_DIR")?).join("fields.txt");
     std::fs::write(to.with_file_name("names.rs"), names::generate(&descriptors)?)?;
     std::fs::write(to, fields)?;
-    // With ordered maps, equal values have equal encodings; `Bytes` saves copies on the path to the log.
+    // With ordered maps, equal values have equal encodings. `Bytes` avoids copies on the way to the Raft log.
     tonic_prost_build::configure()
         .btree_map(".")
         .bytes(".")

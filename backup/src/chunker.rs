@@ -8,21 +8,22 @@ use crate::upload::Uploader;
 use fastcdc::v2020::{FastCDC, Normalization};
 use std::{iter, mem};
 
-// These yield an average of about 256 KiB. After a change, the next backup uploads everything again.
+// These bounds yield chunks of about 256 KiB on average. Changing them makes the next backup upload everything again.
 const CHUNK_BYTES_MIN: usize = 64 << 10;
 const CHUNK_BYTES_NORMAL: usize = 192 << 10;
 const CHUNK_BYTES_MAX: usize = 1 << 20;
 const BUFFER_BYTES: usize = 4 << 20;
-/// Holes are stored as repeated blobs of zeros. `restic restore --sparse` recognizes sparse files by the short one.
+/// Holes in sparse files are stored as repeated blobs of zeros, in two sizes. `restic restore --sparse` recognizes
+/// sparse files by the short blob.
 const SHORT_HOLE_BYTES: u64 = 512 << 10;
 pub const LONG_HOLE_BYTES: u64 = 8 << 20;
 
 pub struct Chunker {
-    /// Secret, so that the sizes of chunks do not identify known files.
+    /// The FastCDC seed. It is secret, so that chunk sizes do not identify known files.
     seed: u64,
     buffer: Vec<u8>,
     content: Vec<Id>,
-    /// The short and the long blob of zeros, once they are stored.
+    /// The IDs of the short and the long all-zero blob that represent holes in sparse files, once they are stored.
     holes: Option<(Id, Id)>,
 }
 

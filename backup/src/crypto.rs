@@ -48,7 +48,8 @@ impl Key {
     }
 
     pub fn to_key_file(&self, password: &str) -> Result<Vec<u8>> {
-        // OWASP's recommendation for 32 MiB. No cost protects the empty password.
+        // Use OWASP's recommended scrypt parameters for 32 MiB. An empty password gets cheap ones, since no work factor
+        // would protect it.
         let (n, p) = if password.is_empty() || cfg!(test) { (16, 1) } else { (1 << 15, 3) };
         let mut file = KeyFile {
             created: Time::now(),
@@ -69,7 +70,7 @@ impl Key {
     pub fn from_key_file(json: &[u8], password: &str) -> Result<Self> {
         let file: KeyFile = from_json("a key file", json)?;
         let master = file.user_key(password)?.decrypt(&file.data.0).ok_or(Error::WrongPassword)?;
-        // The parser's error could quote the key.
+        // Discard the parse error, because it could quote the key.
         let master = serde_json::from_slice::<MasterKey>(&master).ok();
         let bytes = master.and_then(|key| [key.encrypt.0, key.mac.k.0, key.mac.r.0].concat().try_into().ok());
         bytes.map(Self).ok_or_else(|| Error::damaged("the master key is invalid"))

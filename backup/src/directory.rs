@@ -12,17 +12,18 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const TEMPORARY_DIRECTORY: &str = "tmp";
-/// A temporary file of this age was left by a crash.
+/// Temporary files older than this were left behind by a crash, and are removed.
 const TEMPORARY_AGE_MAX: Duration = Duration::from_secs(600);
 
-/// Storage in a directory. It rejects paths that are not part of a repository, so they may come from other nodes.
+/// Storage in a local directory. It rejects paths outside the repository layout, so it is safe to pass it paths from
+/// other nodes.
 #[derive(Clone, Debug)]
 pub struct DirectoryStorage {
     root: PathBuf,
 }
 
 impl DirectoryStorage {
-    /// Uses `root`, which the first write creates.
+    /// Creates a storage in the directory `root`, which is created on the first write.
     pub fn new(root: impl Into<PathBuf>) -> Self {
         Self { root: root.into() }
     }

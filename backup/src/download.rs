@@ -10,11 +10,11 @@ use crate::store::Store;
 use bytes::Bytes;
 use std::collections::VecDeque;
 
-/// How much callers fetch at once.
+/// The number of bytes of blobs that callers fetch in one batch.
 pub const BATCH_BYTES: u64 = if cfg!(test) { 2 << 20 } else { 32 << 20 };
 /// Reading this many unneeded bytes is cheaper than another request.
 const GAP_BYTES_MAX: u64 = 512 << 10;
-/// One request covers blobs that start in the same section of this size.
+/// Packs are divided into sections of this size. A range request only covers blobs that start in the same section.
 const SECTION_BYTES: u32 = 8 << 20;
 const WINDOW_BYTES: u64 = 512 << 10;
 const WINDOWS_MAX: usize = 64;

@@ -40,7 +40,7 @@ impl fmt::Display for Id {
     }
 }
 
-/// A byte string.
+/// A byte string that is serialized as Base64.
 #[derive(Clone, Default)]
 pub struct Base64(pub Vec<u8>);
 

@@ -11,7 +11,7 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 /// A failure, described in one line that is safe to print. The caller adds the name of the destination.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The storage or the receiver of a restore failed.
+    /// An I/O error from the storage, or from the sink that receives restored files.
     #[error(transparent)]
     Io(#[from] io::Error),
     /// No key matches the password.
@@ -20,7 +20,7 @@ pub enum Error {
     /// Stored data is missing or invalid.
     #[error("{prefix}: {0}; examine it with `restic check`, or use another destination", prefix = Self::DAMAGED)]
     Damaged(String),
-    /// The repository has another format version than 2.
+    /// The repository's format version is not 2.
     #[error("the repository has format version {0}, but only version 2 is supported; see `restic migrate`")]
     UnsupportedVersion(u32),
     /// Another process holds a conflicting lock.
@@ -40,13 +40,13 @@ pub enum Error {
     InvalidEntry {
         /// The escaped path in the snapshot.
         path: String,
-        /// What is wrong with it.
+        /// Why the entry cannot be stored.
         reason: &'static str,
     },
 }
 
 impl Error {
-    /// Identifies [`Self::Damaged`] in a message from another process.
+    /// The message prefix of [`Self::Damaged`], used to recognize that error when it comes from another process.
     pub const DAMAGED: &str = "the repository is damaged";
 
     /// Whether the destination is out of space or over its quota.

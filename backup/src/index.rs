@@ -1,4 +1,4 @@
-//! The index, which says in which pack each blob is.
+//! The repository index, which maps each blob to the pack file that contains it.
 
 use crate::encoding::{Id, nullable};
 use crate::error::{Error, Result};
@@ -37,15 +37,18 @@ pub struct Index {
     pub files: Vec<(Id, IndexFile)>,
     /// The sizes of all stored packs, whether or not they are indexed.
     pub pack_sizes: HashMap<Id, u64>,
-    /// Why a file was skipped. A backup uploads its blobs again, and a restore may not need them.
+    /// The error from a corrupt index file that was skipped. It is not always fatal: a backup uploads the affected
+    /// blobs again, and a restore may not need them.
     pub damage: Option<Error>,
-    /// The position of the file, of the pack in the file, and of the blob in the pack.
+    /// For each blob, the position of its index file in `files`, of its pack in that file, and of the blob in that
+    /// pack.
     positions: HashMap<BlobKey, [u32; 3]>,
 }
 
 impl Index {
     pub fn load(store: &Store) -> Result<Self> {
-        // Packs are written before their index, so they are listed after it.
+        // Packs are written before their index file, so list the index files first to be sure of seeing all their
+        // packs.
         let ids = store.list(FileKind::Index)?;
         let pack_sizes = FileKind::Pack.list(&*store.storage)?.into_iter().collect();
         let mut index = Self { pack_sizes, ..Self::default() };

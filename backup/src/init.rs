@@ -1,7 +1,8 @@
 //! Opens and creates repositories.
 //!
-//! Not all S3 servers have conditional writes. Instead, each creator writes a key file, and continues only if all key
-//! files then hold the same master key. The config follows from that key, so all who continue write the same one.
+//! Not all S3 servers support conditional writes. Instead, each process that creates a repository writes a key file,
+//! and continues only if all key files then hold the same master key. The config is derived from that key, so all
+//! processes that continue write the same config.
 
 use crate::crypto::{Key, random};
 use crate::encoding::{Id, from_json, to_json};
@@ -68,7 +69,7 @@ pub fn open_or_init(storage: &dyn Storage, password: &str) -> Result<Key> {
 }
 
 fn try_init(storage: &dyn Storage, password: &str) -> Result<Option<Key>> {
-    // Adopting an existing key completes an interrupted creation.
+    // Reuse an existing master key, if any, so that an interrupted initialization is completed.
     let key = other_keys(storage, None, password)?.pop().map_or_else(Key::generate, Ok)?;
     let file = key.to_key_file(password)?;
     let id = Id::of(&file);

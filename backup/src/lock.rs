@@ -13,11 +13,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-/// Marks our locks. It is not a valid hostname, because restic sends SIGHUP to holders on its own host.
+/// The hostname in rswarm's lock files. It is deliberately invalid, because restic sends SIGHUP to lock holders on its
+/// own host.
 pub const LOCK_HOSTNAME: &str = "an rswarm node";
 const REFRESH_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 500 } else { 20_000 });
 const RETRY_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 10 } else { 2000 });
-/// Long enough for the lock of a crashed holder to become stale.
+/// How long to wait for a shared lock: long enough for the lock of a crashed process to become stale.
 const WAIT_MAX: Duration = Duration::from_millis(if cfg!(test) { 200 } else { 160_000 });
 const LISTINGS_MAX: usize = 10;
 
@@ -54,7 +55,7 @@ pub struct Lock {
 }
 
 impl Lock {
-    /// Waits for an exclusive lock to be released.
+    /// Acquires a shared lock, waiting for any exclusive lock to be released.
     pub fn shared(store: &Store) -> Result<Self> {
         let start = Instant::now();
         loop {
@@ -65,7 +66,7 @@ impl Lock {
         }
     }
 
-    /// Fails at once if there is another lock.
+    /// Acquires an exclusive lock. Fails immediately if any other lock is held.
     pub fn exclusive(store: &Store) -> Result<Self> {
         Self::acquire(store, true)
     }
@@ -108,7 +109,7 @@ impl Drop for Lock {
             drop(stop);
             let _ = thread.join();
         }
-        // A lock that cannot be removed becomes stale.
+        // Ignore errors: a lock file that is left behind eventually becomes stale.
         let _ = self.store.remove(FileKind::Lock, *self.file.lock().unwrap_or_else(PoisonError::into_inner));
     }
 }
@@ -126,7 +127,8 @@ fn refresh(store: &Store, current: &mut Id, exclusive: bool) -> Result<()> {
 
 fn check_conflicts(store: &Store, own_id: Option<Id>, exclusive: bool) -> Result<()> {
     for _ in 0..LISTINGS_MAX {
-        // A lock that is gone may have a successor that the listing lacks.
+        // If a listed lock file is gone, its holder may have refreshed it under a new name, so the locks must be listed
+        // again.
         let mut is_complete = true;
         for id in store.list(FileKind::Lock)?.into_iter().filter(|id| Some(*id) != own_id) {
             match store.load::<LockFile>(FileKind::Lock, id) {
@@ -141,7 +143,8 @@ fn check_conflicts(store: &Store, own_id: Option<Id>, exclusive: bool) -> Result
                         printable(&other.hostname)
                     )));
                 }
-                // The writer of an incomplete file has yet to check for conflicts, and will find our lock.
+                // A partially written lock file can be ignored: its writer has yet to check for conflicts, and will
+                // then find our lock.
                 Ok(_) | Err(Error::Damaged(_)) => {}
                 Err(error) if error.is_not_found() => is_complete = false,
                 Err(error) => return Err(error),

@@ -42,7 +42,7 @@ impl Blob {
         u64::from(self.offset) + u64::from(self.length)
     }
 
-    /// The bytes that it takes in the pack, including the header.
+    /// The number of bytes that the blob occupies in the pack, including its header entry.
     pub fn packed_size(&self) -> u64 {
         u64::from(self.length) + if self.uncompressed_length.is_some() { 41 } else { 37 }
     }

@@ -1,7 +1,7 @@
 //! Removes snapshots, and the data that no remaining snapshot needs.
 //!
 //! Nothing is removed until the indexes and all remaining snapshots and trees have been read, and all their blobs
-//! located. Unused packs go first, so that a nearly full destination has space for repacking.
+//! located. Unused packs are removed first, so that a nearly full destination has space for repacking.
 
 use crate::download::{self, BATCH_BYTES, FetchedBlob, TreeCache};
 use crate::encoding::Id;
@@ -17,7 +17,8 @@ use crate::{parallel, tree};
 use std::collections::{HashMap, HashSet};
 use std::mem;
 
-/// Limits the duration and the extra space of one prune. The next one continues.
+/// The maximum number of bytes that one prune repacks, which bounds its duration and extra space. The rest is left to
+/// the next prune.
 const REPACK_BYTES_MAX: u64 = 2 << 30;
 /// Small packs and index files are merged once there are more of them than this.
 const SMALL_FILES_MAX: usize = 16;
@@ -28,7 +29,7 @@ const REMOVALS_PER_LOCK_CHECK: usize = 60;
 pub enum PruneOutcome {
     /// The snapshots are removed.
     Done {
-        /// By how much the packs have shrunk.
+        /// The reduction in the total size of the pack files.
         freed_bytes: u64,
     },
     /// Nothing is removed, because another process holds a lock.
@@ -63,7 +64,7 @@ impl Pruner<'_> {
         let sparse = select_for_repacking(&index.pack_sizes, &used_bytes);
         let locations = used.iter().filter_map(|key| index.locate(*key).ok());
         let moved: Vec<_> = locations.filter(|location| sparse.contains(&location.pack)).collect();
-        // A duplicate may be the only good copy.
+        // Verify duplicated blobs before removing their other copies, one of which may be the only intact copy.
         self.read_verified(find_duplicated(&index, &used), |_| Ok(()))?;
 
         self.remove(FileKind::Snapshot, &forgotten)?;
@@ -129,7 +130,8 @@ impl Pruner<'_> {
         Ok(())
     }
 
-    /// Removes all other packs, each after the index files that mention it. Returns their total size.
+    /// Removes the packs that `is_retained` rejects, after removing the index files that mention them. Returns the
+    /// total size of those packs.
     fn retain_packs(&self, index: Index, is_retained: impl Fn(&Id) -> bool) -> Result<u64> {
         let indexed: HashSet<_> =
             index.files.iter().flat_map(|(_, file)| &file.packs).map(|pack| pack.id).collect();

@@ -24,11 +24,11 @@ const RELOADS_MAX: usize = 3;
 pub enum Item {
     /// The next entry, in the order in which a backup adds them.
     Entry(Entry),
-    /// Contents of the last entry. Blocks of zeros are left out.
+    /// A block of the contents of the most recent entry. Blocks of zeros are omitted.
     Data {
         /// The position in the file.
         offset: u64,
-        /// At most 128 KiB.
+        /// The file data, at most 128 KiB.
         bytes: Bytes,
     },
 }
@@ -63,13 +63,14 @@ struct Reader<'a> {
     store: &'a Store,
     sink: &'a mut dyn FnMut(Item) -> io::Result<()>,
     index: Option<Index>,
-    /// The walk runs ahead of the sink, so that the blobs of many files are fetched together.
+    /// The entries and blobs that have yet to be passed to the sink. Queuing them lets the blobs of many files be
+    /// fetched together.
     queue: Vec<Step>,
     queued_bytes: u64,
     needed: HashSet<Id>,
     /// The lengths of the blobs that have turned out to be all zeros.
     holes: HashMap<Id, u64>,
-    /// The position in the sink's current file, and its size.
+    /// The position in the file that is being restored, whose length is `size`.
     offset: u64,
     size: u64,
 }

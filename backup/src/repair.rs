@@ -11,7 +11,8 @@ use crate::store::Store;
 use crate::upload::Uploader;
 use std::collections::HashSet;
 
-/// A shared lock is enough, because every readable blob stays available.
+/// Repairs the corrupt packs and returns their number. A shared lock is enough, because every readable blob stays
+/// available.
 pub fn repair(store: &Store) -> Result<u64> {
     let lock = Lock::shared(store)?;
     let (index, mut seen) = (Index::load(store)?, HashSet::new());
@@ -28,7 +29,7 @@ fn repair_pack(store: &Store, lock: &Lock, pack: &Pack) -> Result<bool> {
     if Id::of(&bytes) == pack.id {
         return Ok(false);
     }
-    // A faulty transfer must not remove good data.
+    // Read the pack again to confirm the corruption, so that a transfer error cannot cause good data to be removed.
     if bytes.len() as u64 != pack.size() || store.storage.read(&path)? != bytes {
         return Err(Error::damaged(format!("the file {path} cannot be read reliably")));
     }

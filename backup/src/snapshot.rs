@@ -1,4 +1,4 @@
-//! Snapshot files. Tags hold what restic has no field for, because they survive `restic copy`.
+//! Snapshot files. Metadata that restic has no field for is stored in tags, because tags survive `restic copy`.
 
 use crate::encoding::{Base64, Id, Time, nullable};
 use crate::error::{Error, Result, printable};
@@ -73,7 +73,7 @@ impl Snapshot {
         }
     }
 
-    /// The root directory, which has no node in any tree.
+    /// Returns the metadata of the root directory, which is stored in tags because no restic tree has an entry for it.
     pub fn root(&self) -> Result<Entry> {
         let Some(tag) = self.tag_values("root=").next() else {
             return Ok(Entry { mode: DIRECTORY | 0o755, mtime: self.time.to_unix(), ..Entry::default() });

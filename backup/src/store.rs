@@ -21,7 +21,7 @@ pub struct Store {
 
 impl Store {
     pub fn list(&self, kind: FileKind) -> Result<Vec<Id>> {
-        // Servers without atomic writes leave an empty file when their disk is full.
+        // Skip empty files, which servers without atomic writes leave behind when their disk is full.
         Ok(kind.list(&*self.storage)?.into_iter().filter(|(_, size)| *size > 0).map(|(id, _)| id).collect())
     }
 
@@ -39,7 +39,8 @@ impl Store {
         let bytes = self.key.encrypt(&plaintext)?;
         let (id, size) = (Id::of(&bytes), bytes.len() as u64);
         let written = self.storage.write(&kind.path(id), bytes.into());
-        // A failed write may have taken effect. An index stays, because another backup may already rely on it.
+        // A failed write may still have created the file, so remove it. Index files are kept, because another backup
+        // may already rely on them.
         if written.is_err() && kind != FileKind::Index {
             let _ = self.remove(kind, id);
         }

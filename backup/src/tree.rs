@@ -19,7 +19,7 @@ const TYPES: [(NodeKind, u32, u32); 6] = [
     (NodeKind::Chardev, 0o020_000, 1 << 26 | 1 << 21),
     (NodeKind::Fifo, 0o010_000, 1 << 25),
 ];
-/// The setuid, setgid and sticky bits, likewise.
+/// The setuid, setgid and sticky bits in `st_mode` and in Go's `fs.FileMode`.
 const SPECIAL_BITS: [(u32, u32); 3] = [(0o4000, 1 << 23), (0o2000, 1 << 22), (0o1000, 1 << 20)];
 
 /// The metadata of a file of any type except a socket.
@@ -37,7 +37,7 @@ pub struct Entry {
     pub mtime: (i64, u32),
     /// The size of a regular file.
     pub size: u64,
-    /// The number of a device.
+    /// The device number of a block or character device.
     pub device: u64,
     /// The target of a symbolic link, or the path of an earlier entry if this is a hard link.
     pub target: Vec<u8>,
@@ -106,7 +106,8 @@ struct Xattr {
 }
 
 impl Node {
-    /// Uses nothing that differs between two copies of a file, so that their trees deduplicate.
+    /// Converts an entry to a restic tree node. Metadata that differs between two copies of a file is omitted, so that
+    /// their trees deduplicate.
     pub fn from_entry(name: &[u8], entry: &Entry) -> Option<Self> {
         let (kind, _, type_bits) = TYPES.into_iter().find(|(_, unix, _)| entry.mode & TYPE_MASK == *unix)?;
         let special_bits: u32 =
@@ -127,7 +128,8 @@ impl Node {
             atime: Time::from_unix(entry.mtime),
             uid: entry.uid,
             gid: entry.gid,
-            // Together they identify the file, with enough bits that chosen paths cannot collide.
+            // `inode` and `device_id` together identify a hard-linked file. Both are hashes of the path, with enough
+            // bits that crafted paths cannot collide.
             inode: if has_links { Id::of(&entry.path).truncate() } else { 0 },
             device_id: if has_links { Id::of(&Id::of(&entry.path).0).truncate() } else { 0 },
             size: if kind == NodeKind::File { entry.size } else { 0 },

@@ -1,4 +1,4 @@
-//! Collects blobs into packs, uploads those in the background, and indexes them once they are stored.
+//! Collects blobs into packs, uploads the packs in the background, and indexes them once they are stored.
 
 use crate::encoding::Id;
 use crate::error::{Error, Result};
@@ -15,14 +15,15 @@ use std::{io, mem};
 use zstd::bulk::Compressor;
 
 const UPLOADS_MAX: usize = 3;
-/// The next backup reuses what an interrupted one has indexed.
+/// How often an index file is saved during a backup. If the backup is interrupted, the next one reuses the indexed
+/// packs.
 const INDEX_INTERVAL: Duration = Duration::from_secs(60);
 
 pub struct Uploader {
     store: Store,
     existing: HashSet<BlobKey>,
     compressor: Compressor<'static>,
-    /// By blob kind, because a pack holds only one.
+    /// One pack builder per blob kind, because a pack holds only one kind of blob.
     builders: [PackBuilder; 2],
     uploads: VecDeque<JoinHandle<Result<Pack>>>,
     unindexed: IndexFile,
@@ -49,7 +50,7 @@ impl Uploader {
         let id = Id::of(plaintext);
         if self.existing.insert((kind, id)) {
             let compressed = self.compressor.compress(plaintext)?;
-            // `restic prune` rewrites packs with uncompressed trees.
+            // Always compress trees, because `restic prune` rewrites packs that contain uncompressed ones.
             let is_compressed = kind == BlobKind::Tree || compressed.len() < plaintext.len();
             let length = NonZeroU32::new(plaintext.len() as u32).filter(|_| is_compressed);
             let ciphertext =
@@ -112,7 +113,8 @@ impl Uploader {
     }
 
     fn save_index(&mut self) -> Result<()> {
-        // Even a failed write may take effect, so these packs are no longer ours to remove.
+        // Clear the list first, so that `drop` does not remove these packs: even a failed write may have stored their
+        // index file.
         let file = mem::take(&mut self.unindexed);
         if !file.packs.is_empty() {
             self.uploaded_bytes += self.store.save(FileKind::Index, &file)?.1;
@@ -123,7 +125,8 @@ impl Uploader {
 }
 
 impl Drop for Uploader {
-    /// Removes the packs that nobody can know of, so that a full destination has space for a lock again.
+    /// Removes the packs that were uploaded but never indexed, so that a full destination has space for a lock file
+    /// again.
     fn drop(&mut self) {
         self.unindexed.packs.extend(self.uploads.drain(..).filter_map(|upload| upload.join().ok()?.ok()));
         let _ = self.unindexed.packs.iter().try_for_each(|pack| self.store.remove(FileKind::Pack, pack.id));

@@ -17,7 +17,8 @@ use std::{io, mem};
 
 const TREE_START: &[u8] = b"{\"nodes\":[";
 const TREE_END: &[u8] = b"]}\n";
-/// The blob IDs of a larger file do not fit into a tree, even if it is one hole.
+/// The maximum size of a backed-up file. The blob IDs of a larger file would not fit into a tree, even if the file were
+/// entirely sparse.
 const FILE_SIZE_MAX: u64 = BLOB_BYTES_MAX as u64 / 64 * LONG_HOLE_BYTES;
 
 /// A backup in progress. Dropping it aborts the backup, and so does any error.
@@ -34,7 +35,7 @@ pub struct SnapshotWriter {
     has_failed: bool,
     chunker: Chunker,
     uploader: Uploader,
-    /// Last, so that it is released after the uploads have stopped.
+    /// Declared last, so that the lock is dropped only after the uploads have stopped.
     lock: Lock,
 }
 
@@ -95,7 +96,7 @@ impl SnapshotWriter {
         })
     }
 
-    /// Stores the snapshot, after everything that it refers to.
+    /// Completes all uploads, and then writes the snapshot file that refers to them.
     pub fn finish(mut self) -> Result<SnapshotInfo> {
         self.run_unless_failed(|writer| writer.close_until(b""))?;
         let root = self.root.take().ok_or_else(|| Error::invalid_entry(b"", "the root is missing"))?;

@@ -1,5 +1,5 @@
-//! Saves a container's files as an image. The configuration is that of its image, because the service's environment
-//! may hold secrets.
+//! Saves a container's files as an image. The configuration comes from the container's image, not its service, whose
+//! environment may hold secrets.
 
 use std::io;
 
@@ -40,7 +40,7 @@ pub fn commit(
     let layer = image.writer.add_layer(&layers.upper, &pack_options, &|bytes| {
         cache.check_space(bytes).map_err(io::Error::other)
     })?;
-    // A container's directory is renamed before its files are deleted.
+    // A container's directory is renamed before its files are deleted, so if it still exists, the copy is complete.
     anyhow::ensure!(layers.upper.exists(), "the task was removed while its files were copied");
 
     let now = Timestamp::from_millisecond(rswarm_system::wall_clock::now_ms() as i64)?;

@@ -23,13 +23,13 @@ use crate::progress::Progress;
 use crate::session::{Request, Session};
 
 const CONTEXT_BYTES_MAX: u64 = 32 << 30;
-/// With the longest paths, a request still fits into a gRPC message.
+/// Small enough that a request fits into a gRPC message even if all paths have the maximum length.
 const FILES_PER_REQUEST: usize = 1000;
-/// Stands for a hash that the client does not know.
+/// The placeholder for a file whose hash the client did not send.
 const UNKNOWN_HASH: Sha256 = [0; 32];
 
 pub struct Context<'a> {
-    /// Identifies all files.
+    /// A cache key that covers all files in the build context.
     pub key: Key,
     pub listing: Arc<Listing>,
     uploader: Uploader<'a>,
@@ -90,7 +90,7 @@ impl<'a> Context<'a> {
         Ok(Self { key, listing: Arc::new(listing), uploader, is_uploaded: Mutex::new(false) })
     }
 
-    /// Makes the files' contents available.
+    /// Has the client upload the files that are not yet cached, and returns the context's file tree.
     pub fn open(&self) -> Result<Arc<dyn Tree>> {
         let mut is_uploaded = lock(&self.is_uploaded);
         if !*is_uploaded {

@@ -1,5 +1,5 @@
-//! Downloads the URL of an `ADD` instruction to a file. Credentials in a URL are sent only to its own origin, and
-//! errors contain neither them nor the query, which often holds a token.
+//! Downloads the URL of an `ADD` instruction to a file. Credentials in the URL are sent only to its own origin. Error
+//! messages omit the credentials and the query string, which often holds a token.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -19,7 +19,7 @@ use url::{Position, Url};
 const REDIRECTS_MAX: usize = 10;
 /// How long a server may send nothing.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Longer entity tags are not kept.
+/// The maximum length of a stored `ETag`. Longer values are ignored.
 const ETAG_BYTES_MAX: usize = 1024;
 const USER_AGENT: &str = concat!("rswarm/", env!("CARGO_PKG_VERSION"));
 
@@ -69,7 +69,7 @@ async fn follow_redirects(
     known_etag: Option<&str>,
     allows_host_addresses: bool,
 ) -> Result<Response<Incoming>> {
-    // Creating a client reads the system's trust store.
+    // Create the client on the blocking pool, because that reads the system's trust store.
     let client = tokio::task::spawn_blocking(HttpsClient::new).await??;
     let client =
         client.with_address_check(if allows_host_addresses { None } else { Some(reject_host_address) });
@@ -141,7 +141,7 @@ fn basic_auth(url: &Url) -> Option<String> {
     if url.username().is_empty() && url.password().is_none() {
         return None;
     }
-    // Form decoding is percent-decoding once the form's own syntax is escaped.
+    // Percent-decode the userinfo with the form decoder, after escaping `+` and `&`, which it would treat specially.
     let field = format!("={}:{}", url.username(), url.password().unwrap_or_default());
     let field = field.replace('+', "%2B").replace('&', "%26");
     let (_, userinfo) = url::form_urlencoded::parse(field.as_bytes()).next()?;

@@ -83,7 +83,7 @@ fn pack(
     {
         return Ok(packed);
     }
-    // Checked throughout, because a sparse file unpacks to its full size.
+    // Keep checking the free space while packing, because a sparse file expands to its full size.
     let cache = build.cache;
     let report = |bytes| cache.check_space(bytes).map_err(io::Error::other).and_then(|()| report(bytes));
     let packed = writer
@@ -101,7 +101,7 @@ impl NewImage {
             image.author = base.document["author"].as_str().map(str::to_owned);
             image.layers = image.writer.base_layers(&base.image)?;
             image.history = base.document["history"].as_array().cloned().unwrap_or_default();
-            // Tools match history entries to layers by counting.
+            // Pad the history to one entry per layer, because tools match history entries to layers by position.
             let history_layers = image.history.iter().filter(|entry| entry["empty_layer"] != true).count();
             let created = base.document["created"].as_str().unwrap_or("1970-01-01T00:00:00Z");
             image.history.extend((history_layers..image.layers.len()).map(|_| json!({"created": created})));

@@ -1,4 +1,4 @@
-//! Finds the images that a build reads, and leases them until it ends.
+//! Finds the images that a build reads, and leases them so that they are not removed during the build.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -26,7 +26,7 @@ pub struct BaseImage {
 }
 
 impl BaseImage {
-    /// Uses the node's image of that name, or else pulls it.
+    /// Loads the named image from the node's image store, pulling it if necessary.
     pub fn load(
         store: &Store,
         node: &dyn Node,
@@ -40,7 +40,7 @@ impl BaseImage {
             let local = find_local(store, &name.reference).and_then(|image| Self::lease(store, image).ok());
             let other_platform = match local {
                 Some(local) if platform.match_rank(&local.platform).is_none() => Some(local.platform.clone()),
-                // A digest cannot move.
+                // An image that is pinned by digest cannot change, so `--pull` does not pull it again.
                 Some(local) if !settings.request.pull || name.reference.contains("sha256:") => {
                     return Ok(local);
                 }
@@ -91,7 +91,7 @@ impl Drop for BaseImage {
 }
 
 fn find_local(store: &Store, name: &str) -> Option<Image> {
-    // A short name such as `cafe` is not an ID prefix.
+    // Fully qualify short names such as `cafe`, so that they are not mistaken for an image ID prefix.
     let qualified =
         name.parse::<Reference>().ok().filter(|_| name.len() < 12).map(|reference| reference.to_string());
     store.resolve(qualified.as_deref().unwrap_or(name)).ok()

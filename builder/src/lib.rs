@@ -38,7 +38,8 @@ pub use node::{Node, StepNetwork};
 const ID_PREFIX: &str = "build-";
 /// The number of concurrent builds; others wait.
 const BUILDS_MAX: usize = 32;
-/// Steps often wait for the network, so even a node with fewer CPUs runs this many at once.
+/// The lower bound on the number of steps that may run at once. It applies even with fewer CPUs, because steps often
+/// wait for the network.
 const CONCURRENT_STEPS_MIN: usize = 4;
 
 /// The settings of a builder.
@@ -102,7 +103,8 @@ impl Builder {
         })
     }
 
-    /// The builder for a namespace's private images, which has its own cache; with `None`, for shared images. Blocks.
+    /// Returns the builder for a namespace's private images, which has its own cache, or the builder for shared images
+    /// if `namespace` is `None`. This call blocks.
     pub fn for_namespace(&self, namespace: Option<&str>) -> Result<Self> {
         let cache = match namespace {
             Some(namespace) => self.caches.open_private(namespace).context("cannot open the build cache")?,
@@ -111,7 +113,7 @@ impl Builder {
         Ok(Self { images: self.images.in_namespace(namespace), cache, ..self.clone() })
     }
 
-    /// The namespaces that have something in their caches. Blocks.
+    /// Lists the namespaces whose build caches are not empty. This call blocks.
     pub fn cached_namespaces(&self) -> Vec<String> {
         self.caches.namespaces()
     }
@@ -127,7 +129,8 @@ impl Builder {
         tokio::spawn(async move {
             let Some((session, start)) = session::Session::accept(input, output).await else { return };
             let slot = builder.build_slots.clone().acquire_owned().await;
-            // Not on the blocking pool, which the runtime waits for when the daemon stops.
+            // Use a dedicated thread instead of Tokio's blocking pool, which the runtime waits for when the daemon
+            // shuts down.
             let thread = std::thread::Builder::new().name("build".into());
             let started = thread.spawn(move || {
                 let _slot = slot;
@@ -140,17 +143,18 @@ impl Builder {
         receiver
     }
 
-    /// Lists the namespace's cache, or all caches. Blocks.
+    /// Lists the cache records of this builder's namespace, or of all caches if it has no namespace. This call blocks.
     pub fn list_cache(&self) -> pb::BuildCacheRecords {
         if self.images.namespace().is_some() { self.cache.list() } else { self.caches.list() }
     }
 
-    /// Removes records that no build is using, and returns them. Blocks.
+    /// Removes cache records that no build is using, and returns them. This call blocks.
     pub fn prune_cache(&self, request: &pb::PruneBuildCacheRequest) -> pb::BuildCacheRecords {
         if self.images.namespace().is_some() { self.cache.prune(request) } else { self.caches.prune(request) }
     }
 
-    /// Saves a container's files as an image. `image_holder` names the lease on its image. The caller pauses it.
+    /// Saves a container's files as an image. `image_holder` names the lease on the container's image. Pausing the
+    /// container is up to the caller.
     pub fn commit(
         &self,
         container_id: &str,
@@ -184,7 +188,7 @@ fn hex(bytes: &[u8]) -> String {
         .collect()
 }
 
-/// Locks a mutex, even if a panic has failed another build.
+/// Locks a mutex and ignores poisoning, so that a panic in one build does not fail the others.
 fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }

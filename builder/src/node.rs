@@ -1,4 +1,4 @@
-//! What a build needs from the daemon, because it involves the cluster.
+//! The interface through which a build asks the daemon for authorization, images, networks and secrets.
 
 use std::any::Any;
 use std::net::IpAddr;
@@ -45,7 +45,7 @@ pub struct StepNetwork {
     pub namespace: PathBuf,
     /// The name servers, search domains and options for `/etc/resolv.conf`.
     pub dns: rswarm_control::model::DnsConfig,
-    /// The addresses of its interfaces.
+    /// The IP addresses of the network namespace's interfaces.
     pub addresses: Vec<IpAddr>,
     /// Removes the namespace when it is dropped, without blocking.
     pub guard: Box<dyn Any + Send + Sync>,

@@ -13,7 +13,8 @@ use crate::session::{Output, Session, failure};
 
 const UPDATE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A step in the progress output. It appears when it starts; one that succeeds without starting is cached.
+/// A build step in the progress output. It appears once it starts. A step that succeeds without having started is
+/// reported as cached.
 pub struct Progress<'a> {
     session: &'a Session,
     lines: Lines,
@@ -50,7 +51,7 @@ impl<'a> Progress<'a> {
         }
     }
 
-    /// Reports that the step waits for something; it can still turn out to be cached.
+    /// Reports why the step is waiting. This does not mark the step as started, so it can still be reported as cached.
     pub fn report_waiting(&self, reason: &str) {
         let previous = std::mem::replace(&mut lock(&self.step).reason, reason.into());
         self.set_state(State::Running);

@@ -21,7 +21,7 @@ use crate::lock;
 
 const CANCELED: &str = "the build was canceled";
 
-/// Where the client's messages go.
+/// The channels to which incoming client messages are dispatched.
 #[derive(Default)]
 struct Routes {
     replies: BTreeMap<u64, mpsc::Sender<pb::BuildReply>>,
@@ -30,9 +30,9 @@ struct Routes {
 
 pub struct Session {
     pub runtime: Handle,
-    /// The client is gone.
+    /// Canceled when the client disconnects.
     pub disconnected: CancellationToken,
-    /// The client is gone, or a step has failed.
+    /// Canceled when the client disconnects or a step fails.
     canceled: CancellationToken,
     failure: OnceLock<pb::BuildFailure>,
     output: mpsc::Sender<pb::BuildOutput>,
@@ -42,7 +42,7 @@ pub struct Session {
 }
 
 impl Session {
-    /// Reads the first message, and starts routing the others.
+    /// Reads the client's `start` message, and spawns a task that dispatches its later messages.
     pub async fn accept(
         mut input: BoxStream<'static, pb::BuildInput>,
         output: mpsc::Sender<pb::BuildOutput>,
@@ -98,7 +98,7 @@ impl Session {
         is_first
     }
 
-    /// Sends the last message.
+    /// Sends the build's result or failure to the client, and closes the session.
     pub fn finish(&self, result: Result<pb::BuildResult>) {
         self.send(match result {
             Ok(result) => Output::Result(result),
@@ -113,7 +113,7 @@ impl Session {
         self.next_step.fetch_add(1, Ordering::Relaxed) as u32
     }
 
-    /// Sends a message, blocking while the client is behind.
+    /// Sends a message to the client, blocking while the output queue is full.
     pub fn send(&self, kind: Output) {
         let _ = self.output.blocking_send(pb::BuildOutput { kind: Some(kind) });
     }
@@ -122,7 +122,7 @@ impl Session {
         let _ = self.output.send(pb::BuildOutput { kind: Some(kind) }).await;
     }
 
-    /// Sends a message unless the client is behind.
+    /// Sends a message to the client, or drops it if the output queue is full.
     pub fn try_send(&self, kind: Output) {
         let _ = self.output.try_send(pb::BuildOutput { kind: Some(kind) });
     }

@@ -55,7 +55,8 @@ impl<'a> Settings<'a> {
         if run.network == Network::Default { self.network } else { run.network }
     }
 
-    /// Fails if a RUN instruction cannot run on files for `platform`.
+    /// Fails if this node cannot execute binaries for `platform`, or if the RUN instruction needs a host network or SSH
+    /// agent that the build lacks.
     pub fn check_run(&self, run: &Run, platform: &Platform, node: &dyn Node) -> Result<()> {
         if run.network == Network::Host {
             node.authorize_host_network()?;

@@ -14,7 +14,7 @@ use crate::files::{DiskTree, Tree};
 use crate::progress::Progress;
 use crate::{copy, run};
 
-/// More layers do not fit into the mount options of kernels before 6.8.
+/// The maximum number of layers. More would not fit into the overlayfs mount options of kernels before 6.8.
 const LAYERS_MAX: usize = 200;
 
 /// The files of a stage after some of its steps.
@@ -23,10 +23,10 @@ pub struct Rootfs<'a> {
     pub base: Option<ImageName>,
     /// The history entry and the layer of each step since the base image.
     pub steps: Vec<(String, Option<Arc<Lease<'a>>>)>,
-    /// Identifies the layers.
+    /// The cache key of this stack of layers.
     pub layers_key: Key,
-    /// Identifies the layers and the inputs that led to them. A step that only fills a cache mount leaves the layers as
-    /// they are, but later commands must still run again.
+    /// The cache key of the layers and of all inputs that produced them. It also changes for a step that only fills a
+    /// cache mount and adds no layer, so that later commands run again.
     pub inputs_key: Key,
     /// The layers, topmost first.
     directories: Vec<PathBuf>,
@@ -38,7 +38,7 @@ pub struct StepRun<'s, 'a> {
     pub rootfs: &'s Rootfs<'a>,
     pub progress: &'s Progress<'s>,
     pub title: &'s str,
-    /// Identifies the operation, without the files that it reads.
+    /// The hash of the step's operation, excluding the files that it reads.
     pub definition: Key,
     pub no_cache: bool,
 }
@@ -91,7 +91,7 @@ pub fn run<'a>(build: &Build<'a>, stage: &Stage) -> Result<Rootfs<'a>> {
     Ok(rootfs)
 }
 
-/// The step that fills a stage whose base is a directory of the client.
+/// The implicit `COPY . /` step of a stage whose base is a named build context instead of an image.
 fn copy_base(stage: &Stage) -> Step {
     let copy = Copy {
         from: stage.base.clone(),
@@ -121,7 +121,7 @@ impl Rootfs<'_> {
 }
 
 impl StepRun<'_, '_> {
-    /// Identifies this operation on these layers, whichever files it reads.
+    /// The cache key of this operation on top of the current layers, regardless of the files that it reads.
     pub fn position_key(&self) -> Key {
         Key::of(&("position", &self.rootfs.layers_key, &self.definition))
     }
@@ -153,7 +153,7 @@ impl StepRun<'_, '_> {
 }
 
 impl<'s, 'a> Files<'s, 'a> {
-    /// Waits until the files exist.
+    /// Returns the files of a source. If the source is a stage, waits for that stage to finish.
     pub fn of(build: &'s Build<'a>, source: &Source) -> Result<Self> {
         Ok(match source {
             Source::Scratch => Self::Layers(Rootfs::default()),
@@ -174,7 +174,7 @@ impl<'s, 'a> Files<'s, 'a> {
         })
     }
 
-    /// Identifies all of the files, without reading them.
+    /// A cache key that covers all the files, and is available without reading them.
     pub fn key(&self) -> &Key {
         match self {
             Self::Context(context) => &context.key,
@@ -182,7 +182,7 @@ impl<'s, 'a> Files<'s, 'a> {
         }
     }
 
-    /// Makes the files readable until the tree is dropped.
+    /// Uploads the build context or mounts the layers, and returns a tree from which the files can be read.
     pub fn open(&self, build: &Build) -> Result<Arc<dyn Tree>> {
         match self {
             Self::Context(context) => context.open(),

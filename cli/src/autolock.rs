@@ -82,7 +82,7 @@ impl AutolockOptions {
 async fn change_autolock(cx: &mut Context, action: Action, quiet: bool) -> Result<()> {
     let mut client = cx.client().await?;
     let response = client.autolock.change_autolock(pb::ChangeAutolockRequest { action: action.into() }).await;
-    // The key is in effect already, so the user needs it whatever happens next.
+    // Print the new key first: it is already in effect, so the user needs it even if a later step fails.
     print_key(cx, &response.into_message().context("cannot change the unlock key")?.key, quiet)?;
     let pending = rswarm_client::autolock::wait_for_managers(&mut client).await;
     let pending = pending.context("the change is stored, but the managers have not confirmed it")?;

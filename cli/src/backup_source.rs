@@ -30,7 +30,7 @@ impl SourceOptions {
         self.from.is_some() || self.credentials.is_some() || self.credentials_file.is_some()
     }
 
-    /// The source for a request. This reads the credentials file.
+    /// Converts the options to the `BackupSource` of a request, reading the credentials file if one was given.
     pub fn to_source(&self) -> Result<pb::BackupSource> {
         let file = self.credentials_file.as_deref().map(read_credentials).transpose()?;
         Ok(pb::BackupSource {

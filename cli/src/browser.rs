@@ -6,11 +6,11 @@ use tokio::process::Command;
 
 /// Starts a browser, if the machine has one. Callers print the URL in any case.
 pub fn open(url: &str) {
-    // A URL from a server must not select another application.
+    // Open only HTTP(S) URLs, so that a server cannot launch another application through the URL scheme.
     if has_display() && (url.starts_with("https://") || url.starts_with("http://")) {
         let mut browser = Command::new(if cfg!(target_os = "macos") { "open" } else { "xdg-open" });
         browser.arg(url).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        // Tokio reaps a dropped child.
+        // There is no need to wait for the browser: Tokio reaps a dropped child process.
         drop(browser.spawn());
     }
 }

@@ -85,7 +85,7 @@ impl Ca {
                             last = now;
                         }
                         Ok(Some(_)) => break 'watching,
-                        // The leader changed, and the new one continues the rotation.
+                        // The leader changed. Reconnect, because the new leader continues the rotation.
                         Ok(None) | Err(_) => break,
                     },
                     () = &mut deadline => return Err(self.timeout_failure(&last).into()),

@@ -8,7 +8,8 @@ pub(crate) struct ContainerFlag {
 }
 
 impl ContainerFlag {
-    /// Adds the container to the name of a task or service. Unlike a new field, an older manager rejects this form.
+    /// Appends `:CONTAINER` to the name of a task or service. An older manager rejects this form, whereas it would
+    /// ignore a new request field.
     pub(crate) fn qualify_name(&self, object: &str) -> String {
         self.container.as_ref().map_or_else(|| object.to_owned(), |name| format!("{object}:{name}"))
     }

@@ -1,4 +1,4 @@
-//! The output of a command, and the daemon that it talks to.
+//! The execution context of a CLI command: its output streams and the daemon that it talks to.
 
 use super::doctor::CheckMachine;
 use super::failure::{Failure, format_error};
@@ -74,7 +74,7 @@ impl Context {
         }
     }
 
-    /// Prints a result.
+    /// Writes `text` to standard output.
     pub fn print(&mut self, text: &str) -> Result<()> {
         Ok(self.out.write_all(text.as_bytes())?)
     }
@@ -112,7 +112,7 @@ impl Context {
     /// The daemon's socket, for a `feature` that needs the daemon to be on this machine.
     ///
     /// # Errors
-    /// With `help`, if the daemon is remote.
+    /// Returns a usage error with `help` as its hint if the daemon is remote.
     pub fn local_socket(&self, feature: &str, help: &str) -> Result<&Path, Failure> {
         let address = &self.target.address;
         let transport = match address {

@@ -38,7 +38,7 @@ impl Down {
         }
         let sets = client.control.list_sets(pb::ListSetsRequest::default()).await;
         let sets = sets.into_message()?.sets;
-        // The services may already have been removed.
+        // The stack may already have been removed, in which case only its volumes are left to delete.
         let names = match sets.into_iter().find(|set| set.owner == name) {
             Some(set) => {
                 let names = volumes::list_stack_volumes(&mut client, &set).await?;

@@ -1,5 +1,5 @@
-//! Runs commands inside a server, on a given connection. The caller must choose commands that read neither files nor
-//! standard input.
+//! Runs CLI commands in-process inside a server, over a given daemon connection. The caller must choose commands that
+//! read neither files nor standard input.
 
 use crate::output::terminal::Output;
 use crate::remote::Target;
@@ -18,12 +18,12 @@ use std::time::{Duration, Instant};
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Something to run.
+/// A CLI command, or a wait for a change to complete, that a server runs in-process.
 #[derive(Debug)]
 pub enum Job {
     /// A command line, without the name of the binary.
     Command(Vec<String>),
-    /// Like `Command`, and stale reads are allowed.
+    /// Like `Command`, but allows stale reads.
     StaleRead(Vec<String>),
     /// Waits for the rollouts of an applied plan.
     Rollout(Box<pb::ApplyPlanResponse>),
@@ -74,7 +74,7 @@ async fn wait_for_drain(
     places: &[pb::rehearsal::Place],
 ) -> Result<()> {
     let (started_at, mut progress, mut retries) = (Instant::now(), cx.new_progress(), RetryTimer::default());
-    // The name of a canary task has a suffix.
+    // Collect the names of the tasks that the drain affects, without the suffix that marks a canary task.
     let changed = places.iter().filter(|it| it.fate() != Fate::Stays);
     let changed = BTreeSet::from_iter(changed.filter_map(|it| it.name.split(' ').next()));
     let leaves = |task: &pb::Remaining| changed.contains(task.name.as_str());

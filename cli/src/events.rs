@@ -168,7 +168,7 @@ fn matches(event: &pb::Event, filters: &[Filter]) -> bool {
         })
 }
 
-/// The format of `docker events`.
+/// Formats an event as `docker events` does.
 fn format_event(event: &pb::Event) -> String {
     let pairs: Vec<String> =
         docker_attributes(event).iter().map(|(name, value)| format!("{name}={value}")).collect();
@@ -188,7 +188,7 @@ fn event_view(event: &pb::Event) -> Value {
             .with("status", event.action.as_str())
             .with("id", event.id.as_str())
             .with("from", image.unwrap_or_default()),
-        // Templates may name these fields for every event.
+        // Define the container-only fields as empty, because a `--format` template may use them for any event.
         _ => view.with_nonempty("status", "").with_nonempty("id", "").with_nonempty("from", ""),
     };
     view.with("Type", event.r#type.as_str())

@@ -4,7 +4,7 @@ use rswarm_formats::files::repository::ErrorKind;
 use std::fmt;
 use tonic::Code;
 
-/// The meaning of exit codes.
+/// The exit codes of a failed command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExitStatus {
     /// The request was rejected or failed.
@@ -19,7 +19,7 @@ pub enum ExitStatus {
     Paused = 5,
     /// The command timed out; the cluster continues to work on the request.
     TimedOut = 6,
-    /// A canary had too little evidence for promotion, and keeps running.
+    /// Canary analysis had too little data to decide on promotion. The canary keeps running.
     Inconclusive = 7,
     /// Another change superseded this one before it finished.
     Superseded = 8,
@@ -32,7 +32,7 @@ pub enum ExitStatus {
 pub struct Failure {
     /// The exit code of the process.
     pub exit_status: ExitStatus,
-    /// Tells a sync whether to try again.
+    /// The error category, which a Git sync uses to decide whether to retry.
     pub(crate) kind: ErrorKind,
     message: String,
     help: Option<String>,
@@ -120,7 +120,7 @@ pub fn exit_code(error: &anyhow::Error) -> u8 {
     exit as u8
 }
 
-/// Converts the result of an RPC to the daemon.
+/// Unwraps the result of an RPC to the daemon into its message or a `Failure`.
 pub trait IntoMessage {
     /// The message in a successful result.
     type Message;
@@ -137,7 +137,7 @@ impl<T> IntoMessage for Result<tonic::Response<T>, tonic::Status> {
     }
 }
 
-/// The next message of a stream.
+/// Unwraps the result of reading the next message from a gRPC stream.
 impl<T> IntoMessage for Result<Option<T>, tonic::Status> {
     type Message = Option<T>;
 
@@ -146,7 +146,7 @@ impl<T> IntoMessage for Result<Option<T>, tonic::Status> {
     }
 }
 
-/// The failure for an error status from the daemon.
+/// Converts a gRPC error status from the daemon into a `Failure`.
 pub fn failure_from_status(status: &tonic::Status) -> Failure {
     rswarm_client::Error::from(status).into()
 }

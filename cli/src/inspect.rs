@@ -69,7 +69,7 @@ async fn find(client: &mut Client, kind_filter: Option<ObjectKind>, name: &str) 
         match kind.find(client, name).await {
             Ok(Some(found)) if found.is_exact => return Ok(found.view),
             Ok(found) => prefix_match = prefix_match.or(found),
-            // Images and volumes exist even without a cluster.
+            // Keep searching the other kinds, because images and volumes exist even without a cluster.
             Err(error) if can_try_other_kinds(&error) => first_error = first_error.or(Some(error)),
             Err(error) => return Err(error),
         }
@@ -161,14 +161,14 @@ impl ObjectKind {
                 contents.first().map(inspected)
             }
             Self::Cron => match client.cron_job(name).await {
-                // An older daemon has none.
+                // An older daemon does not support cron jobs; treat that as not found.
                 Err(error) if error.code == Code::Unimplemented => None,
                 job => Some(FoundObject { view: render_cron_job(&job?), is_exact: true }),
             },
             Self::Image => {
                 let request = pb::InspectImagesRequest { names };
                 let images = match client.local.inspect_images(request).await {
-                    // This is how the daemon reports a missing image.
+                    // The daemon reports a missing image as `FailedPrecondition`.
                     Err(status) if status.code() == Code::FailedPrecondition => return Ok(None),
                     response => response.map_err(Error::from)?.into_inner().images,
                 };
@@ -181,7 +181,7 @@ impl ObjectKind {
     }
 }
 
-/// A task with its service and networks, if they still exist.
+/// Builds the `inspect` output of a task, including its service and networks if they still exist.
 async fn inspect_task(client: &mut Client, task: &Task) -> Result<Value> {
     let owner = client.services(&[task.service.to_string()]).await.ok();
     let owner = owner.and_then(|response| response.services.into_iter().next());

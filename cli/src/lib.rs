@@ -69,7 +69,7 @@ mod volume;
 mod waiting;
 mod why;
 
-/// The parts of commands that the web UI shares with them.
+/// CLI helpers that the web UI reuses.
 pub mod for_ui {
     pub use crate::service::dry_run::{
         diff as plan_diff, file as plan_file, format_task_changes, volume_move_lines,
@@ -308,8 +308,8 @@ impl Command {
     }
 }
 
-/// The user and host of this command, for the history of changes: `root@n1`. They are not verified, because
-/// the owner of the socket is trusted.
+/// The author recorded in the change history, as `user@host`. It is not verified, because the owner of the socket is
+/// trusted.
 pub fn change_author() -> String {
     let mut names =
         ["SUDO_USER", "USER", "LOGNAME"].into_iter().filter_map(|variable| std::env::var(variable).ok());
@@ -328,7 +328,7 @@ pub fn run_with_daemon(command: Command, cx: Context) -> ExitCode {
     run_in_context(cx, only_reads, async |cx| command.run(cx).await)
 }
 
-/// Like [`run_with_daemon`], for commands of other crates. `--stale` is accepted if the command `only_reads`.
+/// Like [`run_with_daemon`], for commands defined in other crates. `--stale` is rejected unless `only_reads` is true.
 pub fn run_in_context(
     mut cx: Context,
     only_reads: bool,

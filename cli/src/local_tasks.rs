@@ -84,7 +84,7 @@ pub(crate) async fn logs(
     Ok(Some(stream::iter(note).chain(lines).boxed()))
 }
 
-/// Whether a container has this name or, without a name, is the first of its task.
+/// Whether the container is named `name` or, if `name` is `None`, is its task's first container.
 fn is_selected(container: &pb::Container, name: Option<&str>) -> bool {
     name.map_or_else(|| container.task.parse::<TaskId>().is_ok(), |name| container.container_name == name)
 }

@@ -51,7 +51,7 @@ impl Logs {
         let (mut printer, mut has_matches) = (self.options.printer(), false);
         while let Some(line) = lines.try_next().await.map_err(|status| failure_from_status(&status))? {
             has_matches |= line.note.is_empty();
-            // A pipe must receive all matches.
+            // Print matches from the container's stderr to stdout too, so that a pipe receives all of them.
             printer.push(cx, pb::LogLine { stderr: false, ..line })?;
         }
         if !has_matches {

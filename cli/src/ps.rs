@@ -1,4 +1,4 @@
-//! `rswarm ps`: the containers on this node, as Docker lists them. `rswarm node ps` says more about them as tasks.
+//! `rswarm ps`: lists this node's containers in Docker's format. `rswarm node ps` lists their tasks in more detail.
 
 use crate::output::{ListFormat, ListOptions, Struct, Value, filter, units};
 use crate::service::ls::without_digest;
@@ -49,7 +49,7 @@ impl Ps {
     pub async fn run(mut self, cx: &mut Context) -> Result<()> {
         let filters = &self.list.filters;
         filter::validate_keys(filters, &["id", "name", "label", "ancestor", "status", "health"])?;
-        // Docker's other states are never seen here.
+        // Accept all of Docker's states in the filter, although only the first three are ever listed.
         let states = ["created", "running", "exited", "paused", "restarting", "removing", "dead"];
         filter::validate_values(filters, "status", &states)?;
         filter::validate_values(filters, "health", &["starting", "healthy", "unhealthy", "none"])?;

@@ -191,7 +191,7 @@ impl Restore {
     }
 }
 
-/// Sends the settings, and then the file.
+/// Streams the restore settings and then the backup file to the daemon.
 fn send_backup(
     settings: pb::RestoreHead,
     mut from: impl Read,
@@ -236,7 +236,7 @@ fn render(response: &pb::RestoreResponse, now_ms: u64) -> String {
             &format!("On each node from the backup ({}) that still exists, run", response.nodes.join(", ")),
             &format!("rswarm rejoin {}", response.addr),
         );
-        // A new machine may have the hostname of a former one.
+        // Prefer node IDs, because a new machine may reuse the hostname of a former node.
         let nodes = if response.node_ids.is_empty() { &response.nodes } else { &response.node_ids };
         step(
             "Remove the others. If all of them are gone, run",

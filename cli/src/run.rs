@@ -106,7 +106,8 @@ impl Run {
         let outcome = match wait_for_start(cx, &mut client, &created).await {
             Ok(task) => {
                 match Attach::for_task(task, stdin, self.sig_proxy, self.detach_keys).listen(cx).await {
-                    // The stream broke, but the job may be halfway through a migration.
+                    // The attach stream broke. Do not remove the job, which may be halfway through work such as a
+                    // migration.
                     Err(error) if !error.is::<SilentExit>() && !error.is::<std::io::Error>() => {
                         let failure = Failure::general(format!("`{name}` may still be running: {error:#}"));
                         let help = format!(
@@ -176,7 +177,8 @@ async fn wait_for_start(
     progress.clear(&mut cx.err)?;
     let reason = if last.message.is_empty() { "reason unknown" } else { &last.message };
     let failure = Failure::general(format!("the container did not run: {reason}"));
-    // The exit codes of a shell: 126 for a file that cannot be executed, 127 for one that does not exist.
+    // Exit with the task's code, which follows shell conventions: 126 if the command is not executable, 127 if it is
+    // not found.
     let request = pb::ListTasksRequest { tasks: vec![last.failing_task_id], ..Default::default() };
     let tasks = client.tasks(request).await.map(|response| response.tasks).unwrap_or_default();
     let code = tasks.first().and_then(|task| task.status.as_ref()?.exit_code);

@@ -75,7 +75,7 @@ pub fn ensure_daemon(cx: &mut crate::Context, options: &DaemonOptions) -> Result
     ensure_local_daemon(&socket, options, &mut cx.err)
 }
 
-/// The error for a command that would use a machine without Linux as a node.
+/// The error for an attempt to make a non-Linux machine a cluster node.
 pub fn linux_required_error() -> anyhow::Error {
     Failure::usage_error("this machine cannot be a node, because it does not run Linux")
         .with_help("select a node with `rswarm -H ssh://USER@HOST`")
@@ -84,7 +84,7 @@ pub fn linux_required_error() -> anyhow::Error {
 
 fn ensure_local_daemon(socket: &Path, options: &DaemonOptions, err: &mut dyn Write) -> Result<StartMethod> {
     let state_dir = options.state_dir.as_deref();
-    // The unit runs a daemon with the default paths.
+    // Use systemd only with the default socket and state directory, because the unit always uses those.
     let has_default_paths = state_dir.is_none() && socket == Path::new(DEFAULT_SOCKET);
     let uses_systemd = !options.no_systemd && has_default_paths && unit::is_systemd_usable();
     if UnixStream::connect(socket).is_ok() {

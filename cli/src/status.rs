@@ -48,7 +48,7 @@ fn is_healthy(status: &pb::StatusResponse, min_severity: SeverityArg) -> bool {
     let is_severe_enough = |problem: &pb::Problem| {
         Severity::of(&problem.severity).is_none_or(|severity| severity <= min_severity)
     };
-    // Daemons of the first release send only unstructured messages.
+    // Daemons of release 0.1.0 report problems as plain text without a severity, so any such problem fails the check.
     let has_problem = status.problem_details.iter().any(is_severe_enough)
         || (status.problem_details.is_empty() && !status.problems.is_empty());
     status.state() == pb::status_response::State::Active && status.quorum && !has_problem
@@ -68,7 +68,7 @@ pub(crate) async fn warn_about_ports(cx: &mut Context, client: &mut Client) -> R
 
 impl StatusArgs {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        // Stale reads need no leader.
+        // Allow stale reads, so that the command works without a leader.
         let mut client = cx.connect(Some(Default::default())).await?;
         let status = client.status().await?;
         let backups = backups::fetch(&mut client, &status).await;
@@ -131,7 +131,7 @@ fn format_active_status(
     let (managers, workers): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| node.role == Role::Manager);
     let (desired, running) = (status.tasks_wanted, status.tasks_running);
     let pluralize = |count: usize, noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
-    // A cluster of one node has no other node to take its tasks.
+    // Omit spare capacity in a single-node cluster, where tasks have no other node to move to.
     let spare_capacity = status.spare.as_ref().filter(|_| nodes.len() > 1 && status.local_tasks.is_none());
     writeln!(text, "Cluster\t{}", status.cluster_id)?;
     if status.role() == pb::Role::Manager {
@@ -159,7 +159,7 @@ fn format_active_status(
         }
         text.extend(backups.map(|backups| backups::format_rows(backups, now_ms)));
     } else {
-        // A worker knows the managers' addresses, and whether a manager responds.
+        // A worker can only show the managers' addresses and whether it can reach a leader.
         let addrs: Vec<&str> = status.managers.iter().map(|manager| manager.addr.as_str()).collect();
         writeln!(
             text,
@@ -186,7 +186,7 @@ fn format_active_status(
         text.push_str(&node_table(status, &nodes, now_ms)?);
     }
     match status.problem_details.as_slice() {
-        // Daemons of the first release send only unstructured messages.
+        // Fall back to the plain-text problems, which are all that daemons of release 0.1.0 send.
         [] => append_list(&mut text, "What is wrong", &status.problems),
         _ => problems::append_list(&mut text, status, now_ms),
     }
@@ -229,7 +229,7 @@ fn format_quorum(status: &pb::StatusResponse) -> String {
 fn node_table(status: &pb::StatusResponse, nodes: &[Node], now_ms: u64) -> Result<String> {
     let mut nodes: Vec<&Node> = nodes.iter().collect();
     nodes.sort_by(|a, b| crate::output::order::natural_cmp(&a.hostname, &b.hostname).then(a.id.cmp(&b.id)));
-    // Only a leader updates the status of nodes.
+    // Without a quorum, node statuses may be stale, because only a leader updates them.
     let heading = if status.quorum { "STATUS" } else { "LAST KNOWN STATUS" };
     let mut text = format!("NODE\tROLE\t{heading}\tAVAILABILITY\tADDRESS\tSINCE\n");
     for node in nodes {
@@ -281,7 +281,7 @@ fn status_view(status: &pb::StatusResponse, backups: Option<&BackupPolicies>) ->
         nodes.iter().map(|node| super::view::node::node_view(node, None, &[], None)).collect();
     let details =
         || Value::from(status.problem_details.iter().map(problems::problem_view).collect::<Vec<_>>());
-    // Four values also appear under their names from 0.1.0.
+    // `Troubles`, `TroubleCounts`, `Cures` and `Incarnation` are aliases kept for compatibility with release 0.1.0.
     Ok(Struct::new("status")
         .with("State", state_name(status.state()))
         .with("NodeID", &status.node_id)

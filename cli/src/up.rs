@@ -1,4 +1,4 @@
-//! `rswarm up`, as `docker compose up`
+//! `rswarm up`, the equivalent of `docker compose up`.
 
 use crate::Context;
 use crate::stack::build::BuildPolicy;

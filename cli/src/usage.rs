@@ -1,5 +1,4 @@
-//! The capacity of nodes, how much of it is reserved, and how much is in use. Nodes are measured only for
-//! commands that show it.
+//! Node capacity, reservations and actual usage. Usage is measured only for commands that display it.
 
 use crate::output::units::{format_cpus, format_memory, size};
 use crate::output::{Struct, Value};
@@ -11,7 +10,7 @@ use std::collections::BTreeMap;
 
 /// The node list columns that require measuring disk usage.
 const DISK_USAGE_COLUMNS: [&str; 3] = ["ImagesDisk", "VolumesDisk", "ContainersDisk"];
-/// The filesystem to show when there is space for only one.
+/// The filesystem that the `Disk` and `FreeDisk` columns describe.
 const MAIN_DISK: &str = "images";
 /// The text for an unknown value.
 const UNKNOWN_PLACEHOLDER: &str = "--";
@@ -24,7 +23,7 @@ pub struct NodeUsages {
     measurements: BTreeMap<String, pb::NodeUsage>,
 }
 
-/// Whether a format refers to one of these fields.
+/// Whether a `--format` template refers to any of `fields`.
 pub fn uses_any_field<'a>(format: Option<&str>, fields: impl IntoIterator<Item = &'a str>) -> bool {
     let format = format.unwrap_or_default();
     let names = |field: &str| {
@@ -212,7 +211,7 @@ impl NodeUsages {
     }
 }
 
-/// CPUs, rounded to a hundredth because the value is a measurement.
+/// Formats measured CPU usage, given in nano-CPUs, rounded to two decimal places.
 pub fn format_rounded_cpus(nanos: u64) -> String {
     const NANOS_PER_CENTICPU: u64 = 10_000_000;
     format_cpus(nanos.saturating_add(NANOS_PER_CENTICPU / 2) / NANOS_PER_CENTICPU * NANOS_PER_CENTICPU)

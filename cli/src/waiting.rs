@@ -1,4 +1,4 @@
-//! Waiting for work that continues without the command, such as a backup or the run of a cron job.
+//! Helpers for waiting on work that runs in the cluster independently of the CLI, such as a backup or a cron job run.
 
 use crate::output::units::{format_duration, parse_duration};
 use crate::{ExitStatus, Failure};
@@ -11,7 +11,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
 
 tokio::task_local! {
-    /// Set for a command that runs inside a server. Listening for Ctrl-C would disable it for the whole process.
+    /// Set when a command runs inside a server process. It must not install a Ctrl-C handler there, because Ctrl-C
+    /// would no longer stop the server.
     pub static EMBEDDED: ();
 }
 
@@ -49,7 +50,8 @@ impl Waiting {
     ) -> Result<T> {
         let timeout = self.timeout.unwrap_or_default();
         let failure = tokio::select! {
-            // Elsewhere a closed pipe counts as success, but here the result is still unknown.
+            // Other commands treat a broken pipe as success, but here it is a failure because the outcome is still
+            // unknown.
             done = work => match done {
                 Err(error) if crate::is_broken_pipe(&error) => Failure::general("the output was closed before the result was known"),
                 done => return done,
@@ -63,14 +65,15 @@ impl Waiting {
     }
 }
 
-/// Consecutive failures of a call.
+/// Tracks how long an RPC has been failing, in order to limit retries.
 #[derive(Debug, Default)]
 pub struct RetryTimer {
     since: Option<Instant>,
 }
 
 impl RetryTimer {
-    /// Waits until the next attempt, if a leader change or a restart can explain the error.
+    /// Sleeps before a retry if the error may be due to a leader change or a restart. Fails on other errors, or once
+    /// the call has been failing for too long.
     pub async fn wait(&mut self, error: rswarm_client::Error) -> Result<(), Failure> {
         use Code::{Aborted, Cancelled, DeadlineExceeded, Internal, Unavailable, Unknown};
         if !matches!(error.code, Aborted | Cancelled | DeadlineExceeded | Internal | Unavailable | Unknown) {

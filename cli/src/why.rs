@@ -38,7 +38,7 @@ impl Why {
         let of = client.resolve_node_name(&of).await?;
         let request = pb::WhyRequest { of, r#type: self.kind };
         let mut explanation = client.diagnostics.why(request.clone()).await;
-        // The leader may have changed during the call.
+        // Retry once, because the leader may have changed during the call.
         if explanation
             .as_ref()
             .is_err_and(|status| matches!(status.code(), tonic::Code::Unavailable | tonic::Code::Unknown))
@@ -69,7 +69,7 @@ pub(crate) fn render(explanation: &pb::Explanation, now_ms: u64, no_trunc: bool)
         format!("Id\t{}\n", explanation.id)
     };
     for fact in &explanation.facts {
-        // The names are also JSON keys, which cannot change.
+        // Relabel some facts for display only: their names are also JSON keys, which cannot change.
         let label = match fact.name.as_str() {
             "Trouble" => "Problem",
             "Wanted" => "Desired state",
@@ -104,7 +104,7 @@ pub(crate) fn render(explanation: &pb::Explanation, now_ms: u64, no_trunc: bool)
             let index = if entry.index == 0 { "-".to_owned() } else { entry.index.to_string() };
             let reason =
                 if no_trunc { entry.why.clone() } else { truncate_text(&entry.why, MAX_REASON_CHARS) };
-            // The names of runs differ only at their end.
+            // Do not truncate the names of cron job or sync runs, which differ only in their suffix.
             let subject = if no_trunc || matches!(&*explanation.r#type, "cron" | "sync") {
                 entry.whom.clone()
             } else {

@@ -7,14 +7,15 @@ use std::time::{Duration, Instant};
 const TIMEOUT: Duration = Duration::from_secs(45);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Waits for the managers that are online, and describes all that have not applied the change.
+/// Waits for the online managers to apply an unlock key change. Returns messages about the managers that have not
+/// applied it.
 ///
 /// # Errors
 /// If the cluster has no leader by the end of the timeout.
 pub async fn wait_for_managers(client: &mut Client) -> Result<Vec<String>> {
     let deadline = Instant::now() + TIMEOUT;
     loop {
-        // Calls fail for a moment while the leader reopens its log.
+        // Keep polling after an error, because calls fail briefly while the leader reopens its Raft log.
         let pending = client.autolock.list_pending_managers(pb::ListPendingManagersRequest {}).await;
         if pending.as_ref().is_ok_and(|pending| !pending.get_ref().is_progressing)
             || Instant::now() > deadline

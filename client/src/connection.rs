@@ -24,7 +24,8 @@ use tower::{Service, ServiceExt as _};
 pub struct Connection {
     channel: Arc<Mutex<Channel>>,
     headers: Arc<HeaderMap>,
-    /// Present if the calls must not reach a daemon that ignores the namespace. Set once this one is known not to.
+    /// `Some` if calls require a daemon that supports namespaces. The cell is initialized once that support is
+    /// confirmed.
     namespace_check: Option<Arc<OnceCell<()>>>,
 }
 
@@ -43,7 +44,7 @@ impl Connection {
         Ok(Self::lazy(socket))
     }
 
-    /// Connects to the daemon at `socket` with the first call.
+    /// Creates a connection to the daemon at `socket` that is not opened until the first call.
     pub fn lazy(socket: &Path) -> Self {
         let path = socket.to_owned();
         let connector = tower::service_fn(move |_: Uri| {
@@ -77,7 +78,8 @@ impl Connection {
     /// Selects a namespace for every call, or all of them with `*`.
     pub fn with_namespace(mut self, namespace: &str) -> Result<Self> {
         let value = HeaderValue::try_from(parse_namespace(namespace)?).expect("a namespace's name is ASCII");
-        // All objects of a daemon without namespaces are in the default one.
+        // `*` and the default namespace need no support check: on a daemon that predates namespaces, every object is in
+        // the default one.
         self.namespace_check = (![ALL_NAMESPACES, DEFAULT_NAMESPACE].contains(&namespace)).then(Arc::default);
         Ok(self.with_header(NAMESPACE, value))
     }
@@ -87,13 +89,14 @@ impl Connection {
         self.headers.get(NAMESPACE)?.to_str().ok()
     }
 
-    /// Sends later calls, also those of clones, over the transport of `other`. Open streams continue.
+    /// Switches this connection and its clones to the transport of `other`. Open streams are unaffected.
     pub fn switch_to(&self, other: &Self) {
         let channel = other.channel().clone();
         *self.channel() = channel;
     }
 
-    /// Clients of the daemon's services. With `ages`, stale reads are allowed, and their staleness is stored there.
+    /// Creates clients for the daemon's gRPC services. Passing `ages` allows stale reads and records their staleness in
+    /// it.
     pub fn client(&self, ages: Option<SharedResponseAge>) -> Client {
         crate::build_clients(self.clone(), ages, false)
     }
@@ -108,7 +111,7 @@ impl Connection {
     }
 }
 
-/// Checks the name of a namespace, or `*`.
+/// Validates that `text` is a namespace name or `*`.
 pub fn parse_namespace(text: &str) -> Result<String> {
     if text == ALL_NAMESPACES || is_namespace_name(text) {
         return Ok(text.to_owned());
@@ -137,7 +140,7 @@ impl Service<http::Request<Body>> for Connection {
             if let Some(check) = check
                 && let Err(status) = check.get_or_try_init(|| check_namespace_support(unchecked)).await
             {
-                // Unlike an error of the transport, a response is not retried.
+                // Return the failure as a response, because a transport error would be retried.
                 return Ok(status.into_http());
             }
             channel.oneshot(request).await.map_err(|error| Status::from_error(Box::new(error)))
@@ -145,7 +148,8 @@ impl Service<http::Request<Body>> for Connection {
     }
 }
 
-/// An older daemon ignores the header, and would act on the default namespace. Newer ones echo it.
+/// Checks that the daemon echoes the namespace header. An older daemon ignores the header and would act on the default
+/// namespace.
 async fn check_namespace_support(connection: Connection) -> Result<(), Status> {
     match LocalClient::new(connection).status(pb::StatusRequest { brief: true, ..Default::default() }).await {
         Ok(response) if response.metadata().contains_key(NAMESPACE) => Ok(()),
@@ -153,7 +157,8 @@ async fn check_namespace_support(connection: Connection) -> Result<(), Status> {
             "the daemon is too old for namespaces\nhelp: upgrade rswarm on this node and on the managers, and \
              restart their daemons",
         )),
-        // An older daemon never denies this call, and the error of the real one names the role that it needs.
+        // Only a daemon with namespace support denies this probe. Let the actual call proceed, since its error names
+        // the required role.
         Err(status) if status.code() == Code::PermissionDenied => Ok(()),
         Err(status) => Err(status),
     }

@@ -20,14 +20,14 @@ pub struct Container {
 }
 
 impl Container {
-    /// Converts the daemon's message.
+    /// Creates a container from the daemon's protobuf message.
     pub fn new(mut state: pb::Container) -> Result<Self> {
         let task = state.assigned.take().map(decode_one).transpose()?;
         Ok(Self { id: container_id::from_task_id_text(&state.task), state, task })
     }
 
-    /// The container's name: `web.1.` and the task's id, as in Docker. A namespace is separated by a dot, because
-    /// Docker's clients take a name with a slash for a link.
+    /// The container's name as in Docker, such as `web.1.TASK_ID`. A namespace prefix is joined with a dot, because
+    /// Docker clients treat a name with a slash as a container link.
     pub fn name(&self) -> String {
         let name = format!("{}.{}", self.state.name.replace('/', "."), self.task_id());
         if self.is_first() { name } else { format!("{name}.{}", self.state.container_name) }
@@ -43,17 +43,17 @@ impl Container {
         self.task_id() == self.state.task
     }
 
-    /// The number of restarts in place.
+    /// How many times the container has been restarted within the same task.
     pub fn restarts(&self) -> u32 {
         self.state.status.as_ref().map_or(0, |status| status.restarts)
     }
 
-    /// Whether it is running or paused.
+    /// Whether the container is running or paused.
     pub fn is_running_or_paused(&self) -> bool {
         matches!(self.state.state(), State::Running | State::Paused)
     }
 
-    /// Its spec, if its task is known.
+    /// The container's spec, if its task is known.
     pub fn spec(&self) -> Option<&ContainerSpec> {
         self.task.as_ref()?.spec.containers.first()
     }
@@ -63,7 +63,7 @@ impl Container {
         self.task.as_ref().map(|task| task.spec.resources.limits).unwrap_or_default()
     }
 
-    /// When it was created, in milliseconds since the Unix epoch.
+    /// When the container was created, in milliseconds since the Unix epoch.
     pub fn created_at_ms(&self) -> u64 {
         match self.state.created_at_ms {
             0 => self.state.started_at_ns / 1_000_000,

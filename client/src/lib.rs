@@ -53,7 +53,7 @@ use tokio::net::UnixStream;
 use tonic::Code;
 use tonic::transport::Endpoint;
 
-/// A result of this crate.
+/// A `Result` whose error defaults to this crate's [`Error`].
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// The default path of the daemon's socket.
@@ -62,16 +62,16 @@ pub const DEFAULT_SOCKET: &str = "/run/rswarm/rswarm.sock";
 /// The maximum response size, in bytes. It fits the task list of a large cluster.
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
-/// Clients of a daemon's services.
+/// Clients for each of the daemon's gRPC services.
 #[derive(Clone, Debug)]
 pub struct Client {
     /// Users, grants and API tokens.
     pub accounts: AccountsClient<RetryingChannel>,
-    /// The receivers and silences of alerts.
+    /// Alert receivers and silences.
     pub alerts: AlertsClient<RetryingChannel>,
     /// The audit log.
     pub audit: AuditClient<Connection>,
-    /// The unlock key.
+    /// Autolock and the managers' unlock key.
     pub autolock: AutolockClient<RetryingChannel>,
     /// Autoscaling of services.
     pub autoscaling: AutoscalingClient<RetryingChannel>,
@@ -79,7 +79,7 @@ pub struct Client {
     pub kubernetes: KubernetesClient<RetryingChannel>,
     /// Unlocking this manager.
     pub manager_lock: ManagerLockClient<Connection>,
-    /// Logins of users.
+    /// User login.
     pub login: LoginClient<Connection>,
     /// Namespaces, with their quotas and policies.
     pub namespaces: NamespacesClient<RetryingChannel>,
@@ -92,11 +92,11 @@ pub struct Client {
     pub containers: ContainersClient<Connection>,
     /// The cluster's objects.
     pub control: ControlClient<RetryingChannel>,
-    /// Canaries.
+    /// Canary deployments.
     pub canaries: CanariesClient<RetryingChannel>,
     /// Cron jobs.
     pub cron: CronJobsClient<RetryingChannel>,
-    /// Deployment from git.
+    /// Git syncs, which deploy from a Git repository.
     pub syncs: SyncsClient<RetryingChannel>,
     /// The cluster's events.
     pub events: EventLogClient<Connection>,
@@ -108,20 +108,20 @@ pub struct Client {
     pub registries: RegistriesClient<Connection>,
     /// Access to running tasks.
     pub tasks: TasksClient<Connection>,
-    /// The files of relative bind mounts.
+    /// File uploads for bind mounts that have a relative source path.
     pub uploads: UploadsClient<Connection>,
 }
 
-/// What is backed up, and what is not.
+/// The backup policies, and the volumes that no policy covers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BackupPolicies {
-    /// The policies. That of the cluster has an empty volume name.
+    /// All backup policies. The policy for the cluster's own state has an empty volume name.
     pub policies: Vec<BackupPolicy>,
     /// The volumes that a service writes to, and that have no policy.
     pub unprotected: Vec<String>,
 }
 
-/// Connects to the daemon at `socket`. With `ages`, stale reads are allowed, and their staleness is stored there.
+/// Connects to the daemon at `socket`. Passing `ages` allows stale reads and records their staleness in it.
 ///
 /// # Errors
 /// If no daemon is listening there, with a hint for the user.
@@ -177,7 +177,7 @@ fn build_clients(channel: Connection, ages: Option<SharedResponseAge>, may_be_ma
 
 /// Explains why a connection to the daemon's socket has failed.
 pub fn daemon_unreachable_error(socket: &Path, error: &std::io::Error) -> Error {
-    // `rswarm lab env` exports a path below LAB/sockets/.
+    // Detect a lab node's socket: `rswarm lab env` exports a path under `<lab directory>/sockets/`.
     let is_lab =
         socket.ancestors().any(|it| it.ends_with("sockets") && it.with_file_name("lab.json").exists());
     let socket = socket.display();
@@ -214,7 +214,7 @@ impl Client {
     pub fn nodes(&mut self) -> ResponseFuture<'_, pb::ListNodesResponse> {
         Box::pin(async move {
             let mut response = self.control.list_nodes(pb::ListNodesRequest {}).await?.into_inner();
-            // The response may come from another node, in which case it contains that node's ID.
+            // Overwrite `self_id` with the local node's ID, because another node may have served the request.
             response.self_id = self.brief_status().await?.node_id;
             Ok(response)
         })
@@ -231,13 +231,13 @@ impl Client {
         Box::pin(async move { Ok(self.control.list_services(request).await?.into_inner()) })
     }
 
-    /// The sync with this name, or all syncs if it is empty.
+    /// Fetches the Git sync with this name, or all Git syncs if `name` is empty.
     pub fn git_syncs(&mut self, name: &str) -> ResponseFuture<'_, Vec<GitSync>> {
         let request = pb::SyncRequest { name: name.to_owned() };
         Box::pin(async move { decode_all(self.syncs.list_syncs(request).await?.into_inner().syncs) })
     }
 
-    /// The sync with this name.
+    /// Fetches the Git sync with this name.
     pub async fn git_sync(&mut self, name: &str) -> Result<GitSync> {
         let found = self.git_syncs(name).await?.pop().filter(|_| !name.is_empty());
         found.ok_or_else(|| Error::new(Code::NotFound, format!("there is no sync `{name}`")))
@@ -310,7 +310,8 @@ impl Client {
         Box::pin(async move { Ok(self.control.list_contents(request).await?.into_inner()) })
     }
 
-    /// Uploads a payload to the cluster. Returns its ID, for use in the request that creates or updates the object.
+    /// Uploads the data of a secret, config or registry credential. Returns the payload ID to use in the request that
+    /// creates or updates the object.
     pub fn add_payload(&mut self, bytes: Bytes) -> ResponseFuture<'_, String> {
         let request = pb::AddPayloadRequest { bytes };
         Box::pin(async move { Ok(self.control.add_payload(request).await?.into_inner().payload) })
@@ -340,12 +341,12 @@ impl Client {
         self.request_status(pb::StatusRequest::default())
     }
 
-    /// The local node's status without problems and headroom, for clients that poll frequently.
+    /// The local node's status without the problem list and the capacity headroom, for clients that poll frequently.
     pub fn brief_status(&mut self) -> ResponseFuture<'_, pb::StatusResponse> {
         self.request_status(pb::StatusRequest { brief: true, ..Default::default() })
     }
 
-    /// The state of the local node with problems and without headroom.
+    /// The local node's status, including the problem list but not the capacity headroom.
     pub fn status_without_headroom(&mut self) -> ResponseFuture<'_, pb::StatusResponse> {
         self.request_status(pb::StatusRequest { without_headroom: true, ..Default::default() })
     }

@@ -27,7 +27,7 @@ pub async fn fetch_task_services(
     Ok(services.into_iter().map(|service| (service.id, service)).collect())
 }
 
-/// Removes the runs of cron jobs from a list of services.
+/// Removes the services that represent cron job runs from a service list.
 pub fn remove_cron_runs(list: &mut pb::ListServicesResponse) {
     let mut services = list.services.iter();
     list.statuses.retain(|_| services.next().is_some_and(|service| service.run_of.is_none()));

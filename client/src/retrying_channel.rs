@@ -53,7 +53,7 @@ const STREAMING_METHODS: [&str; 7] = [
 /// The age of the stalest response, if stale reads are allowed.
 pub type SharedResponseAge = Arc<Mutex<Option<Age>>>;
 
-/// A channel to a daemon.
+/// A channel to the daemon that retries cluster requests if the connection breaks.
 #[derive(Clone, Debug)]
 pub struct RetryingChannel {
     channel: Connection,

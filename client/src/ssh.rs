@@ -21,7 +21,7 @@ use tonic::transport::{Channel, Uri};
 /// of a shell's startup files.
 pub const GREETING: &[u8] = b"rswarm-dial-stdio 1\n";
 
-/// The limit for output before the greeting, and for the error output that is kept.
+/// The limit on both the output skipped before [`GREETING`] and the stderr output kept for error messages.
 const OUTPUT_BYTES_MAX: u64 = 64 << 10;
 /// How long a failed `ssh` may take to exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -123,7 +123,7 @@ async fn dial(address: &SshAddress) -> Result<BufReader<UnixStream>> {
     }
     let code =
         tokio::time::timeout(EXIT_TIMEOUT, ssh.wait()).await.ok().and_then(|status| status.ok()?.code());
-    // This fails if it has already exited.
+    // Ignore the error that occurs if `ssh` has already exited.
     let _ = ssh.start_kill();
     let output =
         tokio::time::timeout(EXIT_TIMEOUT, stderr).await.ok().and_then(Result::ok).unwrap_or_default();

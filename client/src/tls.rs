@@ -147,7 +147,7 @@ fn client_config(ca_hash: &str, user: Option<ClientCertificate<'_>>) -> Result<C
             })?
         }
     };
-    // Any other protocol selects the Docker API.
+    // Offer only HTTP/2, because the manager serves the Docker API for any other ALPN protocol.
     config.alpn_protocols = vec![b"h2".to_vec()];
     Ok(config)
 }
@@ -172,7 +172,7 @@ impl ServerCertVerifier for PinnedRoot {
         let (mut roots, leaf) = (RootCertStore::empty(), ParsedCertificate::try_from(leaf)?);
         roots.add(root.clone())?;
         verify_server_cert_signed_by_trust_anchor(&leaf, &roots, chain, now, self.algorithms.all)?;
-        // Workers and users have certificates from the same root, but not for this name.
+        // Check the name as well: worker and user certificates have the same root, but lack the API server's name.
         verify_server_name(&leaf, name)?;
         Ok(ServerCertVerified::assertion())
     }

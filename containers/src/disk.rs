@@ -45,7 +45,7 @@ fn replace(path: &Path, bytes: &[u8], durably: bool, failpoint: impl Fn(&str)) -
     };
     write()
         .inspect_err(|_| {
-            // A partly written file is useless, and takes space on a disk that may be full.
+            // Remove the partly written temporary file, because the disk may be full.
             let _ = fs::remove_file(&tmp);
         })
         .with_context(|| format!("cannot write {}", path.display()))

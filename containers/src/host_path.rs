@@ -89,7 +89,7 @@ pub fn stalled_paths() -> Vec<String> {
     lock(&STALLED_PATHS).keys().cloned().collect()
 }
 
-/// Takes a caller off [`STALLED_PATHS`] when it is dropped.
+/// Decrements a path's waiter count in [`STALLED_PATHS`] on drop.
 struct StallGuard<'a>(&'a str);
 
 impl Drop for StallGuard<'_> {
@@ -125,7 +125,7 @@ struct PathResolver {
 }
 
 impl PathResolver {
-    /// Resolves `path` before the remaining components.
+    /// Prepends the components of `path` to those that remain to be resolved.
     fn push(&mut self, path: &Path) {
         if path.is_absolute() {
             self.resolved = "/".into();
@@ -135,7 +135,7 @@ impl PathResolver {
         self.remaining.extend(names.rev().map(|name| name.as_os_str().to_owned()));
     }
 
-    /// The path that the next step touches.
+    /// The path that will be accessed when the next component is resolved.
     fn next_path(&self) -> PathBuf {
         match self.remaining.last() {
             Some(name) if name == ".." => self.resolved.parent().unwrap_or(&self.resolved).to_owned(),
@@ -152,7 +152,8 @@ impl PathResolver {
                 return Ok(Some(self));
             }
             if self.remaining.pop().is_none() {
-                // Attributes may come from a cache, but this call reaches the server. Any response will do.
+                // Use `statfs` to reach the file server, since `stat` may be served from a cache. Even an error shows
+                // that it responds.
                 let _ = rustix::fs::statfs(&next);
                 return Ok(None);
             }

@@ -65,8 +65,8 @@ fn mount_legacy(layers: &[&Path], mount_point: &Path) -> io::Result<OwnedFd> {
         let none = None::<&str>;
         unshare(CloneFlags::CLONE_NEWNS)?;
         mount(none, "/", none, MsFlags::MS_PRIVATE | MsFlags::MS_REC, none)?;
-        // Descriptor numbers keep the names short enough to fit in a page. The kernel rejects layers that were opened
-        // in another mount namespace.
+        // Refer to the layers by file descriptor, so that the mount options fit in one page. Open them after `unshare`,
+        // because the kernel rejects layers that were opened in another mount namespace.
         let opened: Vec<OwnedFd> =
             layers.iter().map(|layer| files::open_directory(layer)).collect::<io::Result<_>>()?;
         let names: Vec<String> =

@@ -39,7 +39,7 @@ impl FileOwnership {
 }
 
 impl MemoryDirectory {
-    /// The directory at `path`, which need not exist. Nothing else may use it.
+    /// Creates a handle for the directory at `path`, which need not exist yet. Nothing else may use that path.
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Self { path: path.into(), write_lock: Mutex::default() }
     }
@@ -49,12 +49,12 @@ impl MemoryDirectory {
         &self.path
     }
 
-    /// The path of a file.
+    /// The full path of the file `name` in this directory.
     pub fn path(&self, name: impl AsRef<Path>) -> PathBuf {
         self.path.join(name)
     }
 
-    /// The names of the files and directories here.
+    /// Lists the names of the entries in this directory.
     pub fn list_names(&self) -> io::Result<Vec<String>> {
         let entries = match fs::read_dir(&self.path) {
             Ok(entries) => entries,
@@ -71,7 +71,8 @@ impl MemoryDirectory {
         let mut file = fs::File::options().write(true).create_new(true).mode(0o600).open(&path)?;
         file.write_all(bytes)?;
         match fchown(&file, Some(access.uid), Some(access.gid)) {
-            // In a rootless lab, only root is mapped, and it owns all files.
+            // Ignore unmapped IDs in a user namespace (a rootless lab cluster), where only root is mapped and owns all
+            // files.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput && rswarm_shim::in_user_namespace() => {
             }
             changed => changed?,
@@ -83,7 +84,7 @@ impl MemoryDirectory {
     pub fn listen(&self, directory: impl AsRef<Path>, name: &str) -> io::Result<UnixListener> {
         let _guard = self.lock_writes();
         let path = self.prepare_path(directory.as_ref().join(name))?;
-        // Socket addresses are limited in length, and the path may be long.
+        // Bind through `/proc/self/fd`, because the real path may be too long for a Unix socket address.
         let directory = fs::File::open(self.path(directory))?;
         let address = format!("/proc/self/fd/{}/{name}", directory.as_raw_fd());
         let listener = UnixListener::bind(address)?;

@@ -13,8 +13,8 @@ pub fn disable_nss_modules() {
         unsafe extern "C" {
             fn __nss_configure_lookup(database: *const c_char, services: *const c_char) -> c_int;
         }
-        // SAFETY: both are C strings that live as long as the program. The call fails only without memory, and
-        // then changes nothing.
+        // SAFETY: both arguments are static C strings. The call fails only when out of memory, and then changes
+        // nothing.
         unsafe { __nss_configure_lookup(c"hosts".as_ptr(), c"files dns".as_ptr()) };
     }
 }

@@ -117,7 +117,7 @@ pub(crate) fn subnet_change_hint(network: &Network) -> String {
     }
 }
 
-/// The condition for a network that overlaps a route of these nodes.
+/// Builds the node condition that reports an overlap between a network's subnet and a host route on `nodes`.
 pub fn overlap_condition(network: &Network, route: Subnet, nodes: &str) -> NodeCondition {
     let Network { name, subnet, .. } = network;
     let message = format!(

@@ -58,7 +58,7 @@ pub fn affected_between(before: &State, after: &State) -> AffectedNodes {
         if old.map(sessions) == new.map(sessions) {
             continue;
         }
-        // Every node knows the managers' addresses.
+        // A change to a manager affects all nodes, because every node is sent the managers' addresses.
         if old.into_iter().chain(new).any(|node| node.role == Role::Manager) {
             return AffectedNodes::All;
         }
@@ -88,7 +88,8 @@ pub fn affected_between(before: &State, after: &State) -> AffectedNodes {
         let (old, new) = before_and_after(change);
         nodes.extend(old.or(new).map(|report| report.node));
     }
-    // Any node may have a copy or a reader of a volume, and volumes change rarely.
+    // Treat a volume change as affecting all nodes: any node may hold a copy of the volume or read from it, and such
+    // changes are rare.
     if before.volume_map().diff(after.volume_map()).next().is_some() {
         return AffectedNodes::All;
     }
@@ -138,7 +139,7 @@ pub fn affected_between(before: &State, after: &State) -> AffectedNodes {
     AffectedNodes::These(nodes)
 }
 
-/// Maximum number of new tasks of a service for which nodes are notified at once.
+/// Nodes are notified immediately only if a service has at most this many newly scheduled tasks.
 const URGENT_TASKS_MAX: usize = 20;
 
 /// The nodes to notify immediately: those with new tasks of a service that is now fully scheduled, and so waits only

@@ -61,7 +61,8 @@ pub(crate) fn reserved_addresses(state: &State) -> BTreeSet<Ipv4Addr> {
     reserved
 }
 
-/// The static IP addresses that services request for their tasks. The subnets of networks do not overlap.
+/// The static IP addresses that services request for their tasks. One set covers all networks, because their subnets
+/// never overlap.
 pub(crate) fn static_addresses(state: &State) -> BTreeSet<Ipv4Addr> {
     let specs = state.services().flat_map(|service| [&service.spec, service.desired_spec()]);
     specs.flat_map(|spec| spec.task.addresses.values().copied()).collect()
@@ -74,7 +75,8 @@ fn reclaim_static_addresses(builder: &mut PlanBuilder, task: &Task, fixed: &BTre
         let Some(Owner::Task(holder)) = builder.state().address_owner(*network, *address) else { continue };
         let Some(holder) = builder.state().task(holder).cloned() else { continue };
         if holder.node.is_none() && !holder.is_wanted() {
-            // The reaper would do this only after allocation, and might then remove the record of a slot's address.
+            // Shut down the unscheduled task that holds the address now. The reaper would do so only after allocation,
+            // and might then delete the task that records the slot's address.
             let message = "canceled before it was scheduled".into();
             builder.propose(Change::EndTask { task: holder.id, observed: Observed::Shutdown, message });
         } else if builder.state().is_lost(&holder) && !builder.state().keeps_slot(&holder) {
@@ -283,8 +285,8 @@ pub(crate) fn allocate_ports(
     Ok(ports)
 }
 
-/// The first dynamic port, from an `offset` into the range, that is not `used_ports` and that no service uses. That excludes
-/// the ports of the service that asks, since another of its port entries may keep them.
+/// Finds the first dynamic port, starting `offset` into the range, that is neither in `used_ports` nor used by any
+/// service or daemon. The requesting service's own ports count as used, because its other port entries may keep them.
 pub fn free_port(
     state: &State,
     protocol: Protocol,
@@ -311,7 +313,8 @@ fn node_listening_on(state: &State, port: u16) -> Option<&Node> {
     node.map(|node| &**node)
 }
 
-/// The nodes with their own addresses. Containers in a subnet with such an address could not reach that node.
+/// Returns each node with its IPv4 address as a /32 subnet. Container subnets must avoid these addresses, or containers
+/// could not reach the node.
 pub(crate) fn node_addresses(state: &State) -> impl Iterator<Item = (&Node, Subnet)> {
     let members = state.nodes().filter(|node| node.status != NodeStatus::Left);
     members.filter_map(|node| Some((node.as_ref(), host_subnet(&node.addr)?)))

@@ -5,7 +5,7 @@ use crate::ids::ServiceId;
 use crate::model::{API_LABEL, ApiSocket, ContainerSpec, Mount, ServiceSpec};
 use crate::state::State;
 
-/// Substrings of the applications' image names.
+/// Substrings of the image names of well-known applications that need write access to the Docker socket.
 const WRITE_ACCESS_IMAGES: [&str; 6] = [
     "portainer/agent",
     "portainer/portainer",
@@ -57,7 +57,8 @@ pub(crate) fn full_access_warning(state: &State, service: ServiceId) -> Option<S
         ));
     }
     let mut mounts = spec.task.containers.iter().flat_map(|container| &container.mounts);
-    // Monitoring agents mount `/` and `/run` for other reasons.
+    // Do not warn about mounts of `/` or `/run`, which monitoring agents need for reasons unrelated to the daemon's
+    // socket.
     let is_deliberate = |mount: &Mount| mount.host_path_components().is_some_and(|path| path.len() > 1);
     let Mount::Bind { source, .. } = mounts.find(|it| it.exposes_daemon() && is_deliberate(it))? else {
         return None;

@@ -31,11 +31,11 @@ pub struct Assignment {
     pub payload_ids: BTreeSet<PayloadId>,
     /// The payloads that are TLS certificates for the node's gateway.
     pub certificate_ids: BTreeSet<PayloadId>,
-    /// The payloads that the gateway's routes use.
+    /// The secrets, configs and hostnames that the gateway's routes use.
     pub route_files: RouteFiles,
     /// The settings of the node's gateway.
     pub gateway: GatewaySettings,
-    /// Whether services with the viewer role see no environment values.
+    /// Whether environment variable values are hidden from services that have the viewer role.
     pub strict_env: bool,
     /// The volumes that the node has, receives, or is asked to mount, by name.
     pub volumes: BTreeMap<String, AssignedVolume>,
@@ -52,7 +52,7 @@ pub struct RouteFiles {
     pub maintenance_pages: BTreeMap<String, PayloadId>,
     /// The certificates that users have added.
     pub own_certificates: BTreeSet<PayloadId>,
-    /// The hosts of webhooks, by the name of their sync.
+    /// The hostname of each webhook, keyed by the name of the Git sync that it triggers.
     pub webhooks: BTreeMap<String, String>,
     /// The hostname of the web UI; empty for none.
     pub ui_host: String,
@@ -176,7 +176,7 @@ impl AssignedTask {
         }
     }
 
-    /// Whether this still describes `task`, that is, whether [`Self::from_state`] would return the same.
+    /// Whether this entry still describes `task`, that is, whether [`Self::from_task`] would return an equal value.
     fn is_up_to_date(&self, state: &State, task: &Task, current_credential: Option<PayloadId>) -> bool {
         let Self {
             id,
@@ -265,7 +265,7 @@ impl Assignment {
     /// Updates this to the current assignment of `node`, and returns the difference. Allocates nothing for
     /// unchanged parts.
     pub fn update(&mut self, state: &State, node: NodeId) -> AssignmentDelta {
-        // The tasks are sorted by ID.
+        // The tasks are sorted by ID, which the binary search below relies on.
         let tasks: Vec<&Arc<Task>> = state.tasks_on(node).collect();
         let live = tasks.iter().filter(|task| task.is_live());
         let of_tasks = live.flat_map(|task| task.addresses.iter().map(|(network, _)| *network));
@@ -378,7 +378,7 @@ impl Assignment {
     }
 }
 
-/// Whether services with the viewer role see no environment values.
+/// Whether environment variable values are hidden from services that have the viewer role.
 pub fn has_strict_env(state: &State) -> bool {
     state.cluster().is_some_and(|cluster| cluster.settings.access.strict_env)
 }

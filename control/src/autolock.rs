@@ -16,7 +16,7 @@ const KEY_ID_BYTES_MAX: usize = 64;
 /// A change of the unlock key. A new key is random, and comes with its public fingerprint.
 #[derive(Clone, Debug, PartialEq)]
 pub enum AutolockAction {
-    /// Turn autolock on. If it is on, the key stays.
+    /// Turn autolock on. If it is already on, keep the current key.
     Enable(SecretString, String),
     /// Replace the key.
     Rotate(SecretString, String),
@@ -50,7 +50,7 @@ pub fn key_id_of(state: &State, node: NodeId) -> &str {
         .map_or("", String::as_str)
 }
 
-/// The change that records a node's report, unless the state has it.
+/// Returns the change that records which unlock key a node reports using, or `None` if there is nothing new to record.
 pub fn record_report(state: &State, node: NodeId, key_id: &str) -> Option<Change> {
     let is_valid = state.node(node)?.role == Role::Manager && key_id.len() <= KEY_ID_BYTES_MAX;
     let key_id = if is_valid { key_id } else { "" };
@@ -58,7 +58,7 @@ pub fn record_report(state: &State, node: NodeId, key_id: &str) -> Option<Change
         .then(|| Change::NoteLock { node, key_id: key_id.to_owned() })
 }
 
-/// The managers that have not applied the last change of the unlock key, each with the consequence.
+/// The managers that have not applied the latest change of the unlock key, each with a warning for the user.
 pub fn pending_managers(state: &State) -> impl Iterator<Item = (&Arc<Node>, &'static str)> {
     let current_key_id = state.cluster().map_or("", |cluster| cluster.unlock_key_id.as_str());
     let managers = state.nodes().filter(|node| node.role == Role::Manager && node.status != NodeStatus::Left);

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// Maximum number of recorded conditions of a node.
 pub const CONDITIONS_MAX: usize = 32;
-/// Maximum number of recorded routes of a node. The widest ones are kept.
+/// Maximum number of IP routes recorded for a node. The routes with the shortest prefixes are kept.
 pub const ROUTES_MAX: usize = 256;
 /// Maximum length of each text field of a condition, in characters.
 const TEXT_CHARS_MAX: usize = 600;
@@ -53,7 +53,8 @@ impl Node {
     }
 }
 
-/// The change that records a node's report. `None` if the state already has it, or the feature level is too low.
+/// Returns the change that records a node's reported conditions and IP routes, or `None` if they are unchanged or the
+/// feature level is too low.
 pub fn record_report(
     state: &State,
     node: NodeId,
@@ -65,7 +66,7 @@ pub fn record_report(
     let is_peer_reportable = |peer| is_peer_reportable(state, peer, now);
     let relevant = reported.iter().filter(|condition| condition.peer.is_none_or(is_peer_reportable));
     let mut conditions: Vec<NodeCondition> = relevant.map(|condition| sanitize(condition, now)).collect();
-    // Disk pressure comes first, because scheduling depends on it.
+    // Sort disk pressure first, so that it survives truncation, because scheduling depends on it.
     conditions.sort_by(|a, b| (a.kind() != Kind::Disk, a).cmp(&(b.kind() != Kind::Disk, b)));
     conditions.dedup();
     conditions.truncate(CONDITIONS_MAX);

@@ -51,7 +51,7 @@ impl Default for ControlLoop {
 }
 
 impl ControlLoop {
-    /// A loop that skips nothing, as a reference for tests.
+    /// A control loop whose slot cache never skips work, as a reference for tests.
     #[cfg(test)]
     pub(crate) fn without_skipping() -> Self {
         let mut this = Self::default();
@@ -64,14 +64,14 @@ impl ControlLoop {
     pub fn record_compute_time(&mut self, compute_time: Duration) {
         let slots = match compute_time {
             long if long > COMPUTE_TIME_BUDGET => self.slots_per_pass / 2,
-            // Most of a pass's time does not depend on the number of changes.
+            // Doubling is safe here, because most of a pass's time does not depend on the number of changes.
             short if short < COMPUTE_TIME_BUDGET * 2 / 3 => self.slots_per_pass * 2,
             _ => self.slots_per_pass,
         };
         self.slots_per_pass = slots.clamp(SLOTS_PER_PASS_MAX / 4, SLOTS_PER_PASS_MAX);
     }
 
-    /// See [`tick`].
+    /// Runs one reconcile pass, like [`tick`], but reuses the caches of earlier passes.
     pub fn reconcile(&mut self, state: &State, heartbeats: &Heartbeats, now: Timestamp) -> Plan {
         let mut builder = PlanBuilder::new(state, now);
         builder.caches = std::mem::take(&mut self.caches);
@@ -118,9 +118,10 @@ impl ControlLoop {
         loop {
             schedule_pending_tasks(builder);
             let gave_up = rebalance::abort_stuck_rebalances(builder);
-            // Tasks that became unnecessary in this pass need not wait for the next.
+            // Finalize the tasks that became unnecessary in this pass now, instead of in the next pass.
             reaper::finalize_abandoned_tasks(builder);
-            // This pass can change which rebalancing moves are worthwhile, and can unblock services.
+            // Repeat these steps, because this pass may have unblocked services or changed which rebalancing moves are
+            // worthwhile.
             let mut changed = rebalance::advance_rebalance(builder);
             changed.extend(cron::reconcile(builder, &mut cron_starts));
             changed.extend(orchestrator::start(builder));
@@ -141,7 +142,7 @@ impl ControlLoop {
         payloads::collect_unused(builder);
         for (service, before, wake_at) in reconciled {
             let existing = builder.state().service(service).cloned();
-            // A service that is only waiting for its share of the slot budget is not done yet.
+            // Do not cache a service that is still waiting for its share of the slot budget: it has work left.
             if existing.is_none_or(|service| orchestrator::replica_gap(builder, &service) == 0) {
                 self.unchanged_services.cache_if_unchanged(&before, builder.state(), service, wake_at);
             }
@@ -198,7 +199,7 @@ pub(crate) fn schedule_pending_tasks(builder: &mut PlanBuilder) {
         let before = builder.len();
         reconcile_volumes(builder);
         let mut retry_services = orchestrator::resolve_deadlocks(builder);
-        // Unschedulable slots may allow other slots of their service to continue.
+        // Reconcile services with unschedulable slots again, because their other slots may now be able to proceed.
         retry_services.extend(orchestrator::unschedulable_services(builder.state()));
         retry_services.into_iter().for_each(|service| orchestrator::reconcile(builder, service));
         if builder.len() == before {
@@ -226,7 +227,7 @@ fn reconcile_volumes(builder: &mut PlanBuilder) -> bool {
     builder.len() != before
 }
 
-/// The waits that the next reconcile pass would record.
+/// Simulates the next reconcile pass, and returns what it would be waiting for.
 pub(crate) fn pending_waits(state: &State, heartbeats: &Heartbeats, now: Timestamp) -> Vec<RecordedWait> {
     let mut builder = PlanBuilder::new(state, now);
     ControlLoop::default().build_plan(&mut builder, heartbeats);

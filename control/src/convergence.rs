@@ -16,7 +16,7 @@ pub use crate::orchestrator::failed_attempt_count;
 /// The progress of a service.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ServiceProgress {
-    /// Desired number of tasks; for a job, of completions.
+    /// The desired number of tasks, or of completions for a job.
     pub replicas: u32,
     /// Whether the service is a job.
     pub is_job: bool,
@@ -34,7 +34,7 @@ pub struct ServiceProgress {
     pub last_started_at: Option<Timestamp>,
     /// The task that blocks convergence, if there is one.
     pub stuck_task: Option<StuckTask>,
-    /// Why the service has no tasks yet, if it waits for others: `waits for db to be healthy`.
+    /// Why the service is blocked on a dependency or a volume move: `waits for db to be healthy`.
     pub blocked_reason: Option<String>,
 }
 
@@ -93,7 +93,7 @@ pub fn cluster_desired_count(state: &State) -> u32 {
 /// How long all tasks must have run before a rollout succeeds.
 pub(crate) const STABILITY_PERIOD: std::time::Duration = std::time::Duration::from_secs(5);
 
-/// The total desired number of tasks of a service; for a job, of completions.
+/// A service's total desired number of tasks, or of completions for a job.
 pub fn total_task_count(state: &State, service: &Service) -> u32 {
     match service.spec.mode.is_job() {
         true => {
@@ -117,7 +117,7 @@ pub struct TaskCounts {
     pub desired: u32,
     /// For a job, the slots that have completed.
     pub completed: u32,
-    /// The desired number of tasks; for a job, of completions.
+    /// The desired number of tasks, or of completions for a job.
     pub total: u32,
 }
 
@@ -162,12 +162,12 @@ pub fn service_progress(state: &State, service: ServiceId) -> Option<ServiceProg
         return Some(progress);
     }
     let mut waiting = None;
-    // While one task replaces another, both may run.
+    // Count slots rather than tasks, because a task and its replacement may run at the same time.
     let (mut running, mut current) = (BTreeSet::new(), BTreeSet::new());
     for task in state.tasks_of(service.id) {
         let lost = state.is_lost(task);
         if task.is_live() && !task.is_wanted() {
-            // A task on a lost node will not stop while the client waits.
+            // Do not count tasks on lost nodes, because they will not stop while the client waits.
             progress.stopping += u32::from(!lost && task.node.is_some());
         }
         let is_node_ready = state.node_of_task(task).is_some_and(|node| node.status == NodeStatus::Ready);
@@ -226,7 +226,8 @@ pub fn service_progress(state: &State, service: ServiceId) -> Option<ServiceProg
     let culprit = paused.and_then(|status| status.failed_task).and_then(|id| state.task(id));
     let unhealthy = || state.tasks_of(service.id).find(|task| task.is_kept_unhealthy());
     let failing = || unhealthy().or_else(|| last_failure(state, service));
-    // A cron job also ends its runs for other reasons.
+    // For a cron run, report the deadline only if it had passed, because cron jobs also stop their runs for other
+    // reasons.
     if expired
         && !orchestrator::has_exhausted_attempts(service)
         && (service.run_of.is_none()

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 pub(crate) fn remaining_budget(state: &State, service: &Service) -> Option<usize> {
     let max = service.spec.scheduling.map(|it| it.max_disrupted).filter(|max| *max != 0)?;
     let mut serving: BTreeMap<Slot, bool> = BTreeMap::new();
-    // The slot of a task that was just stopped may not have its next task yet.
+    // Include stopping tasks, because their slots may not have a replacement task yet.
     let is_leaving =
         |task: &Task| task.is_live() && task.desired == Desired::Shutdown && !state.is_lost(task);
     for task in state.tasks_of(service.id).filter(|task| task.is_wanted() || is_leaving(task)) {

@@ -117,7 +117,7 @@ fn spare_addresses(state: &State, network: &Network, count: usize) -> Vec<Ipv4Ad
     }
     // The first address is the network address, and the last is the broadcast address.
     let hosts = network.subnet.size().saturating_sub(2);
-    // The containers' default gateway also uses an address.
+    // Add one for the address of the containers' default gateway.
     let used = state.address_owners(network.id).count() as u64 + 1;
     let capacity = usize::try_from((hosts / 2).saturating_sub(used)).unwrap_or(usize::MAX);
     let is_free = |address: &Ipv4Addr| {

@@ -58,7 +58,7 @@ pub fn compute_headroom(state: &State, now: Timestamp) -> Headroom {
     headroom_within_budget(state, now, WORK_MAX)
 }
 
-/// The number of tasks that would wait for their node.
+/// The number of tasks that would wait for their node to return, instead of being rescheduled, if it were lost.
 pub fn count_pinned_tasks(state: &State) -> usize {
     let placed = state.nodes().flat_map(|node| state.tasks_on(node.id));
     placed.filter(|task| is_replica(state, task) && !is_reschedulable(state, task)).count()

@@ -31,11 +31,11 @@ pub const VISIBLE_LABEL: &str = "rswarm.env.visible";
 /// Which values are hidden from a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Masking {
-    /// None.
+    /// Hide nothing.
     None,
-    /// Those that look like secrets.
+    /// Hide values that look like secrets.
     Patterns,
-    /// All.
+    /// Hide all values.
     Strict,
 }
 
@@ -69,7 +69,7 @@ impl Masking {
                 let hidden = spec.options.iter_mut().filter(|(name, value)| self.hides_option(name, value));
                 hidden.for_each(|(_, value)| REDACTED.clone_into(value));
             }
-            // Cookies and custom headers carry credentials under any name.
+            // Redact every probe header, because cookies and custom headers can carry credentials under any name.
             for (_, header) in probe_headers(container).filter(|_| self != Self::None) {
                 *header = redact_header(header);
             }
@@ -108,7 +108,7 @@ fn has_secret_setting(text: &str) -> bool {
         let (name, after) = rest.split_at(end);
         if !name.is_empty() {
             let next = after.trim_start_matches(['"', '\'', ' ']);
-            // A colon directly after a name is the separator in `host:port`.
+            // A colon marks an assignment only next to a quote or a space, so that `host:port` does not match.
             let is_assigned = next.starts_with('=')
                 || next.starts_with(": ")
                 || next.starts_with(':') && next.len() < after.len()
@@ -180,7 +180,7 @@ pub(crate) fn restore_redacted(
     Ok(())
 }
 
-/// The headers of a container's HTTP probes and hooks, each with the positions of its probe and of itself.
+/// The headers of a container's HTTP probes and hooks, each with its `[probe index, header index]`.
 fn probe_headers(container: &mut ContainerSpec) -> impl Iterator<Item = ([usize; 2], &mut String)> {
     let ContainerSpec { health, readiness, options, .. } = container;
     let health = if let HealthTest::Probe(probe) = &mut health.test { Some(probe) } else { None };

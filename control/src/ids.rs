@@ -96,7 +96,7 @@ impl FromStr for ContainerId {
     fn from_str(text: &str) -> Result<Self, NotAnId> {
         match text.split_once('-') {
             None => Ok(Self { task: text.parse()?, index: 0 }),
-            // Each container has exactly one spelling.
+            // Reject `-0`, leading zeros and `+`, so that each container ID has exactly one string form.
             Some((_, index)) if index.starts_with(['0', '+']) => Err(NotAnId),
             Some((task, index)) => {
                 Ok(Self { task: task.parse()?, index: index.parse().map_err(|_| NotAnId)? })

@@ -1,5 +1,6 @@
-//! Decides whose images a call or a service uses. Only cluster admins change the shared images. All others change the
-//! private images of a namespace, which never reach a service that can do more than the namespace's editors.
+//! Decides whether an API call or a service uses the cluster's shared images or a namespace's private images. Only
+//! cluster admins can change shared images. Other users change private images, which are never used by a service with
+//! more privileges than the namespace's editors.
 
 use crate::access::{Action, Caller};
 use crate::admission::{CronAction, OwnedObjects, Request, admit, find_service};
@@ -68,7 +69,7 @@ pub fn allows_private_images(state: &State, caller: &Caller, spec: &ServiceSpec)
     if is_at_most_editor(caller, namespace) {
         return true;
     }
-    // Admission has not assigned the sockets yet, so assume the most powerful kind.
+    // Admission has not yet decided which Docker API socket each container gets, so assume the most privileged kind.
     let mut spec = spec.clone();
     Arc::make_mut(&mut spec.task).containers.iter_mut().for_each(|it| it.options.api = ApiSocket::Node);
     is_allowed_for_editors(state, &spec)
@@ -83,8 +84,8 @@ fn is_allowed_for_editors(state: &State, spec: &ServiceSpec) -> bool {
         .is_ok()
 }
 
-/// The services of a request that use private images, but can do more than editors once admission has resolved their
-/// networks, volumes and secrets.
+/// The services in a request that use private images, but have more privileges than a namespace editor once admission
+/// has resolved their networks, volumes and secrets.
 pub fn find_privileged_private_image_users(
     state: &State,
     caller: &Caller,
@@ -103,7 +104,7 @@ pub fn find_privileged_private_image_users(
     if names.is_empty() {
         return names;
     }
-    // Admission reports the error.
+    // Ignore a rejection here; it is reported when the request goes through admission.
     let Ok((changes, _)) = admit(state, request, now) else { return Vec::new() };
     let mut after = state.clone();
     if after.apply(state.applied_index() + 1, &Proposal { changes, proposed_at: now }).is_ok() {
@@ -116,8 +117,8 @@ pub fn find_privileged_private_image_users(
     names
 }
 
-/// Sets [`ContainerSpec::uses_private_images`], whatever the client has sent. It never changes by itself, because that
-/// would replace the tasks.
+/// Sets [`ContainerSpec::uses_private_images`], overriding the client's value. An unchanged task spec keeps the flag,
+/// because changing it would replace the tasks.
 pub fn mark_private_images(
     state: &State,
     caller: &Caller,
@@ -151,7 +152,8 @@ fn is_builtin(image: &str) -> bool {
     image.split([':', '@']).next() == Some("rswarm/demo")
 }
 
-/// The specs in a request, each with the one that it replaces. Those of a stack get its namespace.
+/// The service specs in a request, each paired with the stored spec that it replaces. The names of a stack's services
+/// are qualified with the stack's namespace.
 pub fn submitted_specs<'r, 's>(
     state: &'s State,
     request: &'r mut Request,
@@ -188,7 +190,7 @@ pub fn submitted_specs<'r, 's>(
     }
 }
 
-/// Checks that a namespace may use any image of a registry.
+/// Checks that a namespace may log in to a registry: policy must allow at least some of the registry's images.
 pub fn check_registry_login_allowed(state: &State, namespace: &str, registry: &str) -> Result<(), Rejection> {
     let policies =
         [state.cluster().map(|it| &it.settings.policy), state.namespace(namespace).map(|it| &it.policy)];

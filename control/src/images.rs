@@ -37,7 +37,7 @@ pub fn image_namespace(service: &str, uses_private_images: bool) -> Option<&str>
 pub struct PinnedImage {
     /// `sha256:…`
     pub digest: String,
-    /// The platforms it was built for; empty if unknown.
+    /// The platforms that the image was built for; empty if unknown.
     pub platforms: Vec<Platform>,
 }
 
@@ -151,7 +151,7 @@ pub struct RetainedImage {
     pub name: String,
     /// The digest, if the service's spec has one; the name may contain it instead.
     pub digest: Option<String>,
-    /// The platforms it was built for, as far as known.
+    /// The platforms that the image was built for, as far as known.
     pub platforms: Vec<Platform>,
     /// When a service last requested the image, if one still uses it.
     pub last_requested_at: Option<Timestamp>,
@@ -167,7 +167,7 @@ pub fn retained_images(state: &State) -> Vec<RetainedImage> {
     let service_specs = state.services().filter(|service| !service.is_finished_run()).flat_map(|service| {
         let previous_specs = service.previous.iter().map(|revision| (&revision.spec, None));
         let pending = service.pending.iter().map(|pending| (&pending.spec, Some(service.rollout.at)));
-        // A run does not request its image again.
+        // A cron job's run does not count as a new request for the image.
         let current = (&service.spec, Some(service.spec_since).filter(|_| service.run_of.is_none()));
         previous_specs
             .chain([current])

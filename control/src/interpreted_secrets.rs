@@ -13,7 +13,7 @@ use crate::time::Timestamp;
 /// The label of the secret with an ACME account. Its value is the CA's directory URL.
 pub const ACME_ACCOUNT_LABEL: &str = "rswarm.acme.account";
 
-/// The formats that only the daemon can parse.
+/// The formats of secret data that this crate cannot parse, and that the daemon validates instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
     /// A CA certificate, followed by its key.
@@ -26,10 +26,11 @@ pub enum Format {
     RegistryLogin,
 }
 
-/// Checks data in a format. Its errors must not quote the data, because viewers see them.
+/// Checks that a secret's data is valid in a format. Errors must not quote the data, because users with the viewer role
+/// see them.
 pub type Validator<'a> = &'a dyn Fn(Format, &[u8]) -> Result<(), String>;
 
-/// Why a secret cannot serve one of its purposes.
+/// The reason that rswarm cannot use a secret, with a suggested command.
 #[derive(PartialEq)]
 struct SecretDefect {
     kind: Kind,
@@ -58,7 +59,7 @@ pub fn check_changes(
     for change in changes {
         transaction.apply(change).map_err(|stale| Rejection::Conflict(stale.to_string()))?;
     }
-    // Registry logins are only reported, because Kubernetes accepts any login in a pull secret.
+    // Invalid registry logins are reported but not rejected, because Kubernetes accepts any login in a pull secret.
     for secret in transaction.state.contents_by_kind(ContentKind::Secret) {
         let Some(defect) = find_defect(&transaction.state, secret, validate) else { continue };
         let unchanged =
@@ -100,7 +101,7 @@ fn find_defect(state: &State, content: &Content, validate: Validator<'_>) -> Opt
         }
         ContentKind::Secret => {}
     }
-    // The cluster replaces the secrets that it has created, once they are removed.
+    // Suggest `secret rm` for the secrets that the cluster generates, because it recreates them after removal.
     if name == INTERNAL_CA_SECRET {
         let result = match labels.contains_key(INTERNAL_CA_SECRET) {
             true => validate(Format::InternalCa, bytes),
@@ -129,7 +130,7 @@ fn find_defect(state: &State, content: &Content, validate: Validator<'_>) -> Opt
     uses.find_map(|(problem, purpose, result)| defect(problem, purpose, "secret inspect", result))
 }
 
-/// A token is sent in an HTTP header.
+/// Checks that a DNS provider's API token is printable ASCII, because it is sent in an HTTP header.
 fn check_api_token(bytes: &[u8]) -> Result<(), String> {
     let token = bytes.trim_ascii();
     match !token.is_empty() && token.iter().all(|it| (b' '..=b'~').contains(it)) {

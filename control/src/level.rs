@@ -25,87 +25,90 @@
 use crate::field::{BASE_LEVEL, Field};
 use crate::model::{DEFAULT_NAMESPACE, Description, Node, ServiceSpec, TaskSpec, namespace_of};
 
-/// The level that every daemon supports.
+/// The feature level that every daemon supports.
 pub const OLDEST: u32 = BASE_LEVEL;
-/// The level that this binary supports.
+/// The highest feature level that this binary supports.
 pub const LATEST: u32 = 7;
-/// The level from which responses to requests are stored.
+/// The feature level from which responses are stored to deduplicate retried requests.
 pub const REQUEST_DEDUPLICATION: u32 = 2;
-/// The level from which results of health checks are events.
+/// The feature level from which health check results are emitted as events.
 pub const HEALTH_EVENTS: u32 = 3;
-/// The level from which services can be rebalanced.
+/// The feature level from which services can be rebalanced.
 pub const REBALANCE: u32 = 3;
-/// The level from which containers have [`RuntimeOptions`](crate::model::RuntimeOptions), and the limits of running
-/// tasks can be changed.
+/// The feature level from which containers have [`RuntimeOptions`](crate::model::RuntimeOptions), and the limits of
+/// running tasks can be changed.
 pub const RUNTIME_OPTIONS: u32 = 3;
 
-/// The level from which networks can be isolated and services can have allow lists, which older nodes do not
+/// The feature level from which networks can be isolated and services can have allow lists, which older nodes do not
 /// enforce. It also allows services without a shared virtual IP.
 pub const NETWORK_POLICY: u32 = 4;
-/// The level from which the root certificate can be rotated: managers can store a rotation, and nodes follow
-/// it.
+/// The feature level from which managers and nodes support rotating the root certificate.
 pub const CA_ROTATION: u32 = 5;
 
-/// The level from which services can have aliases, which the DNS servers of older nodes do not resolve.
+/// The feature level from which services can have aliases, which the DNS servers of older nodes do not resolve.
 pub const SERVICE_ALIASES: u32 = 5;
 
-/// The level from which the managers know each node's volumes.
+/// The feature level from which the managers know each node's volumes.
 pub const VOLUME_LOCATIONS: u32 = 6;
-/// The level from which services and networks may belong to a stack, which has [releases](crate::model::Release).
+/// The feature level from which services and networks may belong to a stack, which has
+/// [releases](crate::model::Release).
 pub const STACK_RELEASES: u32 = 6;
-/// The level from which there are secrets, configs and credentials.
+/// The feature level that adds secrets, configs and registry credentials.
 pub const SECRETS_AND_CONFIGS: u32 = 6;
-/// The level from which the grace period of a stopping task can be shortened.
+/// The feature level from which the grace period of a stopping task can be shortened.
 pub const STOP_GRACE_REDUCTION: u32 = 6;
-/// The level from which a new service may wait for its dependencies.
+/// The feature level from which a new service may wait for its dependencies.
 pub const DEPENDENCIES: u32 = 6;
-/// The level from which containers can have their own Docker API socket.
+/// The feature level from which containers can have their own Docker API socket.
 pub const API_SOCKETS: u32 = 6;
-/// The level from which services may have HTTP routes, and gateways may have overlay addresses.
+/// The feature level from which services may have HTTP routes, and gateways may have overlay addresses.
 pub const HTTP_ROUTES: u32 = 6;
-/// The level from which the cluster obtains ACME certificates for the hosts of routes.
+/// The feature level from which the cluster obtains ACME certificates for the hosts of routes.
 pub const ACME_CERTIFICATES: u32 = 6;
-/// The level from which specs preserve the [original form](crate::model::Spelling) that Docker clients sent, roles
-/// apply to the node's own socket, and logs can have attributes.
+/// The feature level from which specs preserve the [original form](crate::model::Spelling) that Docker clients sent,
+/// roles apply to the node's own socket, and logs can have attributes.
 pub const DOCKER_CLIENTS: u32 = 7;
-/// The level from which the cluster's time can be set back.
+/// The feature level from which the cluster's time can be set back.
 pub const CLOCK_CORRECTION: u32 = 6;
-/// The level from which the managers know that a node is [shutting down](crate::shutdown), or that its daemon is
-/// restarting.
+/// The feature level from which the managers know that a node is [shutting down](crate::shutdown), or that its daemon
+/// is restarting.
 pub const NODE_SHUTDOWN: u32 = 7;
-/// The level from which nodes report their [conditions](crate::conditions).
+/// The feature level from which nodes report their [conditions](crate::conditions).
 pub const NODE_CONDITIONS: u32 = 7;
-/// The level from which the address pools can be changed, and the default network replaced.
+/// The feature level from which the address pools can be changed, and the default network replaced.
 pub const ADDRESS_POOLS: u32 = 7;
-/// The level from which [volumes](crate::volumes) are objects with a home node and a generation.
+/// The feature level from which [volumes](crate::volumes) are cluster objects with a home node and a generation.
 pub const VOLUME_OBJECTS: u32 = 7;
-/// The level from which [rollouts](crate::rollout) have an identity and an outcome, and updates wait for dependencies.
+/// The feature level from which [rollouts](crate::rollout) have an identity and an outcome, and updates wait for
+/// dependencies.
 pub const ROLLOUTS: u32 = 7;
-/// The level from which nodes can bind a published port to one address, and keep unhealthy containers.
+/// The feature level from which nodes can bind a published port to one address, and keep unhealthy containers.
 pub const COMPOSE: u32 = 7;
-/// The level from which routes have options, the cluster has settings for them, and certificates record their CA.
+/// The feature level from which HTTP routes have options, the cluster has settings for them, and certificates record
+/// their CA.
 pub const HTTP_OPTIONS: u32 = 7;
-/// The level from which reason codes are stored. Below it, they are [derived from messages](crate::model::legacy).
+/// The feature level from which reason codes are stored. Below it, they are [derived from
+/// messages](crate::model::legacy).
 pub const REASON_CODES: u32 = 7;
-/// The level from which nodes can run the tasks of other namespaces than `default`.
+/// The feature level from which nodes can run tasks in namespaces other than `default`.
 pub const QUALIFIED_NAMES: u32 = 7;
-/// The level from which secrets and configs may be empty.
+/// The feature level from which secrets and configs may be empty.
 pub const EMPTY_CONTENTS: u32 = 7;
-/// Cron jobs.
+/// The feature level that adds cron jobs.
 pub const CRON_JOBS: u32 = 7;
-/// Autoscaling policies, and the load reports that they need.
+/// The feature level that adds autoscaling policies and the load reports that they need.
 pub const AUTOSCALING: u32 = 7;
-/// Namespaces, quotas and admission policies.
+/// The feature level that adds namespaces, quotas and admission policies.
 pub const NAMESPACES: u32 = 7;
-/// Deployment from git.
+/// The feature level that adds syncs, which deploy from git.
 pub const SYNCS: u32 = 7;
-/// The receivers and silences of alerts.
+/// The feature level that adds alert receivers and silences.
 pub const ALERTS: u32 = 7;
-/// Named endpoints, traffic splits and the DNS names of ordered slots.
+/// The feature level that adds named endpoints, traffic splits and the DNS names of ordered slots.
 pub const NAMED_ENDPOINTS: u32 = 7;
 
-/// The lowest level at which a daemon supports everything in a task's spec. An older daemon would silently ignore
-/// parts of the spec.
+/// The lowest feature level at which a daemon supports everything in a task's spec. An older daemon would silently
+/// ignore parts of the spec.
 pub fn required_by_task(spec: &TaskSpec) -> u32 {
     spec.needs().max(OLDEST)
 }
@@ -121,7 +124,7 @@ pub(crate) fn node_supports_name(node: &Node, service: &str) -> bool {
     reported_by_node(&node.description) >= QUALIFIED_NAMES || namespace_of(service) == DEFAULT_NAMESPACE
 }
 
-/// The level from which managers can store the whole spec.
+/// The lowest feature level at which managers can store the whole spec.
 pub fn required_by_service(spec: &ServiceSpec) -> u32 {
     spec.needs().max(OLDEST)
 }
@@ -138,7 +141,7 @@ impl Description {
     }
 }
 
-/// The level that a daemon reports in its description; the oldest if it reports none.
+/// The feature level that a daemon reports in its description; the oldest if it reports none.
 pub fn reported_by_node(description: &Description) -> u32 {
     description.level.max(OLDEST)
 }

@@ -23,11 +23,12 @@ use std::time::Duration;
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// The longest interval, for the largest clusters.
 pub const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(1);
-/// The rate of all nodes' heartbeats above which the interval grows.
+/// The cluster-wide heartbeat rate above which the heartbeat interval is lengthened.
 const HEARTBEATS_PER_SECOND_MAX: u32 = 2_000;
 /// Time without a heartbeat after which a node is suspect and gets no new connections.
 pub const SUSPECT_AFTER: Duration = Duration::from_millis(1_000);
-/// Time without a heartbeat after which a node is down. With the start of a replacement, failover takes three seconds.
+/// Time without a heartbeat after which a node is down. Including the time to start replacement tasks, failover takes
+/// three seconds.
 pub const DOWN_AFTER: Duration = Duration::from_millis(2_500);
 /// Time without a heartbeat after which a node is down if its daemon has announced a restart. Its containers are still
 /// running, and an upgrade on a slow machine takes longer than [`DOWN_AFTER`].
@@ -112,7 +113,7 @@ impl Heartbeats {
     pub fn interval(&self) -> Duration {
         let nodes = u32::try_from(self.nodes.len()).unwrap_or(u32::MAX);
         let interval = (Duration::from_secs(1) / HEARTBEATS_PER_SECOND_MAX).saturating_mul(nodes);
-        // In steps, because each change restarts every node's timer.
+        // Round up to a multiple of the base interval, because each change restarts every node's timer.
         (HEARTBEAT_INTERVAL * interval.as_millis().div_ceil(HEARTBEAT_INTERVAL.as_millis()) as u32)
             .clamp(HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL_MAX)
     }
@@ -132,21 +133,21 @@ impl Heartbeats {
         self.congestion.record(at, late_range.is_some_and(|it| it.contains(&gap)).then_some(gap));
     }
 
-    /// Records the wall clock in a manager's heartbeat. Returns whether there was no recent reading of it, in which
-    /// case schedules may be waiting for this one.
+    /// Records the wall clock reading in a manager's heartbeat. Returns `true` if that manager had no recent reading,
+    /// in which case scheduled jobs may be waiting for it.
     pub fn record_manager_clock(&mut self, node: NodeId, wall: WallTime, at: Timestamp) -> bool {
         let was_missing = self.clocks.read(node, at).is_none();
         self.clocks.readings.insert(node, (wall, at));
         was_missing
     }
 
-    /// Records the leader's own clock. Until then, the wall time equals cluster time.
+    /// Records the leader's own clock. Before the first call, wall time is taken to equal cluster time.
     pub fn record_leader_clock(&mut self, clock: LeaderClock, at: Timestamp) {
         self.clocks.leader = Some((clock, at));
     }
 
-    /// The time that schedules follow: the median of the managers' wall clocks, or the leader's own with fewer than
-    /// three managers. `None` while too few have reported theirs to rule out a wrong clock.
+    /// The wall time for evaluating schedules: the median of the managers' clocks, or the leader's clock with fewer
+    /// than three managers. `None` while there are too few readings to rule out a wrong clock.
     pub fn wall_time(&self, state: &State, now: Timestamp) -> Option<WallTime> {
         self.clocks.median(state.nodes().filter(|node| node.role == Role::Manager).map(|node| node.id), now)
     }
@@ -371,7 +372,7 @@ fn evaluate_status(
             _ if node.status == NodeStatus::Suspect && heartbeats.last_heartbeat_at(node.id).is_none() => {
                 (NodeStatus::Suspect, Some(down_at))
             }
-            // Timestamps are whole milliseconds, and the timeout is not.
+            // Wake at least 1 ms from now, because timestamps truncate the timeout to whole milliseconds.
             _ => (NodeStatus::Ready, Some(since.after(suspect_after).max(Timestamp(now.0 + 1)))),
         },
     }

@@ -16,7 +16,7 @@ use std::sync::Arc;
 pub enum ObjectRef {
     /// A task.
     Task(TaskId),
-    /// Like [`find_network`], but searches only `networks`.
+    /// A service.
     Service(ServiceId),
     /// A node.
     Node(NodeId),
@@ -48,7 +48,7 @@ pub fn find_network(state: &State, text: &str) -> Result<Arc<Network>, Rejection
     find_network_among(state.networks(), text)
 }
 
-/// As [`find_network`], among `networks`.
+/// Like [`find_network`], but searches only `networks` and returns the ID.
 pub(crate) fn find_network_id(networks: &[&Network], text: &str) -> Result<NetworkId, Rejection> {
     find_network_among(networks.iter(), text).map(|network| network.id)
 }
@@ -126,7 +126,7 @@ fn find_task_preferring(
 /// The filter of a request to list tasks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskSelection {
-    /// The services that were named.
+    /// The services to filter by; empty matches all.
     pub services: Vec<ServiceId>,
     nodes: Vec<NodeId>,
     tasks: Vec<TaskId>,
@@ -217,7 +217,7 @@ pub(crate) fn name_hint<'a>(name: &str, known: impl IntoIterator<Item = &'a str>
         .map_or(String::new(), |local| format!("; did you mean `{}`?", sibling(name, local)))
 }
 
-/// A full id takes precedence over a name, and a name over an id prefix.
+/// Finds the candidate that `text` names. A full id takes precedence over a name, and a name over an id prefix.
 fn find<T: Clone>(kind: &str, text: &str, candidates: Vec<(String, String, &T)>) -> Result<T, Rejection> {
     find_with_descriptions(kind, text, candidates, |id, _| id.to_owned(), |_, _| false)
 }

@@ -38,7 +38,7 @@ pub enum MembershipChange {
 pub fn membership_changes(state: &State, voters: &BTreeMap<RaftId, RaftMember>) -> Vec<MembershipChange> {
     let members = raft_membership(state);
     if members.is_empty() {
-        // The cluster's first changes have yet to be applied.
+        // A new cluster's state lists no managers yet, so leave the voters unchanged.
         return Vec::new();
     }
     let removed_voters: Vec<RaftId> = voters.keys().filter(|id| !members.contains_key(id)).copied().collect();

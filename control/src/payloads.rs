@@ -4,7 +4,7 @@ use crate::plan::PlanBuilder;
 use crate::state::{Change, State};
 use crate::time::Timestamp;
 
-/// The last state in which there was nothing to collect, and the time until which that remains true.
+/// The last cluster state that had no secrets or configs to garbage-collect, and when that result expires.
 #[derive(Default)]
 struct CollectionCache(Option<(State, Option<Timestamp>)>);
 

@@ -19,12 +19,12 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// The number of changes above which a plan is split.
+    /// The number of changes above which a plan is split into several Raft log entries.
     const ENTRY_CHANGES_MAX: usize = 4_000;
 
-    /// Splits the changes into log entries, which must be committed in order. After the loss of many nodes, a single
-    /// entry would exceed the log's limit in every pass. Only changes to tasks are separated, since the next pass
-    /// completes whatever a prefix of them has begun.
+    /// Splits the changes into Raft log entries, which must be committed in order. Without splitting, the plan after
+    /// the loss of many nodes would exceed the entry size limit in every pass. Splits fall only between task changes,
+    /// because the next pass can finish those if only some entries commit.
     pub fn into_entries(self) -> Vec<Vec<Change>> {
         let is_task_change = |change: &Change| {
             use Change::{Allocate, Assign, CreateTask, EndTask, Note, RemoveTask, SetDesired};
@@ -59,7 +59,7 @@ impl Plan {
 /// earlier steps, and the plan has the same effect on every manager.
 pub(crate) struct PlanBuilder {
     pub(crate) now: Timestamp,
-    /// The time that schedules follow, if the leader knows it.
+    /// The wall-clock time, which schedules are evaluated against; `None` if the leader does not know it.
     pub(crate) wall_now: Option<WallTime>,
     /// The caches that the control loop keeps between passes.
     pub(crate) caches: Caches,
@@ -114,7 +114,8 @@ impl PlanBuilder {
         self.plan.wake_at = Some(self.plan.wake_at.map_or(when, |wake| wake.min(when)));
     }
 
-    /// Requests another pass at a wall time. While that is unknown, the next manager to report its clock causes one.
+    /// Requests another reconcile pass at a wall-clock time. Does nothing while the current wall-clock time is unknown,
+    /// since the next clock report from a manager triggers a pass anyway.
     pub(crate) fn wake_at_wall(&mut self, when: WallTime) {
         if let Some(wall_now) = self.wall_now {
             self.wake_at(self.now.after(when.since(wall_now)));
@@ -139,7 +140,7 @@ impl PlanBuilder {
         }
     }
 
-    /// Records an object that waits for something other than time.
+    /// Records that `subject` is waiting for a condition, without scheduling a wakeup.
     pub(crate) fn record_wait(&mut self, subject: WaitSubject, reason: WaitReason) {
         let wait = RecordedWait { subject, until: None, reason };
         if self.known_waits.insert(wait) {
@@ -241,7 +242,7 @@ pub(crate) struct RecordedWait {
     pub(crate) reason: WaitReason,
 }
 
-/// The object that waits.
+/// The node, service or slot for which the control loop has postponed an action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum WaitSubject {
     Node(NodeId),
@@ -252,7 +253,7 @@ pub(crate) enum WaitSubject {
 /// The reason for waiting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum WaitReason {
-    /// The delay before another attempt.
+    /// The restart delay before the slot's next task.
     Restart,
     /// The update delay between one new task and the next slot.
     UpdateDelay,
@@ -260,7 +261,7 @@ pub(crate) enum WaitReason {
     MonitorPeriod,
     /// The time that a new task must run before the old one stops.
     HealthyTime,
-    /// An ordered service continues once its slots are healthy.
+    /// A service with ordered slots (like a StatefulSet) waits for its slots to become healthy.
     SlotOrder,
     /// Other slots must be replaced first.
     ParallelismLimit,
@@ -316,7 +317,8 @@ impl State {
 pub(crate) type OccupiedSlots = BTreeSet<Slot>;
 
 impl Task {
-    /// Whether the task was told to run. A task that is only being prepared may coexist with another.
+    /// Whether the task's desired state has moved past `Ready`. Until then the task is only being prepared, so it may
+    /// share its slot with another task.
     pub(crate) fn was_ordered_to_run(&self) -> bool {
         self.desired != Desired::Ready
     }

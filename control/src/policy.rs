@@ -13,10 +13,10 @@ pub fn denies_by_default(is_isolated: bool, allow: &[Allow]) -> bool {
     is_isolated || !allow.is_empty()
 }
 
-/// The decision about connections on one network.
+/// Whether network policy allows a connection on one network, and why.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PolicyDecision {
-    /// No rule applies.
+    /// The connection is allowed, because the network is not isolated and the service has no allow list.
     Open,
     /// This allow list entry permits the connection.
     Allowed(Allow),

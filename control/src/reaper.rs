@@ -68,7 +68,8 @@ pub(crate) fn prune_task_history(builder: &mut PlanBuilder, id: ServiceId) {
     };
     let counted = if service.as_ref().is_some_and(moves) { 2 } else { 0 };
     for tasks in slots.values().filter(|tasks| tasks.iter().any(|task| !task.is_live())) {
-        // Keep the last task of a slot whose restart policy is exhausted, because it is the only record of that.
+        // Keep the last task of a slot that has run out of restart attempts; nothing else records that the slot has
+        // given up.
         let given_up = usize::from(!tasks.iter().any(|task| task.is_wanted() && task.is_live()));
         let keep = tasks.last().map_or(0, |task| history_limit(&task.spec.restart, limit)).max(given_up);
         let keep = keep.max(counted);
@@ -80,7 +81,7 @@ pub(crate) fn prune_task_history(builder: &mut PlanBuilder, id: ServiceId) {
             .iter()
             .rfind(|task| is_pinned && task.status.running_at.is_some())
             .map(|task| task.id);
-        // An ordered slot's next task inherits the addresses of the last task that had any.
+        // Keep an ordered slot's last task that had addresses, because the slot's next task inherits them.
         let is_ordered = service.as_ref().is_some_and(|service| service.ordering().is_some());
         let allocated =
             tasks.iter().rfind(|task| is_ordered && !task.addresses.is_empty()).map(|task| task.id);

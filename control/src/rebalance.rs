@@ -56,7 +56,8 @@ pub(crate) fn admit(
     if services.iter().all(|service| select_moves(&mut node_set, state, service, 1).is_empty()) {
         return Ok((Vec::new(), RequestResult::Done));
     }
-    // Moving one service's tasks can make it worthwhile to move another service's tasks.
+    // Start a rebalance for every selected service, even a balanced one: moving one service's tasks can make it
+    // worthwhile to move another's.
     let begin = |service: &Arc<Service>| {
         // Moves that have already begun continue.
         let moving = service.rebalance.as_ref().map(|active| active.moving.clone()).unwrap_or_default();
@@ -90,9 +91,10 @@ fn max_moves(state: &State, service: &Service) -> u32 {
     u32::try_from(movable_tasks(state, service).len()).unwrap_or(u32::MAX).saturating_mul(MOVES_PER_TASK_MAX)
 }
 
-/// Selects up to `batch_size` tasks that would be better placed on another node, each with the reason. Tasks are examined in
-/// the order in which they will be scheduled. If `batch_size` is above one, each selected move is applied to `node_set`,
-/// with the task's old resources still reserved until it stops. Each task therefore lands on the node chosen for it.
+/// Selects up to `batch_size` tasks that would be better placed on another node, each with the reason. Tasks are
+/// examined in the order in which they will be scheduled. If `batch_size` is above one, each selected move is applied
+/// to `node_set`, with the task's old resources still reserved until it stops. Each task therefore lands on the node
+/// chosen for it.
 fn select_moves(
     node_set: &mut NodeSet,
     state: &State,
@@ -101,7 +103,7 @@ fn select_moves(
 ) -> BTreeMap<TaskId, String> {
     let mut moves = BTreeMap::new();
     let mut filled = BTreeSet::new();
-    // Tasks with the same spec on the same node have the same result.
+    // Cache the (node, spec version) pairs for which no better node exists, since all such tasks give the same result.
     let mut settled = BTreeSet::new();
     for task in movable_tasks(state, service) {
         if moves.len() == batch_size {
@@ -151,7 +153,8 @@ pub(crate) fn advance_rebalance(builder: &mut PlanBuilder) -> Vec<ServiceId> {
                 false => moves = true,
             }
         } else if !is_updating(&service) && !rebalance.gentle {
-            // The rebalance waits until the service's update is complete.
+            // Mark the rebalance as idle only if the service is not updating; otherwise it waits for the update to
+            // complete.
             idle.push((service.id, rebalance.since));
         }
     }
@@ -237,7 +240,7 @@ fn is_ready_for_moves(builder: &mut PlanBuilder, service: &Service, rebalance: &
     let state = builder.state();
     let moves = |id: &TaskId| state.task(*id).is_some_and(|task| task.is_live());
     let live = state.tasks_of(service.id).filter(|task| task.is_live() && !state.is_lost(task));
-    // An unschedulable task may become schedulable through the rebalance.
+    // Do not wait for unscheduled tasks: the rebalance may be what makes them schedulable.
     let unsettled =
         |task: &Arc<Task>| task.node.is_some() && (task.observed != Observed::Running || !task.is_wanted());
     let (mut is_waiting, mut newest) = (false, None);

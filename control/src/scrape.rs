@@ -18,7 +18,7 @@ pub const NETWORK_LABEL: &str = "prometheus.network";
 /// A task's scrape target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScrapeTarget {
-    /// The address with the port.
+    /// The IP address and port to scrape.
     pub addr: SocketAddr,
     /// The network of the address; `None` if it is the node's own address.
     pub network: Option<NetworkId>,
@@ -58,7 +58,8 @@ pub fn scrape_target(
         .or_else(|| on(&|_| true))
 }
 
-/// The target on the task's node, if the port there leads to this specific task.
+/// The scrape target at the node's own address, if the task uses the host network or publishes its metrics port in host
+/// mode.
 fn target_on_node(service: &Service, task: &Task, node: &Node, port: u16) -> Option<ScrapeTarget> {
     let is_own = |published: &&PublishedPort| {
         (published.target, published.protocol, published.mode) == (port, Protocol::Tcp, PortMode::Host)

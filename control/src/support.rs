@@ -5,7 +5,7 @@ use crate::model::{Description, NodeStatus, PortSpec, ServiceSpec};
 use crate::rejection::Rejection;
 use crate::state::State;
 
-/// Checks that the managers can store the whole spec, and that nodes support what is new in it.
+/// Checks that the managers can store all of `spec`, and that all nodes support the settings that differ from `before`.
 pub(crate) fn check_spec_supported(
     state: &State,
     spec: &ServiceSpec,
@@ -70,10 +70,10 @@ fn check_spec_storable(state: &State, spec: &ServiceSpec) -> Result<(), Rejectio
     require_feature_level(state, level::required_by_service(spec))
 }
 
-/// Checks that all managers support this feature level.
+/// Checks that all managers support the feature level `needed`.
 ///
 /// # Errors
-/// If some of them do not.
+/// If the cluster's feature level is lower.
 pub fn require_feature_level(state: &State, needed: u32) -> Result<(), Rejection> {
     if needed <= state.feature_level() {
         return Ok(());
@@ -91,7 +91,7 @@ pub(crate) fn check_network_policies(state: &State) -> Result<(), Rejection> {
     require_on_all_nodes(state, level::NETWORK_POLICY, "enforce network policies")
 }
 
-/// Checks that the DNS servers of all nodes keep the names of namespaces apart.
+/// Checks that all nodes support networks shared between namespaces, which requires namespace-aware DNS.
 pub(crate) fn check_shared_networks(state: &State) -> Result<(), Rejection> {
     require_on_all_nodes(state, level::QUALIFIED_NAMES, "support shared networks")
 }
@@ -129,10 +129,10 @@ pub(crate) fn require_on_all_nodes(state: &State, needed: u32, what: &str) -> Re
     }
 }
 
-/// Checks that a daemon may be a manager of this cluster.
+/// Checks that a node's rswarm version is recent enough for it to be a manager.
 ///
 /// # Errors
-/// If the daemon would not understand the log.
+/// If the node's feature level is below the cluster's, so that it could not read the Raft log.
 pub fn check_manager_version(
     state: &State,
     hostname: &str,

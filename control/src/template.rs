@@ -49,7 +49,7 @@ pub struct Placeholders<'a> {
 }
 
 impl<'a> Placeholders<'a> {
-    /// The values for a task on the node with this id and hostname.
+    /// The placeholder values for a task on the node with this ID and hostname.
     pub(crate) fn from_parts(
         (service, service_name): (ServiceId, &'a str),
         (slot, task): (Slot, TaskId),
@@ -58,18 +58,18 @@ impl<'a> Placeholders<'a> {
         Self { service, service_name, slot, task, node_id, hostname }
     }
 
-    /// The values for any task of a slot, on any node.
+    /// The placeholder values that all tasks of a slot share, with dummy values for the task and the node.
     pub(crate) fn for_slot(service: &'a Service, slot: Slot) -> Self {
         Self::from_parts((service.id, &service.spec.name), (slot, TaskId(0)), ("", ""))
     }
 
-    /// The values for an unscheduled task, as if it were placed on the given node.
+    /// The placeholder values for an unscheduled task, as if it were placed on the given node.
     pub(crate) fn for_task(task: &'a Task, node_id: &'a str, hostname: &'a str) -> Self {
         let Task { id, service, service_name, slot, .. } = task;
         Self { service: *service, service_name, slot: *slot, task: *id, node_id, hostname }
     }
 
-    /// The values for a task of a service that does not exist yet.
+    /// The placeholder values for a task of a service that does not exist yet.
     pub(crate) fn for_planned_service(
         service_name: &'a str,
         slot: Slot,

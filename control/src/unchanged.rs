@@ -21,12 +21,13 @@ pub(crate) struct UnchangedServices {
     cluster: Option<Arc<Cluster>>,
     nodes: OrdMap<NodeId, Arc<Node>>,
     volumes: OrdMap<String, Arc<Volume>>,
-    /// All services of the last pass.
+    /// All services as of the previous reconcile pass, to detect removals.
     last_services: OrdMap<ServiceId, Arc<Service>>,
     services: BTreeMap<ServiceId, CheckedService>,
 }
 
-/// A service and its tasks, as seen in a pass that changed nothing. Valid until `wake_at`, unless either changes.
+/// A service and its tasks, as seen by a reconcile pass that changed nothing. The entry is valid until `wake_at`, or
+/// until the service or its tasks change.
 #[derive(Debug)]
 struct CheckedService {
     service: Option<Arc<Service>>,
@@ -63,7 +64,7 @@ impl UnchangedServices {
             }
         }
         self.services.retain(|service, entry| {
-            // A removed service is cached again while its tasks stop.
+            // A removed service can reenter the cache while its tasks stop, so evict it once they are gone.
             let exists = entry.service.is_some() || state.tasks_of(*service).next().is_some();
             exists && entry.wake_at.is_none_or(|wake_at| wake_at > now)
         });
@@ -82,7 +83,7 @@ impl UnchangedServices {
         is_same.then_some(entry.wake_at)
     }
 
-    /// Caches a service if a pass has changed nothing about it.
+    /// Marks a service as skippable if the reconcile pass from `before` to `after` changed neither it nor its tasks.
     pub(crate) fn cache_if_unchanged(
         &mut self,
         before: &State,

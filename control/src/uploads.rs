@@ -6,7 +6,7 @@ use crate::state::State;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The uploads of a spec, each with its volume.
+/// The uploads that a task spec mounts, each with the name of its volume.
 pub fn spec_uploads(spec: &TaskSpec) -> impl Iterator<Item = (&str, &Upload)> {
     spec.mounts().filter_map(Mount::upload)
 }

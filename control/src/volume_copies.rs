@@ -6,7 +6,7 @@
 use crate::ids::{NodeId, PayloadId};
 use crate::model::{CopyLocation, VolumeCopy, VolumeOrigin, local_name};
 
-/// The start of the names of the objects that `volume backup verify` creates.
+/// The name prefix of the objects that `volume backup verify` creates.
 pub const VERIFICATION_PREFIX: &str = "rswarm-verify-";
 
 /// The fields of a volume that one node needs.
@@ -14,19 +14,19 @@ pub const VERIFICATION_PREFIX: &str = "rswarm-verify-";
 pub struct AssignedVolume {
     /// The volume's name.
     pub name: String,
-    /// The node's relation to the current copy.
+    /// Whether this node holds the volume's current copy.
     pub role: VolumeRole,
-    /// The generation of the current copy.
+    /// The generation of the volume's current copy.
     pub generation: u64,
-    /// Where the home node gets the current copy from.
+    /// The source from which the volume's home node obtains the current copy.
     pub origin: VolumeOrigin,
     /// See [`Volume::source_generation`](crate::model::Volume::source_generation).
     pub source_generation: u64,
     /// See [`Volume::aborted`](crate::model::Volume::aborted).
     pub aborted_generation: u64,
-    /// The generations of the copies that the node deletes.
+    /// The generations of the volume copies that the node must delete.
     pub discarded_generations: Vec<u64>,
-    /// The move in progress. The node is its source if it is the home node, and its target otherwise.
+    /// The volume move in progress. This node is the source if it is the volume's home node, and the target otherwise.
     pub active_move: Option<AssignedMove>,
 }
 
@@ -46,9 +46,9 @@ pub enum VolumeRole {
 /// A volume move, as seen by its source or target node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AssignedMove {
-    /// The generation of the next copy.
+    /// The generation of the copy that the move creates on the target node.
     pub generation: u64,
-    /// The node at the other end.
+    /// The other node of the move: the target if this node is the source, and vice versa.
     pub peer: NodeId,
     /// The peer's address.
     pub peer_addr: String,
@@ -65,18 +65,18 @@ pub struct AssignedMove {
 pub struct MoveImage {
     /// The image as the user wrote it.
     pub image: String,
-    /// Its digest, if it is resolved.
+    /// The image's digest, if it has been resolved.
     pub digest: Option<String>,
-    /// As in the container's spec.
+    /// Copied from `uses_private_images` in the container's spec.
     pub uses_private_images: bool,
-    /// The credentials for its registry.
+    /// The credentials for the image's registry.
     pub registry_credential: Option<PayloadId>,
 }
 
 /// A change to the copies of one volume on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CopyStep {
-    /// Give the active copy this generation, and unseal it.
+    /// Set the generation of the active copy, and allow mounts again if a move had blocked them.
     Stamp(u64),
     /// Block new mounts of the active copy, for the move with this generation.
     Seal(u64),
@@ -100,18 +100,19 @@ impl CopyStep {
 pub enum MountAccess {
     /// Mounting is allowed. If the node has no active copy, it creates one with this generation.
     Granted(u64),
-    /// Mounting must wait until the node or the managers have taken another step.
+    /// Mounting must wait for the node or the managers to finish a pending change to the volume.
     Wait,
     /// Mounting is denied, for this reason.
     Denied(String),
 }
 
-/// The next step for a node with these `copies` of one volume.
+/// Returns the next step that reconciles a node's `copies` of one volume with the assigned state.
 pub fn next_step(assigned: Option<&AssignedVolume>, copies: &[VolumeCopy]) -> Option<CopyStep> {
     let is_finished = |copy: &&VolumeCopy| match (copy.location, assigned) {
         (CopyLocation::Removed, _) => assigned.is_none_or(|volume| !awaits_removal(volume, copy)),
         (CopyLocation::Incoming, Some(volume)) => {
-            // A later generation belongs to a move that a restored cluster has no record of.
+            // Delete incoming copies that no move needs. Keep those with a later generation, which belong to a move
+            // that a cluster restored from backup has no record of.
             let is_pending = volume.role == VolumeRole::Home
                 && volume.origin == VolumeOrigin::Copy
                 && volume.source_generation == copy.generation;
@@ -131,7 +132,7 @@ pub fn next_step(assigned: Option<&AssignedVolume>, copies: &[VolumeCopy]) -> Op
     assigned.and_then(|volume| next_step_for_active(volume, copies)).or_else(cleanup)
 }
 
-/// Whether a container can mount the volume `name`. Containers that do not need the current copy are read-only users.
+/// Whether a container may mount the volume `name`. `needs_current` is false for read-only users that accept any copy.
 pub fn mount_access(
     name: &str,
     assigned: Option<&AssignedVolume>,
@@ -191,7 +192,8 @@ pub fn is_verification(name: &str) -> bool {
     local_name(name).strip_prefix(VERIFICATION_PREFIX).is_some_and(is_id)
 }
 
-/// The backup verification that a scratch volume belongs to, and is deleted with.
+/// If `volume` is a scratch volume of a backup verification, returns that verification's name. The two are deleted
+/// together.
 pub fn scratch_owner(volume: &str) -> Option<&str> {
     let (owner, number) = volume.rsplit_once('-')?;
     (is_verification(owner) && number.parse::<usize>().is_ok()).then_some(owner)

@@ -20,7 +20,7 @@ pub mod group;
 mod message;
 mod volume_exclusion;
 
-/// The tasks that a node holds, and the next steps for them.
+/// The state machine that tracks a node's tasks and decides the next action for each.
 #[derive(Clone, Debug)]
 pub struct Worker {
     node: NodeId,
@@ -33,17 +33,17 @@ pub struct Worker {
     shutdown: Option<eviction::Shutdown>,
 }
 
-/// The lease that allows fenced tasks to run on this node. It expires
-/// [`LEASE_DURATION`](crate::liveness::LEASE_DURATION) after the node sent its last acknowledged message to the leader,
-/// as measured by the node's own clock.
+/// The lease that allows fenced tasks (those that must stop if the node loses contact with the managers) to run on this
+/// node. It expires [`LEASE_DURATION`](crate::liveness::LEASE_DURATION) after the node sent its last acknowledged
+/// message to the leader, as measured by the node's own clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Lease {
-    /// The daemon has just started. No fenced task is started, and running ones are controlled by the leases
-    /// of their containers.
+    /// The daemon has just started and has no lease yet. Tasks that need one are not started, and those that are
+    /// already running rely on their containers' own leases.
     Unknown,
-    /// Fenced tasks may run until this time.
+    /// The lease is valid until this time.
     Until(Timestamp),
-    /// Fenced tasks have been stopped.
+    /// The lease has expired, and the tasks that need it have been stopped.
     Expired,
 }
 
@@ -52,7 +52,7 @@ enum Lease {
 pub struct SequencedAction {
     /// The sequence number, which increases with every action of the worker.
     pub generation: u64,
-    /// The action.
+    /// The action to perform.
     pub action: Action,
 }
 
@@ -77,17 +77,17 @@ pub enum Action {
     /// Stop a task in any state. Results in [`Observation::Ended`]. Repeating it with a shorter grace period shortens
     /// the wait.
     Stop {
-        /// The task.
+        /// The task to stop.
         task: TaskId,
         /// Time between the first stop signal and SIGKILL.
         grace: Duration,
         /// Delay before the stop signal. A newer action for the task cancels the wait.
         delay: Duration,
     },
-    /// Like [`Action::Stop`], but first record on disk that the node's shutdown is the cause, so that a later
-    /// daemon also observes [`Observation::Interrupted`].
+    /// Like [`Action::Stop`], but first record on disk that the node's shutdown is the cause, so that the result is
+    /// [`Observation::Interrupted`] even after a daemon restart.
     Evict {
-        /// The task.
+        /// The task to evict.
         task: TaskId,
         /// Time between the stop signal and SIGKILL.
         grace: Duration,
@@ -110,7 +110,7 @@ pub enum Observation {
     Prepared,
     /// The task cannot be prepared. Contains the reason.
     Unpreparable(String),
-    /// As `Unpreparable`, because an image cannot be pulled.
+    /// The task cannot be prepared, because an image cannot be pulled. Contains the reason.
     PullFailed(String),
     /// The task was started, and its health check has not succeeded yet.
     Starting { pid: u32 },
@@ -120,9 +120,9 @@ pub enum Observation {
     Healthy,
     /// The health check has reached its failure threshold. Contains its last output.
     Unhealthy(String),
-    /// As `Unhealthy`, but the container keeps running and may recover.
+    /// Like `Unhealthy`, but the container keeps running and may recover.
     Degraded(String),
-    /// The readiness probe permits connections.
+    /// The readiness probe succeeded, so the task may receive traffic.
     Ready,
     /// The readiness probe has reached its failure threshold. Contains its last output.
     Unready(String),
@@ -130,9 +130,9 @@ pub enum Observation {
     Running { pid: u32 },
     /// A warning about the running task, such as a limit that it has hit; an empty string clears it.
     Warning(String),
-    /// The task runs with the new limits and files.
+    /// The in-place update succeeded: the task has its new resource limits, secrets and configs.
     UpdatedInPlace,
-    /// The task keeps some of its old limits or files. Contains the reason.
+    /// The in-place update failed, so the task keeps some of its old limits, secrets or configs. Contains the reason.
     UpdateRejected(String),
     /// The task has exited, or could not be started.
     Ended {
@@ -148,9 +148,10 @@ pub enum Observation {
     Lost(String),
     /// The task was stopped by its node's shutdown, with this exit code. That is neither a failure nor a completion.
     Interrupted(Option<i32>),
-    /// The status of a started [group](group::Group). It replaces the observations about its start and its checks.
+    /// The combined status of a started [container group](group::Group), which is sent instead of individual start and
+    /// health check observations.
     Group(Box<group::GroupStatus>),
-    /// Nothing is left of the task.
+    /// All of the task's resources on this node have been removed.
     Gone,
 }
 
@@ -176,7 +177,8 @@ struct LocalTask {
     is_ready: Option<bool>,
     /// The last [`Observation::Warning`].
     warning: String,
-    /// The limits and files last sent to the executor; `None` if they were sent before the daemon restarted.
+    /// The resource limits, secrets and configs last sent to the executor; `None` if they were sent before the daemon
+    /// restarted.
     applied_config: Option<LiveConfig>,
     /// Number of consecutive failed in-place updates, and whether to try again.
     update_failures: u32,
@@ -191,9 +193,9 @@ struct LocalTask {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct LiveConfig {
     resources: TaskResources,
-    /// The resources of the containers after the first.
+    /// The resource settings of all containers except the first.
     other_resources: Vec<crate::model::ContainerResources>,
-    /// The payload IDs of its secrets and configs.
+    /// The payload IDs of the task's secrets and configs.
     payload_ids: Vec<PayloadId>,
 }
 
@@ -241,7 +243,8 @@ impl Worker {
         self.assigned_tasks = Some(assignment.tasks.clone());
         let tasks: BTreeSet<TaskId> =
             assignment.tasks.keys().chain(self.local_tasks.keys()).copied().collect();
-        // Do this before starting any task, because a task may have to wait for a task later in the list.
+        // Fill in missing slot specs before starting any task, because a task may have to wait for a later one in the
+        // list to release a volume.
         for (task, local_task) in
             self.local_tasks.iter_mut().filter(|(_, local_task)| local_task.slot_spec.is_none())
         {
@@ -257,7 +260,8 @@ impl Worker {
             }
             let before = effects.list.len();
             advance_task(self.node, self.lease, &assignment.tasks, &mut self.local_tasks, task, &mut effects);
-            // The managers do not know yet that the task has ended; an earlier report may have been lost.
+            // If the managers do not know that the task has exited, report it again, because an earlier report may have
+            // been lost.
             let Some(local_task) = self.local_tasks.get_mut(&task) else { continue };
             let is_unreported = assigned.is_some_and(|assigned| !assigned.is_terminal)
                 && local_task.observed_state.is_terminal();
@@ -271,7 +275,7 @@ impl Worker {
         effects.list
     }
 
-    /// Handles an observation of the executor.
+    /// Handles an observation from the executor, and returns the resulting actions.
     pub fn handle_observation(&mut self, task: TaskId, observation: Observation) -> Vec<SequencedAction> {
         let mut effects = ActionQueue { generation: &mut self.generation, list: Vec::new() };
         let assigned = self.assigned_tasks.as_ref().map(|tasks| tasks.get(&task));
@@ -354,7 +358,7 @@ impl Worker {
         }
     }
 
-    /// The fenced tasks that may still be running.
+    /// The tasks that depend on the node's lease (fenced tasks) and may still be running.
     pub fn leased_tasks(&self) -> impl Iterator<Item = TaskId> {
         let fenced =
             |task: &TaskId| self.assigned_task(*task).is_some_and(|assigned| assigned.spec.is_fenced());
@@ -418,7 +422,7 @@ fn advance_task(
                 local_tasks.insert(id, new);
             }
             Some(_) => {
-                // A task is started only once, even if its container has vanished.
+                // The task's container has vanished. A task is never started twice, so report it as orphaned.
                 new.observed_state = Observed::Orphaned;
                 new.error = StatusMessage::without_reason("its container is gone; the node's state was lost");
                 effects.push(Action::Report(new.build_report(id, node)));
@@ -432,7 +436,7 @@ fn advance_task(
     };
     let is_terminal = this.observed_state.is_terminal();
     match (wanted_task, assigned) {
-        // A new action would cancel the evicted task's pending stop.
+        // Leave an evicted task alone: a new action would cancel its pending stop.
         (Some(_), _) if this.is_evicted => {}
         (Some(task), _)
             if this.observed_state == Observed::Ready && this.pending_request == PendingRequest::Nothing =>
@@ -444,7 +448,7 @@ fn advance_task(
                 effects.push(Action::Report(this.build_report(id, node)));
             }
         }
-        // An earlier daemon stopped during the preparation, so it is repeated.
+        // The daemon restarted while the task was being prepared, so prepare it again.
         (Some(task), _)
             if this.observed_state < Observed::Ready && this.pending_request == PendingRequest::Nothing =>
         {
@@ -463,7 +467,8 @@ fn advance_task(
                 effects.push(Action::Stop { task: id, grace: this.grace_period, delay });
             }
         }
-        // Skip a fenced task that is being stopped: a new action would cancel the stop.
+        // Update a running task in place, unless it is being stopped because the lease expired: a new action would
+        // cancel that stop.
         (Some(task), _) if this.observed_state == Observed::Running && !this.is_fenced => {
             let config = Some(LiveConfig::from_spec(&task.spec));
             let config_changed = this.applied_config != config;
@@ -564,7 +569,7 @@ impl LocalTask {
                 self.record_node_shutdown(None, unwanted)
             }
             Observation::Interrupted(exit_code) => self.record_node_shutdown(exit_code, unwanted),
-            // The message is stale: its step has already finished.
+            // Ignore a progress message that arrives after the preparation has finished.
             Observation::Preparing(_)
                 if self.observed_state >= Observed::Ready
                     && self.pending_request != PendingRequest::Start => {}
@@ -641,13 +646,14 @@ impl LocalTask {
                 }
             }
             Observation::UpdateRejected(text) => {
-                // Only the first failure is reported, as above.
+                // Report only the first of consecutive failures, because the error text may differ each time.
                 if self.update_failures == 0 && !is_unhealthy {
                     let has_files = self
                         .applied_config
                         .as_ref()
                         .is_some_and(|applied_config| !applied_config.payload_ids.is_empty());
-                    // Older managers and scripts match this exact text for a task without files.
+                    // Say only "limits" for a task without secrets or configs, because older managers and scripts match
+                    // that exact text.
                     let rejected = if has_files { "limits and files" } else { "limits" };
                     self.error = StatusMessage::new(
                         TaskReason::UpdateRejected,

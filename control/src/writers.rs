@@ -57,7 +57,7 @@ fn volumes(spec: &TaskSpec) -> impl Iterator<Item = WritableVolume<'_>> {
     })
 }
 
-/// The name of a writable volume that a task passes on to its successor, if it has one.
+/// The name of the first writable volume that a replacement task would reuse, if any.
 pub(crate) fn persistent_volume(spec: &TaskSpec) -> Option<&str> {
     volumes(spec).find(|volume| !volume.is_per_task_volume()).map(|volume| volume.name)
 }

@@ -1,5 +1,5 @@
-//! Events of this machine that are not in the Raft log: pauses, stops, signals and execs, and changes of images and
-//! volumes. Like Docker, the daemon keeps the most recent ones in memory.
+//! Node-local events that are not in the Raft log: container pauses, stops, signals and execs, and image and volume
+//! changes. Like Docker, the daemon keeps the most recent ones in memory.
 
 use rswarm_containers::executor::{Executor, NAME_LABEL};
 use rswarm_proto::v1 as pb;
@@ -7,11 +7,11 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
 use tokio::sync::broadcast;
 
-/// The attribute with the namespace of a private image.
+/// The event attribute that holds the namespace of a private image.
 pub const NAMESPACE_ATTRIBUTE: &str = "namespace";
 /// How many events are kept, and how far a subscriber may fall behind.
 const EVENTS_MAX: usize = 1024;
-/// The length limit of an action, which may contain a command line.
+/// The maximum length of an event's action, which may contain a command line.
 const ACTION_CHARS_MAX: usize = 512;
 
 /// The recent events, and their subscribers.
@@ -65,7 +65,8 @@ impl EventLog {
         let attribute =
             |&(name, value): &(&str, &str)| pb::event::Attribute { name: name.into(), value: value.into() };
         let event = pb::Event {
-            // Clients skip log indexes that they have already seen, and this event is not a log entry.
+            // This event has no Raft log index. Use the maximum, because clients skip indexes that they have already
+            // seen.
             index: u64::MAX,
             at_ms: crate::clock::now().0,
             r#type: kind.into(),

@@ -14,7 +14,7 @@ pub fn changed_address(identity: &Identity) -> Option<SocketAddr> {
     has_moved.then(|| source_address(identity)).flatten()
 }
 
-/// Listens on the identity's address, or on the machine's current one if it changed while the daemon was down.
+/// Binds the node's saved listen address, or the machine's current address if it changed while the daemon was down.
 pub async fn bind(state_dir: &Path, identity: Identity) -> Result<(Identity, TcpListener)> {
     let addr = |identity: &Identity| {
         identity.listen_addr.parse().context("the node identity file has an invalid listen address")
@@ -75,7 +75,7 @@ fn source_address(identity: &Identity) -> Option<SocketAddr> {
     let other_managers = identity.managers.iter().filter(|manager| manager.node != identity.node);
     let source_for = |addr: &str| {
         let addr: SocketAddr = addr.parse().ok()?;
-        // Nothing is sent: the kernel only chooses the source address.
+        // Connecting a UDP socket sends nothing, but makes the kernel choose a source address.
         let socket = UdpSocket::bind((if addr.is_ipv4() { "0.0.0.0" } else { "::" }, 0)).ok()?;
         socket.connect(addr).ok()?;
         socket.local_addr().ok().map(|local| SocketAddr::new(local.ip(), port))
@@ -86,7 +86,7 @@ fn source_address(identity: &Identity) -> Option<SocketAddr> {
     source.filter(|addr| addr.to_string() != identity.advertise_addr)
 }
 
-/// The same identity with another address.
+/// Returns the node identity with its advertise address changed to `next`, and the addresses that depend on it updated.
 pub fn with_address(mut identity: Identity, next: SocketAddr) -> Identity {
     let before = std::mem::replace(&mut identity.advertise_addr, next.to_string());
     let ip = |addr: &str| addr.parse::<SocketAddr>().map(|addr| addr.ip());

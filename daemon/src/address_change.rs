@@ -55,7 +55,7 @@ pub async fn watch_address(daemon: Arc<Daemon>, stop: CancellationToken) {
     }
 }
 
-/// Restarts the member at the machine's current address, if the address has changed.
+/// Restarts this node's cluster components at the machine's current address, if the address has changed.
 pub async fn restart_if_changed(daemon: &Arc<Daemon>) -> Result<()> {
     let Membership::Active(member) = daemon.membership() else { return Ok(()) };
     let identity = member.identity();
@@ -64,7 +64,7 @@ pub async fn restart_if_changed(daemon: &Arc<Daemon>) -> Result<()> {
     restart_member(daemon, &member, next).await
 }
 
-/// Stops the member and starts it again with the new address. Containers keep running.
+/// Stops this node's cluster components and restarts them with the new address. Containers keep running.
 async fn restart_member(daemon: &Arc<Daemon>, member: &Arc<Member>, next: SocketAddr) -> Result<()> {
     let changing = daemon.membership_lock.lock().await;
     let is_same = matches!(daemon.membership(), Membership::Active(now) if Arc::ptr_eq(&now, member));

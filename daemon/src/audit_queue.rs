@@ -8,7 +8,7 @@ use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// The most records in one log entry.
+/// The maximum number of audit records in one Raft log entry.
 const BATCH_MAX: usize = 64;
 
 static QUEUE: LazyLock<Mutex<Queue>> = LazyLock::new(Mutex::default);
@@ -18,13 +18,13 @@ fn queue() -> MutexGuard<'static, Queue> {
     QUEUE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Records a request that changes nothing in the state.
+/// Queues an audit record for a request that does not change the cluster state.
 pub fn push(record: AuditRecord) {
     queue().push(record, WallTime(clock::now().0));
     PUSHED.notify_one();
 }
 
-/// Waits for records.
+/// Waits until audit records are queued, and takes the next batch.
 pub async fn next_batch() -> Vec<AuditRecord> {
     loop {
         let batch = queue().take(BATCH_MAX, WallTime(clock::now().0));

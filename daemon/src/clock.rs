@@ -33,7 +33,7 @@ pub fn cluster_time_after(last_seen: Timestamp) -> Timestamp {
     CLOCK.time_after(now(), Instant::now(), last_seen, (uptime() < BOOT_WINDOW).then_some(is_synchronized))
 }
 
-/// Observes a new state, in which cluster time may have been set back.
+/// Updates the clock from a new cluster state, and resets it if cluster time has been set back from `before`.
 pub fn observe_state(before: Timestamp, state: &State) {
     CAN_BE_SET_BACK.store(state.feature_level() >= level::CLOCK_CORRECTION, Ordering::Relaxed);
     if before.is_ahead_of(state.cluster_time()) {
@@ -41,7 +41,8 @@ pub fn observe_state(before: Timestamp, state: &State) {
     }
 }
 
-/// Records the cluster time from a leader's heartbeat; 0 if the leader does not send it.
+/// Records the offset between the wall clock and the cluster time in a leader's heartbeat. `now_ms` is 0 if the leader
+/// did not send its time.
 pub fn note_cluster_time(now_ms: u64) {
     let offset = now_ms.checked_signed_diff(now().0).filter(|_| now_ms != 0).unwrap_or(0);
     OFFSET_MS.store(if offset.unsigned_abs() < OFFSET_MIN_MS { 0 } else { offset }, Ordering::Relaxed);
@@ -52,7 +53,8 @@ pub fn offset_ms() -> i64 {
     OFFSET_MS.load(Ordering::Relaxed)
 }
 
-/// Records the time that schedules follow, from a leader's heartbeat; 0 if the leader does not send it.
+/// Records the wall-clock time from a leader's heartbeat, which cron schedules are based on. A `wall_ms` of 0 means
+/// that the leader did not send it, and is ignored.
 pub fn remember_wall_time(wall_ms: u64) {
     if wall_ms != 0 {
         *WALL_TIME.lock().unwrap_or_else(PoisonError::into_inner) = Some((WallTime(wall_ms), uptime()));
@@ -88,7 +90,8 @@ const BOOT_WINDOW: Duration = Duration::from_secs(600);
 struct MonotonicClock(Mutex<Option<(Instant, u64)>>);
 
 impl MonotonicClock {
-    /// Shortly after boot, `just_started` returns whether the wall clock is known to be correct.
+    /// Advances the clock and returns the cluster time. `just_started` is `Some` only shortly after boot, and reports
+    /// whether the wall clock is known to be correct.
     fn time_after(
         &self,
         wall: Timestamp,

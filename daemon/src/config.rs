@@ -77,7 +77,7 @@ pub struct Config {
     pub cgroup_parent: String,
     /// Whether a flag or the file sets `cgroup_parent`. If not, a cgroup delegated by systemd is used.
     pub is_cgroup_parent_explicit: bool,
-    /// The listen address for `init` and `join` if they are given none.
+    /// The default listen address for `rswarm init` and `rswarm join`.
     pub listen_addr: SocketAddr,
     /// The unauthenticated metrics listener. If `None`, metrics are only served on the Docker socket.
     pub metrics_addr: Option<SocketAddr>,
@@ -94,11 +94,12 @@ pub struct Config {
     pub shared_paths: Vec<PathBuf>,
     /// The listener for remote Docker clients, if enabled.
     pub docker_port: Option<DockerPort>,
-    /// Overrides the cluster's address for users and API tokens. [`parse_api_addr`] accepts it.
+    /// Overrides the cluster-wide `api-addr`, on which managers serve users and API tokens. Already validated with
+    /// [`parse_api_addr`].
     pub api_addr: Option<String>,
     /// The file to which a manager appends the audit log.
     pub audit_file: Option<PathBuf>,
-    /// A second socket with a lesser role.
+    /// An optional second API socket, which gives the members of a Unix group a restricted role.
     pub group_socket: Option<GroupSocket>,
     /// Registries that are used without TLS, as "host:port".
     pub insecure_registries: Vec<String>,
@@ -123,7 +124,7 @@ pub struct Config {
 }
 
 impl Config {
-    /// The configuration that `rswarm daemon` would have in this environment.
+    /// Loads the configuration that `rswarm daemon` would use in this environment if started without flags.
     pub fn without_flags() -> Result<Self> {
         use clap::{Args as _, FromArgMatches as _};
         let matches = Flags::augment_args(clap::Command::new("daemon")).try_get_matches_from(["daemon"])?;
@@ -221,7 +222,7 @@ fn validate_percent(key: &str, value: Option<u8>) -> Result<Option<u8>> {
     Ok(value)
 }
 
-/// Clients of this port have full access, so it always requires client certificates.
+/// Builds the settings of the `docker-addr` listener. Its clients have full access, so mutual TLS is mandatory.
 fn docker_port(file: &File) -> Result<Option<DockerPort>> {
     let Some(addr) = file.docker_addr else { return Ok(None) };
     let require_path = |key: &str, path: &Option<PathBuf>| {

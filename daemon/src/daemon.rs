@@ -34,11 +34,13 @@ use tonic::transport::Server;
 
 /// How long a graceful shutdown may take before the process exits anyway.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
-/// The most open calls on one connection. The clients of the Docker API share one, and may follow many logs.
+/// The maximum number of concurrent gRPC calls on one connection. It is high because all Docker API clients share one
+/// connection, and may follow many logs.
 const STREAMS_MAX: u32 = 8192;
 
-/// Runs a node until it receives a stop signal. Each container's Docker API socket is sent to `sockets`, and
-/// the connections of remote Docker clients to `docker`. `export_problems` are those of the OpenTelemetry export.
+/// Runs a node until it receives a stop signal. Each container's Docker API socket is sent to `sockets`, and the
+/// connections of remote Docker clients to `docker`. `export_problems` provides the OpenTelemetry exporter's current
+/// errors.
 pub fn run(
     config: Config,
     sockets: mpsc::Sender<TaskSocket>,
@@ -149,7 +151,7 @@ async fn run_components(
     let why = stop_signal.await;
     systemd::notify("STOPPING=1");
     stop_builds.cancel();
-    // The next daemon removes what is left.
+    // If this times out, the next daemon process removes the remaining build containers.
     let _ =
         tokio::time::timeout(SHUTDOWN_TIMEOUT, crate::builds::stop(&config, &daemon.host_services.executor))
             .await;
@@ -204,7 +206,7 @@ pub async fn shut_down_offline(mut config: Config) -> Result<usize> {
     if !tokio::fs::try_exists(config.run_dir.join("containers")).await? {
         return Ok(0);
     }
-    // A wrong state directory would contain no containers, and the command would report success.
+    // Reject a wrong state directory. Otherwise the command would find no containers and report success.
     anyhow::ensure!(
         tokio::fs::try_exists(config.state_dir.join("containers")).await?,
         "{} is not the state directory of the daemon that used {}: pass --state-dir",
@@ -280,7 +282,8 @@ fn lock_directory(dir: &Path, name: &str, description: &str, flag: &str) -> Resu
         let file = options.write(true).create(true).truncate(false).open(&path);
         let file = file.with_context(|| format!("cannot write to the {description} {}", dir.display()))?;
         match file.try_lock() {
-            // A daemon that was stopping may have deleted the file after it was opened here.
+            // Check that the locked file is still the one at `path`, because a stopping daemon may have deleted it
+            // after it was opened here.
             Ok(()) if std::fs::metadata(&path).is_ok_and(|now| is_same_file(&now, &file)) => return Ok(file),
             Ok(()) => {}
             Err(std::fs::TryLockError::WouldBlock) => {

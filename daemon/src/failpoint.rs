@@ -26,7 +26,7 @@ fn armed_failpoint() -> Option<String> {
     cfg!(debug_assertions).then(|| std::env::var("RSWARM_DIES_AT").ok()).flatten()
 }
 
-/// Whether a failpoint in the renewal is set; the certificate then counts as due for renewal.
+/// Whether a `renewal.*` failpoint is set, in which case the node's certificate is treated as due for renewal.
 #[inline]
 pub fn forces_renewal() -> bool {
     armed_failpoint().is_some_and(|at| at.starts_with("renewal."))

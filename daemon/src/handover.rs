@@ -23,7 +23,7 @@ use std::time::Duration;
 
 /// How long the sockets are held for the next daemon.
 const HOLD_TIMEOUT: Timespec = Timespec { tv_sec: 5, tv_nsec: 0 };
-/// The command that holds the sockets.
+/// The subcommand that makes this binary run as the process that holds the sockets between daemons.
 const HOLD_COMMAND: &str = "hold-sockets";
 /// The Unix socket in the run directory on which the next daemon requests the listening sockets.
 const HANDOVER_SOCKET: &str = "next.sock";
@@ -35,10 +35,10 @@ const SOCKET_NAMES_BYTES_MAX: usize = 64 << 10;
 /// The name of the pipe that holds the unlock key.
 const UNLOCK_KEY: &str = "unlock-key";
 
-/// The sockets that arrived with the unlock key, until the agent starts.
+/// Sockets that were received from the previous daemon together with the unlock key, kept here until the agent starts.
 static EARLY_SOCKETS: Mutex<Option<Sockets>> = Mutex::new(None);
 
-/// Adds the unlock key in a pipe, so that it stays in kernel memory.
+/// Adds the unlock key to the descriptors to hand over. It is passed in a pipe, so that it stays in kernel memory.
 pub fn add_unlock_key(sockets: &mut Sockets, key: &SecretString) -> io::Result<()> {
     let (reader, mut writer) = io::pipe()?;
     writer.write_all(key.0.as_bytes())?;
@@ -111,7 +111,7 @@ fn receive_sockets(stream: UnixStream) -> io::Result<Sockets> {
     }
 }
 
-/// Holds sockets, if this process was started for that purpose.
+/// Runs the socket holder if this process was started with its subcommand, and returns `None` otherwise.
 pub fn dispatch() -> Option<ExitCode> {
     let mut arguments = std::env::args_os().skip(1);
     let socket_path =

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// The services of this machine that a member uses.
+/// Shared handles to this machine's local subsystems, such as the container executor and the image and volume stores.
 #[derive(Clone)]
 #[allow(missing_docs, reason = "the names and types are self-explanatory")]
 pub struct HostServices {
@@ -20,7 +20,7 @@ pub struct HostServices {
     pub builder: Builder,
     pub config: Arc<Config>,
     pub executor: Arc<Executor>,
-    /// The problems of the OpenTelemetry export.
+    /// The OpenTelemetry exporter's current errors.
     pub export_problems: watch::Receiver<BTreeSet<String>>,
     pub images: Arc<Store>,
     pub registries: Arc<RegistrySettings>,

@@ -18,7 +18,7 @@ pub fn load_all(state: &State) -> (Vec<ParsedCertificate>, Vec<(String, String)>
     for content in state.contents().filter(|content| content.is_certificate()) {
         let Some(payload) = state.payload(content.current_version().1.payload) else { continue };
         let is_renewed = content.labels.contains_key(ACME_LABEL);
-        // Loading a key is slow, so skip keys that the cluster generated itself.
+        // Checking a key pair is slow, so skip the check for certificates whose key the cluster generated itself.
         match parse(&content.name, &payload.bytes.0, is_renewed, !is_renewed) {
             Ok(certificate) => usable.push(certificate),
             Err(error) => unusable.push((content.name.clone(), format!("{error:#}"))),

@@ -9,8 +9,8 @@ use tokio::runtime::Builder;
 
 /// How often a thread checks whether to release memory.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// A thread that worked for more than 1/N of the time is busy, and would need the memory again immediately. The
-/// heartbeats of a large cluster alone must stay below that.
+/// A thread that worked for more than `1 / BUSY_DIVISOR` of the time keeps its memory, because it would need it again
+/// immediately. Handling only the heartbeats of a large cluster must stay below this fraction.
 const BUSY_DIVISOR: u32 = 2;
 
 static RELEASE_HOOK: OnceLock<fn()> = OnceLock::new();
@@ -21,7 +21,7 @@ thread_local! {
 
 /// Sets the function that releases the calling thread's free memory. Only the binary knows its allocator.
 pub fn set_release_hook(release: fn()) {
-    // Only one program runs in a process, so a second call sets the same function.
+    // Ignore a second call: within one process, it can only pass the same function.
     let _ = RELEASE_HOOK.set(release);
 }
 

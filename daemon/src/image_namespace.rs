@@ -1,12 +1,12 @@
-//! The header with which one daemon tells another whose private images a call is about. Without it, a call is about the
-//! shared images.
+//! The gRPC metadata header that tells another daemon which namespace's private images a call refers to. Without the
+//! header, a call refers to the shared images.
 
 use tonic::Request;
 use tonic::metadata::MetadataValue;
 
 const HEADER: &str = "rswarm-image-namespace-bin";
 
-/// A request about the images of a namespace.
+/// Wraps `message` in a request that refers to the private images of `namespace`, or to the shared images for `None`.
 pub fn request<T>(message: T, namespace: Option<&str>) -> Request<T> {
     let mut request = Request::new(message);
     if let Some(namespace) = namespace {
@@ -15,7 +15,7 @@ pub fn request<T>(message: T, namespace: Option<&str>) -> Request<T> {
     request
 }
 
-/// The namespace that a request names. Trust it only from managers and cluster admins.
+/// Reads the image namespace from a request's metadata. Trust it only if the caller is a manager or a cluster admin.
 pub fn from_request<T>(request: &Request<T>) -> Option<String> {
     let bytes = request.metadata().get_bin(HEADER)?.to_bytes().unwrap_or_default();
     Some(String::from_utf8_lossy(&bytes).into_owned())

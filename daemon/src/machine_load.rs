@@ -23,7 +23,7 @@ impl CpuTicks {
         Self { busy: sum_columns(&[0, 1, 2, 5, 6]), total: sum_columns(&[0, 1, 2, 3, 4, 5, 6, 7]) }
     }
 
-    /// The mean usage since `earlier`, in nano-CPUs; the machine has `nano_cpus`.
+    /// Returns the mean CPU usage since `earlier`, in nano-CPUs. `nano_cpus` is the machine's total capacity.
     pub fn used_since(self, earlier: Self, nano_cpus: u64) -> u64 {
         let (busy, total) =
             (self.busy.saturating_sub(earlier.busy), self.total.saturating_sub(earlier.total));

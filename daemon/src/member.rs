@@ -40,7 +40,7 @@ use tokio_util::task::TaskTracker;
 use tonic::Status;
 use tonic::transport::Channel;
 
-/// How many heartbeats a call waits for an election to finish.
+/// How long a call waits for a leader election to finish, in Raft heartbeat intervals.
 const ELECTION_WAIT_HEARTBEATS: u32 = 30;
 
 /// Serves other nodes' calls on a member's control port.
@@ -77,7 +77,7 @@ pub struct Member {
 /// The reason why the cluster rejects this node in its current role, and the fix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Denial {
-    /// The reason.
+    /// Why the cluster rejects this node.
     pub message: String,
     /// The command that resolves the rejection.
     pub fix: String,
@@ -268,7 +268,7 @@ impl Member {
         self.host_services.images.set_peers(None);
         self.tracker.close();
         self.tracker.wait().await;
-        // A task may have been reopening the log.
+        // Check again, because a background task may have restarted the manager while the member was stopping.
         if let Some(manager) = self.manager.swap(None) {
             manager.stop().await;
         }
@@ -300,7 +300,7 @@ impl Member {
 /// The node's credentials, and the dialer that presents them.
 pub type Connections = (Arc<Credentials>, Arc<Dialer>);
 
-/// A cluster's first manager, which runs before its node is a member.
+/// The first manager of a new cluster. It is started before the node's [`Member`], which then takes it over.
 pub struct BootstrapManager {
     /// The manager.
     pub manager: Arc<Manager>,
@@ -378,7 +378,8 @@ fn leader_contact_timeout(status: &rswarm_raft::Status) -> Duration {
 /// A forwarded call is abandoned once the leader has been unresponsive for this many heartbeats.
 const LEADER_LOST_HEARTBEATS: u32 = 30;
 
-/// How many heartbeats a call keeps looking for a leader after failing to reach one: an election, plus a margin.
+/// How long a call keeps looking for a leader after failing to reach one, in Raft heartbeat intervals: enough for an
+/// election, plus a margin.
 const LEADER_SEARCH_HEARTBEATS: u32 = 30;
 
 impl FindLeader for Member {
@@ -502,7 +503,7 @@ impl FindLeader for Member {
                 {
                     return;
                 }
-                // The log closes when this manager stops, and then no call needs to wait.
+                // Stop waiting if the status channel closes, which means that this manager is stopping.
                 if let Ok(Err(_)) = tokio::time::timeout(leader_contact_timeout(&now), status.changed()).await
                 {
                     return;

@@ -26,16 +26,16 @@ const RESUME_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A running daemon.
 pub struct Daemon {
-    /// The services of this machine that a member uses.
+    /// This machine's local subsystems, such as the container executor and the image and volume stores.
     pub host_services: HostServices,
     /// Connects to this daemon on behalf of a client.
     pub connector: crate::rpc::Connector,
     /// The time of the daemon's start.
     pub started_at: SystemTime,
     membership: RwLock<Membership>,
-    /// Serves other nodes' calls.
+    /// The function that starts the gRPC server for other nodes when the member starts.
     serve: ServeFn,
-    /// The unlock key, until the member has started with it.
+    /// The autolock unlock key, held only until the member has started.
     unlock_key: arc_swap::ArcSwapOption<SecretString>,
     /// Held while the membership changes, so that `init`, `join` and `leave` exclude each other.
     pub membership_lock: Mutex<()>,
@@ -48,7 +48,7 @@ pub enum Membership {
     Inactive,
     /// The machine is a member.
     Active(Arc<Member>),
-    /// The machine has an identity, but its member cannot start, for this reason.
+    /// The machine has a node identity, but failed to resume its cluster membership. Holds the error message.
     Failed(String),
     /// The machine is a manager that waits for its unlock key.
     Locked,
@@ -106,7 +106,7 @@ impl Daemon {
         }
     }
 
-    /// Makes one attempt to resume. Returns true if no retry is needed.
+    /// Makes one attempt to resume cluster membership from the stored identity. Returns `true` if no retry is needed.
     pub async fn attempt_resume(&self, last_error: &mut Option<String>) -> bool {
         let _changing = self.membership_lock.lock().await;
         if last_error.is_some() && !matches!(self.membership(), Membership::Failed(_)) {
@@ -115,7 +115,7 @@ impl Daemon {
         self.resume_with_lock_held(last_error).await
     }
 
-    /// Starts a locked manager.
+    /// Unlocks an autolocked manager with `key`, and starts it.
     pub async fn unlock_manager(self: Arc<Self>, key: SecretString) -> Result<(), Status> {
         let _changing = self.membership_lock.lock().await;
         if !matches!(self.membership(), Membership::Locked) {
@@ -135,7 +135,8 @@ impl Daemon {
         }
     }
 
-    /// The caller holds [`Daemon::membership_lock`].
+    /// Tries to start the member from the stored identity, and returns `true` if no retry is needed. The caller must
+    /// hold [`Daemon::membership_lock`].
     async fn resume_with_lock_held(&self, last_error: &mut Option<String>) -> bool {
         let membership = match self.try_resume().await {
             Ok(Some(member)) => Membership::Active(member),
@@ -154,7 +155,8 @@ impl Daemon {
             }
         };
         self.set_membership(membership.clone());
-        // Clients would hang on sockets that no agent has taken.
+        // Close any inherited listening sockets that the agent did not take, or clients that connect to them would
+        // hang.
         drop(handover::take_early_sockets());
         let is_done = !matches!(membership, Membership::Failed(_));
         if is_done {

@@ -1,4 +1,4 @@
-//! The overlay of this node, started with the node's certificate.
+//! Starts this node's overlay network, which authenticates to peers with the node's certificate.
 
 use crate::config::Config;
 use crate::identity::tls::{self, Credentials};
@@ -71,7 +71,7 @@ pub fn start(
             match event {
                 Event::Peer(peer::Event::Suspect(node)) => tracing::info!(%node, "peer is unresponsive"),
                 Event::Peer(peer::Event::Recovered(node)) => tracing::info!(%node, "peer has recovered"),
-                // The overlay has logged this itself, at the proper level.
+                // The overlay has already logged the peer's restart.
                 Event::Peer(peer::Event::Restarted { .. }) => {}
                 Event::Peer(event) => tracing::debug!(?event, "overlay"),
                 Event::Port(PortEvent { state: PortState::Failed(why), .. }) => {
@@ -102,7 +102,7 @@ async fn watch_host_dns_servers(servers: watch::Sender<Vec<SocketAddr>>) {
         }
         let now = host_dns_servers();
         servers.send_if_modified(|before| {
-            // The file may be empty while it is being rewritten.
+            // Ignore an empty list, because `resolv.conf` may be empty while it is being rewritten.
             let has_changed = !now.is_empty() && now != *before;
             if has_changed {
                 *before = now;

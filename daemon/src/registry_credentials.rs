@@ -22,7 +22,8 @@ pub fn with_encoded_credentials(
     }
 }
 
-/// The registry settings for a namespace's private images, which exclude this machine's logins.
+/// Returns the registry settings to use for a namespace's private images, without this machine's own logins. With
+/// `None`, the settings are unchanged.
 pub fn for_namespace(registries: &Arc<RegistrySettings>, namespace: Option<&str>) -> Arc<RegistrySettings> {
     match namespace {
         Some(_) => Arc::new(RegistrySettings {

@@ -1,5 +1,5 @@
 //! A layer that lets clients which have selected a namespace use [short names](rswarm_proto::names). It runs in the
-//! daemon that the client is connected to, so handlers and other nodes see only stored names.
+//! daemon that the client is connected to, so handlers and other nodes see only namespace-qualified names.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
@@ -18,12 +18,12 @@ use tower::layer::{Layer, layer_fn};
 /// The compression flag and the length that precede each gRPC message.
 const PREFIX_BYTES: usize = 5;
 
-/// Creates the layer, which belongs behind the access layer.
+/// Creates the name translation layer. It must run after the access layer, which determines the caller's namespace.
 pub fn layer<S>() -> impl Layer<S, Service = ScopedNames<S>> + Clone {
     layer_fn(ScopedNames)
 }
 
-/// A service behind [`layer`].
+/// The Tower middleware created by [`layer`], which translates between short and namespace-qualified names.
 #[derive(Clone)]
 pub struct ScopedNames<S>(S);
 
@@ -53,7 +53,7 @@ where
         let response = self.0.call(request);
         Box::pin(async move {
             let mut response = response.await?;
-            // This tells the client that the daemon knows namespaces.
+            // Echo the header, so that the client can tell that this daemon supports namespaces.
             if let Some(selected) = selected {
                 response.headers_mut().insert(NAMESPACE, selected);
             }
@@ -85,7 +85,8 @@ struct TranslatedBody {
 }
 
 impl TranslatedBody {
-    /// Translates the first message in the buffer, once it is complete.
+    /// Takes the next gRPC message from the buffer and translates the object names in it. Returns `None` until a
+    /// complete message is buffered.
     fn next_message(&mut self) -> Result<Option<Bytes>, Status> {
         let Some(mut prefix) = self.buffer.get(..PREFIX_BYTES) else { return Ok(None) };
         let (compression, length) = (prefix.get_u8(), prefix.get_u32() as usize);

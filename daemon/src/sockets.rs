@@ -1,4 +1,4 @@
-//! Listening TCP sockets with a server's backlog, for IPv4 and IPv6.
+//! Creates IPv4 and IPv6 TCP listeners with a large backlog.
 
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
@@ -42,7 +42,7 @@ fn open(addr: SocketAddr, is_v6_only: bool) -> io::Result<TcpListener> {
     Ok(socket.into())
 }
 
-/// Raises the backlog of a socket that an earlier version has opened.
+/// Raises the backlog of a listener inherited from an older version of the daemon.
 pub fn raise_backlog(listener: &TcpListener) -> io::Result<()> {
     Ok(rustix::net::listen(listener, BACKLOG)?)
 }

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 /// The initial and maximum restart delay for a component that panics shortly after it starts.
 const RESTART_DELAY: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(10));
-/// A component that has run for this long restarts immediately.
+/// A component that ran for at least this long before it panicked restarts immediately, and its backoff is reset.
 const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(60);
 /// How many panic locations are remembered.
 const LOCATIONS_MAX: usize = 32;
@@ -58,7 +58,7 @@ pub fn panics() -> Vec<Panic> {
     records().values().cloned().collect()
 }
 
-/// The node's warning for the managers, if there was a panic.
+/// Summarizes the daemon's panics as a warning to report to the managers, or returns `None` if there were none.
 pub fn panic_warning() -> Option<String> {
     let records = records();
     let last = records.values().max_by_key(|panic| panic.last_ms)?;
@@ -68,7 +68,7 @@ pub fn panic_warning() -> Option<String> {
     Some(format!("{PANIC_WARNING_PREFIX} {times} since it started, last in `{part}`: {message} ({location})"))
 }
 
-/// Records all panics from now on, including those that only fail a single call.
+/// Installs a panic hook that records every panic, including those that only fail a single call.
 pub fn install_panic_hook() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -123,7 +123,7 @@ pub struct Supervised {
 }
 
 impl Supervised {
-    /// Creates a component that does not restart after `stop`.
+    /// Creates the supervisor for one component, which is no longer restarted once `stop` is canceled.
     pub fn new(name: &'static str, stop: &CancellationToken) -> Self {
         Self { name, stop: stop.clone(), pause: Duration::ZERO, has_begun: false }
     }

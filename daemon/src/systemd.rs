@@ -18,18 +18,19 @@ use std::process::{ExitCode, Stdio};
 use std::time::Duration;
 use tokio::process::Command;
 
-/// The companion unit's main process, which only keeps the unit and its cgroup alive.
+/// The subcommand that runs as the main process of the containers' companion unit. It only keeps that unit and its
+/// cgroup alive.
 const HOLD_COMMAND: &str = "hold-cgroup";
 /// How long a call to systemd may take.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often a long stop asks systemd for more time.
+/// How often to extend systemd's stop timeout during a slow shutdown.
 const EXTEND_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The system service whose main process this daemon is.
+/// The systemd service that runs this daemon as its main process.
 pub struct SystemdService {
-    /// The name of the companion unit.
+    /// The name of the transient companion unit, which holds the containers' cgroups.
     companion_unit: String,
-    /// The companion's cgroup, once it runs.
+    /// The companion unit's cgroup, once the unit is running.
     cgroup: Option<String>,
 }
 
@@ -47,7 +48,8 @@ impl SystemdService {
         let mut cgroup = command_output(Command::new("systemctl").args(show)).await?;
         let previous_cgroup = format!("system.slice/{}", self.companion_unit);
         if cgroup.is_empty() && is_populated(&previous_cgroup) {
-            // systemd cannot start a unit in a cgroup that has controllers enabled for its children.
+            // Reuse the cgroup without restarting the unit, because systemd cannot start a unit in a cgroup that has
+            // controllers enabled for its children.
             tracing::warn!(
                 unit = self.companion_unit,
                 "the unit has stopped; its containers stay in its cgroup"
@@ -108,7 +110,7 @@ impl SystemdService {
 
     /// Whether the whole system is shutting down, and not only this service.
     pub async fn is_system_stopping(&self) -> bool {
-        // The exit code is nonzero in all states but "running".
+        // Check the output rather than the exit code, which is nonzero in every state except "running".
         let state = run(Command::new("systemctl").arg("is-system-running")).await;
         state.is_ok_and(|state| state.stdout.trim_ascii() == b"stopping")
     }
@@ -164,7 +166,7 @@ pub fn dispatch() -> Option<ExitCode> {
     }
 }
 
-/// The leaf of the companion's cgroup for processes that are not containers.
+/// The leaf cgroup in the companion unit for helper processes that are not containers.
 fn holder_cgroup(unit_cgroup: &str) -> Option<Cgroup> {
     Some(Cgroup {
         layout: CgroupLayout::detect(Path::new("/sys/fs/cgroup"))?,
@@ -185,7 +187,8 @@ fn is_populated(cgroup: &str) -> bool {
     events.is_ok_and(|events| events.lines().any(|line| line == "populated 1"))
 }
 
-/// The name of the companion for a system service's cgroup.
+/// Derives the companion unit's name from the daemon's cgroup path. Returns `None` unless the daemon is a system
+/// service.
 fn companion_unit_name(cgroup: &str) -> Option<String> {
     let (slices, unit) = cgroup.rsplit_once('/')?;
     let is_system = slices.split('/').all(|slice| slice.ends_with(".slice"));

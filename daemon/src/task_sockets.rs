@@ -17,10 +17,10 @@ use tokio_util::sync::CancellationToken;
 
 /// The container label that holds the kind of socket. Also the prefix of the labels that hold its mount paths.
 const LABEL: &str = "rswarm.api";
-/// The container label that lists the namespaces which the role covers.
+/// The container label that lists the namespaces in which the API socket's role applies.
 const NAMESPACES_LABEL: &str = "rswarm.socket-namespaces";
 
-/// A new socket in a container.
+/// A newly opened Docker API socket inside a container, for the API server to serve.
 pub struct TaskSocket {
     /// The ID of the container's task.
     pub task: String,
@@ -49,7 +49,7 @@ impl TaskAccess {
     }
 }
 
-/// All sockets in containers of this machine.
+/// Tracks the Docker API sockets of all containers on this machine.
 pub struct TaskSockets {
     new_sockets: mpsc::Sender<TaskSocket>,
     connector: Connector,
@@ -58,12 +58,12 @@ pub struct TaskSockets {
 }
 
 impl TaskSockets {
-    /// Sends new sockets to `offered`.
+    /// Creates an empty set of sockets. Each socket opened later is sent to the Docker API server through `offered`.
     pub fn new(offered: mpsc::Sender<TaskSocket>, connector: Connector) -> Self {
         Self { new_sockets: offered, connector, open: Mutex::default() }
     }
 
-    /// Connects to the daemon.
+    /// Returns the connector that opens connections to this daemon's API.
     pub fn connector(&self) -> &Connector {
         &self.connector
     }
@@ -88,7 +88,8 @@ impl TaskSockets {
         let ended = CancellationToken::new();
         self.sockets().insert(id.clone(), ended.clone());
         permit.send(TaskSocket { task: id.clone(), listener, access, ended });
-        // The container's exit may have been handled before the socket was registered.
+        // Close the socket if the container has already exited, because the exit may have been handled before the
+        // socket was registered.
         if !executor.inspect(id).is_ok_and(|now| !matches!(now.state, State::Exited(_))) {
             self.close(id);
         }
@@ -118,7 +119,7 @@ fn socket_identity(container: &Container) -> Option<Identity> {
     options.socket_identity(container.labels.get("rswarm.service")?)
 }
 
-/// Whether a container gets a socket of its own in place of this mount.
+/// Whether this is a mount of the Docker socket that is replaced by the container's own API socket.
 pub fn is_replaced_by_socket(spec: &ContainerSpec, mount: &Mount) -> bool {
     spec.replaces_socket_mount(mount)
 }

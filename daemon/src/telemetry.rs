@@ -21,7 +21,7 @@ pub fn init() {
         .with_writer(std::io::stderr)
         .with_ansi(color)
         .with_target(true)
-        // An error when writing the log, on a full disk, must not end the writing thread.
+        // A failure to write a log line, for example on a full disk, must not crash the thread that logs.
         .log_internal_errors(false);
     // Tests call this repeatedly; only the first call has an effect.
     let _ = if is_journal() { builder.event_format(JournalFormat).try_init() } else { builder.try_init() };
@@ -34,7 +34,8 @@ pub fn is_journal() -> bool {
         .is_ok_and(|file| stream == format!("{}:{}", file.st_dev, file.st_ino))
 }
 
-/// Lines with a priority prefix (`sd-daemon(3)`) and without a timestamp, which the journal adds.
+/// Formats log lines for journald: with a priority prefix (`sd-daemon(3)`), and without a timestamp, which the journal
+/// adds.
 struct JournalFormat;
 
 impl<S, N> FormatEvent<S, N> for JournalFormat

@@ -6,7 +6,8 @@ use tokio::time::Instant;
 
 const TICK_MAX: Duration = Duration::from_secs(1);
 
-/// Differs between processes, so that the nodes of a cluster do not act in step.
+/// The instant from which timer ticks are counted. It differs between processes, so that the nodes of a cluster do not
+/// wake in lockstep.
 static EPOCH: LazyLock<Instant> = LazyLock::new(|| std::time::Instant::now().into());
 
 /// Sleeps for `interval`, rounded to the nearest shared tick. Ticks are `interval` apart, or a second if that is less.

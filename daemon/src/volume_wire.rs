@@ -82,7 +82,7 @@ pub fn decode(change: pb::FileChange) -> std::io::Result<Change> {
     )
 }
 
-/// Encodes a file's entry, split into parts that each fit into a message.
+/// Encodes a file's path and block hashes, split into parts that each fit into one message.
 pub fn encode_file(path: &[u8], file: KnownFile) -> Vec<WireFile> {
     let part = |blocks: &[(u64, u128)]| {
         let mut bytes = Vec::with_capacity(blocks.len() * BLOCK_RECORD_BYTES);

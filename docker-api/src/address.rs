@@ -26,7 +26,7 @@ impl RequestUri {
         if version.is_some() {
             path.remove(0);
         }
-        // An omitted name would otherwise match any object.
+        // Reject empty segments, because an empty name would match any object.
         if path.iter().any(String::is_empty) {
             return Err(Failure::invalid("the URL path contains an empty segment"));
         }
@@ -40,8 +40,8 @@ impl RequestUri {
     }
 }
 
-/// Makes one segment of a name such as `shop/web`, whose slash Docker's clients do not escape. `/services/shop/logs`
-/// remains the logs of the service `shop`.
+/// Merges a qualified name such as `shop/web` into one path segment, because Docker clients do not escape its slash.
+/// `/services/shop/logs` still means the logs of the service `shop`.
 pub(crate) fn join_qualified_name(method: &Method, path: &mut Vec<String>) {
     let [kind, namespace, name, action @ ..] = path.as_slice() else { return };
     let is_qualified = match (kind.as_str(), action.is_empty() && method != Method::DELETE) {

@@ -15,7 +15,7 @@ use serde_json::{Value as Json, json};
 use std::io;
 use tokio::sync::mpsc;
 
-/// The header with the properties of the file at the path.
+/// The response header with the requested file's metadata, as base64-encoded JSON.
 const STAT_HEADER: &str = "x-docker-container-path-stat";
 /// The size of a tar archive's blocks.
 const TAR_BLOCK_SIZE: usize = 512;

@@ -84,7 +84,8 @@ impl Call {
         Ok(bytes)
     }
 
-    /// Discards a body that was not read. A client that is still sending it would see a broken pipe, not the response.
+    /// Reads and discards any unread request body. Otherwise a client that is still sending it would see a broken pipe
+    /// instead of the response.
     pub(crate) async fn discard_body(&mut self) {
         let Some(mut body) = self.body() else { return };
         let discard = async { while let Ok(Some(_)) = body.next().await {} };

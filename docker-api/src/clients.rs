@@ -18,10 +18,11 @@ use tonic::Status;
 
 /// The maximum number of logins and tokens whose state is kept.
 const IDENTITIES_MAX: usize = 256;
-/// Unused state is dropped after this time, when the next client connects.
+/// How long a remote client's unused state is kept. Expired state is dropped when the next client connects.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// The daemon's side of one connection to `api-addr`.
+/// Implemented by the daemon for each `api-addr` connection, to authenticate its requests and call the gRPC API on the
+/// client's behalf.
 pub trait Authenticator: Send + Sync {
     /// Identifies the client by its certificate, or by the `Authorization` header of a request.
     fn authenticate(&self, headers: &HeaderMap) -> Result<Identity, Status>;
@@ -62,14 +63,14 @@ impl RemoteClients {
 pub(crate) enum Origin {
     /// A socket or port whose clients all have the same permissions.
     Listener(Arc<Api>),
-    /// `api-addr`, where each request is authenticated.
+    /// The manager's remote API listener (`api-addr`), where each request is authenticated.
     Remote(RemoteClients, Arc<dyn Authenticator>),
 }
 
 /// The identity of a remote client, and the namespace that it selects.
 type Selection = (Option<Identity>, Option<HeaderValue>);
 
-/// The client of one connection.
+/// Per-connection state: where the connection comes from, and the [`Api`] that served its previous request.
 pub(crate) struct HttpClient {
     origin: Origin,
     previous: Mutex<Option<(Selection, Arc<Api>)>>,

@@ -45,7 +45,8 @@ impl Connections {
         self.permits.clone().acquire_owned().await.context("the semaphore is never closed")
     }
 
-    /// Serves requests on a connection, if `opened` succeeds. `address` is that of a remote client, for the audit log.
+    /// Serves requests on the stream that `opened` yields, if any. `address` is the IP address of a remote client, for
+    /// the audit log.
     pub(crate) fn serve_connection<S>(
         &mut self,
         permit: OwnedSemaphorePermit,

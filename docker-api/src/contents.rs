@@ -28,7 +28,7 @@ pub(crate) async fn create(api: &Api, call: &mut Call) -> Result<Reply, Failure>
     let kind = kind(call);
     let (ContentDraft { name, labels, template, bytes, .. }, _) =
         read::parse_content(&call.read_json().await?, kind)?;
-    // Scripts rely on Docker to reject the empty output of a failed command.
+    // Reject empty data, as Docker does. Scripts rely on this to catch a failed command that is piped in.
     if bytes.0.is_empty() {
         return Err(Failure::invalid(format!("{kind} {}: the data is empty", name.escape_debug())));
     }
@@ -44,8 +44,8 @@ pub(crate) async fn create(api: &Api, call: &mut Call) -> Result<Reply, Failure>
     Ok(Reply::json(&json!({ "ID": created.id })).status(StatusCode::CREATED))
 }
 
-/// Updates labels, data or both. Docker rejects changes to the data; rswarm updates the services that use it, so that
-/// a stack can be redeployed after one of its files has changed.
+/// Updates the labels or data of a secret or config. Docker rejects changes to the data; rswarm accepts them and
+/// updates the affected services, so that a stack can be redeployed after one of its files has changed.
 pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let (kind, name, version) = (kind(call), call.path[1].clone(), versions::read(call)?);
     let json = call.read_json().await?;

@@ -64,7 +64,8 @@ pub(crate) async fn df(api: &Api, call: &Call) -> Result<Reply, Failure> {
     })))
 }
 
-/// Images share layers, so their total is less than the sum of their sizes.
+/// Computes the disk usage of images. Shared layers count once, so the total can be less than the sum of the image
+/// sizes.
 fn image_usage(images: &[images::Image], containers: &[Json]) -> DiskUsage {
     let mut used = DiskUsage { total_bytes: images::layers_bytes(images), ..DiskUsage::default() };
     let mut needed = Vec::new();
@@ -73,7 +74,7 @@ fn image_usage(images: &[images::Image], containers: &[Json]) -> DiskUsage {
         let count = containers.iter().filter(|container| container["ImageID"] == id).count();
         let mut rendered = image.list_json();
         rendered["Containers"] = json!(count);
-        // Before API 1.52, the CLI subtracts the unshared size of each used image from the total.
+        // Compute `SharedSize`: before API 1.52, the CLI subtracts the unshared size of each used image from the total.
         let other_images_bytes =
             images::layers_bytes(images.iter().filter(|other| !std::ptr::eq(*other, image)));
         rendered["SharedSize"] =
@@ -88,7 +89,8 @@ fn image_usage(images: &[images::Image], containers: &[Json]) -> DiskUsage {
     used
 }
 
-/// Nothing is reclaimable: exited containers stay for as long as their tasks are in the history.
+/// Computes the disk usage of containers. None of it is reclaimable, because exited containers are retained while their
+/// tasks are in the task history.
 fn container_usage(containers: Vec<Json>) -> DiskUsage {
     let active = containers.iter().filter(|container| container["State"] == "running").count();
     let total_bytes = containers.iter().filter_map(|container| container["SizeRw"].as_u64()).sum();

@@ -1,4 +1,4 @@
-//! An event as Docker's clients get it, with Docker's names.
+//! Converts rswarm events to the Docker API's event format.
 
 use crate::containers::swarm_labels;
 use bytes::Bytes;
@@ -19,7 +19,7 @@ pub(crate) struct Event {
     pub(crate) kind: String,
     pub(crate) action: String,
     pub(crate) id: String,
-    /// The node of a container.
+    /// For container events, the ID of the node that runs the container.
     pub(crate) node: Option<String>,
     pub(crate) attributes: BTreeMap<String, String>,
     /// The serialized line that is sent to clients.
@@ -30,7 +30,8 @@ impl Event {
     /// Converts an event. Object types that Docker lacks are skipped, because clients reject unknown types.
     pub(crate) fn read(event: &pb::Event) -> Option<Self> {
         let kind = event.r#type.as_str();
-        // Cluster-level volume events use different actions than Docker's.
+        // Keep only node-local volume and image events, because cluster-level volume events use different actions than
+        // Docker's.
         let is_local = event.index == u64::MAX;
         if !(OBJECT_TYPES.contains(&kind) || kind == "image")
             || matches!(kind, "volume" | "image") && !is_local
@@ -53,7 +54,7 @@ impl Event {
         Some(read)
     }
 
-    /// Whether the event is about this node or about the cluster.
+    /// Returns Docker's event scope: `local` for this node, or `swarm` for the cluster.
     pub(crate) fn scope(&self) -> &'static str {
         if self.node.is_some() || matches!(self.kind.as_str(), "image" | "volume") {
             "local"

@@ -73,7 +73,7 @@ where
             None => break None,
         }
     };
-    // The next client opens another stream.
+    // Clear the shared sender, so that the next client opens a new stream.
     *shared.lock().await = None;
     if let Some(status) = broken {
         let _ = sender.send(Update::Broken(status.message().into()));

@@ -1,4 +1,4 @@
-//! The events of the cluster and of this node's containers, with Docker's names.
+//! `GET /events`: streams cluster events and this node's container events in Docker's format.
 
 use crate::event::{Event, OBJECT_TYPES};
 use crate::event_feed::Update;
@@ -87,7 +87,7 @@ pub(crate) async fn stream_events(api: &Api, call: &Call) -> Result<Reply, Failu
     };
     let receiver = event_merge::merge(receiver, activity, lines, is_replay);
     if status.role() != pb::Role::Manager && api.own_task.is_none() {
-        // A worker sees its own container events without the managers, and sooner.
+        // On a worker, watch container events locally, which is faster and works without the managers.
         let local_events =
             client.containers.watch_containers(pb::WatchContainersRequest { until_ms }).await?;
         tokio::spawn(forward(listener.clone(), local_events.into_inner(), sender.clone()));

@@ -18,7 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 const EXECS_MAX: usize = 1_024;
 /// The maximum total size of the retained exec configurations, which can have long arguments.
 const EXECS_BYTES_MAX: usize = 16 << 20;
-/// The exit code of a process whose stream ended before it did. Clients read a missing code as 0.
+/// The exit code reported if the stream closes before the process exits. Clients would read a missing code as 0.
 const STREAM_LOST_CODE: i32 = 125;
 
 /// The exec instances that clients have created, and the terminals in use.
@@ -51,7 +51,8 @@ enum ExecState {
 }
 
 impl ExecState {
-    /// Docker's CLI asks only once its stream has ended, and does not check whether the process still runs.
+    /// Returns the exit code, if any. For Docker's CLI, a running process is an error: the CLI inspects an exec only
+    /// after its stream has closed, and assumes that the process has exited.
     fn exit_code(self, is_docker_cli: bool) -> Result<Option<i32>, Failure> {
         match self {
             Self::Ended(code) => Ok(code),
@@ -64,7 +65,7 @@ impl ExecState {
 }
 
 impl Exec {
-    /// The size of its configuration in memory.
+    /// The memory used by this exec instance's configuration.
     fn size_bytes(&self) -> usize {
         let texts = self
             .stream_config
@@ -153,7 +154,8 @@ impl Drop for ExecGuard {
 }
 
 pub(crate) async fn create(api: &Api, call: &mut Call, name: &str) -> Result<Reply, Failure> {
-    // An empty stream asks the daemon for the permission, before a viewer can use memory.
+    // Check the caller's exec permission by opening an empty stream, so that read-only users cannot fill memory with
+    // exec instances.
     let (_, no_input) = mpsc::channel::<pb::EnterInput>(1);
     if let Err(status) = api.client().containers.enter(ReceiverStream::new(no_input)).await
         && status.code() == tonic::Code::PermissionDenied

@@ -1,4 +1,4 @@
-//! Filters of lists: `{"label":{"a=b":true}}`, or `{"label":["a=b"]}` from old clients.
+//! The `filters` parameter of list endpoints: `{"label":{"a=b":true}}`, or `{"label":["a=b"]}` from old clients.
 
 use crate::Failure;
 use crate::timestamp::parse_timestamp;
@@ -25,7 +25,7 @@ impl Filters {
                 return Err(Failure::invalid(format!("invalid filter '{name}'")));
             }
             let values: Vec<String> = match values {
-                // Docker also counts a value that is mapped to `false`.
+                // As in Docker, a filter value applies even if it is mapped to `false`.
                 Json::Object(values) => values.into_iter().map(|(value, _)| value).collect(),
                 Json::Array(values) => {
                     let text = |value: &Json| value.as_str().map(str::to_owned);
@@ -101,7 +101,7 @@ impl Filters {
         }
     }
 
-    /// Checks that a filter has only these values.
+    /// Checks that every value of the filter `name` is one of `valid`.
     pub(crate) fn validate_one_of(&self, name: &str, valid: &[&str]) -> Result<(), Failure> {
         self.validate_with(name, |value| valid.contains(&value))
     }

@@ -22,7 +22,8 @@ const RELAY_DELAY: Duration = Duration::from_millis(50);
 pub(crate) trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
 
-/// Whether the client is Docker's own CLI, which loses no early output, and reads until the process exits.
+/// Whether the client is Docker's own CLI, which handles output that arrives together with the response headers, and
+/// reads until the process exits.
 pub(crate) fn is_docker_cli(headers: &HeaderMap) -> bool {
     headers.get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Docker-Client/"))
 }

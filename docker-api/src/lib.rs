@@ -105,7 +105,8 @@ impl Api {
         Self::new(connection, Some(task), SharedState::new(limits::SocketLimits::for_container()))
     }
 
-    /// An API for the same clients, whose calls have other headers.
+    /// Returns an API that shares this one's state but calls the daemon over `connection`, which can add different
+    /// headers.
     fn with_connection(&self, connection: Connection) -> Self {
         Self::new(connection, self.own_task.clone(), self.shared.clone())
     }
@@ -123,7 +124,7 @@ struct SharedState {
     no_op_updates: unchanged::NoOpUpdates,
     limits: limits::SocketLimits,
     builds: Arc<build::Builds>,
-    /// Never sends. Dropping it closes the connections of buildx.
+    /// A drop signal that never sends a value. Dropping it closes the buildx connections.
     lifetime: watch::Sender<()>,
 }
 

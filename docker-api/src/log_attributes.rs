@@ -2,7 +2,8 @@
 
 use rswarm_control::model::ContainerSpec;
 
-/// The labels and variables that the log options attach to each line, encoded as clients expect them with `details`.
+/// Encodes the labels and environment variables that the log options attach to each line, in the format of `docker logs
+/// --details`.
 pub(crate) fn encode(container: &ContainerSpec) -> String {
     let escape = |text: &str| {
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte);

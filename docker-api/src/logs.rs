@@ -106,7 +106,7 @@ impl LogStream {
 
     /// Returns a line once it is complete. Long lines arrive in chunks, possibly interleaved with other streams' lines.
     async fn push_chunk(&mut self, next: pb::LogLine) -> Option<Bytes> {
-        // A note says that the lines of a task are missing.
+        // A note reports that a task's log lines are missing. Send it to the client on stderr.
         if !next.note.is_empty() {
             return Some(self.format_line(&next.task_id, true, next.at_ns, next.note.as_bytes()).await);
         }
@@ -152,7 +152,7 @@ impl LogDetails {
             return cached.clone();
         }
         let request = pb::ListTasksRequest { tasks: vec![task.to_owned()], ..Default::default() };
-        // A task's last lines may arrive after it has been removed.
+        // Ignore lookup failures, because a task's last lines may arrive after it has been removed.
         let tasks = self.client.tasks(request).await.map(|response| response.tasks).unwrap_or_default();
         let pb::Task { node, service, .. } = tasks.into_iter().next().unwrap_or_default();
         let details = format!(

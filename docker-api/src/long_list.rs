@@ -5,7 +5,7 @@ use crate::reply::{CHUNK_BYTES, CHUNK_CAPACITY, Reply};
 use bytes::Bytes;
 use rswarm_formats::docker::value::Value;
 
-/// A list that is being written.
+/// A JSON array that is serialized incrementally, in chunks.
 struct ChunkedJsonArray<I> {
     values: I,
     /// The most recently serialized chunk.

@@ -11,7 +11,7 @@ pub(crate) fn cpu_count() -> u64 {
     std::thread::available_parallelism().map_or(1, |count| count.get() as u64)
 }
 
-/// The size of the memory in bytes; 0 if unknown.
+/// The host's total memory in bytes; 0 if unknown.
 pub(crate) fn memory_bytes() -> u64 {
     parse_mem_total(&read_to_string("/proc/meminfo").unwrap_or_default()).unwrap_or_default()
 }

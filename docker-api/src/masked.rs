@@ -5,7 +5,7 @@ use rswarm_proto::headers::MASKED;
 use tonic::Request;
 use tonic::metadata::MetadataValue;
 
-/// Builds a request that accepts a masked response.
+/// Builds a request that accepts a masked response, which hides secrets and omits other nodes' logs.
 pub(crate) fn masked_request<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert(MASKED, MetadataValue::from_static("1"));

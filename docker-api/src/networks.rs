@@ -113,7 +113,7 @@ pub(crate) async fn prune(api: &Api, call: &mut Call) -> Result<Reply, Failure> 
     let (networks, used) = (lists::networks(&mut client).await?, networks_in_use(&mut client).await?);
     let mut removed = Vec::new();
     for network in networks.into_values() {
-        // A name with a prefix is that of another namespace's network.
+        // Skip names that contain `/`: those networks belong to other namespaces.
         let is_unused =
             network.name != DEFAULT_NETWORK && !network.name.contains('/') && !used.contains(&network.id);
         let is_old = until_ms.is_none_or(|until_ms| network.meta.created_at.0 < until_ms);
@@ -162,7 +162,8 @@ fn render(network: &Network) -> Struct {
     let mut view = network_struct(network);
     if let Some(Value::Map(options)) = view.get("Options") {
         let mut options = options.clone();
-        // Declarative tools recreate the network if an option that they requested is missing.
+        // Always report `encrypted`, because declarative tools recreate the network if an option that they requested is
+        // missing.
         options.insert("encrypted".to_owned(), "".into());
         view.set("Options", Value::Map(options));
     }

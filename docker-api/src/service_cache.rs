@@ -22,7 +22,7 @@ static CACHE: LazyLock<Cache> = LazyLock::new(Cache::default);
 #[derive(Clone, Debug)]
 pub(crate) struct Key {
     hash: u64,
-    /// Keeps an address that is part of the hash from being reused.
+    /// Keeps the service's allocation alive, so that its memory address, which is part of the hash, is not reused.
     _service: Weak<Service>,
 }
 
@@ -56,18 +56,19 @@ pub(crate) struct ServiceCache {
 impl ServiceCache {
     /// Creates the cache view for these networks.
     pub(crate) fn for_networks(networks: &BTreeMap<NetworkId, Network>) -> Self {
-        // The JSON of an address contains its network's prefix.
+        // Hash the subnet prefix lengths, because a service's JSON shows virtual IPs in CIDR notation.
         let prefixes: Vec<(NetworkId, u8)> =
             networks.values().map(|network| (network.id, network.subnet.prefix_len())).collect();
         Self { cache: &CACHE, networks: CACHE.hasher.hash_one(prefixes) }
     }
 
-    /// The cache key of a service in a response. Its JSON contains the status, if there is one.
+    /// The cache key of a service from a daemon response. It covers `status`, which is part of the cached JSON.
     pub(crate) fn key(&self, service: &pb::Service, status: Option<&pb::ServiceStatus>) -> Key {
         self.cache.hasher.hash_one((self.networks, status, service_bytes(service))).into()
     }
 
-    /// The cache key of a service in a view. A changed or masked service is another allocation.
+    /// The cache key of a service from a snapshot of the cluster state. Hashing the pointer is enough, because changing
+    /// or masking a service allocates a new `Arc`.
     pub(crate) fn key_by_pointer(&self, service: &Arc<Service>, status: Option<&pb::ServiceStatus>) -> Key {
         let hash = self.cache.hasher.hash_one((self.networks, status, Arc::as_ptr(service)));
         Key { hash, _service: Arc::downgrade(service) }

@@ -37,7 +37,7 @@ pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     Ok(Reply::list(render_from_response(entries, &filters, &networks)?.into_iter()))
 }
 
-/// Renders the matching services from the caller's view, with their statuses if requested.
+/// Renders the matching services from the caller's view of the cluster state, with their statuses if requested.
 fn render_from_view(view: &State, filters: &Filters, with_status: bool) -> Vec<Value> {
     let networks = crate::networks::all_networks(view);
     let cache = ServiceCache::for_networks(&networks);
@@ -111,7 +111,7 @@ pub(crate) async fn create(api: &Api, call: &mut Call) -> Result<Reply, Failure>
     let credentials = registry_auth::read(&call.headers)?;
     let mut client = api.client();
     let (spec, warnings) = parse_submitted_spec(&mut client, call, None).await?;
-    // The managers need the credentials to resolve the image.
+    // Store the registry credentials first, because the managers need them to resolve the image.
     registry_auth::store(&mut client, credentials, &spec).await?;
     let request = pb::CreateServiceRequest {
         spec: Some((&spec).into()),
@@ -124,7 +124,7 @@ pub(crate) async fn create(api: &Api, call: &mut Call) -> Result<Reply, Failure>
         .status(StatusCode::CREATED))
 }
 
-/// Clients print warnings as they are, and warnings quote the spec.
+/// Escapes control characters in warnings, which can quote the spec and which clients print verbatim.
 fn escape_all(warnings: &[String]) -> Vec<String> {
     warnings.iter().map(|warning| rswarm_formats::terminal::escape(warning)).collect()
 }
@@ -157,8 +157,8 @@ pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure>
     Ok(Reply::json(&json!({ "Warnings": escape_all(&warnings) })))
 }
 
-/// A redeployment cannot be told apart from scaling to the count in the spec, nor scaling an idle service to zero from
-/// any other update.
+/// Returns a warning if an autoscaled service ignores the requested replica count. Scaling to the count already in the
+/// spec is indistinguishable from a redeployment, and scaling an idle service to zero from any other update.
 fn ignored_replicas_warning(before: &Service, spec: &ServiceSpec) -> Option<String> {
     let (name, current, requested) = (&spec.name, before.autoscale.as_ref()?.replicas, spec.mode.replicas()?);
     (before.ignores_replicas(requested) && (requested != current || before.is_idle())).then(|| {
@@ -208,7 +208,8 @@ async fn parse_submitted_spec(
     let mut warnings: Vec<String> = notes.iter().map(ToString::to_string).collect();
     // Resolve network names first, because the stored form of the client's JSON refers to networks by ID.
     let networks = if draft.networks.is_empty() { BTreeMap::new() } else { lists::networks(client).await? };
-    // Without a scope, the names in the spec of `shop/web` are relative to `shop`.
+    // Even if the client selected no namespace, resolve network names relative to the service's namespace first: `shop`
+    // for `shop/web`.
     let namespace = namespace_of(&draft.spec.name).to_owned();
     let find = |name: &str| {
         NetworkRef::find(networks.values(), &qualify(&namespace, name))
@@ -219,14 +220,15 @@ async fn parse_submitted_spec(
         _ => Failure::invalid(rejection.to_string()),
     })?;
     if spec.name.is_empty() {
-        // The hasher is randomly keyed.
+        // `RandomState` is randomly keyed, so this hash is a random seed.
         spec.name = generate_name(RandomState::new().hash_one(AUTHOR));
     }
-    // Docker's clients send the restart condition `any` for jobs too, so it counts as omitted.
+    // Apply the job defaults, treating the restart condition `any` as unset, because Docker's clients send it even for
+    // jobs.
     apply_job_defaults(&mut spec);
     spelling::record(&mut spec, sent, before, |name| find(name).ok()?.id());
-    // `docker service update --network-add` appends to a list that omits the implicit default network. Other clients
-    // send the complete list.
+    // Keep the implicit default network for Docker's CLI, whose `service update --network-add` appends to a list that
+    // omits it. Other clients send the complete list.
     let is_docker_cli =
         call.headers.get(USER_AGENT).is_some_and(|it| it.as_bytes().starts_with(b"Docker-Client/"));
     if is_docker_cli

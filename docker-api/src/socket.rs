@@ -78,7 +78,8 @@ async fn listen(socket: &Path) -> Result<UnixListener> {
         std::fs::create_dir_all(directory)
             .with_context(|| format!("cannot create {}", directory.display()))?;
     }
-    // The run directory may be `/run`, where Docker itself has a socket of this name.
+    // Never replace a socket that is in use: the run directory may be `/run`, where Docker itself has a socket of this
+    // name.
     if UnixStream::connect(socket).await.is_ok() {
         bail!("another process is already listening on {}", socket.display());
     }

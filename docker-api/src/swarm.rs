@@ -26,7 +26,7 @@ pub(crate) async fn inspect(api: &Api) -> Result<Reply, Failure> {
     Ok(Reply::json(&swarm))
 }
 
-/// The cluster without its tokens.
+/// Renders the cluster as Docker's swarm object, without the join tokens.
 pub(crate) fn render(cluster: &pb::GetClusterResponse) -> Json {
     let time = |at_ms: u64| format_rfc3339(at_ms.saturating_mul(1_000_000));
     json!({
@@ -108,7 +108,7 @@ pub(crate) async fn leave(api: &Api, call: &Call) -> Result<Reply, Failure> {
     let request = pb::LeaveRequest { force: call.query_flag("force"), keep_volumes: false };
     match api.client().local.leave(request).await {
         Ok(_) => Ok(Reply::empty(StatusCode::OK)),
-        // Docker's SDK treats 503 as success when it forces a node to leave.
+        // Map the rejection to 503 only without `force`, because Docker's SDK treats 503 as success for a forced leave.
         Err(status) if status.code() == Code::FailedPrecondition && !call.query_flag("force") => {
             Err(Failure { status: StatusCode::SERVICE_UNAVAILABLE, ..status.into() })
         }
@@ -116,7 +116,7 @@ pub(crate) async fn leave(api: &Api, call: &Call) -> Result<Reply, Failure> {
     }
 }
 
-/// Clients match on the status code and the first sentence of this error.
+/// Fails if the node is already in a cluster. Clients match on the error's status code and first sentence.
 async fn check_not_member(client: &mut Client) -> Result<(), Failure> {
     if client.brief_status().await?.state() != pb::status_response::State::Active {
         return Ok(());
@@ -158,7 +158,7 @@ pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure>
     Ok(Reply::empty(StatusCode::OK))
 }
 
-/// The key is empty if autolock is off.
+/// Responds with the managers' unlock key, which is empty if autolock is off.
 pub(crate) async fn unlock_key(api: &Api) -> Result<Reply, Failure> {
     let mut client = api.client();
     let key = match client.control.get_cluster(pb::GetClusterRequest {}).await?.get_ref().autolock {
@@ -238,7 +238,8 @@ impl ClusterSpecChanges {
         }
         if let Some(action) = self.autolock {
             client.autolock.change_autolock(pb::ChangeAutolockRequest { action: action.into() }).await?;
-            // After an error, Docker's CLI would not print the new key. `rswarm status` lists the missing managers.
+            // Ignore errors, because Docker's CLI would then not print the new unlock key. `rswarm status` lists the
+            // managers that have yet to apply the change.
             let _ = rswarm_client::autolock::wait_for_managers(client).await;
         }
         Ok(())
@@ -268,7 +269,8 @@ fn collect_changed_paths(path: &str, now: &Json, desired: &Json, changed_paths: 
 
 /// Rejects unsupported settings instead of silently ignoring them.
 fn reject_unsupported(body: &Json) -> Result<(), Failure> {
-    // Container traffic is sent from the advertised address; the port is Docker's default.
+    // Accept only the defaults: the advertised address, from which container traffic is sent, and Docker's default
+    // port.
     let default = json!({ "DataPathAddr": get_ignoring_case(body, "AdvertiseAddr"), "DataPathPort": 4789 });
     for key in ["DataPathAddr", "DataPathPort"] {
         let mut paths = Vec::new();

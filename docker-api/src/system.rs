@@ -29,7 +29,7 @@ const KERNEL_FEATURES: [(&str, &str); 9] = [
 pub(crate) async fn ping(api: &Api) -> Result<Reply, Failure> {
     let status = api.client().brief_status().await?;
     let swarm = match (status.state(), status.role()) {
-        // Clients in a container can read cluster state on any node.
+        // Report a manager to clients in a container, because they can read cluster state on any node.
         (Membership::Active, role) if role == pb::Role::Manager || api.own_task.is_some() => "active/manager",
         (Membership::Active, _) => "active/worker",
         (Membership::Pending, _) => "pending",
@@ -104,7 +104,8 @@ pub(crate) async fn info(api: &Api) -> Result<Reply, Failure> {
         "OSType": "linux",
         "Architecture": std::env::consts::ARCH,
         "IndexServerAddress": "https://index.docker.io/v1/",
-        // A lab node gets only a share of the machine.
+        // Prefer the node's reported capacity, because a node of a local `rswarm lab` cluster gets only a share of the
+        // machine.
         "NCPU": if node.is_some() { capacity.nano_cpus / 1_000_000_000 } else { machine::cpu_count() },
         "MemTotal": if node.is_some() { capacity.memory_bytes } else { machine::memory_bytes() },
         "DockerRootDir": status.state_dir,
@@ -145,7 +146,7 @@ async fn swarm_info(api: &Api, client: &mut Client, status: &pb::StatusResponse)
     });
     if is_manager {
         let mut nodes = status.nodes.len();
-        // A worker's own status lists only a few of the nodes.
+        // Get the node count from a manager, because a worker's own status lists only a few nodes.
         if status.role() != pb::Role::Manager
             && let Ok(response) = client.control.list_nodes(pb::ListNodesRequest {}).await
         {
@@ -153,7 +154,8 @@ async fn swarm_info(api: &Api, client: &mut Client, status: &pb::StatusResponse)
         }
         rendered["Nodes"] = json!(nodes);
         rendered["Managers"] = json!(status.managers.len());
-        // Without a quorum, the rest is still useful.
+        // Omit the cluster details if they are unavailable, for example without a quorum; the rest of the response is
+        // still useful.
         if let Ok(cluster) = client.control.get_cluster(pb::GetClusterRequest {}).await {
             rendered["Cluster"] = crate::swarm::render(&cluster.into_inner());
             let port = status.addr.rsplit(':').next().and_then(|port| port.parse::<u16>().ok());

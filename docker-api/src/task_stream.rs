@@ -165,7 +165,8 @@ impl TaskStream {
             }
             None => self.copy_both_ways(&mut reader, &mut writer).await,
         };
-        // A cut connection ends the input, after which the process may succeed with only part of it.
+        // Discard the exit code if the client disconnected early, because the process may have succeeded on truncated
+        // input.
         let disconnected_early = reads_to_end && is_disconnected(&mut writer).await;
         on_exit(code.filter(|_| !disconnected_early));
         let _ = writer.shutdown().await;
@@ -179,7 +180,7 @@ impl TaskStream {
         let mut buffer = vec![0; READ_BUFFER_BYTES];
         let (mut sent, mut reads) = (0_u64, true);
         loop {
-            // Stay within the credit, so that output is never blocked behind input.
+            // Read no more input than the flow-control credit allows, so that output is never blocked behind input.
             let max_bytes = usize::try_from(self.credit.saturating_sub(sent))
                 .unwrap_or(READ_BUFFER_BYTES)
                 .min(READ_BUFFER_BYTES);
@@ -191,7 +192,8 @@ impl TaskStream {
                             sent += count as u64;
                             Input::Data(Bytes::copy_from_slice(&buffer[..count]))
                         }
-                        // A client that half-closes its connection still reads the output.
+                        // Close stdin but keep relaying, because a client that half-closes its connection still reads
+                        // the output.
                         _ => {
                             reads = false;
                             Input::End(true)

@@ -157,7 +157,8 @@ fn mark_shutdown_if_node_lost(mut task: Arc<Task>, task_node: Option<&Node>) -> 
 /// Adapts a job task's JSON to Docker, which numbers job slots from 0. The Docker CLI waits for every slot to complete.
 fn adapt_job_task(mut json: Value, task: &Task, owner: Option<&Service>) -> Value {
     if let (Value::Struct(fields), true) = (&mut json, owner.is_some_and(|it| it.spec.mode.is_job())) {
-        // The CLI shows each slot's least advanced task, so a task on a lost node would hide its replacement.
+        // Exclude a task that is being shut down from the job's iteration. The CLI shows each slot's least advanced
+        // task, so a task on a lost node would hide its replacement.
         if task.is_live() && !task.is_wanted() {
             fields.remove(&["JobIteration"]);
         }
@@ -170,7 +171,8 @@ fn adapt_job_task(mut json: Value, task: &Task, owner: Option<&Service>) -> Valu
 
 /// Whether a task matches the filters. `owner` is the task's service and `task_node` is its node, if they still exist.
 fn passes_filters(filters: &Filters, task: &Task, owner: Option<&Service>, task_node: Option<&Node>) -> bool {
-    // Stacks label both services and containers, and clients list a stack's tasks after its services are removed.
+    // Fall back to the container's labels, which also name the stack, because clients list a stack's tasks after its
+    // services are removed.
     let labels = match (owner, task.spec.containers.first()) {
         (Some(service), _) => filters.matches_object_labels(&task.service_name, &service.spec.labels),
         (None, Some(container)) => filters.matches_object_labels(&task.service_name, &container.labels),

@@ -4,7 +4,7 @@ use crate::Failure;
 use rswarm_formats::short::parse_time_ms;
 pub(crate) use rswarm_system::wall_clock::now_ms;
 
-/// A time in milliseconds since the Unix epoch; 0 if the client gives none.
+/// Parses a timestamp parameter into milliseconds since the Unix epoch; 0 if it is empty.
 pub(crate) fn parse_timestamp(text: &str) -> Result<u64, Failure> {
     match text {
         "" | "0" => Ok(0),

@@ -43,7 +43,7 @@ type FileVersions = [Option<(u64, u64, i64, i64)>; 3];
 /// The versions of the changed TLS files, and the result of reloading them.
 type ReloadResult = (FileVersions, Result<Arc<ServerConfig>>);
 
-/// How long a connection waits for the check for changed files.
+/// How long a new connection waits while the TLS files are checked for changes.
 const RELOAD_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
 
 impl TlsFiles {
@@ -98,7 +98,7 @@ pub struct TlsPort {
     files: TlsFiles,
     versions: FileVersions,
     config: Arc<ServerConfig>,
-    /// The check for changed files that is in progress.
+    /// The background task, if one is running, that reloads the TLS files if they have changed.
     reload_task: Option<tokio::task::JoinHandle<Option<ReloadResult>>>,
 }
 

@@ -10,7 +10,7 @@ pub(crate) fn read(call: &Call) -> Result<u64, Failure> {
 
 fn parse_version(text: &str) -> Result<u64, Failure> {
     match text.parse() {
-        // The daemon would treat 0 as "any version", and no object has version 0.
+        // Reject version 0: no object has it, and the daemon would treat it as "any version".
         Ok(0) => Err(out_of_sequence("the object")),
         Ok(version) => Ok(version),
         Err(_) => Err(Failure::invalid(format!("invalid version: '{text}'"))),

@@ -73,7 +73,7 @@ pub(crate) async fn prune(api: &Api, call: &mut Call) -> Result<Reply, Failure> 
     };
     let (mut removed, mut reclaimed_bytes) = (Vec::new(), 0);
     for volume in list_all(&mut client).await? {
-        // A name with a prefix is that of another namespace's volume.
+        // Keep volumes whose name contains `/`: they belong to other namespaces.
         let is_needed = volume.name.contains('/')
             || Upload::is_volume(&volume.name)
             || needed.iter().any(|listed| listed.name == volume.name && !listed.services.is_empty());
@@ -108,7 +108,7 @@ fn not_found_error(name: &str) -> Failure {
     Failure::new(StatusCode::NOT_FOUND, format!("get {name}: no such volume"))
 }
 
-/// The body of `volumes/create`.
+/// Parses the body of `POST /volumes/create`.
 pub(crate) fn parse_create_request(json: &Json) -> Result<pb::CreateVolumeRequest, Failure> {
     let text = |key: &str| get_ignoring_case(json, key).as_str().unwrap_or_default();
     let pairs = |key: &str| {

@@ -1,4 +1,4 @@
-//! Objects as parsed from input, which refer to each other by name.
+//! Services, secrets and configs as parsed from user input, before the names that they refer to are resolved to IDs.
 
 use rswarm_control::admission::{Joined, NetworkRef};
 use rswarm_control::model::{ContentKind, Labels, RedactedBytes, ServiceSpec};

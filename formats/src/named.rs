@@ -5,7 +5,7 @@ use rswarm_control::model::{
 };
 use rswarm_control::model::{RestartCondition, UpdateOrder, UpdateState};
 
-/// A type whose values have names.
+/// An enum whose variants have user-facing string names.
 pub trait Named: Copy + 'static {
     /// All values.
     const ALL: &'static [Self];

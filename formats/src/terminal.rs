@@ -1,6 +1,6 @@
 //! Makes untrusted text safe for terminals, in the CLI's output and in the messages that Docker's clients print.
 
-/// Writes control characters, except newlines and tabs, and bidirectional controls as `\u001b`.
+/// Replaces control characters (except newlines and tabs) and bidirectional controls with escapes such as `\u001b`.
 pub fn escape(text: &str) -> String {
     let mut safe = String::with_capacity(text.len());
     text.chars().for_each(|c| push_escaped(&mut safe, c));

@@ -6,7 +6,7 @@ use md5::{Digest as _, Md5};
 pub(crate) const PREFIX: &str = "$apr1$";
 /// The base64 alphabet of the hash.
 const ALPHABET: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
-/// The bytes of the digest that make up each group of digits.
+/// The indexes of the three digest bytes that are encoded in each group of four base64 characters.
 const BYTE_ORDER: [[usize; 3]; 5] = [[0, 6, 12], [1, 7, 13], [2, 8, 14], [3, 9, 15], [4, 10, 5]];
 /// The number of rounds, which slows down brute-force attacks.
 const ROUNDS: usize = 1_000;

@@ -1,5 +1,5 @@
-//! Counts how the attempts to reach a canary and its stable revision end. Unlike the request metrics, these counts
-//! include failures that a retry hides, and requests that never get a response.
+//! Counts the outcomes of upstream request attempts for a canary and for its stable revision. Unlike the request
+//! metrics, these counts include failures that a retry hides, and requests that never get a response.
 
 use crate::connector::is_unreachable;
 use crate::counts::{LATENCIES_MS, bucket};
@@ -14,14 +14,15 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a new task may refuse connections. Without a health check, it gets requests before it listens.
+/// How long a new task's refused connections are not counted as failures. Without a health check, a task gets requests
+/// before it listens.
 const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(10);
-/// Open attempts below this age cannot be slow, and are not reported.
+/// In-flight attempts that have waited less than this are not reported, because they do not indicate a slow task.
 const REPORTED_WAIT_MIN: Duration = Duration::from_millis(100);
 
 type Histogram = [u64; LATENCIES_MS.len() + 1];
 
-/// The attempts since the gateway learned of a canary. Arrays list the stable revision first.
+/// Counts of upstream request attempts since the gateway learned of a canary. Arrays are `[stable, canary]`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CanaryCounts {
     /// A number that changes when counting restarts.
@@ -41,9 +42,9 @@ pub struct CanaryCounts {
 pub struct Outcomes {
     /// The responses, by latency bucket.
     pub responses: Histogram,
-    /// How many of them had a 5xx status.
+    /// The number of responses with a 5xx status.
     pub server_errors: u64,
-    /// The attempts that a task refused, closed, responded to with invalid HTTP, or let run into the route's timeout.
+    /// The attempts that failed with a refused or closed connection, an invalid HTTP response, or the route's timeout.
     pub failed_attempts: u64,
     /// The attempts that were abandoned, by latency bucket.
     pub aborts: Histogram,
@@ -69,7 +70,7 @@ struct OpenAttempt {
     upload: Option<Arc<Upload>>,
 }
 
-/// An attempt, which is counted when it is dropped.
+/// A guard for one attempt to send a request to a task. The outcome is recorded on drop.
 pub(crate) struct Attempt {
     meter: Arc<CanaryMeter>,
     key: u64,
@@ -81,7 +82,7 @@ pub(crate) enum Outcome {
     Response(StatusCode),
     Failed,
     Aborted,
-    /// A failure that says nothing about the task.
+    /// A failure that is not counted, because it does not indicate a faulty revision.
     Ignored,
 }
 
@@ -125,7 +126,8 @@ impl OpenAttempt {
 impl Outcome {
     pub(crate) fn from_connect_error(task: &Task, error: &io::Error) -> Self {
         match error.kind() {
-            // The task's accept queue may be full, which makes it slow.
+            // Count a connect timeout as slowness rather than failure, because the task's accept queue may just be
+            // full.
             io::ErrorKind::TimedOut => Self::Aborted,
             io::ErrorKind::ConnectionRefused if task.added_at.elapsed() < STARTUP_GRACE_PERIOD => {
                 Self::Ignored

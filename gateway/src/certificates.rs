@@ -25,10 +25,10 @@ struct CertificateIndex(BTreeMap<String, (i64, Arc<CertifiedKey>)>);
 /// The certificates that are currently served.
 #[derive(Debug, Default)]
 pub(crate) struct Certificates {
-    /// The sources from which `hosts` was built.
+    /// The PEM certificates from which `hosts` was built, kept to skip reloading if they are unchanged.
     host_sources: Mutex<Vec<Certificate>>,
     hosts: ArcSwap<CertificateIndex>,
-    /// The sources from which the index of user-supplied certificates was built.
+    /// The PEM certificates from which `user_supplied` was built, kept to skip reloading if they are unchanged.
     user_supplied_sources: Mutex<Vec<Certificate>>,
     user_supplied: ArcSwap<CertificateIndex>,
     challenges: ArcSwap<CertificateIndex>,
@@ -81,7 +81,8 @@ impl Certificates {
 impl CertificateIndex {
     fn update(names: &ArcSwap<Self>, sources: &Mutex<Vec<Certificate>>, certificates: &[Certificate]) {
         let mut sources = sources.lock().unwrap_or_else(PoisonError::into_inner);
-        // Most table updates change only tasks, and must not wait for thousands of keys to be reloaded.
+        // Reload only if the certificates have changed: most routing table updates change only tasks, and must not wait
+        // for thousands of keys to be parsed.
         if *sources != certificates {
             names.store(Arc::new(Self::new(certificates, load_key)));
             *sources = certificates.to_vec();

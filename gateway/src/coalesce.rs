@@ -10,9 +10,10 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-/// The size up to which a copy and `send` are cheaper than `writev`, which passes through the file layer.
+/// The size up to which copying into one buffer and calling `send` is cheaper than `writev`, which goes through the
+/// kernel's VFS layer.
 const FLATTEN_BYTES_MAX: usize = 4 << 10;
-/// The most that a [`CorkedStream`] buffers: three full TLS records.
+/// The maximum number of bytes that a [`CorkedStream`] buffers: three full TLS records.
 const CORKED_BYTES_MAX: usize = 48 << 10;
 
 /// A vectored write to a socket.

@@ -58,7 +58,7 @@ impl ConnectionLimiter {
 }
 
 impl ConnectionPermit {
-    /// Counts the connection toward its worker's load for as long as the permit is held.
+    /// Counts the connection toward its worker thread's load for as long as the permit is held.
     pub(crate) fn with_assignment(mut self, assignment: Option<WorkerLoadGuard>) -> Self {
         self._assignment = assignment;
         self
@@ -85,9 +85,10 @@ pub(crate) fn client_key(address: IpAddr) -> IpAddr {
     }
 }
 
-/// Sets the options of a connection that has not inherited them from its listener, because it was in the backlog.
+/// Sets a connection's socket options unless it inherited them. A connection that was already in the backlog when the
+/// listener's options were set has not.
 pub(crate) fn ensure_socket_options(socket: &impl AsFd) -> io::Result<()> {
-    // This option is set last.
+    // `set_socket_options` enables keepalive last, so if it is on, all other options are set too.
     if sockopt::socket_keepalive(socket)? { Ok(()) } else { set_socket_options(socket) }
 }
 

@@ -26,7 +26,8 @@ const RETRY_DELAY_MAX: Duration = Duration::from_millis(500);
 /// Failed attempts that are less than this far apart belong to the same outage.
 const OUTAGE_GAP: Duration = Duration::from_secs(1);
 
-/// A client of the daemon, with the sockets that the daemon has created in advance.
+/// A client that connects to tasks through the daemon, and falls back to a pool of pre-created sockets while the daemon
+/// is down.
 #[derive(Clone, Debug)]
 pub struct DaemonClient {
     socket: PathBuf,
@@ -59,7 +60,7 @@ impl Outage {
 /// How the gateway connects to tasks.
 #[derive(Clone, Debug)]
 pub enum Connector {
-    /// Through the daemon.
+    /// Request each connection from the daemon, which owns the cluster's networks.
     Daemon(DaemonClient),
     /// Directly, over this machine's network.
     Direct,
@@ -121,7 +122,8 @@ impl Connector {
         Ok(stream)
     }
 
-    /// Tracks the networks of a new table. Returns the networks whose existing connections are dead.
+    /// Updates the active tasks and the socket pool from a new routing table. Returns the VNIs of the networks whose
+    /// existing connections are dead.
     pub(crate) fn update_networks(&self, table: &Table) -> BTreeSet<u32> {
         match self {
             Self::Daemon(daemon) => {

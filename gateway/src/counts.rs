@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// The upper bounds of the latency buckets, in milliseconds. Slower responses go into an overflow bucket.
 pub const LATENCIES_MS: [u32; 13] = [1, 2, 5, 10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000];
-/// How many versions of a service are retained after their last task is gone.
+/// The maximum number of versions per service whose counters are retained.
 const VERSIONS_MAX: usize = 8;
 
 /// The request metrics of one version of a service since the gateway started.
@@ -31,7 +31,7 @@ pub struct RequestCounts {
     pub aborted: u64,
 }
 
-/// The live counters of a version.
+/// The live request counters for one spec version of a service.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
     pub(crate) service: String,

@@ -40,12 +40,12 @@ pub struct SocketsRequest {
     pub sockets: usize,
 }
 
-/// The request to start an idle service, or to keep it running. It has no response.
+/// The request to start a service that has scaled to zero, or to keep it from scaling to zero. It has no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WakeRequest {
     /// The service's ID.
     pub service: u64,
-    /// The client that needs it.
+    /// The address of the HTTP client whose request needs the service.
     pub client: IpAddr,
 }
 
@@ -53,7 +53,7 @@ pub struct WakeRequest {
 /// status in two bytes. There is no `Debug`, because the token is a secret.
 #[derive(Serialize, Deserialize)]
 pub struct WebhookRequest {
-    /// The name of the sync.
+    /// The name of the Git sync that the webhook triggers.
     pub sync: String,
     /// The header `X-Hub-Signature-256`.
     pub signature: String,
@@ -78,7 +78,7 @@ pub enum Request {
     Call(ConnectRequest),
     /// Requests unconnected sockets for the socket pool.
     Supply(SocketsRequest),
-    /// Wakes a service.
+    /// Starts a service that has scaled to zero.
     Wake(WakeRequest),
     /// Delivers a webhook call.
     Webhook(WebhookRequest),

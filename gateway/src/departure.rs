@@ -1,5 +1,6 @@
-//! Shortens the TCP timeout for tasks that were removed from the table. A draining task still acknowledges packets, so
-//! it is unaffected. A task on a lost node does not, so its requests fail sooner than the daemon restart timeout.
+//! Shortens the TCP timeout of connections to tasks that were removed from the routing table. A draining task still
+//! acknowledges packets, so it is unaffected. A task on a lost node does not, so its requests fail quickly instead of
+//! waiting for the normal timeout, which allows for a daemon restart.
 
 use crate::coalesce;
 use crate::stream::Stream;
@@ -15,15 +16,15 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
-/// The `TCP_USER_TIMEOUT` for a task that was removed from the table.
+/// The `TCP_USER_TIMEOUT` for a task that was removed from the routing table.
 const USER_TIMEOUT_MS: u32 = 5_000;
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The tasks of the latest table.
+/// The tasks in the latest routing table.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ActiveTasks(watch::Sender<BTreeSet<Task>>);
 
-/// A connection that shortens its timeout when its task leaves the table.
+/// An upstream connection that shortens its TCP timeout when its task is removed from the routing table.
 pub(crate) struct TaskStream {
     socket: TcpStream,
     task_removed: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
@@ -53,7 +54,8 @@ impl TaskStream {
         Self { socket, task_removed: None }
     }
 
-    /// Checks the table whenever the socket would block.
+    /// If the socket would block and its task has been removed from the routing table, shortens the TCP timeout. Passes
+    /// `polled` through.
     fn shorten_timeout_if_removed<T>(
         &mut self,
         cx: &mut Context<'_>,

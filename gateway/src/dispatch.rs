@@ -22,7 +22,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The client's side of a connection.
+/// The state of one client connection, shared by its requests.
 pub(crate) struct Client {
     pub(crate) gateway: Arc<Gateway>,
     pub(crate) connection_info: ConnectionInfo,
@@ -93,7 +93,8 @@ impl Gateway {
             return Ok(Box::pin(self.forward_to_ui(&origin, target, request)).await);
         }
         let (service, route) = {
-            // Rules see the gateway's own forwarding headers, and never a client's.
+            // Routing rules match on the forwarding headers that the gateway has just set, never on ones forged by a
+            // client.
             let headers = |name: &str| {
                 let stripped =
                     hop_by_hop.iter().flatten().filter(|(known, _)| known == name).map(|(_, value)| value);
@@ -138,7 +139,7 @@ impl Gateway {
         Ok(response)
     }
 
-    /// The authority of a request as it was sent, and its normalized host and path.
+    /// Validates a request. Returns its authority as sent, and its normalized host and path.
     fn validate(
         &self,
         client: &Client,
@@ -158,7 +159,8 @@ impl Gateway {
         }
         let host = address::parse_host(&authority).map_err(|why| invalid(&why.to_string()))?;
         let path = address::path(request.uri().path()).map_err(|why| invalid(&why.to_string()))?;
-        // Browsers reuse a connection for all hosts in its certificate, although some may have their own certificate.
+        // Respond with 421 if the requested host uses a different certificate than this connection. Browsers reuse a
+        // connection for all hosts in its certificate, although some may have their own.
         let is_misdirected = match &client.server_name {
             Some(name) => *name != host && !self.certificates.have_same_certificate(name, &host),
             None => {

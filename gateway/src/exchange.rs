@@ -38,7 +38,7 @@ pub(crate) struct Exchange<'a> {
     pub(crate) request: &'a mut Request<Body>,
     /// The state of the body, if there is one.
     pub(crate) upload: Option<Arc<Upload>>,
-    /// The host and the path that the task gets.
+    /// The host and path to send upstream, which middlewares may have rewritten.
     pub(crate) host: &'a str,
     pub(crate) path: String,
     /// The path and the query as the client sent them.
@@ -97,7 +97,7 @@ impl<'a> Exchange<'a> {
             let mut response = response.map(|_| empty());
             headers::strip_hop_by_hop(response.headers_mut());
             upgrade.accept(&mut response, protocol);
-            // An HTTP/2 connection is not idle while one of its streams is a tunnel.
+            // Keep an HTTP/2 connection from timing out as idle while one of its streams is a tunnel.
             let busy = upgrade.is_http2_stream.then(|| self.client.activity.begin());
             let connection = (!upgrade.is_http2_stream).then(|| self.client.activity.clone());
             tunnel::open(
@@ -141,7 +141,7 @@ impl<'a> Exchange<'a> {
             upload.body_requested.cancel();
             return Ok(request);
         }
-        // Without this header, hyper would send a GET request without its body.
+        // Use chunked encoding if the length is unknown; otherwise hyper would send a GET request without its body.
         if !request.headers().contains_key(CONTENT_LENGTH) {
             request.headers_mut().insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
         }

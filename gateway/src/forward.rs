@@ -30,9 +30,9 @@ const CONNECT_TIMEOUT: [Duration; 2] = [Duration::from_secs(1), Duration::from_s
 /// The delay before a retry, once all tasks have been tried and the last one was unreachable.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// A request on its way to a service.
+/// A request to forward to a service, with the state needed to select a task and to retry.
 pub(crate) struct ForwardRequest<'a> {
-    /// The request, for as long as it can be sent.
+    /// The request; `None` once it has been sent and cannot be retried.
     pub(crate) request: Option<Box<Request<Body>>>,
     pub(crate) upload: Option<Arc<Upload>>,
     pub(crate) client: IpAddr,
@@ -61,7 +61,7 @@ pub(crate) enum Failure {
     InvalidResponse,
     /// A task took too long.
     Timeout,
-    /// An idle service did not start in time, or too many requests are waiting.
+    /// A service that had scaled to zero did not start in time, or too many requests are waiting for it.
     WakeFailed,
 }
 
@@ -74,7 +74,8 @@ impl Gateway {
         delivery: &mut ForwardRequest<'_>,
     ) -> Result<TaskResponse, Failure> {
         let open = service.demand.as_ref().map(|meter| meter.begin(delivery.client));
-        // The leader must not stop the service because of a report that this request has made obsolete.
+        // If the service was reported as idle, send a wake request, so that the leader does not scale it to zero based
+        // on that stale report.
         if service.wake_timeout.is_some() && open.as_ref().is_some_and(|open| open.is_first_after_idle) {
             self.queues.request_wake(service.id, delivery.client);
         }
@@ -120,7 +121,8 @@ impl Gateway {
         result
     }
 
-    /// The retry loop. During a canary, `attempt` holds the attempt in progress.
+    /// Tries the service's tasks until one responds or the retries are exhausted. During a canary rollout, `attempt`
+    /// holds the attempt in progress.
     async fn try_tasks(
         &self,
         service: &Service,
@@ -136,7 +138,7 @@ impl Gateway {
         let (mut connect_timeout, mut last) = (CONNECT_TIMEOUT[0], Failure::NoTask);
         self.credit_retry_budget();
         while failures < ATTEMPTS_MAX {
-            // Tasks may have been replaced while the request waited.
+            // Use the latest routing table for retries, because tasks may have been replaced while the request waited.
             let newest = (!tried.is_empty()).then(|| self.view());
             let found = newest.as_ref().map_or(Some((service, target)), |view| {
                 view.retry_target(&service.name, delivery.route, target)
@@ -207,7 +209,8 @@ impl Gateway {
                 return Err(Failure::InvalidResponse);
             }
             (failures, last) = (failures + 1, Failure::NoResponse);
-            // A service that has just scaled to zero is not overloaded, so its retries are free.
+            // Do not charge the retry budget if the service has just scaled to zero, because the failure is not due to
+            // overload.
             let is_idle = || {
                 service.wake_timeout.is_some()
                     && self.view().service_named(&service.name).is_some_and(|it| it.tasks.is_empty())

@@ -9,7 +9,7 @@ use http::{Request, StatusCode};
 use rswarm_routes::ForwardAuth;
 use std::time::Duration;
 
-/// How long the service may take, as in Traefik.
+/// The timeout for the authentication service's response, as in Traefik.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Exchange<'_> {
@@ -34,7 +34,7 @@ impl Exchange<'_> {
         header_map.remove(CONTENT_LENGTH);
         header_map.remove(EXPECT);
         headers::set(header_map, "x-forwarded-method", self.request.method().as_str());
-        // The service must see the same normalized path as the task.
+        // Send the authentication service the same normalized path that the task will get.
         let query = self.target.find('?').map_or("", |at| &self.target[at..]);
         headers::set(header_map, "x-forwarded-uri", &format!("{}{query}", self.path));
         forward::set_upstream_target(&mut check, *target, authority, path.parse().map_err(|_| failed())?);

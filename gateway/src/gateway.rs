@@ -78,7 +78,7 @@ impl Gateway {
         })
     }
 
-    /// Replaces the table. In-flight requests and tunnels stay with their tasks.
+    /// Replaces the routing table. In-flight requests and tunnels stay with their tasks.
     pub fn apply(&self, table: &Table) {
         self.certificates.replace(&table.certificates);
         self.certificates.replace_user_supplied(&table.own_certificates);

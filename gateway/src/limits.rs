@@ -12,11 +12,11 @@ const CLIENTS_MAX: usize = 100_000;
 /// A request over the rate limit is delayed instead of rejected if the wait is at most this long, as in Traefik.
 const DELAY_MAX: Duration = Duration::from_millis(500);
 
-/// The counters, by the hash of the limit and the client.
+/// The state of all rate and concurrency limits, keyed by a hash of the limit and the client.
 #[derive(Default)]
 pub(crate) struct Limiters {
     hasher: RandomState,
-    /// The theoretical arrival times of the generic cell rate algorithm.
+    /// Each key's theoretical arrival time for rate limiting with the generic cell rate algorithm (GCRA).
     arrivals: Mutex<HashMap<u64, Instant>>,
     in_flight: Arc<Mutex<HashMap<u64, u32>>>,
 }

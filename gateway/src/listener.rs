@@ -42,8 +42,8 @@ pub(crate) const RECEIVE_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 4 * RECEIVE_WINDOW_BYTES;
 /// The send buffer of each response. With the windows and the header limit, it bounds the memory use of a connection.
 const SEND_BUFFER_BYTES: usize = 64 << 10;
-/// How long a gateway that is shutting down waits for a new connection's first request. Kept short, because the
-/// gateway no longer receives table updates.
+/// How long a gateway that is shutting down waits for a new connection's first request. Kept short, because the gateway
+/// no longer receives routing table updates.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The grace period for closing a connection that has timed out.
 const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(1);
@@ -165,7 +165,8 @@ impl Gateway {
             let client = if is_trusted { stream.read_proxy_header().await? } else { None };
             std::io::Result::Ok((client, acceptor.is_none() && stream.is_http2().await?))
         };
-        // Proxies and browsers open connections before they need them.
+        // Allow the full idle timeout for the first bytes, because proxies and browsers open connections before they
+        // need them.
         let opened = tokio::select! {
             biased;
             opened = timeout(self.timeouts.idle_timeout, handshake) => opened,
@@ -214,17 +215,18 @@ impl Gateway {
         });
         let service = service_fn(move |request: Request<Incoming>| {
             let client = client.clone();
-            // This must happen before hyper reads more data.
+            // Mark the request as in flight now, before hyper reads more data.
             let busy = client.activity.begin();
             let may_upgrade = request.headers().contains_key(UPGRADE) || request.method() == Method::CONNECT;
             for _ in 0..usize::from(may_upgrade) + usize::from(!request.body().is_end_stream()) {
                 client.activity.begin_body();
             }
-            // Without chunked encoding, only a reset distinguishes a truncated response from a complete one.
+            // HTTP/1.0 has no chunked encoding, so abort with a TCP reset to let the client tell a truncated response
+            // from a complete one.
             if request.version() == Version::HTTP_10 {
                 client.activity.reset_unless_shut_down();
             }
-            // Both are large, and would be copied at each step from here to the task.
+            // Box the request and its future: both are large, and would otherwise be copied at each step of forwarding.
             let request = Box::new(request);
             Box::pin(async move {
                 let response = client.gateway.handle_request(&client, request).await;
@@ -233,7 +235,8 @@ impl Gateway {
         });
         if is_http2 {
             let mut builder = http2::Builder::new(TokioExecutor::new());
-            // TCP keepalive detects dead clients. A ping would time out behind a slow download.
+            // Leave HTTP/2 pings disabled: TCP keepalive detects dead clients, and a ping would time out behind a slow
+            // download.
             builder.timer(TokioTimer::new());
             builder.max_concurrent_streams(STREAMS_MAX).max_header_list_size(HEADER_BYTES_MAX as u32);
             builder
@@ -246,7 +249,8 @@ impl Gateway {
             drive_connection(connection, |it| it.graceful_shutdown(), uncork, &activity, &closing).await;
         } else {
             let mut builder = http1::Builder::new();
-            // `Activity` enforces the timeouts for the whole connection.
+            // Disable hyper's header timeout, because `ConnectionActivity` enforces the timeouts for the whole
+            // connection.
             builder
                 .timer(TokioTimer::new())
                 .header_read_timeout(None::<Duration>)
@@ -271,7 +275,8 @@ async fn drive_connection<C: Future<Output = hyper::Result<()>>>(
 ) {
     let poll = |connection: Pin<&mut C>, cx: &mut Context<'_>| {
         let polled = connection.poll(cx);
-        // A blocked flush wakes the task, and is subject to the send timeout.
+        // A pending flush can be ignored: it wakes this Tokio task when it can proceed, and the send timeout bounds the
+        // wait.
         let _ = flush(cx)?;
         polled.map_err(std::io::Error::other)
     };
@@ -292,7 +297,7 @@ async fn drive_connection<C: Future<Output = hyper::Result<()>>>(
             }
             () = idle_timeout.as_mut() => {
                 tracing::debug!("client connection timed out");
-                // GOAWAY tells an HTTP/2 client that none of its requests were lost.
+                // Shut down gracefully, so that GOAWAY tells an HTTP/2 client that none of its requests were lost.
                 finish(connection.as_mut());
                 let _ = timeout(SHUTDOWN_GRACE_PERIOD, poll_fn(|cx| poll(connection.as_mut(), cx))).await;
                 return;

@@ -63,7 +63,7 @@ fn write(lines: &Receiver<Vec<u8>>, output: &mut dyn Write, skipped: &AtomicU64)
                 let _ = writeln!(output, "{{\"skipped\":{skipped}}}");
             }
         }
-        // The gateway keeps running even if nothing reads the log.
+        // Ignore write errors: the gateway must keep running even if nothing reads the log.
         let _ = output.write_all(&line).and_then(|()| output.flush());
     }
 }

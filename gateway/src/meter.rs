@@ -1,5 +1,5 @@
-//! Measures the demand for autoscaled services. Requests count when they arrive, because responses understate the load
-//! on a saturated service.
+//! Measures the demand for autoscaled services. Requests are counted on arrival, because counting responses would
+//! understate the load on a saturated service.
 
 use crate::canary::CanaryCounts;
 use crate::gateway::Gateway;
@@ -12,19 +12,19 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The shortest reported idle time on which the leader might act.
+/// The shortest reported idle time after which the leader might scale a service to zero.
 const REPORTED_IDLE_TIME_MIN: Duration = Duration::from_secs(1);
 
 /// The counts for autoscaling and canaries, by service ID.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoadCounts {
-    /// The autoscaled services.
+    /// The request counts of autoscaled services, by service ID.
     pub demand: BTreeMap<u64, DemandCounts>,
-    /// The services with a canary.
+    /// The attempt counts of services with a canary, by service ID.
     pub canaries: BTreeMap<u64, CanaryCounts>,
 }
 
-/// The requests since the gateway learned that a service is autoscaled.
+/// A service's request counts since the gateway learned that it is autoscaled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DemandCounts {
     /// A number that changes when counting restarts.
@@ -37,7 +37,7 @@ pub struct DemandCounts {
     pub errors: u64,
     /// The requests in progress, including queued ones and tunnels.
     pub open: u64,
-    /// The time since a request was last open.
+    /// How long the service has had no requests in progress.
     pub idle_for: Duration,
     /// The client of the latest request.
     pub last_client: Option<IpAddr>,
@@ -89,7 +89,7 @@ impl DemandMeter {
     }
 
     fn counts(&self, tasks: &[Task]) -> DemandCounts {
-        // The tasks' load includes tunnels that are older than this meter.
+        // Also use the per-task in-flight counts, which include tunnels opened before this meter was created.
         let in_flight_at_tasks: usize = tasks.iter().map(Task::in_flight_requests).sum();
         let (mut state, now) = (lock(&self.0), Instant::now());
         let open = state.counts.open.max(in_flight_at_tasks as u64);
@@ -116,7 +116,7 @@ impl Drop for OpenRequest {
     }
 }
 
-/// A random number that identifies a series of counts.
+/// Returns a random ID for a new set of counters, so that readers can detect a counter reset.
 pub(crate) fn new_series() -> u64 {
     RandomState::new().hash_one(())
 }

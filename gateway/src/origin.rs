@@ -10,14 +10,14 @@ use std::net::{IpAddr, SocketAddr};
 const X_FORWARDED_FOR: &str = "x-forwarded-for";
 /// The client's address.
 const X_REAL_IP: &str = "x-real-ip";
-/// `http` or `https`.
+/// The header with the scheme that the client used: `http` or `https`.
 const X_FORWARDED_PROTO: &str = "x-forwarded-proto";
 /// The host that the client requested.
 const X_FORWARDED_HOST: &str = "x-forwarded-host";
 /// The port that the client connected to.
 const X_FORWARDED_PORT: &str = "x-forwarded-port";
 
-/// How a request has arrived at the gateway.
+/// The peer address, local port and TLS status of a client connection.
 #[derive(Debug)]
 pub(crate) struct ConnectionInfo {
     /// The address of the TCP peer.
@@ -87,12 +87,12 @@ impl<'a> Origin<'a> {
         }
     }
 
-    /// The client address according to a strategy.
+    /// Selects the client's IP address as a middleware's `IpStrategy` specifies, for example from `X-Forwarded-For`.
     pub(crate) fn select(&self, strategy: &IpStrategy) -> Option<IpAddr> {
         strategy.select(self.client, self.connection_info.peer, &self.forwarded)
     }
 
-    /// `http` or `https`.
+    /// The scheme that the client used: `http` or `https`.
     pub(crate) fn scheme(&self) -> &'static str {
         if self.is_tls { "https" } else { "http" }
     }
@@ -122,7 +122,8 @@ impl<'a> Origin<'a> {
                 name == X_FORWARDED_FOR || name == X_REAL_IP || absent.contains(&name)
             });
         } else {
-            // Tasks may also trust forwarding headers that the gateway does not set, such as a prefix or a user.
+            // Strip all forwarding headers from an untrusted peer, because tasks may also trust ones that the gateway
+            // does not set, such as `X-Forwarded-User`.
             headers::remove(header_map, |name| {
                 name == X_REAL_IP || name == FORWARDED.as_str() || name.starts_with("x-forwarded-")
             });

@@ -90,7 +90,7 @@ impl ProxyHeader {
                 Some(SocketAddr::from((Ipv6Addr::from(*address), u16::from_be_bytes([*high, *low]))))
             }
             (1, 0x11, _) => return Self::Malformed,
-            // Another address family.
+            // Anything but TCP over IPv4 or IPv6 has no usable client address.
             (1, ..) => None,
             _ => return Self::Malformed,
         };

@@ -10,7 +10,7 @@ pub(crate) enum RequestLine {
     Start,
     Path,
     Query,
-    /// The target has ended, or these bytes are not a request line.
+    /// The scan is past the request target, or these bytes are not a request line.
     #[default]
     Done,
 }

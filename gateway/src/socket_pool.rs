@@ -42,8 +42,8 @@ impl SocketPool {
         self.networks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Updates the networks from a new table. Returns the networks on which the gateway's address changed or was
-    /// removed, because connections from the old address are dead.
+    /// Updates the networks from a new routing table. Returns the networks on which the gateway's address changed or
+    /// was removed, because connections from the old address are dead.
     pub(crate) fn update_networks(&self, table: &Table) -> BTreeSet<u32> {
         let service_networks = table.services.iter().filter_map(|service| {
             let network = service.tasks.first()?.network;

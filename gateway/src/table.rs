@@ -33,14 +33,14 @@ pub struct Table {
     pub ui_host: String,
 }
 
-/// An address whose requests go to the daemon.
+/// A webhook endpoint for a Git sync. Its requests go to the daemon instead of a service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Webhook {
     /// The host.
     pub host: String,
     /// The exact path.
     pub path: String,
-    /// The name of the sync.
+    /// The name of the Git sync that the webhook triggers.
     pub sync: String,
 }
 
@@ -67,7 +67,8 @@ pub struct Service {
     /// The spec version of each task, in the order of `tasks`.
     #[serde(default)]
     pub versions: Vec<u64>,
-    /// The tasks that serve routes at another port: the task, the routes' port, and its own or 0 for none.
+    /// Per-task port overrides, as `(task, route's port, task's port)`. A task port of 0 means that the task does not
+    /// serve the route.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub port_overrides: Vec<(Task, u16, u16)>,
     /// The gateway's own address on the network of the tasks, if it has one.
@@ -89,14 +90,14 @@ pub struct Service {
 pub struct Split {
     /// The spec version of the canary tasks.
     pub version: u64,
-    /// Their share, from 0 to 100.
+    /// The percentage of requests that go to the canary tasks, from 0 to 100.
     pub percent: u8,
 }
 
 /// The settings of an autoscaled service.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Autoscale {
-    /// How long a request that finds no task waits for one; `None` if requests do not wake the service.
+    /// How long a request waits for the service to scale up from zero; `None` if requests do not wake the service.
     pub wake_timeout: Option<Duration>,
 }
 

@@ -32,13 +32,14 @@ const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// The maximum number of headers in a response.
 const RESPONSE_HEADERS_MAX: usize = 500;
 
-/// The number of pool shards. Any further workers share them.
+/// The number of connection pool shards. Each worker thread has its own shard, unless there are more threads than
+/// shards.
 const SHARDS: usize = 256;
 
-/// All idle connections. Each worker has its own, so that a request never waits for another thread.
+/// The idle upstream connections, sharded by worker thread so that a request never waits for another thread.
 pub(crate) struct ConnectionPool([Arc<Shard>; SHARDS]);
 
-/// The idle connections of one worker, in a cache line of their own.
+/// The idle connections of one worker thread, aligned to a cache line to avoid false sharing.
 #[derive(Default)]
 #[repr(align(64))]
 struct Shard(Mutex<BTreeMap<UpstreamTarget, Vec<(Instant, PooledConnection)>>>);
@@ -57,7 +58,7 @@ enum RequestSender {
     Http2(http2::SendRequest<Body>),
 }
 
-/// A connection for one request.
+/// An upstream connection that is checked out of the pool for one request.
 pub(crate) struct Connection {
     upstream: UpstreamTarget,
     open: PooledConnection,

@@ -63,7 +63,7 @@ struct State {
     line: RequestLine,
     /// The number of open request bodies and tunnels. While nonzero, incoming bytes are not assumed to be headers.
     open_bodies: usize,
-    /// The last route's override of the send timeout, if any.
+    /// The send timeout of the latest request's route, if it overrides the default.
     send_timeout: Option<Duration>,
     resets_unless_shut_down: bool,
 }
@@ -102,7 +102,7 @@ impl ConnectionActivity {
         state.requests += 1;
         state.has_served = true;
         if !std::mem::take(&mut state.has_partial_headers) {
-            // The request was pipelined behind the previous one.
+            // This request was pipelined, so the buffered header bytes belong to an earlier request.
             state.header.clear();
         }
         drop(state);
@@ -183,7 +183,8 @@ impl ConnectionActivity {
         poll_fn(|cx| {
             loop {
                 let Some(deadline) = self.deadline() else { return Poll::Pending };
-                // Each request postpones the deadline. The timer catches up when it fires, not on every request.
+                // Reset the timer now only if the deadline moved earlier. A later deadline is applied when the timer
+                // fires, which avoids a reset on every request.
                 if deadline < sleep.deadline() {
                     sleep.as_mut().reset(deadline);
                 }
@@ -224,7 +225,7 @@ fn has_content_length(bytes: &[u8]) -> bool {
 pub(crate) struct MonitoredStream<S: Stream> {
     stream: S,
     activity: Arc<ConnectionActivity>,
-    /// Encoded bytes that have not been read yet.
+    /// Request bytes whose target was percent-encoded, and that hyper has not read yet.
     encoded: Bytes,
     is_shut_down: bool,
 }

@@ -23,7 +23,8 @@ const CHACHA20: [CipherSuite; 3] = [
     CipherSuite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
 ];
 
-/// Terminates TLS. Its configurations share a session cache, and differ only in whose order of cipher suites applies.
+/// Terminates TLS. The two configurations share a session cache, and differ only in whether the server's or the
+/// client's cipher suite order applies.
 #[derive(Clone)]
 pub(crate) struct TlsAcceptor {
     server_order: Arc<ServerConfig>,
@@ -39,7 +40,7 @@ impl TlsAcceptor {
         let mut config = config.with_no_client_auth().with_cert_resolver(certificates);
         let protocols: [&[u8]; 3] = [b"h2", b"http/1.1", ACME_TLS_ALPN];
         config.alpn_protocols = protocols.map(<[u8]>::to_vec).into();
-        // A resumed connection gets the next ticket.
+        // One session ticket per connection is enough, because each resumed connection gets a new one.
         config.send_tls13_tickets = 1;
         let client_order = Arc::new(config.clone());
         config.ignore_client_order = true;
@@ -58,7 +59,7 @@ impl TlsAcceptor {
 }
 
 fn prefers_chacha20(offered: &[CipherSuite]) -> bool {
-    // Browsers begin the list with a reserved value (RFC 8701).
+    // Skip unsupported suites, because browsers begin the list with a GREASE value (RFC 8701).
     let is_supported =
         |suite: &&CipherSuite| ring::DEFAULT_CIPHER_SUITES.iter().any(|it| it.suite() == **suite);
     offered.iter().find(is_supported).is_some_and(|suite| CHACHA20.contains(suite))

@@ -18,8 +18,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// The size of the copy buffer.
 const BUFFER_BYTES: usize = 16 << 10;
 
-/// Connects both sides once they have been upgraded. `guard` lives as long as the tunnel does. `connection` is the
-/// client's, unless other streams share it.
+/// Spawns a tunnel between the client and the task once both sides are upgraded. `guard` lives as long as the tunnel.
+/// `connection` is the client's connection, or `None` for an HTTP/2 stream.
 pub(crate) fn open(
     client: OnUpgrade,
     task: OnUpgrade,
@@ -36,18 +36,20 @@ pub(crate) fn open(
 
 async fn join(client: OnUpgrade, task: OnUpgrade, connection: Option<Arc<ConnectionActivity>>) -> Result<()> {
     let (mut task, mut to_task) = (TokioIo::new(task.await?), Direction::default());
-    // The client may have failed before its upgrade was complete.
+    // Do not return early if the client's upgrade failed, because the task's connection must still be reset.
     let mut client = client.await.map(TokioIo::new);
     let result = match &mut client {
         Ok(client) => copy_bidirectional(client, &mut task, &mut to_task).await,
         Err(error) => Err(io::Error::other(error.to_string())),
     };
-    // Many TLS peers close without `close_notify`, which is not a reset.
+    // Propagate errors to both sides as a TCP reset, except for an unexpected EOF: many TLS peers close without
+    // `close_notify`.
     if result.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::UnexpectedEof) {
         if let Some(connection) = connection {
             connection.reset_unless_shut_down();
         }
-        // After a shutdown, a reset would discard the end of a complete stream.
+        // Do not reset the task's side if it was already shut down cleanly, which could discard the end of a complete
+        // stream.
         if !to_task.is_shut_down
             && let Ok(parts) = task.into_inner().downcast::<TokioIo<Box<dyn Stream>>>()
         {

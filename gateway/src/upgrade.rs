@@ -35,7 +35,7 @@ impl Upgrade {
     /// Takes the upgrade out of a request.
     pub(crate) fn take(request: &mut Request<Incoming>) -> Option<Self> {
         if let Some(protocol) = request.extensions_mut().remove::<Protocol>() {
-            // Tasks never see CONNECT, whatever the protocol is.
+            // Turn an extended CONNECT into GET even if its protocol is not accepted, so that tasks never see CONNECT.
             *request.method_mut() = Method::GET;
             let protocol = HeaderValue::from_str(protocol.as_str()).ok().filter(|name| !offers_h2c(name))?;
             let client_side = hyper::upgrade::on(&mut *request);
@@ -55,7 +55,7 @@ impl Upgrade {
         header_map.insert(CONNECTION, HeaderValue::from_static("upgrade"));
         header_map.insert(UPGRADE, self.protocol.clone());
         if self.is_http2_stream {
-            // HTTP/2 clients send no key, but HTTP/1.1 servers require one.
+            // Generate a `Sec-WebSocket-Key`: HTTP/2 clients send none, but HTTP/1.1 servers require one.
             let key = BASE64_STANDARD.encode(nonce.map(u64::to_be_bytes).concat());
             if let Ok(key) = HeaderValue::from_str(&key) {
                 header_map.insert(SEC_WEBSOCKET_KEY, key);

@@ -39,7 +39,7 @@ pub(crate) struct Upload {
     pub(crate) body_requested: CancellationToken,
     /// Canceled when no more of the body will be sent.
     pub(crate) body_finished: CancellationToken,
-    /// When the last byte was passed on.
+    /// When the last byte of the request body was forwarded.
     pub(crate) completed_at: OnceLock<Instant>,
     pub(crate) is_http2: bool,
 }
@@ -50,7 +50,7 @@ pub(crate) struct ClientBody {
     upload: Arc<Upload>,
     /// The HTTP/1 connection, until the body has ended.
     connection: Option<Arc<ConnectionActivity>>,
-    /// Completes when the body may be requested from the client.
+    /// For `Expect: 100-continue`, a future that completes when the body may be read from the client.
     continue_gate: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     received: u64,
     idle_timeout: Duration,
@@ -113,7 +113,8 @@ impl ClientBody {
     fn poll_idle(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let at = Instant::now() + *self.upload.idle_timeout.get().unwrap_or(&self.idle_timeout);
         let deadline = self.deadline.get_or_insert_with(|| Box::pin(sleep_until(at)));
-        // Time during which the task is not reading is not charged to the client.
+        // Restart the idle timer when the wait for the client begins, so that backpressure from the task does not count
+        // toward it.
         if !std::mem::replace(&mut self.is_waiting, true) {
             deadline.as_mut().reset(at);
         }
@@ -169,7 +170,8 @@ impl Drop for ClientBody {
     fn drop(&mut self) {
         self.upload.body_finished.cancel();
         let (Some(mut body), connection) = (self.body.take(), self.connection.take()) else { return };
-        // An HTTP/1 client that has stalled, or waits for 100 Continue, sends nothing that could cause a reset.
+        // Drain the rest of the body to avoid a reset. This is unnecessary for an HTTP/1 client that has stalled or is
+        // waiting for 100 Continue.
         let is_sending =
             self.continue_gate.is_none() && self.upload.error().is_none_or(|it| it == UploadError::TooLarge);
         let runtime = tokio::runtime::Handle::try_current().ok();

@@ -1,4 +1,4 @@
-//! The table, indexed for serving requests: maps an address to a service, and tracks the load of each task.
+//! The routing table, indexed for serving requests: maps a request to a service, and tracks the load of each task.
 
 use crate::canary::CanaryMeter;
 use crate::counts::{CounterRegistry, Counters};
@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// The services of one table.
+/// A snapshot of the routing table, indexed for serving requests.
 #[derive(Default)]
 pub(crate) struct RoutingView {
     pub(crate) services: Vec<Service>,
@@ -20,7 +20,7 @@ pub(crate) struct RoutingView {
     router: Router<(usize, usize)>,
     challenge_responses: Vec<table::HttpChallenge>,
     pub(crate) settings: GatewaySettings,
-    /// The request counters, shared by all views.
+    /// The request counters, which are carried over across routing table updates.
     pub(crate) counts: Arc<CounterRegistry>,
 }
 
@@ -34,7 +34,7 @@ pub(crate) struct Service {
     pub(crate) routes: Vec<Route>,
     /// The tasks that get requests, with the canary tasks last.
     pub(crate) tasks: Vec<Task>,
-    /// The tasks' own ports, by task and route port.
+    /// The port to use instead of a route's port, keyed by task and route port; 0 if the task does not serve the route.
     port_overrides: BTreeMap<(table::Task, u16), u16>,
     stable_count: usize,
     canary_percent: u8,
@@ -52,10 +52,11 @@ pub(crate) struct Task {
     pub(crate) endpoint: table::Task,
     /// Counts the requests of the task's version.
     pub(crate) counters: Arc<Counters>,
-    /// When the task first appeared in a table.
+    /// When the task first appeared in the routing table.
     pub(crate) added_at: Instant,
     load: Arc<AtomicUsize>,
-    /// When the task was last found unreachable. Without a quorum, no table update reports that its node is lost.
+    /// When a connection last found the task unreachable. Tracked locally, because without a quorum no routing table
+    /// update removes the tasks of a lost node.
     unreachable_at: Arc<Mutex<Option<Instant>>>,
 }
 
@@ -66,7 +67,8 @@ const AVOID_PERIOD: Duration = Duration::from_secs(5);
 pub(crate) struct LoadGuard(Arc<AtomicUsize>);
 
 impl RoutingView {
-    /// Builds the view of a table. Tasks that are also in `before` keep their load.
+    /// Indexes a routing table. Tasks that are also in `before`, the previous view, keep their in-flight request
+    /// counts.
     pub(crate) fn new(table: &Table, before: &Self) -> Self {
         let existing = before.services.iter().flat_map(|service| &service.tasks);
         let existing: BTreeMap<table::Task, &Task> = existing.map(|task| (task.endpoint, task)).collect();
@@ -181,7 +183,7 @@ impl RoutingView {
 }
 
 impl Service {
-    /// A route's target at one task. Its port is 0 if the task does not serve the route.
+    /// Applies a task's port override to a route's target. The port is 0 if the task does not serve the route.
     pub(crate) fn target_for_task(&self, task: &Task, target: Target) -> Target {
         Target {
             port: self.port_overrides.get(&(task.endpoint, target.port)).copied().unwrap_or(target.port),
@@ -215,15 +217,16 @@ impl Service {
     /// that fails quickly. Tasks in `tried` are excluded, and a retry prefers the stable revision.
     pub(crate) fn choose_task(&self, number: u64, tried: &[table::Task]) -> Option<&Task> {
         let (stable, canary) = self.tasks.split_at(self.stable_count);
-        // The top bits are independent of the remainders that select tasks.
+        // Choose the revision with the random number's top 16 bits, so that the choice is independent of the modulo
+        // that selects a task.
         let is_canary = tried.is_empty() && (((number >> 48) * 100) >> 16) < u64::from(self.canary_percent);
         let (first, second) = if is_canary { (canary, stable) } else { (stable, canary) };
         choose_by_load(first, number, tried).or_else(|| choose_by_load(second, number, tried))
     }
 }
 
-/// Moves the canary tasks to the end, and removes a revision without a share, so that sticky clients leave it too.
-/// Returns the number of stable tasks.
+/// Moves the canary tasks to the end, and drops the tasks of a revision that gets 0% of the traffic, so that sticky
+/// sessions leave it too. Returns the number of stable tasks.
 fn apply_split(tasks: &mut Vec<Task>, split: Option<table::Split>) -> usize {
     let Some(split) = split else { return tasks.len() };
     let is_canary = |task: &Task| task.counters.version == split.version;

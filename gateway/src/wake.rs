@@ -1,5 +1,6 @@
-//! Queues the requests for a service that has scaled to zero. The first request in a queue has the daemon wake the
-//! service and probes its port, since a task without a health check is listed before it listens. Bodies stay unread.
+//! Queues requests for a service that has scaled to zero. The first request in a queue asks the daemon to wake the
+//! service, then probes its port, because a task without a health check enters the routing table before it listens.
+//! Request bodies are not read while queued.
 
 use crate::connector::UpstreamTarget;
 use crate::daemon_protocol::WakeRequest;
@@ -18,34 +19,34 @@ use std::time::Duration;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep, timeout};
 
-/// The limits for all queues together.
+/// The maximum number and total size of queued requests, across all services.
 const REQUESTS_MAX: usize = 1_000;
 const BYTES_MAX: usize = 64 << 20;
 /// How many requests from one queue are forwarded at a time.
 const CONCURRENT_FORWARDS_MAX: usize = 100;
-/// How long a request counts toward that limit, so that long polls do not block the queue.
+/// How long a forwarded request counts toward its queue's concurrency limit, so that long polls do not block the queue.
 const FORWARD_PERMIT_HOLD_MAX: Duration = Duration::from_secs(1);
-/// How often a wake call is repeated. It is lost if the daemon restarts or the leader changes.
+/// How often a request to wake a service is repeated, since one is lost if the daemon restarts or the leader changes.
 const WAKE_INTERVAL: Duration = Duration::from_millis(250);
 /// The minimum and maximum delay between probes. It grows with the waiting time.
 const PROBE_DELAY: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(100)];
 /// The initial and maximum timeout of a probe. A new task's first packets can be lost, and TCP would wait a second.
 const PROBE_TIMEOUT: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)];
-/// How often a replaced gateway announces its open requests.
+/// How often a gateway that has been replaced sends wake requests for services that still have requests in flight.
 const KEEP_AWAKE_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(crate) struct WakeQueues {
-    /// The queues by service ID and port. Each lives as long as its requests.
+    /// The queues by service ID and port. A queue is dropped with its last request.
     queues: Mutex<BTreeMap<(u64, u16), Weak<Queue>>>,
     requests: Semaphore,
     bytes: Semaphore,
-    /// The unsent wake calls, by service ID.
+    /// The wake requests not yet sent to the daemon: the client's address by service ID.
     calls: Mutex<BTreeMap<u64, IpAddr>>,
     call_added: Notify,
 }
 
 struct Queue {
-    /// When a probe last succeeded. The mutex is fair, so its waiters are the queue.
+    /// When a probe last found the service listening. The mutex is FIFO, so the requests waiting for it form the queue.
     listening_at: tokio::sync::Mutex<Option<Instant>>,
     forward_permits: Semaphore,
 }
@@ -83,7 +84,7 @@ impl WakeQueues {
 }
 
 impl Gateway {
-    /// Passes wake calls to the daemon. Never returns.
+    /// Sends the daemon the pending requests to wake services that have scaled to zero. Never returns.
     pub async fn send_wake_calls(&self) {
         loop {
             for call in self.next_wake_calls().await {
@@ -91,19 +92,20 @@ impl Gateway {
                     tracing::debug!("cannot send a wake call to the daemon");
                 }
             }
-            // Clients must not be able to flood the leader.
+            // Rate-limit wake requests, so that clients cannot flood the leader.
             sleep(PROBE_DELAY[0]).await;
         }
     }
 
-    /// Waits for wake calls, and takes them.
+    /// Waits until a service needs waking, then drains the pending wake requests.
     pub async fn next_wake_calls(&self) -> Vec<WakeRequest> {
         self.queues.call_added.notified().await;
         let calls = std::mem::take(&mut *lock(&self.queues.calls));
         calls.into_iter().map(|(service, client)| WakeRequest { service, client }).collect()
     }
 
-    /// Keeps services with open requests awake after another gateway has taken over the reporting. Never returns.
+    /// Keeps services with in-flight requests from scaling to zero after a new gateway process has taken over load
+    /// reporting. Never returns.
     pub async fn keep_services_awake(&self) {
         loop {
             for (service, counts) in self.load_counts().demand {
@@ -128,7 +130,8 @@ impl Gateway {
             let (Ok(slot), Ok(memory)) =
                 (self.queues.requests.try_acquire(), self.queues.bytes.try_acquire_many(bytes))
             else {
-                // The queues of other services must not keep this one asleep.
+                // The queues are full, possibly with other services' requests. Reject this request, but still wake its
+                // service.
                 self.queues.request_wake(service.id, delivery.client);
                 break;
             };
@@ -186,7 +189,8 @@ impl Gateway {
     }
 }
 
-/// Finds a service in a newer view. A route that uses the image's exposed port learns it only from a running task.
+/// Finds a service in a newer routing table, and refreshes the request's target port: a route that uses the image's
+/// exposed port has no port until a task is running.
 fn resolve<'v>(
     view: &'v RoutingView,
     id: u64,

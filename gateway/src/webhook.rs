@@ -14,7 +14,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::SemaphorePermit;
 use tokio::time::timeout;
 
-/// The limit for all bodies together. Only received bytes count, so that stalled clients block nobody.
+/// The maximum total size of buffered webhook bodies. Only bytes already received count, so stalled clients cannot
+/// block others.
 pub(crate) const BUFFERED_BYTES_MAX: usize = 32 << 20;
 /// The maximum length of a signature or token.
 const CREDENTIAL_BYTES_MAX: usize = 128;

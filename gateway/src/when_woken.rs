@@ -1,5 +1,5 @@
-//! Waits for a rare event, such as shutdown, in a busy task. Polling a channel or a cancellation token takes a lock
-//! that all threads share, and a connection is polled several times for each request.
+//! Lets a busy Tokio task wait cheaply for a rare event, such as shutdown. Polling a channel or a cancellation token
+//! takes a lock that all threads share, and a connection is polled several times for each request.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -12,7 +12,7 @@ struct Signal {
     task: Waker,
 }
 
-/// Awaits a future, but polls it again only after it has woken the task, or has moved to another one.
+/// Awaits a future, but polls it again only after it has called its waker, or the waker has changed.
 pub(crate) async fn poll_when_woken<F: Future>(future: F) -> F::Output {
     let mut future = pin!(future);
     let mut signal: Option<Arc<Signal>> = None;

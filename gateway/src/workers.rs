@@ -41,7 +41,8 @@ impl Workers {
         &self.0[0].runtime
     }
 
-    /// Assigns a connection to the worker that has the fewest. Returns its runtime, unless that is the current one.
+    /// Assigns a connection to the worker thread with the fewest connections. Also returns that worker's runtime,
+    /// unless it is the current thread's.
     pub(crate) fn assign(&self) -> (WorkerLoadGuard, Option<&Handle>) {
         let load = |index: &usize| self.0[*index].connections.load(Ordering::Relaxed);
         let index = (0..self.0.len()).min_by_key(load).unwrap_or_default();

@@ -11,18 +11,19 @@ const FLUSH: &str = "0000";
 const DELIMITER: &str = "0001";
 const MALFORMED: &str = "the server's response is truncated or malformed";
 const REF_BYTES_MAX: usize = 512;
-/// Requested in the original protocol, if the server has them. Azure DevOps requires `multi_ack`.
+/// The capabilities to request from a server without Git protocol v2, if it offers them. Azure DevOps requires
+/// `multi_ack`.
 const CAPABILITIES: [&str; 6] =
     ["multi_ack", "multi_ack_detailed", "side-band-64k", "ofs-delta", "shallow", "no-progress"];
 
-/// A client for one repository. The caller limits the time of each call.
+/// A Git client for one repository. The caller must apply a timeout to each call.
 pub struct Client(Transport);
 
 #[derive(Default)]
 struct Advertisement {
     is_version_2: bool,
     capabilities: Vec<String>,
-    /// Empty in version 2.
+    /// The advertised refs. Empty in protocol v2, where `ls-refs` lists them.
     refs: Refs,
 }
 
@@ -32,7 +33,7 @@ impl Client {
         Transport::new(remote, reject_host_address).map(Self)
     }
 
-    /// Lists at least the refs that can match `revision`.
+    /// Lists the refs that can match `revision`. The server may return others as well.
     pub async fn list_refs(&mut self, revision: &Revision) -> Result<Refs> {
         let prefix = revision.prefix();
         ensure!(is_ref_name(&prefix), "the branch or tag name is invalid");
@@ -61,9 +62,9 @@ impl Client {
         };
         let response = self.0.upload_pack(request, DOWNLOAD_BYTES_MAX).await?;
         let mut pack = Vec::with_capacity(response.len());
-        // The lines that precede the side-band packets are text.
+        // Keep only side-band channel 1, which carries the pack data, and skip the text lines before it.
         self.for_each_packet(&response, |data| pack.extend(data.strip_prefix(b"\x01").unwrap_or_default()))?;
-        // Damage in transit must not be blamed on the commit.
+        // Verify the pack's checksum now, so that corruption in transit is not reported as an invalid commit.
         let (data, checksum) = pack.split_last_chunk::<20>().context(MALFORMED)?;
         let actual = ring::digest::digest(&ring::digest::SHA1_FOR_LEGACY_USE_ONLY, data);
         ensure!(actual.as_ref() == checksum, MALFORMED);
@@ -84,7 +85,8 @@ impl Client {
         Ok(server)
     }
 
-    /// Visits the pkt-lines of a complete response. A partial list of tags could select an old version.
+    /// Visits the pkt-lines of a response. Fails if it is truncated, because a partial list of tags could select an old
+    /// version.
     fn for_each_packet(&self, mut rest: &[u8], mut visit: impl FnMut(&[u8])) -> Result<()> {
         loop {
             let length =

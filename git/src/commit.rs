@@ -19,7 +19,7 @@ pub struct Commit {
     pub author: String,
     /// The first line of the message.
     pub subject: String,
-    /// The input of [`files::check_out`].
+    /// The commit's files, serialized in the format that [`files::check_out`] reads.
     #[serde(skip)]
     pub files: Bytes,
 }
@@ -64,7 +64,8 @@ fn verify_commit(data: &[u8], signers: &AllowedSigners) -> Result<()> {
 
 fn verify_tag(data: &[u8], reference: &str, signers: &AllowedSigners) -> Result<()> {
     let (signature, signed) = TagRefIter::signature(data).context("the tag is not signed")?;
-    // Otherwise, anyone who can push could publish an old release as the highest version.
+    // The signed tag name must match the ref, or anyone who can push could republish an old release as the highest
+    // version.
     let name = TagRef::from_bytes(data, Sha1)?.name;
     ensure!(reference == format!("refs/tags/{name}"), "the tag was signed under the name {name}");
     signers.verify(signature.data, &signed.to_bstring())

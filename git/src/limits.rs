@@ -1,14 +1,14 @@
 //! The limits of a fetch.
 
 pub(crate) const DOWNLOAD_BYTES_MAX: usize = 100 << 20;
-/// A server without protocol version 2 lists all of its refs.
+/// The maximum size of a ref listing. It is large because a server without protocol v2 lists all of its refs.
 pub(crate) const REFS_BYTES_MAX: usize = 16 << 20;
-/// The total size of a pack's objects.
+/// The maximum total size of a pack's objects after decompression.
 pub(crate) const EXPANDED_BYTES_MAX: usize = 64 << 20;
 pub(crate) const OBJECTS_MAX: u32 = 50_000;
 pub(crate) const FILES_MAX: usize = 5_000;
 pub(crate) const DIRECTORIES_MAX: usize = 10_000;
-/// The total size of a commit's files.
+/// The maximum total size of a commit's files.
 pub(crate) const FILES_BYTES_MAX: usize = 20 << 20;
 pub(crate) const PATH_BYTES_MAX: usize = 1024;
 

@@ -21,7 +21,7 @@ pub(crate) struct Objects {
 #[derive(Default)]
 struct Contents(BTreeMap<u64, (Kind, Vec<u8>)>);
 
-/// The object that must be decoded before an entry.
+/// The delta base of a pack entry, which must be decoded before the entry.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Base {
     None,

@@ -8,14 +8,14 @@ use url::Url;
 /// Refs by their full names.
 pub type Refs = BTreeMap<String, Head>;
 
-/// A repository and the means to reach it.
+/// A Git repository's URL, credentials and connection settings.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Remote {
     /// The clone URL, without credentials.
     pub url: String,
     /// The user that the token belongs to. Most servers ignore it.
     pub username: String,
-    /// Empty for a public repository.
+    /// The access token; empty for a public repository.
     pub token: String,
     /// CA certificates to trust besides the system's.
     pub ca_pem: String,
@@ -127,7 +127,7 @@ enum VersionPart {
     Number(u128),
 }
 
-/// Orders numbers by value, and `1.0-rc1` before `1.0`.
+/// A sort key for version tags, which compares numbers by value and puts `1.0-rc1` before `1.0`.
 fn version_key(name: &str) -> Vec<VersionPart> {
     let runs = name.as_bytes().chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit());
     let parts = runs.map(|run| match run {

@@ -52,7 +52,8 @@ impl AllowedSigners {
         let name = format!("SHA256:{}", BASE64_STANDARD_NO_PAD.encode(digest(&SHA256, key)));
         let mut signers = self.0.iter().filter(|signer| signer.key == key).peekable();
         ensure!(signers.peek().is_some(), "the signing key {name} is not an allowed signer");
-        // Git uses the commit's date, but the holder of an expired key can choose that.
+        // Check the key's validity at the current time. Git uses the commit's date, which the holder of an expired key
+        // could backdate.
         let is_current = signers.any(|signer| signer.validity.contains(&Timestamp::now()));
         ensure!(is_current, "the signing key {name} has expired or is not valid yet");
 
@@ -67,7 +68,7 @@ impl AllowedSigners {
     }
 }
 
-/// Returns `None` for a key that may not sign for git.
+/// Parses a line of `allowed_signers`. Returns `None` if the key's `namespaces` option excludes `git`.
 fn parse_line(line: &str) -> Result<Option<Signer>> {
     let is_type = |field: &str| KEY_TYPES.contains(&field.as_bytes());
     let (options, kind, key) = match split_unquoted(line, &[' ', '\t'])[..] {
@@ -103,7 +104,7 @@ fn split_unquoted<'a>(text: &'a str, separators: &[char]) -> Vec<&'a str> {
     fields.filter(|field| !field.is_empty()).collect()
 }
 
-/// All times are in UTC, so that managers agree.
+/// Parses a `valid-after` or `valid-before` time, always as UTC so that all managers agree.
 fn parse_time(text: &str) -> Result<Timestamp> {
     let time = DateTime::strptime("%Y%m%d%H%M%S", format!("{:0<14}", text.trim_end_matches('Z')));
     time.and_then(|time| Offset::UTC.to_timestamp(time)).ok().context("expected a time as YYYYMMDD[HHMM[SS]]")

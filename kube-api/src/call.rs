@@ -44,7 +44,7 @@ pub(crate) struct Call {
     _permit: Option<SemaphorePermit<'static>>,
 }
 
-/// What a path refers to. Absent parts are empty.
+/// The Kubernetes resource that a request path refers to. Absent parts are empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Target {
     pub api_version: String,
@@ -58,7 +58,8 @@ impl Target {
     fn parse(path: &str) -> Self {
         let segments: Vec<&str> = path.split('/').collect();
         let (api_version, rest) = match &segments[..] {
-            // An empty name must not turn a request for one object into one for all.
+            // Treat a path with an empty segment as unknown, so that an empty name cannot turn a request for one object
+            // into a request for the whole collection.
             all if all.contains(&"") => return Self::default(),
             ["api", version, rest @ ..] => ((*version).to_owned(), rest),
             ["apis", group, version, rest @ ..] => (format!("{group}/{version}"), rest),
@@ -128,7 +129,7 @@ impl Call {
         number.map_err(|_| ApiError::bad_request(format!("the parameter {name} must be a number")))
     }
 
-    /// Whether nothing may change. Deletions and evictions say so in their body.
+    /// Whether the request is a dry run. Deletions and evictions can also set `dryRun` in their body.
     pub fn is_dry_run(&self) -> bool {
         let is_set =
             |body: Value| [&body, &body["deleteOptions"]].iter().any(|it| !it["dryRun"].items().is_empty());
@@ -144,7 +145,8 @@ impl Call {
             && self.target.subresource.is_empty()
     }
 
-    /// Who owns the fields that the call sets. Unless it applies, the name defaults to that of the client's program.
+    /// The request's field manager. Server-side apply requires the `fieldManager` parameter; other requests default to
+    /// the program name in `User-Agent`.
     pub fn field_manager(&self) -> Result<pb::KubernetesFieldManager> {
         let (apply, force) = (self.is_apply(), self.flag("force"));
         let agent = self.headers.get(USER_AGENT).and_then(|it| it.to_str().ok()?.split('/').next());

@@ -25,7 +25,7 @@ use tokio::net::UnixStream;
 const HEADER_TIMEOUT: Duration = Duration::from_secs(120);
 const HEADER_BYTES_MAX: usize = 128 << 10;
 
-/// The daemon's side of one connection to `api-addr`.
+/// Authenticates the requests of one client connection to the `api-addr` port. Implemented by the daemon.
 pub trait Authenticator: Send + Sync {
     /// Identifies the client by its certificate, or by the `Authorization` header of a request.
     fn authenticate(&self, headers: &HeaderMap) -> Result<Caller, tonic::Status>;
@@ -35,7 +35,7 @@ pub trait Authenticator: Send + Sync {
 }
 
 /// Serves requests until the connection closes. The daemon terminates TLS, limits the number of connections, and closes
-/// those that lose a permission.
+/// a connection when its caller loses a permission.
 pub async fn serve(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     daemon: Arc<dyn Authenticator>,
@@ -54,7 +54,7 @@ pub async fn serve(
 
 struct Session {
     daemon: Arc<dyn Authenticator>,
-    /// The latest request's connection to the daemon.
+    /// The daemon client of the latest request, which is reused while the caller's identity stays the same.
     previous: Mutex<Option<(Identity, Client)>>,
 }
 
@@ -77,7 +77,8 @@ impl Session {
     async fn accept(&self, mut request: Request<Incoming>) -> Result<Call> {
         request.headers_mut().insert(NAMESPACE, HeaderValue::from_static(ALL_NAMESPACES));
         let mut caller = self.daemon.authenticate(request.headers())?;
-        // Ignoring `--as` would run the request with more permissions than the user intends.
+        // Reject impersonation: ignoring `kubectl --as` would run the request with more permissions than the user
+        // intends.
         if request.headers().keys().any(|name| name.as_str().starts_with("impersonate-")) {
             return Err(ApiError::new(
                 StatusCode::FORBIDDEN,

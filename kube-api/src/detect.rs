@@ -8,7 +8,8 @@ use tokio::net::UnixStream;
 const INSPECTED_BYTES_MAX: usize = 16 << 10;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Returns whether the client wants the Kubernetes API, and the stream from its first byte.
+/// Reads the first request's headers. Returns whether the client wants the Kubernetes API, and a stream that replays
+/// the bytes already read.
 pub async fn detect_client(
     stream: UnixStream,
 ) -> io::Result<(bool, impl AsyncRead + AsyncWrite + Unpin + Send + 'static)> {
@@ -28,7 +29,7 @@ fn is_kubernetes(request: &str) -> bool {
     let target = request.split(' ').nth(1).unwrap_or_default();
     match target.split(['/', '?']).nth(1).unwrap_or_default() {
         "api" | "apis" | "openapi" | "healthz" | "livez" | "readyz" => true,
-        // Both APIs have this path.
+        // Both Docker and Kubernetes serve `/version`, so decide by the rest of the URL and the user agent.
         "version" => {
             let agent = request.lines().find_map(|line| line.strip_prefix("user-agent:")).unwrap_or_default();
             target.starts_with("/version/")

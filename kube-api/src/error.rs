@@ -64,7 +64,7 @@ impl ApiError {
         Self { reason: "AlreadyExists", ..Self::new(StatusCode::CONFLICT, message) }
     }
 
-    /// Has the wording of Kubernetes, which scripts and guides rely on.
+    /// The error for server-side apply conflicts. It uses Kubernetes' wording, which scripts and guides rely on.
     pub fn apply_conflict(conflicts: &[Conflict]) -> Self {
         let describe_group = |group: &[Conflict]| {
             let paths = Vec::from_iter(group.iter().map(|it| it.path.as_str()));

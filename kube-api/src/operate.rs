@@ -1,5 +1,5 @@
-//! `kubectl scale` and `rollout restart` for callers who may not rewrite a workload. They become the native requests,
-//! which need only the operator role and leave the manifest as it is.
+//! `kubectl scale` and `rollout restart` for callers who may not rewrite a workload. These writes are translated into
+//! rswarm's own scale and restart requests, which need only the operator role and leave the stored manifest unchanged.
 
 use crate::call::Call;
 use crate::error::Result;
@@ -28,7 +28,8 @@ enum Change {
 }
 
 impl<'a> Operation<'a> {
-    /// The operation that a write amounts to, unless the caller can store the object instead.
+    /// Returns the scale or restart operation that is equivalent to a write. Returns `None` if there is none, or if the
+    /// caller may write the object itself.
     pub(crate) fn find(
         caller: &Caller,
         view: &'a State,
@@ -84,7 +85,7 @@ impl<'a> Operation<'a> {
     }
 }
 
-/// Returns `None` if anything else changes too.
+/// Classifies an update as only a scale or only a restart. Returns `None` for any other change.
 fn classify(current: &Object, new: &Object) -> Option<Change> {
     let [(old, old_count, old_restart), (new, count, restart)] = [current, new].map(|object| {
         let mut stripped = object.0.clone();

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 use tokio::sync::Semaphore;
 
-/// Limits the CPU and memory that lists take from the manager.
+/// Limits how many object lists are computed concurrently, which bounds their CPU and memory use on the manager.
 static LIST_PERMITS: Semaphore = Semaphore::const_new(4);
 
 /// Which objects a client wants, and in which form.
@@ -46,7 +46,7 @@ pub(crate) async fn get(call: &mut Call, resource: &'static Resource) -> Result<
     Ok(response::json(StatusCode::OK, &query.render(object)))
 }
 
-/// Lists all objects at once, which the API allows whatever the `limit` is.
+/// Lists all objects in one response. `limit` is ignored, which the Kubernetes API allows.
 pub(crate) async fn list(call: &mut Call, resource: &'static Resource) -> Result<Response> {
     let query = Query::new(call, resource)?;
     let view = call.view().await?;
@@ -75,7 +75,7 @@ pub(crate) fn group_resource(resource: &Resource) -> String {
     format!("{}.{}", resource.plural, resource.group()).trim_end_matches('.').to_owned()
 }
 
-/// Runs work that grows with the size of the cluster.
+/// Runs CPU-heavy work, such as listing objects, on a blocking thread with limited concurrency.
 async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
     let permit = LIST_PERMITS.acquire().await;
     Ok(tokio::task::spawn_blocking(move || (work(), permit)).await.map_err(ApiError::internal)?.0)
@@ -93,7 +93,8 @@ impl Query {
         Ok(Self { resource, target: call.target.clone(), filter: Filter::new(call)?, form })
     }
 
-    /// A chart that hashes a Secret's value would otherwise hash its placeholder unnoticed.
+    /// Warns if the response has Secrets whose values are replaced by placeholders. Otherwise a Helm chart could hash a
+    /// placeholder without anyone noticing.
     fn warn_about_placeholders(&self, call: &mut Call, view: &State, objects: &[Object]) {
         let is_hidden = |it: &Object| {
             let is_readable =
@@ -111,7 +112,7 @@ impl Query {
         }
     }
 
-    /// The matching objects of a view.
+    /// Returns the objects that match this query in a snapshot of the cluster state.
     pub async fn select(&self, view: &Arc<State>) -> Result<Vec<Object>> {
         let (Self { resource, target, filter, .. }, view) = (self.clone(), view.clone());
         run_blocking(move || {
@@ -136,7 +137,7 @@ impl Query {
         }
     }
 
-    /// An object with only this metadata, for a bookmark.
+    /// Renders an object that has only metadata, for a watch's `BOOKMARK` event.
     pub fn render_empty(&self, metadata: Value) -> Value {
         let (api_version, kind) = self.item_type();
         json!({"apiVersion": api_version, "kind": kind, "metadata": metadata})

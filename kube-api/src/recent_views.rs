@@ -1,4 +1,5 @@
-//! The views behind recent lists, from which a watch can continue without missing a change.
+//! Caches the cluster state snapshots of recent list requests, so that a watch can start at a list's `resourceVersion`
+//! without missing a change.
 
 use rswarm_control::access::Caller;
 use rswarm_control::state::State;
@@ -7,7 +8,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
-/// Clients watch right after they list. Those that are too late get 410 and list again.
+/// How long a list's snapshot is cached. Clients start watching right after they list; a later watch gets 410 Gone, and
+/// the client lists again.
 const LIFETIME: Duration = Duration::from_secs(30);
 const VIEWS_MAX: usize = 64;
 
@@ -17,7 +19,8 @@ struct Entry {
     expires_at: Instant,
 }
 
-/// The entries, oldest first. One task removes them for as long as there are any.
+/// Locks the cached snapshots, which are ordered oldest first. While there are any, a background task removes the
+/// expired ones.
 fn entries() -> MutexGuard<'static, VecDeque<Entry>> {
     static ENTRIES: Mutex<VecDeque<Entry>> = Mutex::new(VecDeque::new());
     ENTRIES.lock().unwrap_or_else(PoisonError::into_inner)
@@ -43,7 +46,7 @@ pub(crate) fn remember(caller: &Caller, view: &Arc<State>) {
     });
 }
 
-/// The view that this caller, with the same grants, had at a log index.
+/// Returns the snapshot at a Raft log index, if it is cached for the same caller with the same permissions.
 pub(crate) fn find(caller: &Caller, index: u64) -> Option<Arc<State>> {
     entries()
         .iter()

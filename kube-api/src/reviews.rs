@@ -1,4 +1,5 @@
-//! Tells clients who they are and what their roles allow. This is advice: admission authorizes the actual changes.
+//! The `SelfSubject*Review` APIs behind `kubectl auth whoami` and `can-i`. The results are advisory: admission
+//! authorizes the actual changes.
 
 use crate::call::Call;
 use crate::discovery;
@@ -11,7 +12,7 @@ use rswarm_kubernetes::json::Json as _;
 use rswarm_kubernetes::resource::{ALL, Resource};
 use serde_json::{Value, json};
 
-/// Responds to a review; `None` for any other request.
+/// Responds to a `SelfSubject*Review` request; returns `None` for any other request.
 pub(crate) fn serve(call: &Call) -> Result<Option<Response>> {
     if call.method != Method::POST || !call.target.plural.starts_with("selfsubject") {
         return Ok(None);
@@ -59,7 +60,8 @@ fn review_rules(caller: &Caller, namespace: &str) -> Value {
 
 fn check_permission(caller: &Caller, action: Action, namespace: &str) -> Result<(), Rejection> {
     match namespace {
-        // A list across namespaces covers those that the caller sees.
+        // Listing across namespaces needs no cluster-wide access, because it returns only the namespaces that the
+        // caller can see.
         "" if action == Action::ReadObjects => caller.require_in_scope(action),
         "" => caller.require(action, rswarm_control::model::ALL_NAMESPACES),
         _ => caller.require(action, namespace),

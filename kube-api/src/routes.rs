@@ -16,12 +16,13 @@ pub(crate) async fn dispatch(call: &mut Call) -> Result<Response> {
     if let Some(response) = reviews::serve(call)? {
         return Ok(response);
     }
-    // The caller's view lacks other namespaces anyway, but an empty list would not say why.
+    // Reject a namespace that the caller cannot read with 403. Its objects are hidden anyway, but an empty list would
+    // not explain why.
     if let Some(namespace) = &call.target.namespace {
         call.caller.require(Action::ReadObjects, namespace)?;
     }
     if call.method == Method::DELETE {
-        // Unreadable options might be those of a dry run.
+        // Reject unparsable `DeleteOptions` rather than deleting, because they might have requested a dry run.
         call.json()?;
     }
     if let Some(response) = pods::serve(call).await? {

@@ -34,7 +34,7 @@ fn rescale(call: &Call, workload: &Object) -> Result<Object> {
         Method::PUT => scale.0 = call.json()?,
         _ => call.patch(&mut scale)?,
     }
-    // Clients omit a count of zero, so a misspelled field must not pass for that.
+    // A missing `replicas` means zero, so reject unknown fields; otherwise a typo would scale the workload to zero.
     let is_valid =
         scale.name() == workload.name() && scale.0["spec"].entries().all(|(key, _)| key == "replicas");
     let replicas =

@@ -15,9 +15,9 @@ use std::sync::Arc;
 pub(crate) type Removal = (ObjectKey, Option<u64>);
 
 impl Call {
-    /// The caller's latest view.
+    /// Fetches the latest snapshot of the cluster state, limited to what the caller may see.
     pub async fn view(&self) -> Result<Arc<State>> {
-        // The response to a write contains the object too.
+        // Request Secrets for writes as well as reads, because the response to a write also contains the object.
         let reads_secrets = self.target.plural == "secrets" && self.method != http::Method::DELETE;
         let secrets = reads_secrets.then(|| pb::KubernetesKey {
             namespace: self.target.namespace_or_empty().into(),
@@ -28,12 +28,14 @@ impl Call {
     }
 }
 
-/// Waits for a view after a log index. If nothing changes for a while, it returns the current one.
+/// Waits for a cluster state snapshot newer than a Raft log index. If nothing changes for a while, returns the current
+/// snapshot.
 pub(crate) async fn view_after(client: &Client, after_index: u64) -> Result<Arc<State>> {
     get_view(client, pb::GetViewRequest { after_index, secrets: None }).await
 }
 
-/// Stores an object in place of the manifest with this version, or of none. Returns it with its defaults.
+/// Stores an object if its current manifest has `version`, or if `version` is `None` and no manifest exists. Returns
+/// the object with defaults applied.
 pub(crate) async fn put(call: &mut Call, object: &Object, version: Option<u64>) -> Result<Object> {
     let objects = vec![pb::KubernetesObject { json: object.0.to_string(), version: version.or(Some(0)) }];
     let field_manager = Some(call.field_manager()?);

@@ -1,5 +1,5 @@
-//! Watches, whose events are the differences between successive lists. A slow client gets fewer intermediate states,
-//! so nothing queues up.
+//! Implements watch requests by diffing successive lists. A slow client sees fewer intermediate states, so events never
+//! pile up.
 
 use crate::call::Call;
 use crate::error::{ApiError, Result};
@@ -21,12 +21,13 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 
 const TIMEOUT_SECONDS_MAX: u64 = 3_600;
-/// A watch pauses this many times as long as its last list took, but at least [`PAUSE_MIN`].
+/// A watch sleeps between updates for this multiple of the last update's duration, but at least [`PAUSE_MIN`].
 const PAUSE_FACTOR: u32 = 10;
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// The objects that the client has, by key and UID. JSON text takes a fraction of the memory of a tree.
+/// The objects last sent to the client, by key and UID. They are kept as JSON text, which uses far less memory than
+/// parsed values.
 type SentObjects = BTreeMap<(ObjectKey, String), String>;
 
 struct Watch {
@@ -34,7 +35,7 @@ struct Watch {
     caller: Caller,
     client: Client,
     events: mpsc::Sender<Bytes>,
-    /// The log index of the client's list; `None` if it needs the current objects.
+    /// The `resourceVersion` (Raft log index) to watch from; `None` to send all current objects first.
     start: Option<u64>,
     marks_initial_events: bool,
     allows_bookmarks: bool,
@@ -87,7 +88,8 @@ impl Watch {
             if next.applied_index() > view.applied_index() {
                 view = next;
                 let mut changes = diff(&mut sent, self.query.select(&view).await?)?;
-                // Informers ignore an event that does not change the version.
+                // Give every changed object the new `resourceVersion`, because client-go informers ignore events that
+                // do not change it.
                 changes
                     .iter_mut()
                     .for_each(|(_, object)| read::set_version(&mut object.0, view.applied_index()));
@@ -115,12 +117,13 @@ impl Watch {
     }
 
     async fn send(&self, kind: &str, object: &Value) {
-        // The watch ends by itself when the client is gone.
+        // Ignore send errors: the watch task stops when it sees that the client has disconnected.
         let _ = self.events.send(format!("{{\"type\":\"{kind}\",\"object\":{object}}}\n").into()).await;
     }
 }
 
-/// Replaces the sent objects, and returns the events. Deletions come first, since a new object can have an old name.
+/// Returns the watch events from `sent` to `objects`, and updates `sent`. Deletions come first, because a new object
+/// can reuse a deleted one's name.
 fn diff(sent: &mut SentObjects, objects: Vec<Object>) -> Result<Vec<(&'static str, Object)>> {
     let (mut previous, mut changes) = (std::mem::take(sent), Vec::new());
     for object in objects {

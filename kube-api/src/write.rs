@@ -16,8 +16,8 @@ use rswarm_kubernetes::write::dry_run_result;
 use rswarm_proto::secret::{encode_base36, random_bytes};
 use serde_json::Value;
 
-/// How often a change is repeated if another client changes the object first. Each round has a winner, so this many
-/// clients can write at once.
+/// The maximum number of retries after a write conflict. One writer succeeds in each round, so this many clients can
+/// write the same object concurrently.
 const RETRIES_MAX: usize = 64;
 /// The part of `generateName` that fits into a DNS label with the random suffix.
 const NAME_PREFIX_CHARS_MAX: usize = 58;
@@ -33,7 +33,7 @@ pub(crate) async fn create(call: &mut Call, resource: &'static Resource) -> Resu
         "" => prefix + &encode_base36(&random_bytes::<8>(), 5),
         name => name.to_owned(),
     };
-    // Copies of other objects often still have these.
+    // Drop `uid` and `resourceVersion`, which manifests copied from existing objects often still contain.
     for key in ["uid", "resourceVersion"] {
         rswarm_kubernetes::json::remove(object_mut(&mut object.0, "metadata"), key);
     }
@@ -83,7 +83,8 @@ pub(crate) async fn delete(call: &mut Call, resource: &'static Resource) -> Resu
     Ok(response::success(StatusCode::OK))
 }
 
-/// Stores what `change` makes of the call's current object, and returns the result.
+/// Does a read-modify-write of the request's object with `change`, retrying on conflicts. Returns the HTTP status and
+/// the stored object.
 pub(crate) async fn modify(
     call: &mut Call,
     resource: &'static Resource,
@@ -115,7 +116,8 @@ pub(crate) async fn modify(
         };
         let prepared = match result {
             Err(error) if error.status == StatusCode::CONFLICT && error.causes.is_empty() => {
-                // A clash with an object of another kind does not go away.
+                // Retry a version conflict or a concurrent creation, but not a name clash with an object of another
+                // kind, which would persist.
                 if error.reason == "Conflict" || current.is_none() && find(&*call.view().await?).is_some() {
                     continue;
                 }
@@ -123,7 +125,7 @@ pub(crate) async fn modify(
             }
             result => result?,
         };
-        // The write has happened even if reading it back fails.
+        // Read the object back, but ignore failures, because the write has already succeeded.
         let stored = match &current {
             _ if !call.is_dry_run() => call.view().await.ok().and_then(|view| find(&view)),
             current => current.as_ref().map(|it| dry_run_result(prepared.clone(), it)),
@@ -166,7 +168,8 @@ fn fill_identity_from_url(call: &Call, resource: &Resource, object: &mut Object)
     set(metadata, "namespace", call.target.namespace_or_empty())
 }
 
-/// The version of an object's manifest. Namespaces and the claims of StatefulSets are writable without one.
+/// Returns the version of an object's stored manifest. Fails if it has none, unless it is a Namespace or a
+/// PersistentVolumeClaim (such as a StatefulSet's), which are still writable.
 fn stored_version(view: &State, object: &Object) -> Result<Option<u64>> {
     let version = view.manifest(object.namespace(), object.kind(), object.name()).map(|it| it.version);
     if version.is_none() && !matches!(object.kind(), "Namespace" | "PersistentVolumeClaim") {

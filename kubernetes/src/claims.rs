@@ -1,4 +1,4 @@
-//! How claims relate to volumes, PersistentVolumes and StatefulSets.
+//! Maps PersistentVolumeClaims to rswarm volumes, PersistentVolumes and StatefulSets.
 
 use crate::json::Json;
 use crate::object::Object;
@@ -27,8 +27,8 @@ pub(crate) fn template_of<'a>(set: &'a Object, claim: &str) -> Option<&'a Value>
     templates.find(|it| stem == format!("{}-{}", it["metadata"]["name"].text(), set.name()))
 }
 
-/// Whether a claim uses a PersistentVolume that has been bound to the qualified name `holder`. A new claim with that
-/// name may ask for other storage.
+/// Whether `claim` is bound to `volume`, whose recorded claim has the qualified name `holder`. The name alone is not
+/// enough, because a recreated claim may request different storage.
 pub(crate) fn is_bound(volume: &Object, holder: &str, claim: &Object) -> bool {
     holder == qualify(claim.namespace(), claim.name())
         && match claim.at("spec.volumeName").text() {

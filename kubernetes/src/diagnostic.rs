@@ -4,12 +4,12 @@ use crate::object::{Field, ObjectKey};
 use rswarm_formats::terminal::escape;
 use std::fmt;
 
-/// The most diagnostics of one severity that are kept for an object.
+/// The maximum number of diagnostics kept per object and severity.
 const DIAGNOSTICS_PER_OBJECT_MAX: usize = 50;
-/// The longest path or message, in characters.
+/// The maximum length of a diagnostic's path or message, in characters.
 const TEXT_MAX: usize = 600;
 
-/// The consequence of a diagnostic.
+/// How a diagnostic affects the object that it is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
     /// The object is applied, but a field has no effect or a different one.
@@ -23,9 +23,9 @@ pub enum Severity {
 /// A problem with a field.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Diagnostic {
-    /// The consequence.
+    /// How the problem affects the object.
     pub severity: Severity,
-    /// The object.
+    /// The object that contains the field.
     pub object: ObjectKey,
     /// The field's path; empty for the whole object.
     pub path: String,
@@ -45,7 +45,7 @@ impl fmt::Display for Diagnostic {
 pub struct Diagnostics(pub Vec<Diagnostic>);
 
 impl Diagnostics {
-    /// Rejects a field.
+    /// Records an error about a field.
     pub fn error(&mut self, field: &Field<'_>, message: impl AsRef<str>) {
         self.add(Severity::Error, field.object.key(), &field.path, message.as_ref());
     }
@@ -60,7 +60,7 @@ impl Diagnostics {
         self.add(Severity::Missing, field.object.key(), &field.path, message.as_ref());
     }
 
-    /// Adds a diagnostic, unless it repeats one.
+    /// Adds a diagnostic, unless it is a duplicate or its object has reached the limit.
     pub fn add(&mut self, severity: Severity, object: ObjectKey, path: &str, message: &str) {
         let [path, message] = [path, message].map(|text| text.chars().take(TEXT_MAX).collect());
         let new = Diagnostic { severity, object, path, message };
@@ -72,7 +72,7 @@ impl Diagnostics {
         }
     }
 
-    /// Whether anything is rejected.
+    /// Whether any diagnostic is an error.
     pub fn has_errors(&self) -> bool {
         self.0.iter().any(|it| it.severity == Severity::Error)
     }

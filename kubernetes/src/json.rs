@@ -3,9 +3,9 @@
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// Accessors that never fail.
+/// JSON accessors that return an empty value if the field is missing or has another type.
 pub trait Json {
-    /// The string, or an empty one.
+    /// The value as a string, or `""` if it is not a string.
     fn text(&self) -> &str;
     /// The items of a list.
     fn items(&self) -> &[Value];
@@ -13,15 +13,15 @@ pub trait Json {
     fn entries(&self) -> impl Iterator<Item = (&String, &Value)>;
     /// Whether this is `true`.
     fn is_true(&self) -> bool;
-    /// The integer, if it is one and fits the type.
+    /// The value as an integer, or `None` if it is not an integer or does not fit in `T`.
     fn integer<T: TryFrom<i64>>(&self) -> Option<T>;
 
-    /// A list of strings.
+    /// The value as a list of strings.
     fn strings(&self) -> Vec<String> {
         self.items().iter().map(|item| item.text().to_owned()).collect()
     }
 
-    /// An object of strings, such as labels.
+    /// The value as a map of strings, such as labels.
     fn string_map(&self) -> BTreeMap<String, String> {
         self.entries().map(|(key, value)| (key.clone(), value.text().to_owned())).collect()
     }

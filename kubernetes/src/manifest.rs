@@ -9,7 +9,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The most memory that the values of all files may take, in bytes. The parser limits each file's size and nesting.
+/// The memory limit for the parsed values of all files, in bytes. The parser limits each file's size and nesting.
 const BYTES_MAX: usize = 128 << 20;
 /// The estimated memory of a value, without its text and path.
 const VALUE_BYTES: usize = 100;
@@ -20,7 +20,7 @@ const WARNINGS_MAX: usize = 100;
 pub struct Document {
     /// The object, as written.
     pub object: Object,
-    /// Where it was written.
+    /// The file and lines that the object came from.
     pub source: Source,
 }
 
@@ -32,7 +32,7 @@ pub struct Source {
 }
 
 impl Source {
-    /// The `file:line` of a field, or of its closest parent that the file has.
+    /// The `file:line` of a field, or of its closest ancestor if the file omits the field.
     pub fn locate(&self, mut path: &str) -> String {
         loop {
             match self.lines.get(path) {
@@ -44,11 +44,11 @@ impl Source {
     }
 }
 
-/// Reads files within one size limit.
+/// Parses manifest files, enforcing one memory limit across all of them.
 #[derive(Debug, Default)]
 pub struct Reader {
     used_bytes: usize,
-    /// The problems that did not stop the reading, each with its file and line.
+    /// Non-fatal parse problems, each with its file and line.
     pub warnings: Vec<String>,
 }
 
@@ -85,7 +85,7 @@ impl Reader {
         Ok(documents)
     }
 
-    /// The documents of any YAML file.
+    /// Parses the documents of a YAML file, which need not be Kubernetes objects.
     ///
     /// # Errors
     /// A message with the file and line, if the file is not YAML or is too large.
@@ -177,7 +177,7 @@ fn plain_scalar(text: &str) -> Value {
     radix.map(Value::from).or_else(float).unwrap_or_else(|| text.into())
 }
 
-/// The prepared objects of a text, in the default namespace.
+/// Parses and prepares the objects in `yaml`. Objects without a namespace get `default`.
 #[cfg(test)]
 pub(crate) fn objects(yaml: &str) -> Vec<Object> {
     let (objects, diagnostics) = prepare_all(yaml);

@@ -5,7 +5,8 @@ use sha2::{Digest, Sha256};
 
 pub use rswarm_control::model::TEMPLATE_HASH_LABEL;
 
-/// The name of a workload's service. It differs only if the workload's name has dots or more than 63 characters.
+/// The name of the rswarm service that runs a workload. It equals the workload's name unless that has dots or more than
+/// 63 characters.
 pub fn service_name(workload: &str) -> String {
     if workload.len() <= 63 && !workload.contains('.') {
         return workload.to_owned();
@@ -14,7 +15,7 @@ pub fn service_name(workload: &str) -> String {
     format!("{prefix}-{}", short_hash(workload))
 }
 
-/// Identifies a pod template. A Pod's own metadata does not count, so labeling a Pod does not restart it.
+/// Hashes a pod template. A standalone Pod's metadata is excluded, so labeling a Pod does not restart it.
 pub fn template_hash(template: &Value) -> String {
     let metadata = if template["kind"].is_null() { &template["metadata"] } else { &Value::Null };
     short_hash(&format!("{}{}{}", metadata["labels"], metadata["annotations"], template["spec"]))

@@ -9,7 +9,7 @@ use std::ops::Deref;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Object(pub Value);
 
-/// Identifies an object. Kinds are unique among the supported groups.
+/// Identifies an object. The API group is omitted, because kinds are unique among the supported groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ObjectKey {
     /// The namespace; empty if the kind has none, or the manifest omits it.
@@ -85,10 +85,10 @@ impl Object {
     }
 }
 
-/// A value that knows its place, for diagnostics. A missing field is null.
+/// A JSON value together with its object and field path, for diagnostics. A missing field is null.
 #[derive(Clone, Debug)]
 pub struct Field<'a> {
-    /// The object that contains it.
+    /// The object that contains the field.
     pub object: &'a Object,
     /// The path, such as `spec.containers[0].image`.
     pub path: String,
@@ -120,7 +120,7 @@ impl<'a> Field<'a> {
         self.value.entries().map(|(key, _)| (key.as_str(), self.entry(key))).collect()
     }
 
-    /// The string, or an empty one.
+    /// The value as a string, or `""` if it is not a string.
     pub fn text(&self) -> &'a str {
         self.value.text()
     }
@@ -139,7 +139,7 @@ impl Deref for Field<'_> {
     }
 }
 
-/// The path of an entry.
+/// Appends `key` to a dotted field path.
 pub fn join_path(parent: &str, key: &str) -> String {
     if parent.is_empty() { key.to_owned() } else { format!("{parent}.{key}") }
 }

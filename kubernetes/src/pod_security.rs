@@ -14,7 +14,7 @@ const BASELINE_CAPABILITIES: &str = "AUDIT_WRITE CHOWN DAC_OVERRIDE FOWNER FSETI
     SETGID SETPCAP SETUID SYS_CHROOT";
 const RESTRICTED_VOLUMES: &str =
     "configMap csi downwardAPI emptyDir ephemeral image persistentVolumeClaim projected secret";
-/// The allowed values, by the minor version of Kubernetes that added them.
+/// The safe sysctls, each with the minor version of Kubernetes that first allowed it.
 const SYSCTLS: &[(u32, &str)] = &[
     (0, "kernel.shm_rmid_forced net.ipv4.ip_local_port_range net.ipv4.ip_unprivileged_port_start"),
     (0, "net.ipv4.tcp_syncookies net.ipv4.ping_group_range"),
@@ -26,7 +26,7 @@ const SYSCTLS: &[(u32, &str)] = &[
 const SELINUX_TYPES: &[(u32, &str)] =
     &[(0, "container_t container_init_t container_kvm_t"), (31, "container_engine_t")];
 
-/// A standard other than `privileged`, which allows everything.
+/// The `baseline` or `restricted` Pod Security Standard. `privileged` is not represented, because it allows everything.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Standard {
     is_restricted: bool,
@@ -38,7 +38,8 @@ pub(crate) struct Standard {
 pub(crate) type Violation<'a> = (Field<'a>, &'static str);
 
 impl Standard {
-    /// The standard of a namespace for the mode `enforce` or `warn`. An invalid label selects the strictest.
+    /// The Pod Security Standard that a namespace's labels select for `mode` (`enforce` or `warn`). An invalid label
+    /// selects the strictest standard.
     pub(crate) fn of(namespace: &Object, mode: &str) -> Option<Self> {
         let label = |suffix: &str| namespace.labels()[format!("{LABEL_PREFIX}{mode}{suffix}")].as_str();
         let level = label("").filter(|it| *it != "privileged")?;
@@ -46,7 +47,7 @@ impl Standard {
         Some(Self { is_restricted: level != "baseline", version })
     }
 
-    /// Checks a pod template that has its defaults.
+    /// Returns the violations in a pod template, whose defaults must already be filled in.
     pub(crate) fn violations<'a>(self, template: &Field<'a>) -> Vec<Violation<'a>> {
         let spec = template.at("spec");
         let containers = ["containers", "initContainers", "ephemeralContainers"].map(|it| spec.at(it).list());
@@ -75,7 +76,7 @@ impl fmt::Display for Standard {
     }
 }
 
-/// Rejects the labels of a Namespace that select no standard.
+/// Validates a Namespace's `pod-security.kubernetes.io/` labels.
 pub(crate) fn check_labels(namespace: &Object, diagnostics: &mut Diagnostics) {
     for (key, value) in namespace.at("metadata.labels").map() {
         let Some(name) = key.strip_prefix(LABEL_PREFIX) else { continue };
@@ -168,7 +169,7 @@ impl<'a> PodChecker<'a> {
 
     fn check_restricted(&mut self) {
         for (name, source) in self.spec.at("volumes").list().iter().flat_map(Field::map) {
-            // The baseline has reported host paths.
+            // Skip `hostPath`, which the baseline check has already reported.
             let is_other = !["name", "hostPath"].contains(&name) && !is_listed(RESTRICTED_VOLUMES, name);
             self.forbid(
                 source,
@@ -201,7 +202,7 @@ impl<'a> PodChecker<'a> {
         }
     }
 
-    /// Those of the pod and of its containers.
+    /// The `securityContext` fields of the pod and of each container.
     fn security_contexts(&self) -> Vec<Field<'a>> {
         [&self.spec].into_iter().chain(&self.containers).map(|it| it.at("securityContext")).collect()
     }

@@ -1,4 +1,4 @@
-//! Brings a submitted object into the form in which it is stored, and rejects it if it is invalid or unsupported.
+//! Normalizes a submitted object for storage, and rejects it if it is invalid or unsupported.
 
 #[cfg(test)]
 mod tests;
@@ -14,15 +14,15 @@ use rswarm_control::spelling::typo_hint;
 use serde_json::Value;
 use std::sync::LazyLock;
 
-/// What happens to a field that Kubernetes does not know. It is never stored.
+/// How unknown fields are reported, as in the `fieldValidation` query parameter. They are never stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum FieldValidation {
-    /// It is an error.
+    /// An unknown field is an error.
     #[default]
     Strict,
-    /// It is a warning.
+    /// An unknown field is dropped with a warning.
     Warn,
-    /// It is dropped silently.
+    /// An unknown field is dropped silently.
     Ignore,
 }
 
@@ -54,7 +54,8 @@ pub fn prepare(
     diagnostics.0.append(&mut object_diagnostics.0);
 }
 
-/// An object in the version in which its kind is stored. Errors are left for [`prepare`] to report.
+/// Converts an object to the storage version of its kind. On failure, returns it unchanged and leaves the error for
+/// [`prepare`] to report.
 pub(crate) fn current_version(mut object: Object) -> Object {
     let (mut converted, mut new_diagnostics) = (object.clone(), Diagnostics::default());
     if let Ok(resource) = find_resource(&object) {
@@ -79,7 +80,7 @@ fn prepare_supported_kind(
     for field in dropped.into_iter().chain((!resource.is_namespaced).then_some("namespace")) {
         remove(metadata, field);
     }
-    // Base64 may be wrapped.
+    // Strip line breaks from base64 values, which may be wrapped.
     let encoded = object.0.get_mut(if resource.kind == "Secret" { "data" } else { "binaryData" });
     for (_, value) in encoded.and_then(Value::as_object_mut).into_iter().flatten() {
         if let Value::String(text) = value {
@@ -96,7 +97,7 @@ fn prepare_supported_kind(
     if diagnostics.has_errors() {
         return;
     }
-    // Clients send a Pod back with the node on which it was placed.
+    // Drop the `nodeName` that scheduling assigned, which clients echo back when they update a Pod.
     if resource.kind == "Pod" && old.is_some_and(|old| old.at("spec.nodeName").is_null()) {
         remove(object_mut(&mut object.0, "spec"), "nodeName");
     }

@@ -42,7 +42,7 @@ pub fn canonical(value: &Value) -> Option<String> {
     })
 }
 
-/// A number, or a percentage of `total` such as `25%`.
+/// Resolves an integer, or a percentage of `total` such as `25%`, to a count.
 pub fn number_or_percentage(value: &Value, total: u32, rounds_up: bool) -> Option<u32> {
     let Some(text) = value.as_str() else { return value.as_u64()?.try_into().ok() };
     let hundredths = u64::from(text.strip_suffix('%')?.parse::<u32>().ok()?) * u64::from(total);

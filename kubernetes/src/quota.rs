@@ -1,5 +1,5 @@
-//! What the keys of a ResourceQuota limit. Those for running pods become quotas of the namespace, which apply to all its
-//! tasks. The others count what its manifests declare.
+//! Interprets the keys of a ResourceQuota. Keys for running pods become native namespace quotas, which apply to all
+//! tasks in the namespace. Other keys are checked against the namespace's manifests.
 
 use crate::claims::{CLAIM, template_of};
 use crate::json::Json;
@@ -17,7 +17,7 @@ const STORAGE_CLASS: &str = ".storageclass.storage.k8s.io/";
 const CORE_COUNTED_RESOURCES: [&str; 5] =
     ["configmaps", "replicationcontrollers", "resourcequotas", "secrets", "services"];
 
-/// The quota of the namespace that a key sets.
+/// The native namespace quota that a ResourceQuota key maps to, if any.
 pub(crate) fn native_resource(key: &str) -> Option<QuotaResource> {
     Some(match key {
         "cpu" | "requests.cpu" => QuotaResource::Cpu,
@@ -32,14 +32,14 @@ pub(crate) fn native_resource(key: &str) -> Option<QuotaResource> {
     })
 }
 
-/// What a key counts in manifests.
+/// The quantity that a ResourceQuota key limits, as measured in a namespace's manifests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum QuotaMetric<'a> {
-    /// The objects of a kind; `None` for a kind that rswarm does not have.
+    /// The number of objects of a kind; `None` if rswarm does not know the kind.
     Objects(Option<&'static str>),
     LoadBalancers,
     NodePorts,
-    /// Claims or the storage that they request, of one class or of all.
+    /// The number or total requested size of PersistentVolumeClaims, optionally for one storage class.
     Claims {
         class: Option<&'a str>,
         is_size: bool,
@@ -85,7 +85,7 @@ impl<'a> QuotaMetric<'a> {
         })
     }
 
-    /// An amount as a quantity.
+    /// Formats an amount as a Kubernetes quantity, with a binary suffix for bytes where possible.
     pub(crate) fn format(self, amount: u64) -> String {
         let is_bytes = match self {
             Self::Claims { is_size, .. } => is_size,
@@ -98,7 +98,7 @@ impl<'a> QuotaMetric<'a> {
     }
 }
 
-/// The objects of a namespace, each with the most pods that it may run.
+/// The objects of a namespace, each with the maximum number of pods that it may run.
 pub(crate) struct Inventory(Vec<(Object, u64)>);
 
 impl Inventory {
@@ -173,7 +173,8 @@ fn peak_pods(state: &State, object: &Object, autoscalers: &[&Object]) -> u64 {
     }
 }
 
-/// The most that a pod's containers need at the same time. A request defaults to its limit.
+/// A pod's effective request or limit for a resource: the peak that its containers need at once. A request defaults to
+/// its limit.
 fn pod_resource_amount(spec: &Value, side: &str, name: &str) -> u64 {
     let amount = |container: &Value| {
         let resources = &container["resources"];

@@ -5,35 +5,35 @@ use KindSupport::{Applied, Derived, Ignored, Rejected};
 /// A kind of object, with its names in the API.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Resource {
-    /// The group and version in which it is stored.
+    /// The API group and version in which objects of this kind are stored.
     pub api_version: &'static str,
     /// The kind.
     pub kind: &'static str,
-    /// The name in URLs.
+    /// The plural name used in URLs, such as `deployments`.
     pub plural: &'static str,
-    /// The abbreviation for kubectl, if it is not empty.
+    /// The short name for kubectl, such as `deploy`; empty if there is none.
     pub short_name: &'static str,
-    /// Whether its objects belong to a namespace.
+    /// Whether objects of this kind belong to a namespace.
     pub is_namespaced: bool,
-    /// What submitting an object does.
+    /// Whether submitted objects of this kind are applied, ignored or rejected.
     pub handling: KindSupport,
 }
 
-/// What submitting an object does.
+/// Whether rswarm applies, ignores or rejects the submitted objects of a kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KindSupport {
-    /// It is stored and translated.
+    /// The object is stored and translated to rswarm's model.
     Applied,
-    /// It is stored, with this warning.
+    /// The object is stored but has no effect, and the client gets this warning.
     Ignored(&'static str),
-    /// It is rejected, because objects of this kind only describe the cluster's state.
+    /// The kind is read-only: its objects are derived from the cluster state and cannot be submitted.
     Derived,
-    /// It is rejected for this reason.
+    /// The object is rejected with this reason.
     Rejected(&'static str),
 }
 
 impl Resource {
-    /// The resource of a kind.
+    /// Looks up a resource by its kind.
     pub fn for_kind(kind: &str) -> Option<&'static Self> {
         ALL.iter().find(|resource| resource.kind == kind)
     }
@@ -87,7 +87,7 @@ const STORAGE_CLASS_WARNING: &str = "claims become volumes on a node's disk";
 pub(crate) const NO_OPERATORS: &str = "rswarm does not support custom resources or operators";
 const NO_WEBHOOKS: &str = "rswarm does not support admission webhooks";
 
-/// All resources.
+/// Every Kubernetes resource that rswarm recognizes.
 #[rustfmt::skip]
 pub const ALL: &[Resource] = &[
     namespaced("v1", "Pod", "pods", "po", Applied),

@@ -11,10 +11,12 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 pub(crate) const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
-/// Its length is a multiple of three, so that it also begins the base64 of a placeholder.
+/// The prefix of the placeholder that replaces a redacted Secret value. Its length is a multiple of three, so that
+/// base64-encoded placeholders also share a fixed prefix.
 pub(crate) const PLACEHOLDER: &str = "rswarm-write-only:";
 
-/// An object as the caller of this view reads it, without a status.
+/// Reconstructs an object, without a status, as a client with access to `view` sees it. Write-only Secrets are
+/// redacted.
 pub fn stored_object(view: &State, manifest: &Manifest) -> Object {
     let mut object = with_values(view, manifest);
     if manifest.kind == "Secret" && !manifest.is_readable {
@@ -28,7 +30,8 @@ pub fn stored_object(view: &State, manifest: &Manifest) -> Object {
     metadata["creationTimestamp"] = time(manifest.created_at).into();
     if let Some(at) = manifest.deleted_at {
         metadata["deletionTimestamp"] = time(at).into();
-        // A write cancels the deletion, but `kubectl apply` sends none unless it sees a difference.
+        // Alter the last-applied annotation so that `kubectl apply` sees a difference and sends a write, which cancels
+        // the pending deletion.
         if let Some(Value::String(applied)) =
             metadata.get_mut("annotations").and_then(|it| it.get_mut(LAST_APPLIED))
         {
@@ -45,7 +48,7 @@ pub(crate) fn parse(manifest: &Manifest) -> Object {
     Object(manifest.json.parse().unwrap_or_default())
 }
 
-/// The object with all its values.
+/// Parses a stored object and restores its ConfigMap or Secret values, which are stored separately.
 pub(crate) fn with_values(state: &State, manifest: &Manifest) -> Object {
     let mut object = parse(manifest);
     for (key, value, is_base64) in values_mut(&mut object) {
@@ -77,14 +80,14 @@ pub(crate) fn take_values(object: &mut Object) -> Vec<(String, Vec<u8>)> {
     values.collect()
 }
 
-/// The JSON for viewers; empty if it is the same.
+/// The JSON with sensitive fields masked for the viewer role; empty if nothing needs masking.
 pub(crate) fn masked_json(value: &Value) -> String {
     let mut masked = value.clone();
     mask(&mut masked);
     if masked == *value { String::new() } else { masked.to_string() }
 }
 
-/// 32 hexadecimal digits.
+/// The SHA-256 hash of `text`, truncated to 32 hexadecimal digits.
 pub(crate) fn hash(text: &str) -> String {
     Sha256::digest(text).iter().take(16).map(|byte| format!("{byte:02x}")).collect()
 }

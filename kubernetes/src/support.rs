@@ -1,4 +1,4 @@
-//! Declares what happens to each field. A field that is set and not declared is rejected.
+//! Declares which Kubernetes fields rswarm supports. Setting an undeclared field is an error.
 
 use crate::diagnostic::Diagnostics;
 use crate::object::Field;
@@ -7,27 +7,27 @@ use crate::schema;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// What happens to some fields of a type.
+/// Declares the level of support for some fields of a Kubernetes type.
 #[derive(Clone, Copy, Debug)]
 pub struct Support {
     /// The Kubernetes type, such as `Container`.
     pub type_name: &'static str,
     /// The fields, separated by spaces.
     pub fields: &'static str,
-    /// What happens to them.
+    /// Whether the fields are translated, ignored with a warning, or rejected.
     pub effect: Effect,
 }
 
-/// What happens to a field.
+/// Whether a field is translated, ignored with a warning, or rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// It is translated. The fields within it have their own declarations.
+    /// The field is translated. Its nested fields need their own declarations.
     Applied,
-    /// It is translated with all fields within it.
+    /// The field is translated, including all nested fields.
     Whole,
-    /// It has no effect, for this reason.
+    /// The field has no effect, and the client gets this warning.
     Warned(&'static str),
-    /// It is rejected for this reason.
+    /// The field is rejected with this reason.
     Rejected(&'static str),
 }
 
@@ -47,7 +47,7 @@ pub(crate) const fn rejected(type_name: &'static str, fields: &'static str, reas
     Support { type_name, fields, effect: Effect::Rejected(reason) }
 }
 
-/// The declarations, by type and field.
+/// The support declarations, indexed by type name and field name.
 pub(crate) struct SupportTable(pub(crate) BTreeMap<&'static str, BTreeMap<&'static str, Effect>>);
 
 impl SupportTable {

@@ -1,4 +1,4 @@
-//! The metrics of autoscaled services. Their current counts are the desired tasks.
+//! Metrics of autoscaled services. The current replica count is exported separately, as the service's desired tasks.
 
 use super::text::{Kind, Labels, TextEncoder};
 use rswarm_proto::v1 as pb;

@@ -37,7 +37,7 @@ pub(super) fn is_leader(status: &pb::StatusResponse) -> bool {
     status.role() == pb::Role::Manager && status.quorum && status.leader_id == status.node_id
 }
 
-/// Adds the metrics of this node as a member of the cluster.
+/// Adds the node's identity metrics and, on a manager, its Raft metrics.
 pub(super) fn add_membership_metrics(text: &mut TextEncoder, status: &pb::StatusResponse, hostname: &str) {
     if status.node_id.is_empty() {
         return;
@@ -87,7 +87,7 @@ impl Cluster {
         text.add(Kind::Gauge, "rswarm_problems", "Problems by kind, as rswarm status shows them.", problems);
     }
 
-    /// The services by name, with their numbers of tasks.
+    /// Iterates over the services as (name, service, task counts).
     fn services(&self) -> impl Iterator<Item = (&str, &pb::Service, pb::ServiceStatus)> {
         let services = self.services.services.iter().zip(&self.services.statuses);
         services.filter_map(|(service, status)| {
@@ -96,7 +96,7 @@ impl Cluster {
         })
     }
 
-    /// The services by name, with their numbers of tasks by state.
+    /// Each service's name, with its number of tasks in each state.
     pub(super) fn service_tasks(&self) -> Vec<(&str, [(&'static str, u32); 5])> {
         let tasks = count_tasks_by_service(&self.tasks);
         let states = self.services().map(|(name, service, status)| {
@@ -126,7 +126,7 @@ impl Cluster {
             let waiting = tasks.get(service.id.as_str()).and_then(|tasks| tasks.oldest_pending);
             let waits_ms = waiting.map_or(0, |(since_ms, _)| now_ms.saturating_sub(since_ms));
             let mut labels = Labels::single("service", name);
-            // The scheduler may not have tried to place the task yet.
+            // The `reason` label is absent until the scheduler has tried to place the task.
             if let Some((_, Some(reason))) = waiting {
                 labels = labels.with("reason", reason.word());
             }
@@ -197,7 +197,7 @@ fn pending_reason(task: &pb::Task) -> Option<PendingReason> {
     stored.or_else(|| (!task.note.is_empty()).then(|| legacy::parse_pending_reason(&task.note)))
 }
 
-/// The tasks whose desired state is running, by service ID.
+/// Counts the tasks whose desired state is running, per service ID.
 fn count_tasks_by_service(all: &[pb::Task]) -> BTreeMap<&str, TaskCounts> {
     let mut services: BTreeMap<&str, TaskCounts> = BTreeMap::new();
     for task in all.iter().filter(|task| task.desired() == Desired::Running) {

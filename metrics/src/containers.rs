@@ -107,7 +107,7 @@ pub(super) fn add(text: &mut TextEncoder, containers: &Containers, machine: &Mac
         let devices = machine.devices.iter().filter(|device| device.name != "lo");
         let devices =
             devices.map(|device| (root.clone().with("interface", &device.name), device_value(device) as f64));
-        // The containers of a task share their interfaces.
+        // Report network traffic only for a task's first container, because its containers share their interfaces.
         let per_container = running
             .iter()
             .filter(|(_, container, _)| container.is_first())

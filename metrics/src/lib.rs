@@ -40,7 +40,7 @@ use ttl_cache::TtlCache;
 /// The timeout for listing the cluster's objects. Without a quorum the leader may not respond, and the other metrics
 /// are still useful.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long the subset `cluster` waits for a leader: half of Prometheus's default scrape timeout.
+/// How long a scrape of only the cluster metrics waits for a leader: half of Prometheus's default scrape timeout.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The metrics of one daemon, with a short-lived cache for the clients of one socket or port.
@@ -75,7 +75,7 @@ struct Containers {
 }
 
 impl Metrics {
-    /// The metrics of the daemon at this socket.
+    /// Creates a collector for the daemon that listens on `socket`.
     pub fn new(socket: PathBuf) -> Self {
         Self { socket, ..Self::default() }
     }
@@ -85,7 +85,8 @@ impl Metrics {
         Self { client: OnceCell::new_with(Some(client)), ..Self::default() }
     }
 
-    /// Returns the content type and the chunks of the metrics, negotiated from `accept`. `part` can select a subset.
+    /// Renders the metrics in the format that the `accept` header asks for, and returns the content type and body
+    /// chunks. `part` can select a subset.
     pub async fn scrape(&self, accept: &str, part: &str) -> Result<(&'static str, Vec<String>), Error> {
         let invalid = || {
             Error::new(
@@ -192,7 +193,7 @@ async fn fetch_from_managers(mut client: Client) -> Result<Option<Cluster>, Erro
 async fn list_objects(client: &mut Client, status: pb::StatusResponse) -> Result<Cluster, Error> {
     let services = pb::ListServicesRequest { without_tasks: true, ..Default::default() };
     let mut services = client.control.list_services(services).await?.into_inner();
-    // Each run has a new name, which would start new series.
+    // Exclude cron job runs: each has a unique service name, which would create new time series.
     rswarm_client::lists::remove_cron_runs(&mut services);
     let tasks = pb::ListTasksRequest { brief: true, ..Default::default() };
     let tasks = client.tasks(tasks).await?.tasks;
@@ -203,7 +204,7 @@ async fn list_objects(client: &mut Client, status: pb::StatusResponse) -> Result
     Ok(Cluster { status, services, tasks, syncs, cron_jobs, backups, namespaces })
 }
 
-/// Renders the subset `cluster`.
+/// Renders only the cluster-wide metrics. `cluster` is `None` if no leader is reachable.
 fn write_cluster(cluster: Option<&Cluster>, format: Format, now_ms: u64) -> Vec<String> {
     let mut text = TextEncoder::new(format, MetricSubset::Cluster);
     match cluster {

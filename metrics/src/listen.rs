@@ -60,7 +60,7 @@ async fn accept(addr: SocketAddr, daemon: PathBuf) {
     }
 }
 
-/// Binds the address, retrying until the machine has it; the address can be assigned after the daemon starts.
+/// Binds `addr`, retrying on failure, because the address may be assigned to the host only after the daemon starts.
 async fn listen(addr: SocketAddr) -> TcpListener {
     let mut is_reported = false;
     loop {
@@ -96,7 +96,7 @@ fn router(client: IpAddr, port: u16) -> Router<Arc<Metrics>> {
     let tasks = async move |State(metrics): SharedMetrics| {
         targets_response(discovery::tasks(&metrics, Some(client)).await)
     };
-    // The other nodes probably use the same port.
+    // Assume that the other nodes serve metrics on the same port as this one.
     let nodes =
         async move |State(metrics): SharedMetrics| targets_response(discovery::nodes(&metrics, port).await);
     let not_found = async || {

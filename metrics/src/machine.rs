@@ -88,7 +88,7 @@ pub(super) struct ProcFiles<'a> {
 }
 
 impl Machine {
-    /// Measures this machine.
+    /// Reads the host's statistics from `/proc` and the mounted file systems.
     pub(super) fn measure() -> Self {
         let [stat, loadavg, meminfo, net_dev, diskstats, mounts, kernel, kernel_version] = [
             "stat",
@@ -129,7 +129,7 @@ impl Machine {
                 "procs_running" => machine.processes[0] = first(),
                 "procs_blocked" => machine.processes[1] = first(),
                 name => {
-                    // The first line is the total for all CPUs.
+                    // Skip the unnumbered `cpu` line, which is the total for all CPUs.
                     let number = name.strip_prefix("cpu").filter(|number| !number.is_empty());
                     machine.cpus.extend(number.map(|number| (number.to_owned(), parse_numbers(fields))));
                 }
@@ -309,7 +309,7 @@ fn parse_diskstats(diskstats: &str) -> Vec<Disk> {
         let counts = parse_numbers(fields);
         let is_used = counts.iter().any(|count| *count > 0);
         let is_real = !["loop", "ram", "zram"].iter().any(|begin| name.starts_with(begin));
-        // The kernel lists a disk before its partitions.
+        // The kernel lists a disk before its partitions, so a partition's disk is already in `disks`.
         if is_used && is_real && !disks.iter().any(|disk| is_partition(name, &disk.name)) {
             disks.push(Disk { name: name.to_owned(), counts });
         }

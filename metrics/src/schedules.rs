@@ -1,5 +1,5 @@
-//! The metrics of cron jobs and backups. They are labeled by job or volume, never by run. A time of success is 0
-//! until the first one, so that an alert on its age also covers what has never worked.
+//! The metrics of cron jobs and backups. They are labeled by job or volume, never by run. A last-success timestamp is 0
+//! until the first success, so that an alert on its age also fires for a job that has never succeeded.
 
 use super::text::{Kind, Labels, TextEncoder};
 use rswarm_client::BackupPolicies;
@@ -43,7 +43,7 @@ const BACKUP_GAUGES: [Gauge<BackupPolicy>; 6] = [
 ];
 
 pub(super) fn add_cron_jobs(text: &mut TextEncoder, jobs: &[CronJob]) {
-    // Prometheus reserves the label `job`.
+    // The label is named `cron` because Prometheus reserves `job`.
     let labels = |job: &CronJob| Labels::single("cron", &job.name);
     let results = jobs.iter().flat_map(|job| {
         [

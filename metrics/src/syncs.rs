@@ -1,4 +1,4 @@
-//! The metrics of syncs. Commits are not labels, because each would add a time series.
+//! The metrics of Git syncs. Commit hashes are not used as labels, because each would add a time series.
 
 use super::text::{Kind, Labels, TextEncoder};
 use rswarm_control::model::GitSync;

@@ -4,7 +4,7 @@ use std::borrow::Borrow;
 use std::fmt::Write as _;
 use std::mem;
 
-/// The size at which a chunk of the text is complete.
+/// The size at which the encoder starts a new output chunk.
 const CHUNK_BYTES: usize = 256 << 10;
 /// The buffer capacity of a chunk, with room for a last line that overshoots `CHUNK_BYTES`.
 const CHUNK_CAPACITY: usize = CHUNK_BYTES + CHUNK_BYTES / 8;
@@ -81,7 +81,7 @@ pub(super) enum Kind {
     /// A monotonic counter, whose name ends in `_total`.
     Counter,
     Gauge,
-    /// A gauge whose Docker name looks like a counter's name.
+    /// A gauge that is exported without a type, because Docker's name for it ends in `_total` like a counter's.
     Untyped,
 }
 
@@ -156,7 +156,7 @@ impl TextEncoder {
             return;
         }
         let (family, type_name) = match (self.format, kind) {
-            // In OpenMetrics, only the samples have the suffix.
+            // In OpenMetrics, a counter's samples end in `_total`, but its family name does not.
             (Format::OpenMetrics, Kind::Counter) => (name.strip_suffix("_total").unwrap_or(name), "counter"),
             (Format::Prometheus, Kind::Counter) => (name, "counter"),
             (_, Kind::Gauge) => (name, "gauge"),

@@ -89,7 +89,7 @@ pub type Connecting = Pin<Box<dyn Future<Output = io::Result<TcpStream>> + Send>
 /// The state of a published port on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PortState {
-    /// Listening.
+    /// The node is listening on the port.
     Open,
     /// Not listening, with the reason; retried automatically.
     Failed(String),
@@ -102,7 +102,7 @@ pub struct PortEvent {
     pub port: u16,
     /// The protocol.
     pub protocol: Protocol,
-    /// Its new state.
+    /// The port's new state.
     pub state: PortState,
 }
 
@@ -266,7 +266,7 @@ impl Ingress {
         for (&(protocol, port), state) in &states {
             let before = ports.get(&(protocol, port));
             if before != Some(state) && (before.is_some() || *state != PortState::Open) {
-                // The receiver is gone only while the overlay stops.
+                // Ignore a send error, which happens only while the overlay is shutting down.
                 let _ = events.send(PortEvent { port, protocol, state: state.clone() });
             }
         }
@@ -297,7 +297,7 @@ impl Ingress {
         let request = match timeout(HEADER_TIMEOUT, StreamHeader::read(&mut stream.receiver)).await {
             Ok(Some(StreamHeader::Connect(request))) => request,
             Ok(Some(StreamHeader::TaskExited(network, address))) => {
-                // The receiver is gone only while the overlay stops.
+                // Ignore a send error, which happens only while the overlay is shutting down.
                 let _ = self.exit_reports.send((peer.clone(), network, address)).await;
                 let _ = stream.sender.finish().await;
                 return;

@@ -65,7 +65,7 @@ const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
 /// The properties of an overlay network on a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Spec {
-    /// Where the namespace is pinned; a path of its own for each network and node.
+    /// The path at which the network namespace is bind-mounted; unique per network and node.
     pub netns_path: PathBuf,
     /// The address of the network's subnet.
     pub subnet: Ipv4Addr,
@@ -147,7 +147,7 @@ pub struct Network {
     conntrack: Conntrack,
     /// The services as of the last conntrack scan.
     last_swept: Mutex<Option<Backends>>,
-    /// Whether there is a TUN.
+    /// Whether the network has a TUN device. Without one, it cannot reach other nodes.
     has_tun: bool,
     sockets: socket_pool::SocketPool,
 }
@@ -192,15 +192,16 @@ impl Network {
             ("net/ipv4/conf/all/send_redirects", "0"),
             ("net/ipv4/conf/default/send_redirects", "0"),
         ])?;
-        // Neighbor discovery would only load the TUN. A kernel without IPv6 has no such setting.
+        // Disable IPv6, whose neighbor discovery would only add useless traffic on the TUN. A kernel without IPv6 lacks
+        // this setting.
         for scope in ["all", "default"] {
             match netns.set_sysctls(&[(&format!("net/ipv6/conf/{scope}/disable_ipv6"), "1")]) {
                 Err(error) if !error.is_missing() => return Err(error),
                 _ => {}
             }
         }
-        // Packets that arrive out of order, or late, still belong to their connection. Inside a user namespace
-        // this cannot be set, and the kernel's default holds.
+        // Make conntrack treat late or out-of-order packets as part of their connection. This cannot be set in a user
+        // namespace, where the kernel's default applies.
         if let Err(error) = netns.set_sysctls(&[("net/netfilter/nf_conntrack_tcp_be_liberal", "1")]) {
             tracing::debug!(%error, "cannot enable nf_conntrack_tcp_be_liberal");
         }
@@ -209,8 +210,8 @@ impl Network {
         if let Err(error) = netns.set_sysctls(&[("net/netfilter/nf_conntrack_tcp_timeout_time_wait", "10")]) {
             tracing::debug!(%error, "cannot lower the conntrack timeout for closed connections");
         }
-        // By default a connection is forgotten one or two minutes after one side has shut down, and a later response
-        // through a virtual IP is then lost. kube-proxy also waits an hour.
+        // Track half-closed connections for an hour, as kube-proxy does. By default conntrack forgets them after one or
+        // two minutes, and a later response through a virtual IP is lost.
         for state in ["close_wait", "fin_wait"] {
             let key = format!("net/netfilter/nf_conntrack_tcp_timeout_{state}");
             if let Err(error) = netns.set_sysctls(&[(&key, "3600")]) {
@@ -246,7 +247,7 @@ impl Network {
 
     /// Removes the network pinned at `pin`, if it exists, along with its TUN and the containers' links.
     pub async fn remove(pin: &Path) -> Result<()> {
-        // An open descriptor must not keep the device, and with it the namespace, alive.
+        // Delete the links explicitly, so that an open TUN descriptor cannot keep the device and its namespace alive.
         remove_with_links(pin, |link| link.name != "lo" && !link.kind.is_empty()).await
     }
 
@@ -255,12 +256,12 @@ impl Network {
         &self.spec
     }
 
-    /// Its namespace.
+    /// The overlay network's own network namespace.
     pub fn netns(&self) -> &Netns {
         &self.netns
     }
 
-    /// Its links.
+    /// The handle for managing links in the network's namespace.
     pub fn links(&self) -> &Links {
         &self.links
     }
@@ -289,7 +290,8 @@ impl Network {
             }
         }
         sandbox_links.ensure_address(sandbox_link, address, self.spec.prefix_len).await?;
-        // Larger packets only cost more. A kernel that does not know the setting works without it.
+        // Cap GSO packets at what the overlay sends in one system call; larger ones only cost more. This is an
+        // optimization, so tolerate kernels without the setting.
         if let Err(error) =
             sandbox_links.set_gso_max_segments(sandbox_link, segments_max(self.spec.mtu)).await
         {
@@ -332,7 +334,8 @@ impl Network {
     pub fn render(&self, backends: &Backends) -> Result<RenderOutcome> {
         let changed = self.nft.ensure_table(&filter::build_table(&self.spec, backends))?;
         let mut swept = self.last_swept.lock().unwrap_or_else(PoisonError::into_inner);
-        // The kernel scans the connections of all namespaces, which takes long if there are many.
+        // Skip the conntrack scan if possible. It covers the connections of all namespaces, and is slow if there are
+        // many.
         let mut forgotten = 0;
         if swept.as_ref().is_none_or(|before| filter::revokes_connections(before, backends)) {
             *swept = None;
@@ -404,10 +407,11 @@ impl Network {
             let socket =
                 Socket::new(Domain::IPV4, Type::STREAM.nonblocking().cloexec(), Some(Protocol::TCP))?;
             socket.set_ip_transparent_v4(true)?;
-            // Long enough to survive a daemon restart. `TCP_USER_TIMEOUT` would also abort an upload that a task reads
-            // slowly, so unacknowledged data is bounded by `tcp_retries2` instead.
+            // The keepalive timeout is long enough to survive a daemon restart. `TCP_USER_TIMEOUT` would also abort an
+            // upload that a task reads slowly, so unacknowledged data is bounded by `tcp_retries2` instead.
             socket.set_tcp_keepalive(&KEEPALIVE)?;
-            // Makes the whole ephemeral port range available for each task.
+            // Defer port selection until `connect`, so that the whole ephemeral port range is available for each
+            // destination.
             setsockopt(&socket, IpBindAddressNoPort, &true)?;
             socket.bind(&SocketAddrV4::new(gateway_address, 0).into())?;
             io::Result::Ok(socket.into())
@@ -469,8 +473,8 @@ fn hashed_link_name(prefix: &str, id: &str) -> String {
     prefix.chars().chain(letters).collect()
 }
 
-/// How many packets of `mtu` bytes fit into one call of the overlay's socket. A large packet from a container should
-/// be sent and received in a single call, without a remainder.
+/// The number of `mtu`-sized packets that the overlay's socket can send in one system call. A container's GSO packet
+/// should fit in a single call.
 fn segments_max(mtu: u32) -> u32 {
     (DATAGRAM_MAX as u32 / (mtu + OVERHEAD as u32)).clamp(1, 64)
 }
@@ -478,7 +482,7 @@ fn segments_max(mtu: u32) -> u32 {
 async fn open_tun(spec: &Spec, netns: &Netns, links: &Links) -> Result<Vec<OwnedFd>> {
     let options = tun::Options { queues: spec.queues, ..tun::Options::default() };
     match tun::open(netns, TUN_NAME, options) {
-        // The TUN was created with a different number of queues; only our own routes depend on it.
+        // The TUN was created with a different number of queues, so recreate it. Only our own routes depend on it.
         Err(error) if error.errno() == Some(libc::EINVAL) => {
             links.delete(TUN_NAME).await?;
             tun::open(netns, TUN_NAME, options)
@@ -500,7 +504,7 @@ fn delete_conntrack_entries_to(netns: &Netns, destination: Ipv4Addr) -> Result<u
     })
 }
 
-/// An error of `action` in `netns`.
+/// Returns a closure that wraps an I/O error with the failed `action` and its `netns`.
 fn error_context(action: impl Into<String>, netns: &Netns) -> impl FnOnce(io::Error) -> Error {
     let (action, location) = (action.into(), netns.to_string());
     move |source| Error::new(action, location, source)

@@ -1,8 +1,8 @@
-//! The overlay of one node: receives tables, and reconciles networks, containers, virtual IPs, published ports and DNS
-//! names with them and with the set of responsive peers.
+//! One node's overlay. It receives routing tables from the managers, and reconciles networks, containers, virtual IPs,
+//! published ports and DNS names against the latest table and the responsive peers.
 //!
-//! One task owns all of it; [`Overlay`] is its handle. Kernel state outlives the daemon: a new daemon finds it
-//! again by applying the same table and attaching the same containers.
+//! One tokio task owns all this state; [`Overlay`] is its handle. Kernel state outlives the daemon: a new daemon adopts
+//! it by applying the same table and attaching the same containers.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -59,10 +59,10 @@ const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_millis(500);
 /// The settings of an overlay.
 #[derive(Debug)]
 pub struct Config {
-    /// The mesh of nodes.
+    /// The settings for the connections to other nodes.
     pub mesh: peer::Config,
-    /// Where namespaces are pinned: networks in `networks/`, containers in `sandboxes/`. Survives the daemon,
-    /// but not the machine's restart.
+    /// The directory for bind-mounted network namespaces: networks in `networks/`, containers in `sandboxes/`. It
+    /// survives a daemon restart, but not a reboot.
     pub run_dir: PathBuf,
     /// The address on which published ports are served; `0.0.0.0` stands for all addresses of both families.
     pub ingress: IpAddr,
@@ -88,7 +88,7 @@ pub struct AttachRequest {
 /// A container that has its namespace and addresses; its DNS server is still starting.
 #[derive(Debug)]
 pub struct PendingAttachment {
-    /// Where its namespace is pinned.
+    /// The path at which the container's network namespace is bind-mounted.
     pub netns: PathBuf,
     dns_ready: oneshot::Receiver<Result<(), Error>>,
 }
@@ -103,15 +103,15 @@ impl PendingAttachment {
 /// An event that a node acts on or reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// An event of a peer.
+    /// A change in the connection to a peer, or in its liveness.
     Peer(peer::Event),
     /// A published port could not be opened, or is open now.
     Port(PortEvent),
-    /// A network is faulty; its repair is retried automatically.
+    /// A network could not be configured; the overlay retries automatically.
     Network {
-        /// The network.
+        /// The network that could not be configured.
         network: NetworkId,
-        /// The fault.
+        /// The error message.
         why: String,
     },
 }
@@ -121,7 +121,7 @@ pub enum Event {
 pub struct Status {
     /// The generation of the current table.
     pub generation: u64,
-    /// The peers.
+    /// The connection status of each peer node.
     pub peers: Vec<PeerStatus>,
     /// Published ports and their states.
     pub ports: BTreeMap<(Protocol, u16), PortState>,
@@ -135,7 +135,7 @@ pub struct Status {
     pub packets_received: u64,
     /// Packets dropped, by reason; reasons that never occurred are left out.
     pub packets_dropped: BTreeMap<DropReason, u64>,
-    /// How often the data thread has failed and restarted.
+    /// The number of times that the data thread has failed and restarted.
     pub restarts: u64,
 }
 
@@ -148,7 +148,7 @@ pub enum Error {
     /// The container's network is not in the table.
     #[error("network {0} is not in this node's overlay table; apply the table first")]
     UnknownNetwork(NetworkId),
-    /// The container's name cannot be a file name.
+    /// The container's name is not valid as a file name.
     #[error("invalid container name \"{0}\"")]
     Name(String),
     /// The kernel rejected a change.
@@ -326,12 +326,12 @@ impl Overlay {
         Ok((overlay, event_receiver))
     }
 
-    /// Where the mesh listens.
+    /// The UDP address on which this node listens for its peers.
     pub fn listen(&self) -> SocketAddr {
         self.listen
     }
 
-    /// Waits until the nodes that this node suspects differ from `previous`, and returns them.
+    /// Waits until the set of suspect (unresponsive) nodes differs from `previous`, and returns the new set.
     pub async fn wait_for_suspects_change(&self, previous: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         let mut view = self.view.clone();
         let changed =
@@ -394,8 +394,7 @@ impl Overlay {
         self.call(|reply| Call::Retire(sandbox, endpoints, reply)).await?
     }
 
-    /// Compares everything with the kernel now, and repairs the changes made by other programs. Happens every
-    /// 30 s anyway.
+    /// Reconciles the kernel state immediately, undoing changes made by other programs. This also runs every 30 s.
     pub async fn repair(&self) -> Result<(), Error> {
         self.call(Call::Repair).await?
     }
@@ -436,7 +435,7 @@ impl Overlay {
     pub async fn shutdown(&self) -> Sockets {
         self.closing.cancel();
         self.connection_tracker.close();
-        // The connections that are left are cut off.
+        // Connections that are still open after the grace period are aborted.
         let _ = tokio::time::timeout(SHUTDOWN_GRACE_PERIOD, self.connection_tracker.wait()).await;
         self.stop.cancel();
         self.connection_tracker.wait().await;

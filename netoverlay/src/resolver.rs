@@ -1,5 +1,6 @@
-//! The DNS server of a container: resolves names from the table, and forwards other queries to the host's DNS servers.
-//! The caller creates the sockets inside the container's network namespace; upstream queries are sent from the host's.
+//! The embedded DNS server of a container: resolves service and task names from the overlay's table, and forwards other
+//! queries to the host's DNS servers. The caller creates the sockets inside the container's network namespace; upstream
+//! queries are sent from the host's namespace.
 
 use std::{
     io,
@@ -42,7 +43,7 @@ const QUEUED_MAX: usize = 1024;
 const CONNECTIONS_MAX: usize = 16;
 /// A connection without a query for this long is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Largest message over UDP that is read, in bytes.
+/// The size of the receive buffer for a DNS message over UDP, in bytes.
 const DATAGRAM_MAX: usize = 4096;
 
 /// The state shared by all containers' DNS servers.
@@ -68,13 +69,14 @@ struct DnsServer {
 }
 
 impl Resolver {
-    /// The container's DNS sockets inherited from the previous overlay, if any.
+    /// Takes the container's DNS sockets that were inherited from the previous overlay instance, if any.
     pub fn inherited_sockets(&self, container: &str) -> Option<DnsSockets> {
         let (udp, tcp) = handover_names(container);
         Some(DnsSockets { udp: self.handover.take(&udp)?, tcp: self.handover.take(&tcp)? })
     }
 
-    /// Serves a container in `networks` on its sockets until `stop`. Must be called inside a tokio runtime.
+    /// Serves DNS on `sockets` for a container attached to `networks`, until `stop` is canceled. Must be called inside
+    /// a tokio runtime.
     pub fn serve(
         self: &Arc<Self>,
         container: &str,
@@ -109,7 +111,7 @@ impl Resolver {
     }
 }
 
-/// The names under which a container's sockets are handed over.
+/// The names under which a container's UDP and TCP DNS sockets are handed over to the next overlay instance.
 fn handover_names(container: &str) -> (String, String) {
     (format!("names/udp/{container}"), format!("names/tcp/{container}"))
 }

@@ -54,7 +54,7 @@ impl Supervised {
     }
 }
 
-/// Keeps a stateless component running.
+/// Runs a stateless overlay component, and restarts it whenever it panics.
 pub(crate) async fn supervise<W: Future<Output = ()>>(name: &'static str, begin: impl Fn() -> W) {
     let mut part = Supervised::new(name);
     while part.run_catching_panic(begin()).await {}

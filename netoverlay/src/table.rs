@@ -1,5 +1,6 @@
-//! The input of the overlay: every node, network, endpoint, service and published port, as one value with a
-//! generation number. Only what is listed here is routable. Locally suspected nodes are tracked separately.
+//! The overlay's desired state: every node, network, endpoint, service and published port, as one table with a
+//! generation number. Only what the table lists is routable. Nodes that this node considers unresponsive are tracked
+//! separately.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -42,17 +43,17 @@ impl fmt::Debug for NodeId {
 pub struct NetworkId(u32);
 
 impl NetworkId {
-    /// The largest number a packet can carry.
+    /// The largest network number that fits into a packet's header.
     pub const MAX: u32 = 0x00ff_ffff;
     /// Reserved for the node-local network. The managers allocate numbers from 4096.
     pub const LOCAL: Self = Self(4095);
 
-    /// `None` if `number` needs more than 24 bits.
+    /// Creates a network ID; `None` if `number` needs more than 24 bits.
     pub fn new(number: u32) -> Option<Self> {
         (number <= Self::MAX).then_some(Self(number))
     }
 
-    /// The number, at most [`NetworkId::MAX`].
+    /// Returns the network's number, which is at most [`NetworkId::MAX`].
     pub fn number(self) -> u32 {
         self.0
     }
@@ -73,18 +74,18 @@ impl fmt::Debug for NetworkId {
 /// A node and the address of its overlay socket.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Node {
-    /// Its id.
+    /// The node's ID.
     pub id: NodeId,
-    /// Address and UDP port of its overlay.
+    /// The host address and UDP port on which the node receives overlay traffic.
     pub underlay: SocketAddr,
 }
 
 /// One overlay network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Network {
-    /// Its number.
+    /// The network's numeric ID.
     pub id: NetworkId,
-    /// Its name, which can be used as a DNS suffix: `web.shop_default`.
+    /// The network's name, which can be used as a DNS suffix: `web.shop_default`.
     pub name: String,
     /// First address of the subnet.
     pub subnet: Ipv4Addr,
@@ -96,15 +97,16 @@ pub struct Network {
     pub mtu: u16,
     /// Whether the network is internal: its containers have no external connectivity.
     pub internal: bool,
-    /// Whether its tasks accept only the connections that their services allow.
+    /// Whether tasks on this network accept only the connections that their services allow.
     pub isolated: bool,
-    /// Whether several namespaces use the network. Names of services and networks begin with theirs: `shop/web`.
+    /// Whether several namespaces share the network. Service and network names are prefixed with their namespace:
+    /// `shop/web`.
     pub shared: bool,
 }
 
 impl Network {
-    /// A network in which everything is allowed. Its gateway has the first address of the subnet, and its
-    /// MTU is 1400 bytes.
+    /// Creates a network without access restrictions. Its gateway has the first address of the subnet, and its MTU is
+    /// 1400 bytes.
     pub fn new(id: NetworkId, subnet: impl Into<Ipv4Addr>, prefix: u8) -> Self {
         let subnet = subnet.into();
         let gateway = (u32::from(subnet) | 1).into();
@@ -134,13 +136,13 @@ pub const GATEWAY_SERVICE: &str = "http.gateways";
 /// The address of one task in one network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoint {
-    /// The network.
+    /// The network that the address belongs to.
     pub network: NetworkId,
     /// The task's address.
     pub address: Ipv4Addr,
     /// The node on which the task runs.
     pub node: NodeId,
-    /// Names of this task alone: `web.1`, its hostname, its container's name.
+    /// The DNS names that resolve to this task only: `web.1`, its hostname and its container's name.
     pub names: Vec<String>,
     /// The task's service; `None` if unknown. A task whose service is not listed in the network accepts no new
     /// connections.
@@ -157,58 +159,62 @@ impl Endpoint {
 /// A service in one network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Service {
-    /// The network.
+    /// The network to which the service is attached.
     pub network: NetworkId,
-    /// Its name.
+    /// The service's name.
     pub name: String,
-    /// Its DNS aliases in this network.
+    /// The service's DNS aliases in this network.
     pub aliases: Vec<String>,
-    /// The service's stack, or empty. The service's tasks prefer names in this stack to names in other stacks.
+    /// The service's stack, or empty. DNS lookups by the service's tasks prefer names in this stack to names in other
+    /// stacks.
     pub stack: String,
-    /// Its virtual IP; `None` for a service whose name resolves to its tasks' addresses.
+    /// The service's virtual IP; `None` if its name resolves directly to its tasks' addresses.
     pub vip: Option<Ipv4Addr>,
     /// Whether a client's connections to the virtual IP go to the same task while that task accepts connections.
     pub client_affinity: bool,
-    /// Addresses of the tasks that take new connections now.
+    /// The addresses of the tasks that currently accept new connections.
     pub backends: Vec<Ipv4Addr>,
     /// Addresses of the tasks that keep their existing TCP connections but get no new connections.
     pub draining: Vec<Ipv4Addr>,
-    /// The services that may connect to its tasks.
+    /// The services that may connect to this service's tasks.
     pub access: Access,
-    /// Further names by which an [`AllowRule`] can refer to it.
+    /// Additional names by which an [`AllowRule`] can refer to this service.
     pub groups: Vec<String>,
-    /// The weight of a canary.
+    /// How new connections are split between canary tasks and the other tasks.
     pub split: Option<Split>,
-    /// Its named endpoints, by lowercase name. They take precedence over its name and aliases.
+    /// The service's named endpoints (similar to Kubernetes Services), by lowercase name. In DNS, they take precedence
+    /// over the service's name and aliases.
     pub named: BTreeMap<String, NamedEndpoint>,
-    /// The SRV records of its named endpoints.
+    /// The SRV records of the service's named endpoints, by endpoint name.
     pub srv: BTreeMap<String, SrvPorts>,
-    /// The tasks with other rules than these. A task is in at most one subset.
+    /// Groups of tasks whose access rules or named endpoints differ from the service's. A task is in at most one
+    /// subset.
     pub subsets: Vec<Subset>,
-    /// Names by which an [`AllowRule`] can refer to some of its tasks.
+    /// Named groups of this service's tasks, to which an [`AllowRule`] can refer.
     pub task_groups: BTreeMap<String, BTreeSet<Ipv4Addr>>,
 }
 
 /// The port for each SRV label of a named endpoint: `_http._tcp`, or `_tcp` for a port without a name.
 pub type SrvPorts = BTreeMap<String, u16>;
 
-/// Tasks that are reached differently than the rest of their service.
+/// A group of tasks whose access rules or named endpoints differ from the rest of their service.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Subset {
-    /// Their addresses.
+    /// The addresses of the tasks in this subset.
     pub tasks: BTreeSet<Ipv4Addr>,
-    /// The services that may connect to them.
+    /// The services that may connect to the tasks in this subset.
     pub access: Access,
-    /// The named endpoints that lead to them, with their port maps. That of a headless endpoint is empty.
+    /// The named endpoints that route to this subset's tasks, with their port maps. A headless endpoint has an empty
+    /// port map.
     pub named: BTreeMap<String, PortMap>,
-    /// Their SRV records in headless endpoints.
+    /// The SRV records of this subset's tasks, by name of the headless endpoint.
     pub srv: BTreeMap<String, SrvPorts>,
 }
 
 /// The share of new connections that a canary gets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Split {
-    /// The share, from 0 to 100.
+    /// The percentage of new connections that go to the canary, from 0 to 100.
     pub percent: u8,
     /// The addresses of the canary's backends.
     pub canaries: BTreeSet<Ipv4Addr>,
@@ -220,15 +226,15 @@ pub type PortMap = BTreeMap<(Protocol, u16), u16>;
 /// What a named endpoint of a service resolves to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NamedEndpoint {
-    /// A virtual IP that accepts only these ports. Endpoints with the same name can share it, and it then leads to the
-    /// tasks of all their services.
+    /// A virtual IP that accepts only the ports in the map. Endpoints with the same name can share the virtual IP,
+    /// which then routes to the tasks of all their services.
     Mapped(Ipv4Addr, PortMap),
-    /// The service's backends.
+    /// The name resolves directly to the addresses of the service's backends.
     Headless {
-        /// Additional tasks.
+        /// The addresses of tasks that are not ready, but are published in DNS along with the backends.
         unready: Vec<Ipv4Addr>,
     },
-    /// Another name.
+    /// A CNAME record that points to the given DNS name.
     Cname(String),
 }
 
@@ -254,12 +260,12 @@ impl Service {
         }
     }
 
-    /// The subset of a task, if it has one.
+    /// Returns the [`Subset`] that contains the task with this address, if any.
     pub fn subset_of(&self, task: Ipv4Addr) -> Option<&Subset> {
         self.subsets.iter().find(|it| it.tasks.contains(&task))
     }
 
-    /// Whether a named endpoint leads to a task.
+    /// Whether the named endpoint `endpoint` routes to the task with this address.
     pub fn is_member(&self, endpoint: &str, task: Ipv4Addr) -> bool {
         self.subset_of(task).is_none_or(|it| it.named.contains_key(endpoint))
     }
@@ -284,14 +290,14 @@ impl Service {
 /// The services that may connect to the tasks of a service.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Access {
-    /// Every task of the network.
+    /// Every task on the network may connect.
     #[default]
     Open,
-    /// Only the services that these rules allow.
+    /// Only the services that these rules allow may connect.
     Only(Vec<AllowRule>),
 }
 
-/// A permission to connect.
+/// A rule that allows the tasks of one service to connect, optionally to a single port only.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct AllowRule {
     /// The service whose tasks may connect.
@@ -323,7 +329,7 @@ impl fmt::Display for Protocol {
 pub struct Backend {
     /// The node on which the task runs.
     pub node: NodeId,
-    /// Its address in the port's network.
+    /// The task's address in the network through which the port is routed.
     pub address: Ipv4Addr,
 }
 
@@ -334,23 +340,23 @@ pub struct PublishedPort {
     pub port: u16,
     /// The only address on which the node listens; `None` means all.
     pub host_ip: Option<IpAddr>,
-    /// Its protocol.
+    /// The port's transport protocol.
     pub protocol: Protocol,
     /// The name of the port's service, for log messages.
     pub service: String,
     /// The network through which the tasks are reached.
     pub network: NetworkId,
-    /// The port inside the tasks.
+    /// The container port to which traffic is forwarded.
     pub target_port: u16,
-    /// The backends that listen on another port.
+    /// The container port of each backend that does not listen on `target_port`, by address.
     pub target_overrides: BTreeMap<Ipv4Addr, u16>,
     /// Whether a connection begins with a header of the PROXY protocol, version 2.
     pub proxy_protocol: bool,
-    /// Whether each client's connections go to one task.
+    /// Whether all connections from one client go to the same task.
     pub client_affinity: bool,
-    /// The tasks that take new connections now.
+    /// The tasks that currently accept new connections.
     pub backends: Vec<Backend>,
-    /// The weight of a canary.
+    /// How new connections are split between canary tasks and the other tasks.
     pub split: Option<Split>,
 }
 
@@ -370,27 +376,27 @@ impl PublishedPort {
 /// The number of a published port, and the address to which it is bound.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Binding {
-    /// The number.
+    /// The published port number.
     pub port: u16,
-    /// The address; `None` means all.
+    /// The host address to listen on; `None` means all addresses.
     pub host_ip: Option<IpAddr>,
 }
 
-/// A port of tasks to which every node's gateway may connect.
+/// A container port to which the HTTP gateway of every node may connect.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RoutedPort {
     /// The network through which the tasks are reached.
     pub network: NetworkId,
-    /// The port inside the tasks.
+    /// The container port to which traffic is forwarded.
     pub target_port: u16,
-    /// The tasks that take new connections now.
+    /// The tasks that currently accept new connections.
     pub backends: Vec<Backend>,
 }
 
 /// The generation of the table that a node caches across a restart. Every table from the managers is newer.
 pub const CACHED_GENERATION: u64 = 0;
 
-/// The overlay's whole input.
+/// The overlay's desired state: nodes, networks, endpoints, services and ports.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Table {
     /// Increases with every change; a table older than the current one is rejected.
@@ -399,13 +405,13 @@ pub struct Table {
     pub nodes: Vec<Node>,
     /// The networks this node needs.
     pub networks: Vec<Network>,
-    /// All endpoints in these networks.
+    /// All task endpoints in `networks`.
     pub endpoints: Vec<Endpoint>,
-    /// All services in these networks.
+    /// All services in `networks`.
     pub services: Vec<Service>,
     /// All published ports.
     pub ports: Vec<PublishedPort>,
-    /// The ports that only gateways reach.
+    /// The container ports that are reachable only through the HTTP gateways.
     pub routed_ports: Vec<RoutedPort>,
 }
 
@@ -427,9 +433,9 @@ pub enum InvalidTable {
     /// An address outside of its network's subnet.
     #[error("address {address} is outside the subnet of network {network}")]
     OutsideSubnet {
-        /// The address.
+        /// The address that is outside the subnet.
         address: Ipv4Addr,
-        /// The network.
+        /// The network in which the address is listed.
         network: NetworkId,
     },
     /// A table older than the current one.

@@ -1,4 +1,5 @@
-//! The state that the overlay's components share: the current table, and the nodes that this node suspects.
+//! The state that the overlay's components share: the current table, and the nodes that this node considers
+//! unresponsive.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -10,16 +11,16 @@ use crate::{
 /// A snapshot of the overlay's state. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct View {
-    /// The current table.
+    /// The current table of nodes, networks, endpoints and services.
     pub table: Arc<Table>,
-    /// Its DNS names.
+    /// The DNS names derived from `table`.
     pub names: Arc<NameTable>,
     /// Unresponsive nodes.
     pub suspects: Arc<BTreeSet<NodeId>>,
 }
 
 impl View {
-    /// A view of `table` without suspects.
+    /// Creates a view of `table` in which no node is marked as unresponsive.
     pub fn new(table: Table) -> Self {
         Self { names: Arc::new(NameTable::new(&table)), table: Arc::new(table), suspects: Arc::default() }
     }

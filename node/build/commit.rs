@@ -11,7 +11,8 @@ const HASH_DIGITS_MAX: usize = 12;
 /// The abbreviated commit, if the tree records one.
 pub fn find(workspace: &Path) -> Option<String> {
     let stamp = fs::read_to_string(workspace.join(ARCHIVE_STAMP)).ok();
-    // Cargo needs no `git` command, and names its checkouts after their commits.
+    // `cargo install --git` works without a `git` binary, so fall back to the checkout's directory name, which is the
+    // commit.
     let checkout = workspace.file_name().filter(|_| workspace.join(".cargo-ok").exists());
     let checkout = checkout.map(|name| name.to_string_lossy().into_owned());
     [stamp, rev_parse(workspace, &["HEAD"]), checkout].into_iter().flatten().find_map(|text| {
@@ -21,7 +22,8 @@ pub fn find(workspace: &Path) -> Option<String> {
     })
 }
 
-/// The paths that change when the commit does. Cargo treats a missing path as always changed, so all of them exist.
+/// Returns the paths that change when the commit changes. Missing paths are omitted, because Cargo treats them as
+/// always changed.
 pub fn watched_paths(workspace: &Path) -> Vec<PathBuf> {
     let git = ["HEAD", "refs/heads", "reftable"].map(|name| rev_parse(workspace, &["--git-path", name]));
     let paths = git.into_iter().flatten().chain([ARCHIVE_STAMP.into()]);

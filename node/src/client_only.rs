@@ -1,4 +1,5 @@
-//! Replaces `linux.rs` on other systems, where the binary is only a client. Commands that need Linux say so.
+//! Replaces `linux.rs` on other operating systems, where the binary is only a client. Commands that need Linux fail
+//! with an explanation.
 
 use clap::{Args, Subcommand};
 use rswarm_cli::start::linux_required_error;
@@ -25,7 +26,7 @@ pub struct Unavailable {
     arguments: Vec<OsString>,
 }
 
-/// A client has no internal subprocesses.
+/// Always returns `None`, because the client-only build is never started as an internal subprocess.
 pub fn dispatch() -> Option<ExitCode> {
     None
 }

@@ -1,4 +1,5 @@
-//! `rswarm daemon`: runs the node beside the servers that are built on its API.
+//! `rswarm daemon`: runs the node, along with the Docker API, Kubernetes API and metrics servers that are built on its
+//! API.
 
 use crate::memory;
 use anyhow::{Context as _, Result};
@@ -56,7 +57,7 @@ pub fn run_in_foreground(flags: Flags, socket: PathBuf) -> ExitCode {
                 () = serve_docker_api_in_containers(sockets) => unreachable!("never completes"),
             }
         });
-        // Dropping the runtime would wait for threads that a hung file system blocks.
+        // Use a timeout, because dropping the runtime would wait for threads that are blocked on a hung file system.
         runtime.shutdown_timeout(BLOCKING_TIMEOUT);
         result
     };
@@ -176,7 +177,7 @@ async fn export_telemetry(
     std::future::pending().await
 }
 
-/// Checks a configuration file as a starting daemon does.
+/// Validates a configuration file in the same way as the daemon does at startup.
 pub fn validate_config(path: &Path) -> Result<()> {
     let config = Config::new(Flags { config: path.into(), ..Flags::default() }, None)?;
     tls_port(&config)?;

@@ -47,7 +47,7 @@ pub(crate) fn tarball(files: &[Entry]) -> io::Result<Vec<u8>> {
         header.set_mtime(0);
         header
     };
-    // The first directory is the root itself, which already exists.
+    // Skip the empty path, which stands for the root directory and already exists.
     for directory in directories.iter().filter(|directory| directory.as_os_str() != "") {
         let mut header = header(tar::EntryType::Directory, 0o755, 0);
         tar.append_data(&mut header, Path::new(".").join(directory), io::empty())?;

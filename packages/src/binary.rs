@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
-/// A static rswarm of this version.
+/// A statically linked rswarm binary whose version matches this checkout.
 pub(crate) struct Binary {
     pub bytes: Vec<u8>,
     path: PathBuf,
-    /// The emulator and its arguments, for another architecture.
+    /// The emulator command that runs a binary of another architecture; empty for a native binary.
     runner: Vec<String>,
 }
 
@@ -75,7 +75,7 @@ impl Binary {
     }
 }
 
-/// Checks that this is a static executable for the target. The offsets are those of elf(5) for 64 bits.
+/// Checks that `bytes` is a static executable for `target`. The offsets follow the 64-bit layout in elf(5).
 fn check_elf(bytes: &[u8], target: Target) -> Result<()> {
     const PT_INTERP: u64 = 3;
     ensure!(bytes.starts_with(b"\x7fELF\x02\x01"), "the file is not a 64-bit Linux executable");

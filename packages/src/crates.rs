@@ -39,7 +39,7 @@ impl Crate {
     }
 }
 
-/// The crate `rswarm` and all that it links for this target, sorted by name.
+/// Returns the `rswarm` crate and all crates that it links for `target`, sorted by name.
 pub(crate) fn linked_crates(target: Target) -> Result<Vec<Crate>> {
     #[derive(Deserialize)]
     struct Metadata {

@@ -29,9 +29,9 @@ const UNIT_BINARY: &str = "/usr/local/bin/rswarm";
 /// The files of a release for one architecture.
 #[derive(Debug)]
 pub struct Release {
-    /// For `dpkg` and `apt`.
+    /// The Debian package, for `dpkg` and `apt`.
     pub deb: PathBuf,
-    /// For any other distribution, to be unpacked at `/`.
+    /// The tarball for non-Debian distributions, to be unpacked at `/`.
     pub tarball: PathBuf,
     /// The CycloneDX software bill of materials.
     pub sbom: PathBuf,
@@ -105,7 +105,7 @@ fn install_under(prefix: &str, files: &[Entry]) -> Vec<Entry> {
     files.map(|file| Entry { path: format!("{prefix}/{}", file.path), ..file }).collect()
 }
 
-/// Lists this version's files in `directory`, in the format of `sha256sum`.
+/// Returns the checksums of this version's release files in `directory`, in the format of `sha256sum`.
 fn checksums(directory: &Path) -> Result<String> {
     let releases = Target::ALL.map(|target| Release::new(target, directory));
     let files = releases

@@ -1,4 +1,4 @@
-//! The command behind `.ci/release`.
+//! Builds and packages a release of rswarm. The `.ci/release` script runs this binary.
 
 use anyhow::Result;
 use clap::Parser;

@@ -14,7 +14,7 @@ const LGPL_PATHS: [&str; 3] = [
     "/usr/share/licenses/glibc/COPYING.LIB",
     "/usr/share/licenses/spdx/LGPL-2.1-or-later.txt",
 ];
-/// Where distributions keep the copyright notices of glibc's parts, if they do.
+/// The paths at which some distributions install glibc's copyright notices.
 const GLIBC_COPYRIGHT_PATHS: [&str; 2] =
     ["/usr/share/doc/libc6/copyright", "/usr/share/licenses/glibc/LICENSES"];
 /// The lowercase name prefixes of license files and directories.

@@ -46,7 +46,8 @@ pub(crate) fn render(commit: &str, sha256: &str, crates: &[Crate], toolchain: &T
 
 fn crate_component(package: &Crate) -> Result<Value> {
     let mut component = component(&package.name, &package.version, &package.license()?);
-    // A package URL of type `cargo` refers to crates.io, where this repository's crates are not published.
+    // Only third-party crates get a package URL: type `cargo` refers to crates.io, where this repository's crates are
+    // not published.
     if package.is_third_party() {
         component["purl"] =
             format!("pkg:cargo/{}@{}", package.name, package.version.replace('+', "%2B")).into();

@@ -1,4 +1,4 @@
-//! The compilers and the C library for a target, and the build of the binary with them.
+//! Detects the compilers and the C library for a target, and builds the release binary with them.
 
 use crate::Target;
 use anyhow::{Context, Result, ensure};
@@ -65,7 +65,7 @@ impl Toolchain {
         cargo.args(["rustc", "--locked", "--profile", "dist", "--package", "rswarm", "--bin", "rswarm"]);
         cargo.args(["--target", &triple, "--target-dir"]).arg(target_directory);
         cargo.env(self.target.cargo_variable("LINKER"), &self.linker);
-        // A profile cannot hold linker flags.
+        // Pass the linker flag on the command line, because a Cargo profile cannot hold linker flags.
         if self.glibc >= GLIBC_WITH_PACKED_RELOCATIONS {
             cargo.args(["--", "-Clink-arg=-Wl,-z,pack-relative-relocs"]);
         }
@@ -99,7 +99,7 @@ pub(crate) fn cargo() -> Command {
     cargo
 }
 
-/// Runs a command that must succeed.
+/// Runs a command and returns its standard output. Fails if the exit status is not zero.
 pub(crate) fn command_output(command: &mut Command) -> Result<String> {
     let output = command.stdin(Stdio::null()).output().with_context(|| format!("cannot run {command:?}"))?;
     let stderr = String::from_utf8_lossy(&output.stderr);

@@ -7,7 +7,8 @@ use std::fmt::Write;
 
 const PACKAGE: &str = ".rswarm.v1.";
 
-/// The fields with names, by their `Field` variant. Each line has a message, followed by its fields.
+/// The protobuf fields that hold names of namespaced objects, grouped by `Field` variant. Each line lists a message,
+/// followed by its fields.
 const FIELDS: [(&str, &str); 3] = [
     ("Generated", "ServiceSpec name\n CreateVolumeRequest name"),
     ("Shared", "Network name\n Allow from"),
@@ -137,7 +138,7 @@ const FIELDS: [(&str, &str); 3] = [
 
 type Messages<'a> = BTreeMap<String, &'a DescriptorProto>;
 
-/// The source of a `Layout` constant for each message that contains names, and of `METHODS`.
+/// Generates Rust source for `METHODS`, and for a `Layout` constant for each message that contains object names.
 pub fn generate(descriptors: &FileDescriptorSet) -> Result<String, Box<dyn Error>> {
     let files = || descriptors.file.iter().filter(|file| file.package() == "rswarm.v1");
     let mut messages = Messages::new();
@@ -178,12 +179,14 @@ struct Generator<'a> {
     messages: Messages<'a>,
     kinds: BTreeMap<(String, i32), &'static str>,
     constants: BTreeSet<String>,
-    /// The messages that are being laid out. A message within itself is skipped, so layouts have a finite depth.
+    /// The messages whose layouts are being generated. A recursive reference to one of them is skipped, so layouts have
+    /// a finite depth.
     in_progress: BTreeSet<String>,
 }
 
 impl Generator<'_> {
-    /// The constant with a message's layout, unless the message contains no names.
+    /// Generates the `Layout` constant for a message and returns its identifier; `None` if the message contains no
+    /// object names.
     fn layout(&mut self, name: &str) -> Option<String> {
         let message =
             self.messages.get(name).copied().filter(|_| self.in_progress.insert(name.to_owned()))?;

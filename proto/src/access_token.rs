@@ -8,21 +8,22 @@ use std::str::FromStr;
 
 pub use rswarm_control::accounts::API_PORT;
 
-/// The name that clients verify on `api-addr`. No node's or user's certificate has it.
+/// The TLS server name that clients verify when they connect to `api-addr`. No node or user certificate contains this
+/// name.
 pub const API_SERVER_NAME: &str = "api.rswarm";
 
-/// 256 bits in base 36.
+/// The length of a token's CA hash: 256 bits in base 36.
 const HASH_CHARS: usize = 50;
-/// 128 bits in base 36.
+/// The length of a token's secret: 128 bits in base 36.
 const SECRET_CHARS: usize = 25;
 const NAME_BYTES_MAX: usize = 128;
 
 /// What a token is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TokenKind {
-    /// It is sent with each call.
+    /// An API token, which is sent with each call.
     Api,
-    /// It is exchanged for a user's certificate.
+    /// A one-time login token, which is exchanged for a user certificate.
     OneTime,
 }
 
@@ -54,23 +55,24 @@ impl AccessToken {
         Self { kind, ca_hash: ca_hash.to_owned(), name: name.to_owned(), secret }
     }
 
-    /// The SHA-256 of the secret in hexadecimal, which is all that the cluster stores of it.
+    /// Returns the SHA-256 of the secret in hexadecimal. The cluster stores only this hash, never the secret.
     pub fn secret_hash(&self) -> String {
         hash_secret(&self.secret)
     }
 }
 
-/// The token in a login link or a session cookie: `RSWWEB-1-<secret>-<account>`. There is no `Debug`.
+/// The token in a login link or a session cookie: `RSWWEB-1-<secret>-<account>`. It holds a secret and does not
+/// implement `Debug`.
 pub struct BrowserToken<'a> {
-    /// From [`generate_secret`].
+    /// The token's random secret, from [`generate_secret`].
     pub secret: &'a str,
-    /// The key of the user or API token.
+    /// The key that identifies the account, which is a user or an API token.
     pub account: &'a str,
 }
 
 impl<'a> BrowserToken<'a> {
     const PREFIX: &'static str = "RSWWEB-1-";
-    /// Fits the longest name of an OIDC user.
+    /// The maximum token length, which leaves room for the longest name of an OIDC user.
     const BYTES_MAX: usize = 1024;
 
     /// Parses the output of `Display`.
@@ -87,7 +89,7 @@ impl fmt::Display for BrowserToken<'_> {
     }
 }
 
-/// 128 random bits in base 36.
+/// Generates a token secret: 128 random bits in base 36.
 pub fn generate_secret() -> String {
     encode_base36(&random_bytes::<16>(), SECRET_CHARS)
 }
@@ -99,7 +101,7 @@ pub fn hash_secret(secret: &str) -> String {
     nibbles.filter_map(|nibble| char::from_digit(nibble.into(), 16)).collect()
 }
 
-/// The SHA-256 of a root certificate in base 36, as in all tokens.
+/// Returns the SHA-256 of a root certificate in base 36, the form in which tokens embed it.
 pub fn ca_hash(root_der: &[u8]) -> String {
     encode_base36(digest(&SHA256, root_der).as_ref(), HASH_CHARS)
 }

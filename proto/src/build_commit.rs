@@ -1,6 +1,6 @@
-//! The commit that this binary was built from.
+//! The Git commit that this binary was built from.
 //!
-//! The top crate supplies it at startup, because a constant here would rebuild every crate after each commit.
+//! The binary crate sets it at startup, because a constant here would rebuild every crate after each commit.
 
 use std::sync::OnceLock;
 

@@ -6,14 +6,14 @@ use tonic::metadata::MetadataValue;
 /// The trailer with the reason code of a gRPC error.
 const REASON_TRAILER: &str = "rswarm-reason";
 
-/// Why a request failed, where a client must know more than the gRPC code.
+/// A machine-readable reason for a failed request, for cases in which the gRPC status code is not specific enough.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
-    /// The request is for a cluster, and the node is not in one.
+    /// The request requires a cluster, but the node is not part of one.
     NoCluster,
-    /// The request is for a manager, and the node is a worker.
+    /// The request requires a manager, but the node is a worker.
     NotManager,
-    /// The manager waits for its unlock key.
+    /// The manager is locked and is waiting for its unlock key.
     Locked,
 }
 
@@ -37,7 +37,8 @@ impl Reason {
         })
     }
 
-    /// The reason code and message prefix. The prefix must not change: feature levels up to 6 match on it alone.
+    /// Returns the reason code and the message prefix. The prefix must not change: older versions (feature level 6 and
+    /// below) recognize the error only by its prefix.
     fn wire_form(self) -> (&'static str, &'static str) {
         match self {
             Self::NoCluster => ("no-cluster", "this node is not part of a cluster"),

@@ -14,24 +14,24 @@ pub fn request_id(random: [u8; 16]) -> MetadataValue<Ascii> {
     MetadataValue::try_from(id).expect("digits are ASCII")
 }
 
-/// Header with the namespace that a call selects, or `*` for none. Responses repeat it.
+/// Header with the namespace that a call selects, or `*` if it selects none. Responses echo this header.
 pub const NAMESPACE: &str = "rswarm-namespace";
 /// Header with the value `docker` in the calls that the Docker API makes for its clients.
 pub const FRONT_END: &str = "rswarm-front-end";
-/// Header with the address of the client for which a server in the daemon's own process makes a call.
+/// Header with the original client's address, set when a server inside the daemon makes a call on that client's behalf.
 pub const CLIENT_ADDRESS: &str = "rswarm-client-address";
 
-/// Header of a read that accepts stale state.
+/// Request header that allows a read to be served from stale state.
 pub const STALE: &str = "rswarm-stale";
-/// Header of a call that accepts masked values and omitted log lines. A worker forwards it to a manager if
-/// [workers may make it](is_open_to_workers).
+/// Request header with which a client accepts masked values and omitted log lines in the response. A worker forwards
+/// such a call to a manager if the method is [open to workers](is_open_to_workers).
 pub const MASKED: &str = "rswarm-masked";
-/// Response header: the index of the last entry in the state.
+/// Response header: the index of the last Raft log entry applied to the state that was read.
 const INDEX_HEADER: &str = "rswarm-stale-index";
 /// Response header: the milliseconds since the state was last confirmed as current. Absent if it never was.
 const STALENESS_MS: &str = "rswarm-stale-unheard-ms";
 
-/// Calls that only read the state. Any manager serves them.
+/// The gRPC methods that only read the cluster state. Any manager can serve them.
 const READ_METHODS: &[&str] = &[
     "/rswarm.v1.Accounts/WhoAmI",
     "/rswarm.v1.Accounts/ListUsers",
@@ -65,10 +65,10 @@ pub fn is_read(path: &str) -> bool {
     READ_METHODS.contains(&path)
 }
 
-/// Streaming calls that a worker may make, besides the reads, for the clients on its own machine.
+/// The streaming methods that a worker may call on behalf of its local clients, in addition to `READ_METHODS`.
 const OPEN_TO_WORKERS: [&str; 2] = ["/rswarm.v1.Control/Logs", "/rswarm.v1.EventLog/Events"];
 
-/// Whether a worker may make the call with this path for the clients on its own machine.
+/// Whether a worker may call the gRPC method `path` on behalf of its local clients.
 pub fn is_open_to_workers(path: &str) -> bool {
     is_read(path) || OPEN_TO_WORKERS.contains(&path)
 }
@@ -76,7 +76,7 @@ pub fn is_open_to_workers(path: &str) -> bool {
 /// The staleness of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Age {
-    /// The index of the last entry in the state.
+    /// The index of the last Raft log entry applied to the state that was read.
     pub index: u64,
     /// The time since the state was last confirmed as current: by the leader on a follower, or by a majority on the
     /// leader. `None` if that has not happened since the daemon started.

@@ -1,44 +1,45 @@
-//! Translates between the short names of a client that has selected a namespace, and stored names. It works on encoded
-//! messages, so one function serves all RPCs. `build/names.rs` lists the fields.
+//! Translates object names between the unqualified form that a client uses within its namespace (`web`) and the stored
+//! form (`shop/web`). It works on encoded messages, so one function serves all RPCs. `build/names.rs` lists the fields.
 //!
-//! No permission depends on this: a name that is not translated refers to the namespace `default`.
+//! Authorization does not depend on this: a name that is not translated refers to the namespace `default`.
 
 use prost::encoding::{WireType, decode_key, decode_varint, encode_key, encode_varint};
 use rswarm_control::model::{DEFAULT_NAMESPACE, local_name};
 
 include!(concat!(env!("OUT_DIR"), "/names.rs"));
 
-/// The largest request message, in bytes: more than any server accepts.
+/// The size limit for a translated request, in bytes. It is larger than any server accepts.
 pub const REQUEST_BYTES_MAX: usize = 16 << 20;
 
-/// An RPC.
+/// A gRPC method, and the fields of its messages that hold object names.
 #[derive(Debug)]
 pub struct Method {
-    /// Its HTTP path.
+    /// The method's HTTP path.
     pub path: &'static str,
-    /// The names in its requests.
+    /// The request fields that hold object names.
     pub request: Layout,
-    /// The names in its responses.
+    /// The response fields that hold object names.
     pub response: Layout,
 }
 
-/// The fields of a message that contain names, by number.
+/// The fields of a message that hold object names, by protobuf field number.
 pub type Layout = &'static [(u32, Field)];
 
-/// A field that contains names.
+/// The kind of a protobuf field that holds names of namespaced objects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Field {
-    /// A name or an ID. In a response, it may follow a kind, as in `service web`.
+    /// An object's name or ID. In a response, it may be preceded by the object's kind, as in `service web`.
     Name,
-    /// A name that the daemon generates if it is empty. It then becomes the namespace's prefix alone.
+    /// A name that the daemon generates if it is empty. An empty name is translated to `<namespace>/`.
     Generated,
-    /// A name that may be in another namespace, so that a response must spell out `default/`.
+    /// A name that may refer to another namespace. Responses therefore qualify names in the default namespace with
+    /// `default/`.
     Shared,
     /// A nested message.
     Message(Layout),
 }
 
-/// Which way a message travels.
+/// Whether a message is a request or a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
     /// From the client: names get the namespace's prefix, unless they have one.
@@ -56,7 +57,8 @@ pub fn translate(
 ) -> Option<Vec<u8>> {
     let mut output = Vec::with_capacity(message.len());
     if direction == Direction::Request {
-        // An empty string is not encoded. If the field does follow, its later value wins.
+        // Protobuf omits empty strings, so write the namespace prefix first as a default. If the message does contain
+        // the field, that later value wins.
         for (number, _) in layout.iter().filter(|(_, field)| *field == Field::Generated) {
             write_field(&mut output, *number, format!("{namespace}/").as_bytes());
         }
@@ -83,7 +85,7 @@ pub fn translate(
     Some(output)
 }
 
-/// The first name in a message, of which the end may be missing.
+/// Returns the first object name in an encoded message, which may be truncated.
 pub fn first_name(mut message: &[u8], layout: Layout) -> Option<&str> {
     loop {
         let (number, wire_type, length) = field_header(&mut message)?;
@@ -100,7 +102,8 @@ pub fn first_name(mut message: &[u8], layout: Layout) -> Option<&str> {
     }
 }
 
-/// Reads a field's number, its type, and how many of its bytes remain.
+/// Reads a field's header, and returns its number, its wire type and the length of its unread payload. A varint's value
+/// is consumed too.
 fn field_header(message: &mut &[u8]) -> Option<(u32, WireType, usize)> {
     let (number, wire_type) = decode_key(message).ok()?;
     let length = match wire_type {

@@ -13,7 +13,7 @@ const GRPC_PREFIX_LEN: usize = 5;
 /// Calls that dry-run another request, or apply its plan.
 const PLAN_METHODS: [&str; 2] = ["/rswarm.v1.Insight/Rehearse", "/rswarm.v1.Insight/ApplyPlan"];
 
-/// Whether the call with this path contains another request.
+/// Whether the gRPC method `path` wraps another request, to dry-run it or to apply its plan.
 pub fn is_plan(path: &str) -> bool {
     PLAN_METHODS.contains(&path)
 }
@@ -89,10 +89,10 @@ fn message_level(path: &str, message: &[u8]) -> Option<u32> {
                 .chain(has_options.then_some(level::COMPOSE));
             return needed.max().filter(|needed| *needed > level::STACK_RELEASES);
         }
-        // Daemons reject the other requests if they do not support them.
+        // Other requests need no feature level check, because a daemon that does not support them rejects them.
         _ => return None,
     };
-    // `spelling` has no effect on tasks, so an older leader may drop it.
+    // Ignore the `spelling` field: it has no effect on tasks, so an older leader may safely drop it.
     Some(level::required_by_service(&ServiceSpec::try_from(pb::ServiceSpec { spelling: None, ..spec }).ok()?))
 }
 

@@ -19,12 +19,12 @@ fn slots() -> MutexGuard<'static, Slots> {
     SLOTS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Receives the view of one call.
+/// A slot in which an in-process handler places the caller's view of the cluster state, for one call.
 #[derive(Debug)]
 pub struct ViewSlot(u64);
 
 impl ViewSlot {
-    /// Creates a request with a slot for its view.
+    /// Creates a request, and the slot through which its handler can share the cluster state.
     pub fn request<T>(message: T) -> (Request<T>, Self) {
         // The key is random, so that other clients cannot fill the slot.
         let key = RandomState::new().hash_one(HEADER);
@@ -34,7 +34,7 @@ impl ViewSlot {
         (request, Self(key))
     }
 
-    /// The view, if the handler has shared it. The response is then empty.
+    /// Takes the cluster state if the handler has shared it, in which case the gRPC response is empty.
     pub fn take(self) -> Option<Arc<State>> {
         slots().remove(&self.0).flatten()
     }
@@ -48,7 +48,8 @@ impl Drop for ViewSlot {
 
 /// Puts the caller's view into the request's slot, and returns whether it did.
 pub fn share<T>(request: &Request<T>, caller: &Caller, view: &Arc<State>) -> bool {
-    // Short names are translated only in encoded messages.
+    // Do not share the state with a caller scoped to a non-default namespace: its object names need translation, which
+    // works only on encoded messages.
     if caller.scope.as_deref().is_some_and(|scope| scope != DEFAULT_NAMESPACE) {
         return false;
     }

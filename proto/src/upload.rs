@@ -15,7 +15,7 @@ pub struct Batcher<S> {
 }
 
 impl<S: FnMut(pb::UploadBatch) -> bool> Batcher<S> {
-    /// `send` returns false if the receiver is gone.
+    /// Creates a batcher that passes each batch to `send`, which returns `false` if the receiver is gone.
     pub fn new(send: S) -> Self {
         Self { send, chunks: Vec::new(), bytes: 0 }
     }

@@ -20,7 +20,8 @@ use crate::engine::Core;
 /// Maximum number of already snapshotted entries that are kept when the log is large.
 const LARGE_LOG_RETAINED_MAX: u64 = 1000;
 
-/// Compacts the log early while its entries, which are all in memory, are too large. Runs as a task.
+/// A background task that compacts the log early whenever its entries, which are all held in memory, exceed the size
+/// limit.
 pub(crate) async fn limit_memory(core: Arc<Core>) {
     let mut status = core.status.clone();
     while let Some(max_bytes) = wait_until_over_limit(&core, &mut status).await {

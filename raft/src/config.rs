@@ -1,4 +1,4 @@
-//! The settings of a log, and their translation for openraft.
+//! The configuration of a Raft log, and its conversion to openraft's configuration.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,11 +15,11 @@ pub struct Config {
     /// The directory for the log, the snapshots and the key. Created with mode 0700 if missing; only one log
     /// may use it at a time.
     pub dir: PathBuf,
-    /// Encrypts the key of a new log, and decrypts that of an existing one. See [`crate::wrap_new_key`].
+    /// The key-encryption key that protects the log's data key on disk. See [`crate::wrap_new_key`].
     pub wrapping_key: Option<WrappingKey>,
     /// The id of this manager.
     pub id: RaftId,
-    /// The cluster of this manager.
+    /// Identifies the cluster that this manager belongs to.
     pub cluster: ClusterTag,
     /// The latest known cluster epoch. A log from an earlier epoch is rejected; a log from a later epoch is accepted.
     /// Default [`ClusterEpoch::FIRST`].
@@ -34,9 +34,9 @@ pub struct Config {
     pub election_max: Duration,
     /// Number of entries after which a snapshot is taken. Default 50,000.
     pub snapshot_after_entries: u64,
-    /// Number of entries that stay in the log although a snapshot covers them, for followers that are
-    /// slightly behind. Default 10 000. Smaller values are for tests, since they make an open bug of openraft
-    /// more likely: an apply that was queued behind a purge finds its entry gone.
+    /// Number of entries that stay in the log although a snapshot covers them, for followers that are slightly behind.
+    /// Default 10,000. Use smaller values only in tests: they make an unfixed openraft bug more likely, in which an
+    /// entry is purged before its queued apply runs.
     pub keep_entries: u64,
     /// Total size of the in-memory log entries above which a snapshot is taken early. The newest 1000 snapshotted
     /// entries are kept, or fewer if they exceed half this size. The effective limit is at least a quarter of the last
@@ -146,7 +146,8 @@ impl Config {
             election_timeout_max: election_max,
             install_snapshot_timeout: millis(self.snapshot_timeout),
             max_payload_entries: 1024,
-            // Large enough that a follower is first sent the entries that still exist.
+            // Set high enough that a lagging follower gets log entries rather than a snapshot, as long as the entries
+            // still exist.
             replication_lag_threshold: 2 * (self.snapshot_after_entries + self.keep_entries),
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_after_entries),
             max_in_snapshot_log_to_keep: self.keep_entries,

@@ -20,7 +20,7 @@ pub struct DiskStatus {
     pub median_sync: Duration,
 }
 
-/// A directory without enough space.
+/// Describes a lack of disk space in the Raft log's directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiskFull {
     /// The directory of the log.
@@ -69,7 +69,7 @@ struct DiskMetrics {
 }
 
 impl DiskGauge {
-    /// Records the start of a sync, unless one is in progress.
+    /// Records the start of a disk sync, unless a sync is already in progress.
     pub(crate) fn begin_sync(&self) {
         self.lock_metrics().sync_started.get_or_insert_with(Instant::now);
     }

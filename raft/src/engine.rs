@@ -1,4 +1,4 @@
-//! The core that all parts and tasks of a log share: openraft and the state around it.
+//! The state that a Raft log's handle and background tasks share, including the openraft instance.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -33,7 +33,7 @@ pub struct ProposalResult {
     pub response: Bytes,
 }
 
-/// The data shared by the log's parts and tasks.
+/// The state shared by the Raft log's handle and its background tasks.
 pub(crate) struct Core {
     pub(crate) config: Config,
     pub(crate) raft: Raft,
@@ -203,7 +203,7 @@ impl Core {
         status.and_then(|status| status.leader).ok_or(TransferError::TimedOut(max_wait))
     }
 
-    /// The voter that can take over fastest.
+    /// Returns the responsive voter with the most complete log, which can take over leadership fastest.
     fn best_successor(&self, metrics: &Metrics) -> Option<RaftId> {
         let replication = metrics.replication.as_ref()?;
         let reachable = self.acked_within(metrics, self.config.election_max);
@@ -215,8 +215,8 @@ impl Core {
             .map(RaftId)
     }
 
-    /// Waits for members to respond, since openraft forgets their last responses at each change of
-    /// membership.
+    /// Waits until `has_enough_acks` holds, and returns `false` on timeout. Waiting is necessary because openraft
+    /// forgets the members' last responses at each membership change.
     pub(crate) async fn wait_for_acks(&self, has_enough_acks: impl Fn(&Metrics) -> bool) -> bool {
         let deadline = Instant::now() + self.config.election_max + self.config.heartbeat_interval;
         let mut metrics = self.raft.metrics();

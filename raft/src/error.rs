@@ -1,4 +1,4 @@
-//! Errors, distinguished by what the caller can do about them.
+//! The Raft log's error types. Their variants differ in what the caller can do about the failure.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -52,7 +52,7 @@ impl OpenError {
     }
 }
 
-/// The error of a proposal.
+/// Why a proposal failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the names and types say it")]
 pub enum ProposeError {
@@ -76,7 +76,7 @@ pub enum ProposeError {
     Stopped(String),
 }
 
-/// The error of a linearizable read.
+/// Why a linearizable read failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum ReadError {
@@ -89,7 +89,7 @@ pub enum ReadError {
     Stopped(String),
 }
 
-/// The error of a transfer of leadership.
+/// Why a leadership transfer failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the names and types say it")]
 pub enum TransferError {
@@ -105,7 +105,7 @@ pub enum TransferError {
     Stopped(String),
 }
 
-/// The error of a change of membership.
+/// Why a membership change failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the names and types say it")]
 pub enum ChangeError {

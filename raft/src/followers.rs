@@ -1,5 +1,5 @@
-//! The leader's view of the other managers, based on what they have acknowledged: an open connection proves
-//! nothing.
+//! The leader's view of its followers. It is based on their acknowledgments, because an open connection does not prove
+//! that a follower is healthy.
 
 use std::time::Duration;
 
@@ -13,9 +13,9 @@ use openraft::Instant as _;
 pub struct Follower {
     /// The manager's id.
     pub id: RaftId,
-    /// The last index up to which its log equals the leader's.
+    /// The highest index up to which the follower's log matches the leader's.
     pub matched: u64,
-    /// Time since its last acknowledgment; `None` if there was none in this term.
+    /// Time since the follower's last acknowledgment; `None` if there was none in this term.
     pub since_last_ack: Option<Duration>,
 }
 

@@ -31,7 +31,7 @@ pub fn force_new_cluster(
     let start = |reason: String| OpenError::Start { dir: config.dir.clone(), reason };
     let identity = Identity { cluster: config.cluster, id: config.id };
     let dir = Arc::new(Dir::open(&config.dir, identity, config.wrapping_key.as_ref())?);
-    // The snapshots must be readable here, as they must when the log is opened.
+    // Check that the snapshots are readable, just as opening the log would.
     let snapshots = Snapshots::open(dir.clone())?;
     let (wal, recovered) = open_wal(&dir, config)?;
     snapshots.check_covers(recovered.purged)?;

@@ -86,7 +86,7 @@ pub(crate) struct VotersPb {
 
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(crate) struct MembershipPb {
-    /// One set of voters; two sets during a change.
+    /// The voter sets: normally one, and two during a membership change (joint consensus).
     #[prost(message, repeated, tag = "1")]
     voters: Vec<VotersPb>,
     #[prost(message, repeated, tag = "2")]
@@ -183,7 +183,8 @@ impl From<&Entry> for EntryPb {
 }
 
 impl EntryPb {
-    /// A method instead of `TryFrom`, which would conflict with a blanket implementation of openraft.
+    /// Converts this message to a log entry. A `TryFrom` impl would conflict with one of openraft's blanket
+    /// implementations.
     pub(crate) fn into_entry(self) -> Result<Entry, Malformed> {
         let payload = match (self.command, self.membership) {
             (None, None) => Payload::Blank,
@@ -200,7 +201,7 @@ impl EntryPb {
 pub(crate) struct EntryField<'a> {
     entry: &'a Entry,
     id: LogIdPb,
-    /// Only for membership entries, which are rare.
+    /// A full protobuf copy of the entry, made only for membership entries, which are rare.
     membership_entry: Option<EntryPb>,
     len: usize,
 }
@@ -244,7 +245,7 @@ impl<'a> EntryField<'a> {
     }
 }
 
-/// Number of payload bytes in an entry, by which batches and memory are limited.
+/// Returns an entry's payload size in bytes, which counts toward the batch and memory limits.
 pub(crate) fn payload_len(entry: &Entry) -> usize {
     match &entry.payload {
         Payload::Blank => 0,

@@ -16,14 +16,14 @@ use crate::{Config, Frozen, Member, OpenError};
 /// The term of the compacted entries that the restored state represents.
 const TERM: u64 = 1;
 
-/// Creates a log in [`Config::dir`], where none may exist. Its first `index` entries are already compacted
-/// into `state`, and `local_member` is the only member. Its cluster epoch is [`Config::epoch`]. Blocks.
+/// Creates a log in [`Config::dir`], which must not contain a log yet. The first `index` entries are already compacted
+/// into `state`, and `local_member` is the only member. The cluster epoch is [`Config::epoch`]. This function blocks.
 ///
 /// A crash can leave a partial log, which must be removed with [`crate::wipe`]. The caller should therefore record that
 /// the log exists only after this function returns.
 ///
 /// # Errors
-/// See [`OpenError`]; [`OpenError::Start`] if a log exists there.
+/// See [`OpenError`]; [`OpenError::Start`] if the directory already contains a log.
 pub fn create_from_backup(
     config: &Config,
     local_member: &Member,

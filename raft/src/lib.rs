@@ -90,8 +90,9 @@ impl ClusterEpoch {
         Self(((self.0 >> 32) + 1) << 32 | u64::from(tail))
     }
 
-    /// The epoch for a cluster restored at this Unix time from a backup of this epoch. The original cluster might have
-    /// moved to later epochs since the backup, so the counter jumps to the seconds since 2026 to exceed all of them.
+    /// Returns the epoch for a cluster that is restored at `unix_seconds` from a backup of this epoch. The original
+    /// cluster might have moved to later epochs since the backup, so the counter jumps to the number of seconds since
+    /// the start of 2026 in order to exceed those epochs.
     pub fn restored(self, unix_seconds: u64, tail: u32) -> Self {
         const START_OF_2026: u64 = 1_767_225_600;
         /// The minimum increment, in case the machine's clock is wrong.
@@ -128,7 +129,7 @@ impl fmt::Display for ClusterEpoch {
 pub struct Member {
     /// The manager's Raft member ID.
     pub id: RaftId,
-    /// The address of its control port, "ip:port".
+    /// The address of the manager's control port, as "ip:port".
     pub addr: String,
     /// The node ID that the manager's certificate must have when another manager connects to it.
     pub node: String,
@@ -155,7 +156,7 @@ impl fmt::Display for Member {
 pub struct Entry {
     /// The entry's index. Indexes increase, with gaps for Raft's internal entries.
     pub index: u64,
-    /// The term of the leader that proposed it.
+    /// The term of the leader that proposed the entry.
     pub term: u64,
     /// The command, as it was proposed.
     pub bytes: Bytes,
@@ -171,7 +172,8 @@ pub trait StateMachine: Send + 'static {
     /// on an async worker, so it must not block. Data for readers is best published once, at the end.
     fn apply(&mut self, entries: Vec<Entry>) -> Vec<Bytes>;
 
-    /// A view of the current state. Must be cheap, as no entries are applied in the meantime.
+    /// Returns an immutable view of the current state, for a snapshot. Must be cheap, because no entries are applied
+    /// during the call.
     fn freeze(&self) -> Box<dyn Frozen>;
 
     /// Replaces the state with a snapshot written by [`Frozen::write`], which covers all entries up to `index`.

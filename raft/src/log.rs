@@ -1,4 +1,4 @@
-//! The log itself: opening, proposing, watching, shutting down.
+//! The public handle to the Raft log: opening it, proposing commands, watching its status and shutting it down.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
@@ -46,7 +46,7 @@ struct Handle {
 impl Drop for Handle {
     fn drop(&mut self) {
         drop(self.stop_tasks());
-        // The result is ignored here; callers that need it use `shutdown`.
+        // Stop the log in the background. Callers that need to wait for it use `shutdown`.
         let core = self.core.clone();
         self.runtime.spawn(async move { core.stop().await });
     }
@@ -193,7 +193,7 @@ impl Log {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
             Err(error) => return Err(failed(error.to_string())),
         }
-        // A leader can only add members once its own first entry is committed.
+        // Also wait for the first entry to be applied: a leader cannot add members until that entry is committed.
         let ready = |status: &Status| status.leader.is_some() && status.applied > 0;
         if core.wait(core.config.request_timeout, ready).await.is_none() {
             return Err(failed("no leader was elected".into()));
@@ -309,7 +309,7 @@ impl Log {
             tracing::info!(reason = %error, "shutting down without handing over leadership");
         }
         for task in self.0.stop_tasks() {
-            // Wait for the task to end, so that it publishes nothing later.
+            // Wait for the aborted task to exit, so that it cannot publish a status afterward.
             drop(task.await);
         }
         core.stop().await;

@@ -15,7 +15,7 @@ use crate::types::{LogId, Types};
 
 type AppendRequest = AppendEntriesRequest<Types>;
 
-/// The search for the end of one follower's log, by one leader in one term.
+/// A leader's search for one follower's match index, within one term.
 pub(crate) struct MatchIndexProbe {
     /// The last index that openraft knows to match; 0 for none. Only valid while no snapshot has been sent.
     pub(crate) matched: AtomicU64,
@@ -23,14 +23,14 @@ pub(crate) struct MatchIndexProbe {
     snapshots: u64,
     /// The last entry that the follower is known to have.
     pub(crate) known_match: Option<LogId>,
-    /// The entry that the follower is being asked about.
+    /// The log entry that the probe asks the follower to confirm.
     probed: Option<LogId>,
     /// Whether the probe was already sent. It is sent only once.
     is_done: bool,
 }
 
 impl MatchIndexProbe {
-    /// A search that begins after this number of snapshots has been sent.
+    /// Starts a match index search. `snapshots` is the number of snapshots sent so far.
     pub(crate) fn new(snapshots: u64) -> Self {
         Self { matched: AtomicU64::new(0), snapshots, known_match: None, probed: None, is_done: false }
     }
@@ -61,8 +61,8 @@ impl MatchIndexProbe {
         })
     }
 
-    /// The response to give to openraft, unless it should continue its search. A conflict just after the last
-    /// matching entry ends the search.
+    /// Converts the follower's response to the probe into a result for openraft; `None` lets openraft continue its
+    /// binary search. On success, this reports a conflict just after the last matched entry, which ends the search.
     pub(crate) fn handle_response(
         &mut self,
         response: AppendEntriesResponse<Types>,

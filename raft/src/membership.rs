@@ -133,7 +133,7 @@ impl Core {
         let remaining = deadline.saturating_duration_since(Instant::now());
         let change = ChangePb { within_ms: millis(remaining), ..change.clone() };
         let id = RaftId(change.id);
-        // The leader times out first, and reports how far the change got.
+        // Wait longer than the leader does, so that the leader times out first and reports how far the change got.
         let max_wait = remaining + self.config.request_timeout;
         match self.context.send_request(leader, Body::Change(change), max_wait).await {
             Ok(Body::ChangeDone(done)) => decode(done, id),
@@ -252,8 +252,8 @@ impl Core {
 
     /// Removes a voter, or with `retain` makes it a learner.
     async fn remove_voter(&self, id: u64, retain: bool, deadline: Instant) -> Result<(), ChangeError> {
-        // Only members that respond from now on are counted, because a change without a majority would block all
-        // later changes.
+        // Check that the remaining voters have a quorum, counting only responses received from now on. A change without
+        // a majority would block all later changes.
         let started_at = Instant::now();
         let has_quorum = |metrics: &Metrics| {
             let remaining_voters: BTreeSet<u64> =
@@ -276,13 +276,13 @@ impl Core {
                 error => ChangeError::Unknown(error.to_string()),
             })?;
             check_failpoint("member.handed-over")?;
-            // The new leader makes the change.
+            // Redirect the change to the new leader.
             return Err(ChangeError::NotLeader { leader: Some(leader) });
         }
         self.propose_change(ChangeMembers::RemoveVoters(BTreeSet::from([id])), retain, deadline).await
     }
 
-    /// Proposes a change until it is accepted or permanently rejected: an earlier change may not be committed yet.
+    /// Proposes a membership change, and retries until `deadline` while an earlier change is still uncommitted.
     async fn propose_change(
         &self,
         change: ChangeMembers<u64, Contact>,

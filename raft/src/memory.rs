@@ -22,16 +22,16 @@ pub struct Network(Arc<Shared>);
 #[derive(Default)]
 struct Shared {
     state: Mutex<State>,
-    /// Counts changes of `state`, so that streams notice cuts.
+    /// Incremented whenever the topology in `state` changes, so that open streams notice severed links.
     changes: watch::Sender<u64>,
 }
 
 #[derive(Default)]
 struct State {
     logs: BTreeMap<RaftId, Log>,
-    /// Directed cuts: messages from the first manager to the second are lost.
+    /// The severed links, as `(from, to)`: messages in that direction are lost.
     cut_links: BTreeSet<(RaftId, RaftId)>,
-    /// Calls across a cut hang instead of failing.
+    /// Whether calls over a severed link hang until their timeout instead of failing immediately.
     drops_silently: bool,
     calls: BTreeMap<(RaftId, RaftId), u64>,
 }
@@ -52,7 +52,7 @@ impl Network {
         self.change(|state| drop(state.logs.insert(id, log)));
     }
 
-    /// Disconnects a log, as if its process had ended.
+    /// Disconnects a log from the network, as if its process had exited.
     pub fn disconnect(&self, id: RaftId) {
         self.change(|state| drop(state.logs.remove(&id)));
     }
@@ -84,12 +84,12 @@ impl Network {
         self.partition(isolated);
     }
 
-    /// Number of calls from the first manager to the second, not counting streams.
+    /// Returns the number of calls that manager `from` has made to manager `to`, not counting streams.
     pub fn call_count(&self, from: RaftId, to: RaftId) -> u64 {
         self.state().calls.get(&(from, to)).copied().unwrap_or(0)
     }
 
-    /// Removes all cuts.
+    /// Restores all severed links.
     pub fn heal(&self) {
         self.change(|state| {
             state.cut_links.clear();

@@ -71,7 +71,7 @@ impl Unreachable {
     }
 }
 
-/// An exchange with a peer.
+/// The future of a request to a peer, which fails if the peer is unreachable.
 pub type Exchange<'a, T> = BoxFuture<'a, Result<T, Unreachable>>;
 
 /// Transports frames (opaque bytes, at most [`crate::FRAME_BYTES_MAX`]) to other managers, and their responses
@@ -85,11 +85,11 @@ pub trait Transport: Send + Sync + 'static {
     /// Sends one frame and returns the response, within `deadline`.
     fn call<'a>(&'a self, to: &'a Member, frame: Bytes, deadline: Duration) -> Exchange<'a, Bytes>;
 
-    /// Exchanges frames in order until either side ends its stream. The second frame must be sent without
-    /// waiting for the first response.
+    /// Opens a log replication stream, which exchanges frames in order until either side closes it. Frames must be
+    /// pipelined: sent without waiting for earlier responses.
     fn append<'a>(&'a self, to: &'a Member, frames: Frames) -> Exchange<'a, ResponseStream>;
 
-    /// Sends many large frames and returns one response.
+    /// Streams the frames of a snapshot to a peer, and returns the peer's single response.
     fn snapshot<'a>(&'a self, to: &'a Member, frames: Frames) -> Exchange<'a, Bytes>;
 }
 
@@ -111,7 +111,8 @@ pub(crate) struct PeerContext {
     /// The index of the committed membership entry that removed this manager, as reported by a peer.
     pub(crate) removed_by: AtomicU64,
     pub(crate) leader_contact: LeaderContact,
-    /// The members according to the last membership: a peer's address may change during an exchange.
+    /// The current members, from which clients refresh their peer's address, because it may change while they are in
+    /// use.
     pub(crate) members: Mutex<BTreeMap<RaftId, Member>>,
     /// When each peer last sent a valid message to this manager.
     pub(crate) last_seen: Mutex<BTreeMap<RaftId, std::time::Instant>>,
@@ -181,7 +182,7 @@ impl PeerContext {
         opened
     }
 
-    /// An append request, with the information that a leader adds to it.
+    /// Encodes an append request, along with the leader's list of members whose disks are full.
     fn encode_append(&self, to: RaftId, request: &AppendEntriesRequest<Types>) -> Bytes {
         let full = self.members_with_full_disk(true).into_iter().map(|id| id.0).collect();
         wire::encode_append(self.identity, self.local_id, to, request, full)
@@ -196,7 +197,7 @@ impl PeerContext {
         self.disk_full_members.lock().expect("nothing panics while it holds this lock").clone()
     }
 
-    /// The later cluster epoch, if one is known.
+    /// Returns the newer cluster epoch seen in a peer's message, if any.
     pub(crate) fn superseded_by(&self) -> Option<ClusterEpoch> {
         Some(self.superseded_by.load(Ordering::Relaxed)).filter(|epoch| *epoch != 0).map(ClusterEpoch)
     }
@@ -473,7 +474,7 @@ impl NetSnapshot<Types> for Client {
 }
 
 impl Client {
-    /// The frames of a snapshot, read as they are sent, and whether reading has failed.
+    /// Returns a stream that reads the snapshot's frames as they are sent, and a flag that is set if reading fails.
     fn snapshot_frames(
         &self,
         vote: Vote,
@@ -491,7 +492,7 @@ impl Client {
             }
         };
         if is_simulated() {
-            // Simulated snapshots are small.
+            // The simulation is single-threaded and its snapshots are small, so read all frames up front.
             let all = RefCell::new(Vec::new());
             read(&|frame| {
                 all.borrow_mut().push(frame);
@@ -554,7 +555,7 @@ fn read_snapshot(
     }
 }
 
-/// Awaits a result, and times out if no frames are consumed from the stream for too long.
+/// Awaits a snapshot transfer, and fails if the `progress` counter does not advance for `max_wait`.
 async fn with_progress_timeout<T>(
     sending: impl Future<Output = Result<T, Unreachable>>,
     progress: &AtomicU64,

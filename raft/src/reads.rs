@@ -76,8 +76,7 @@ impl Core {
         })
     }
 
-    /// Asks the leader for a confirmed index. Leadership may change in the meantime, so there are several
-    /// attempts.
+    /// Gets a quorum-confirmed read index from the leader. Retries if leadership changes in the meantime.
     async fn confirmed_index(&self) -> Result<u64, ReadError> {
         let mut error = ReadError::NoLeader;
         for _ in 0..3 {
@@ -95,7 +94,7 @@ impl Core {
                 true => self.leader_read_index().await,
                 false => tokio::select! {
                     outcome = self.request_read_index(&leader) => outcome,
-                    // A leader that has lost power never responds, but a change of leader ends the wait.
+                    // Stop waiting when the leader changes, because a leader whose machine has crashed never responds.
                     _ = self.wait(self.config.request_timeout, |now| now.leader.as_ref() != Some(&leader)) => {
                         Err(ReadError::NoLeader)
                     }
@@ -104,7 +103,7 @@ impl Core {
             match outcome {
                 Ok(index) => return Ok(index),
                 Err(ReadError::NoLeader) => {
-                    // The leader has stepped down; wait until this manager knows.
+                    // The leader has stepped down; wait for the local status to show that before retrying.
                     error = ReadError::NoLeader;
                     let moved = |now: &Status| now.leader.as_ref() != Some(&leader);
                     self.wait(self.config.heartbeat_interval, moved).await;

@@ -176,8 +176,8 @@ impl Core {
         Body::TransferDone(response)
     }
 
-    /// The index of the committed membership entry, if `id` is not a member in it. This is how a removed manager learns
-    /// of its removal, since the leader no longer sends it messages.
+    /// Returns the index of the committed membership entry if that entry excludes `id`. This is how a removed manager
+    /// learns of its removal, since the leader no longer sends it messages.
     fn removed_at_index(&self, id: RaftId) -> Option<u64> {
         let metrics = self.raft.metrics().current();
         let committed = &metrics.committed_membership_config;

@@ -25,7 +25,7 @@ pub struct Sim {
     pub injected_faults: InjectedFaults,
 }
 
-/// Faults that each break a guarantee, to prove that tests would detect them.
+/// Deliberate bugs that each break a Raft guarantee, to prove that the tests would detect them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct InjectedFaults {
     /// Acknowledges writes before they are synced.
@@ -38,8 +38,8 @@ pub struct InjectedFaults {
     pub vote_twice: bool,
 }
 
-/// A simulated disk for one run of one manager; clones share it. After [`Disk::cut_power`] or [`Disk::stop_writes`] it
-/// accepts no more writes, and the next run gets a new `Disk` on the same directory.
+/// A simulated disk for one manager, from its start until it stops; clones share it. After [`Disk::cut_power`] or
+/// [`Disk::stop_writes`] it accepts no more writes, and the restarted manager gets a new `Disk` on the same directory.
 #[derive(Clone, Debug)]
 pub struct Disk {
     state: Arc<Mutex<State>>,
@@ -64,17 +64,17 @@ struct UnsyncedWrite {
 }
 
 impl Disk {
-    /// A disk with this sync time.
+    /// Creates a simulated disk on which each fsync takes `sync`.
     pub fn new(sync: Duration) -> Self {
         Self { state: Arc::new(Mutex::new(State { sync, ..State::default() })) }
     }
 
-    /// Changes the sync time.
+    /// Sets how long each fsync takes.
     pub fn set_sync_time(&self, sync: Duration) {
         self.state().sync = sync;
     }
 
-    /// Sets whether the disk is full, except for the segment in use.
+    /// Sets whether the disk reports that it is full. The current log segment can still be written.
     pub fn set_full(&self, full: bool) {
         self.state().full = full;
     }
@@ -88,7 +88,7 @@ impl Disk {
         self.state().full
     }
 
-    /// Stops all writes, as the end of a process does: data already written stays.
+    /// Simulates a process exit: further writes fail, but data that was already written is kept.
     pub fn stop_writes(&self) {
         self.state().dead = true;
     }
@@ -215,8 +215,7 @@ pub const FAILPOINTS: [&str; 47] = [
     "member.handed-over",
 ];
 
-/// The points at which a crash can interrupt operations on a closed log: the start of a new cluster epoch, or
-/// of a log from a backup.
+/// The failpoints in operations on a closed log: forcing a new cluster epoch, and creating a log from a backup.
 pub const OFFLINE_FAILPOINTS: [&str; 6] =
     ["force.begin", "force.written", "begin.snapshot", "begin.vote", "begin.purge", "begun"];
 

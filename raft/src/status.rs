@@ -1,4 +1,4 @@
-//! The status of a log.
+//! The status of a manager's Raft log, and the task that derives it from openraft's metrics.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,7 +15,7 @@ use crate::network::PeerContext;
 use crate::types::{LogId, StoredMembership, Types};
 use crate::{ClusterEpoch, Member, RaftId};
 
-/// The role of a manager in the log.
+/// A manager's Raft role.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
     /// Accepts proposals.
@@ -31,7 +31,7 @@ pub enum Role {
     Stopped,
 }
 
-/// The status of a log. Indexes are 0 if there is nothing yet.
+/// The status of a manager's Raft log. An index is 0 if there is no such entry yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names and types say it")]
 pub struct Status {
@@ -52,7 +52,7 @@ pub struct Status {
     pub voters: Arc<[Member]>,
     /// The non-voting members, sorted by ID.
     pub learners: Arc<[Member]>,
-    /// The index of the entry with this membership.
+    /// The index of the log entry that established the current membership.
     pub membership_index: u64,
     /// Whether a change of voters is in progress.
     pub joint: bool,
@@ -66,10 +66,10 @@ pub struct Status {
     pub removed: bool,
     /// The cluster epoch to which this log belongs.
     pub epoch: ClusterEpoch,
-    /// The later epoch in which the cluster continues without this manager. The manager no longer votes
-    /// or follows, and must be shut down.
+    /// A newer cluster epoch, if the cluster has moved to it without this manager. The manager then no longer votes or
+    /// replicates, and must be shut down.
     pub superseded: Option<ClusterEpoch>,
-    /// The reason why the log stopped; it must be opened again.
+    /// The error that stopped the log, if any. The log must then be reopened.
     pub fatal_error: Option<String>,
     /// Whether committed entries have been waiting to be applied for [`crate::Config::stall_timeout`] without progress.
     pub stalled: bool,
@@ -98,7 +98,7 @@ impl Status {
 
     /// Replaces the status by `next`, and returns whether to notify watchers.
     fn replace_with(&mut self, mut next: Self) -> bool {
-        // A heartbeat alone does not notify watchers.
+        // Exclude `quorum_seen_at` from the comparison, so that a heartbeat alone does not notify watchers.
         let seen_at = next.quorum_seen_at.take();
         self.quorum_seen_at = None;
         let has_changed = *self != next;
@@ -157,7 +157,7 @@ pub(crate) async fn publish(
                 _ = server_metrics.changed() => {}
             }
         }
-        // Removal and stalling cause no change of openraft's metrics.
+        // Poll at least once a second, because openraft's metrics do not change when this manager is removed or stalls.
         let has_changed = timeout(Duration::from_secs(1), metrics.wait_for_change()).await;
         if let Ok(false) = has_changed {
             let now = metrics.current();
@@ -173,11 +173,11 @@ pub(crate) async fn publish(
     }
 }
 
-/// openraft's watch, reduced to the functions needed. The value is cloned, since holding the borrow would
+/// A minimal interface to openraft's metrics watch channel. The metrics are cloned, because holding a borrow would
 /// block openraft.
 pub(crate) trait MetricsReceiver: Send {
     fn current(&self) -> Metrics;
-    /// Waits for a change; `false` once there will be no more.
+    /// Waits for the metrics to change; returns `false` once openraft has stopped.
     fn wait_for_change(&mut self) -> impl Future<Output = bool> + Send;
 }
 
@@ -191,7 +191,7 @@ impl MetricsReceiver for openraft::alias::WatchReceiverOf<Types, Metrics> {
     }
 }
 
-/// The members, converted only when they change.
+/// Caches the voters and learners, so that they are converted from openraft's form only when the membership changes.
 #[derive(Default)]
 struct MemberCache {
     source: Option<Arc<StoredMembership>>,

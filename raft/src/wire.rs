@@ -92,7 +92,7 @@ pub(crate) struct AppendPb {
     committed: Option<LogIdPb>,
     #[prost(message, repeated, tag = "4")]
     entries: Vec<EntryPb>,
-    /// Followers without space for their log, so that all managers know of them.
+    /// The IDs of the followers whose disks are full, which the leader passes on to all managers.
     #[prost(uint64, repeated, tag = "5")]
     pub(crate) full: Vec<u64>,
 }
@@ -217,7 +217,8 @@ pub(crate) struct VoteDonePb {
     granted: bool,
     #[prost(message, optional, tag = "3")]
     last: Option<LogIdPb>,
-    /// The index of the committed membership, if the sender of the request is not a member in it.
+    /// The index of the committed membership entry, if that entry excludes the candidate. This tells the candidate that
+    /// it was removed.
     #[prost(uint64, optional, tag = "4")]
     pub(crate) removed_by: Option<u64>,
 }
@@ -253,7 +254,7 @@ pub(crate) struct TransferPb {
     pub(crate) last: Option<LogIdPb>,
 }
 
-/// The response to a transfer. One of the fields is set if it was declined.
+/// The response to a leadership transfer. One of the fields is set if the transfer was declined.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(crate) struct TransferDonePb {
     #[prost(message, optional, tag = "1")]
@@ -409,7 +410,7 @@ pub(crate) fn encode_append(
     let entries: Vec<EntryField<'_>> = request.entries.iter().map(EntryField::new).collect();
     let len = head.encoded_len() + entries.iter().map(|entry| entry.encoded_len(ENTRIES_TAG)).sum::<usize>();
     let overhead = encoding::key_len(APPEND_TAG) + encoding::encoded_len_varint(len as u64);
-    // Protobuf allows fields in any order.
+    // Append the body after the envelope's other fields, and the entries last; protobuf allows fields in any order.
     let mut frame = Vec::with_capacity(envelope.encoded_len() + overhead + len);
     envelope.encode_raw(&mut frame);
     encoding::encode_key(APPEND_TAG, WireType::LengthDelimited, &mut frame);
@@ -421,7 +422,7 @@ pub(crate) fn encode_append(
     frame.into()
 }
 
-/// Opens the envelope of a message for `local_id`, and returns the sender and the message.
+/// Decodes and validates the envelope of a message addressed to `local_id`, and returns the sender and the body.
 pub(crate) fn open(
     identity: ClusterIdentity,
     local_id: RaftId,
@@ -468,7 +469,7 @@ pub(crate) fn open(
     Ok((RaftId(envelope.from), body))
 }
 
-/// Converts a message for openraft.
+/// Converts a message to openraft's types and discards the result, so that tests and fuzzers exercise the conversions.
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) fn convert_to_openraft(body: Body) {
     use crate::types::{SnapshotMeta, Vote};

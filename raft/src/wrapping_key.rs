@@ -8,7 +8,8 @@ use ring::rand::{SecureRandom, SystemRandom};
 pub struct WrappingKey(pub [u8; 32]);
 
 impl WrappingKey {
-    /// Returns the nonce, the ciphertext and the tag. `purpose` is authenticated.
+    /// Encrypts `plaintext`, and returns the nonce, ciphertext and tag concatenated. `purpose` is authenticated as
+    /// associated data.
     pub fn wrap(&self, purpose: &str, plaintext: &[u8]) -> Vec<u8> {
         let (mut nonce, mut body) = ([0; NONCE_LEN], plaintext.to_vec());
         SystemRandom::new().fill(&mut nonce).expect("the kernel's random source does not fail once seeded");

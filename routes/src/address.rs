@@ -35,7 +35,7 @@ impl std::error::Error for Malformed {}
 /// If the host is neither a hostname nor an IP address.
 pub fn parse_host(authority: &str) -> Result<String, Malformed> {
     let name = match authority.strip_prefix('[') {
-        // The colons of an IPv6 address are inside of brackets.
+        // An IPv6 address contains colons, so look for the port after the closing bracket.
         Some(rest) => rest.split_once(']').filter(|(_, port)| is_port(port)).map(|(name, _)| name),
         None => match authority.split_once(':') {
             Some((name, port)) => is_port(&format!(":{port}")).then_some(name),
@@ -110,7 +110,8 @@ fn unescape(raw: &str) -> Result<String, Malformed> {
     if decoded.contains(char::is_control) {
         return Err(Malformed::Path);
     }
-    // Some servers treat a backslash as a slash, and would see different segments than the rules do.
+    // Encode backslashes, because some servers treat them as slashes and would see different path segments than the
+    // routing rules do.
     Ok(if decoded.contains('\\') { decoded.replace('\\', "%5C") } else { decoded })
 }
 

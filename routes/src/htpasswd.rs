@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 /// The prefixes of the hashes that gateways can verify.
 const HASH_PREFIXES: [&str; 5] = ["{SHA}", "$apr1$", "$2a$", "$2b$", "$2y$"];
-/// The maximum bcrypt cost, at which a check takes about a second. One gateway checks passwords for all services.
+/// The maximum bcrypt cost, at which a check takes about a second. The cost is limited because one gateway checks
+/// passwords for all services.
 const BCRYPT_COST_MAX: &str = "14";
 
 /// Parses an htpasswd file.

@@ -15,7 +15,7 @@ pub struct Request<'a> {
     pub path: &'a str,
     /// The query, without `?`.
     pub query: &'a str,
-    /// The method.
+    /// The HTTP method.
     pub method: &'a str,
     /// The address of the connection's peer.
     pub peer: IpAddr,
@@ -59,7 +59,7 @@ impl<'a> Request<'a> {
 }
 
 impl Matcher {
-    /// Whether a request matches. Its path must be in the [form for matching](address::decode_for_matching).
+    /// Whether a request matches. Its path must already be [decoded for matching](address::decode_for_matching).
     pub(crate) fn matches(&self, request: &Request<'_>) -> bool {
         match self {
             Self::All(all) => all.iter().all(|matcher| matcher.matches(request)),

@@ -33,7 +33,7 @@ pub enum Middleware {
     BodyLimit(u64),
     /// Redirects the client, unless it is already at the target.
     Redirect {
-        /// The target.
+        /// Where the client is redirected.
         to: Redirect,
         /// Whether the redirect is permanent, so that clients can cache it.
         is_permanent: bool,
@@ -59,7 +59,7 @@ pub enum Middleware {
 pub struct BasicAuth {
     /// The password hashes by user.
     pub users: BTreeMap<String, String>,
-    /// The secret from which the node loads the users.
+    /// The name of the secret that holds the htpasswd file, from which the node loads `users`.
     pub secret: Option<String>,
     /// The realm, which browsers show in the login prompt.
     pub realm: String,
@@ -69,20 +69,20 @@ pub struct BasicAuth {
     pub user_header: String,
 }
 
-/// The service that authorizes requests.
+/// The settings of forward authentication, in which another service authorizes each request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForwardAuth {
-    /// Its URL.
+    /// The URL of the auth service.
     pub address: String,
     /// The service and the port that the URL resolves to.
     pub upstream: Option<(String, Target)>,
-    /// The response headers that are copied to the request for the task.
+    /// The headers that are copied from the auth service's response to the request that goes to the task.
     pub response_headers: Vec<String>,
-    /// A pattern that selects additional response headers.
+    /// A pattern for the names of further headers to copy from the auth service's response.
     pub response_headers_regex: Option<Pattern>,
-    /// The request headers that are sent to the service; all of them if this is empty.
+    /// The request headers that are sent to the auth service; empty means all headers.
     pub request_headers: Vec<String>,
-    /// The response cookies that are passed to the client.
+    /// The names of the cookies in the auth service's response that are passed on to the client.
     pub cookies: Vec<String>,
     /// Whether the auth service is called with the request's method instead of GET.
     pub keeps_method: bool,
@@ -103,7 +103,7 @@ pub struct IpAllowList {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum IpStrategy {
-    /// The last address before the trusted proxies.
+    /// The original client: the last address in the forwarding chain that is not a trusted proxy.
     Client,
     /// The connection's peer, which is Traefik's default.
     Peer,
@@ -116,7 +116,7 @@ pub enum IpStrategy {
 /// A request limit per client and per node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limit {
-    /// The number of requests.
+    /// The maximum number of requests: the burst size of a rate limit, or the number of concurrent requests.
     pub amount: u32,
     /// The property that distinguishes clients.
     pub key: ClientKey,
@@ -124,7 +124,7 @@ pub struct Limit {
     pub scope: String,
 }
 
-/// The property of requests by which a limit groups them.
+/// The request property by which a rate or concurrency limit tells clients apart.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ClientKey {
@@ -132,7 +132,7 @@ pub enum ClientKey {
     Ip(IpStrategy),
     /// The value of this header.
     Header(String),
-    /// The host.
+    /// The request's host.
     Host,
 }
 
@@ -162,9 +162,9 @@ pub struct Cors {
 /// The page of a route that is down for maintenance.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Maintenance {
-    /// The config from which the node loads the page.
+    /// The name of the config object from which the node loads the maintenance page.
     pub config: Option<String>,
-    /// The page in HTML; empty for the built-in one.
+    /// The HTML of the maintenance page; empty for the built-in page.
     pub html: String,
 }
 
@@ -204,7 +204,8 @@ impl ForwardAuth {
 }
 
 impl IpStrategy {
-    /// Selects an address. `forwarded` has the entries of `X-Forwarded-For` that a trusted proxy sent.
+    /// Selects the client address according to this strategy. `forwarded` has the entries of `X-Forwarded-For` that a
+    /// trusted proxy sent.
     pub fn select(&self, client: IpAddr, peer: IpAddr, forwarded: &[Option<IpAddr>]) -> Option<IpAddr> {
         let mut from_right = forwarded.iter().rev().copied();
         match self {
@@ -230,7 +231,7 @@ impl Cors {
     }
 }
 
-/// The effect on a request, for `rswarm http why`.
+/// Describes the middleware's effect on a request, for `rswarm http why`.
 impl fmt::Display for Middleware {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -1,5 +1,6 @@
-//! The options of a native route, such as `allow=10.0.0.0/8` or `basic-auth=users`. Their order does not matter: checks
-//! that need no password come first, and redirects last.
+//! The options of a native route (a route not defined by Traefik labels), such as `allow=10.0.0.0/8` or
+//! `basic-auth=users`. The order in which they are given does not matter: checks that need no password run first, and
+//! redirects run last.
 
 use crate::{
     BasicAuth, ClientKey, ForwardAuth, HeaderChanges, IpAllowList, IpStrategy, Limit, Maintenance,
@@ -31,7 +32,7 @@ pub const OPTION_NAMES: [&str; 18] = [
 /// The options that may be repeated.
 pub const REPEATABLE: [&str; 4] = ["allow", "forward-auth-header", "header", "request-header"];
 
-/// The name and the value of an option. A flag has an empty value.
+/// Splits a `name=value` option into its name and value. A flag has an empty value.
 pub fn split(option: &str) -> (&str, &str) {
     option.split_once('=').unwrap_or((option, ""))
 }

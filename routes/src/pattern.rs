@@ -16,10 +16,10 @@ pub struct Pattern {
 }
 
 impl Pattern {
-    /// Compiles an expression now.
+    /// Compiles a regular expression immediately, rather than on first use.
     ///
     /// # Errors
-    /// If it is not valid.
+    /// If the expression is invalid.
     pub fn new(text: &str) -> Result<Self, String> {
         let pattern = Self::from(text);
         match pattern.regex() {
@@ -33,7 +33,7 @@ impl Pattern {
         self.regex().is_some_and(|regex| regex.is_match(text))
     }
 
-    /// The first match.
+    /// Returns the first match in `text`.
     pub fn find<'a>(&self, text: &'a str) -> Option<&'a str> {
         Some(self.regex()?.find(text)?.as_str())
     }

@@ -16,14 +16,14 @@ pub enum Redirect {
     },
     /// To the result of a regular expression replacement on the URL.
     Regex {
-        /// The expression, which sees the whole URL.
+        /// The regular expression, which is matched against the whole URL.
         pattern: Pattern,
         /// The replacement, with `${1}` for the first group.
         replacement: String,
     },
     /// To a fixed URL, with the rest of the request path after `prefix` and the query appended.
     Url {
-        /// The prefix of the route.
+        /// The route's path prefix, which is stripped before the request path is appended to `url`.
         prefix: String,
         /// The target URL. If it has a query or a fragment, nothing is appended.
         url: String,
@@ -36,8 +36,8 @@ impl Redirect {
         Self::Scheme { scheme: "https".into(), port: None }
     }
 
-    /// The location for a request, or `None` if it is already there. `target` is the path and query as the client sent
-    /// them, and `path` is the normalized path after any rewrite.
+    /// Returns the `Location` to redirect a request to, or `None` if no redirect is needed. `target` is the path and
+    /// query as the client sent them, and `path` is the normalized path after any rewrite.
     pub fn location(&self, scheme: &str, host: &str, target: &str, path: &str) -> Option<String> {
         let query = target.find('?').map_or("", |at| &target[at..]);
         let current = || format!("{scheme}://{host}{}{query}", if path.is_empty() { "/" } else { path });

@@ -4,7 +4,7 @@ use crate::Pattern;
 use crate::address::{self, Malformed};
 use serde::{Deserialize, Serialize};
 
-/// A change of the path.
+/// A rewrite of the request path.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum PathRewrite {

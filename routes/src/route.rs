@@ -13,7 +13,7 @@ pub struct Route {
     pub entry_points: EntryPoints,
     /// The Traefik router from which the route was derived; `None` for a native route.
     pub router: Option<LabelRouter>,
-    /// The middlewares, in their order.
+    /// The middlewares, in the order in which they run.
     pub middlewares: Vec<Middleware>,
     /// The port and protocol of the tasks.
     pub target: Target,
@@ -23,24 +23,26 @@ pub struct Route {
     pub timeouts: Timeouts,
 }
 
-/// A router in Traefik's labels. It becomes one route for each alternative of its rule.
+/// A router defined by Traefik labels. It becomes one route for each host and path combination in its rule.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LabelRouter {
-    /// Its name.
+    /// The router's name.
     pub name: String,
     /// The router's full rule, if hosts and paths alone do not express it.
     pub condition: Option<Matcher>,
     /// The source text of `condition`.
     pub condition_text: String,
-    /// The priority in its labels; 0 for the default.
+    /// The priority set in the router's labels; 0 selects the default.
     pub priority: i64,
-    /// The length of its rule, which is the default priority.
+    /// The length of the router's rule, which is its default priority.
     pub rule_length: i64,
-    /// The names in `tls.domains`.
+    /// The certificate domains listed in the router's `tls.domains` option.
     pub domains: Vec<String>,
-    /// Whether labels were enabled under release b9d63a4a, so that its route precedence still applies.
+    /// Whether label routing was enabled under rswarm 0.1.0, in which case that release's route precedence still
+    /// applies.
     pub is_legacy: bool,
-    /// Whether release b9d63a4a did not serve this router. If so, it stays disabled until `rswarm http enable` reruns.
+    /// Whether this router stays disabled until `rswarm http enable` is run again, because rswarm 0.1.0 did not serve
+    /// it.
     pub is_held: bool,
 }
 
@@ -48,7 +50,7 @@ pub struct LabelRouter {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum EntryPoints {
-    /// Both ports.
+    /// Ports 80 and 443.
     #[default]
     All,
     /// Port 80.
@@ -93,7 +95,7 @@ pub struct Timeouts {
 }
 
 impl Route {
-    /// A native route without middlewares, on both ports.
+    /// Creates a route without a Traefik router or middlewares, served over both HTTP and HTTPS.
     pub fn new(rule: Rule, port: u16) -> Self {
         Self {
             rule,
@@ -123,7 +125,7 @@ impl Route {
         self.router.as_ref()?.condition.as_ref()
     }
 
-    /// The reason why the route serves no request.
+    /// Returns the reason why the route rejects all requests, if it is blocked.
     pub fn blocked_reason(&self) -> Option<&str> {
         self.middlewares.iter().find_map(|middleware| match middleware {
             Middleware::Blocked(reason) => Some(reason.as_str()),

@@ -1,11 +1,11 @@
-//! Finds the route of a request.
+//! Finds the route for a request.
 //!
-//! Among native routes, the most specific host wins, and then the longest path. Among routes from labels, the highest
-//! priority wins, as in Traefik. If both kinds match, the more specific of the two winners applies. Ties go to the
-//! route that restricts access, and then to the first in the list.
+//! Among native routes, the most specific host wins, and then the longest path. Among routes from Traefik labels, the
+//! highest priority wins, as in Traefik. If both kinds match, the more specific of the two winners applies. Ties go to
+//! the route that restricts access, and then to the first in the list.
 //!
-//! Release b9d63a4a ranked label routes like native routes. That ranking applies until labels are re-enabled, except
-//! where Traefik's ranking protects a request that would otherwise be served unprotected.
+//! rswarm 0.1.0 ranked label routes like native routes. That ranking applies until labels are re-enabled, except where
+//! Traefik's ranking protects a request that would otherwise be served unprotected.
 
 use crate::{EntryPoints, HostRule, Matcher, PathMatch, PathRule, Pattern, Request, Route, address};
 use std::cmp::Reverse;
@@ -19,7 +19,7 @@ pub struct Router<T> {
     values: Vec<T>,
 }
 
-/// Entries by their hosts, each list in the order of precedence.
+/// Routes indexed by host. Each list is sorted by precedence.
 #[derive(Clone, Debug, Default)]
 struct HostIndex {
     names: BTreeMap<String, Vec<Entry>>,
@@ -37,7 +37,8 @@ struct Entry {
     condition: Option<Matcher>,
     entry_points: EntryPoints,
     restricts_access: bool,
-    /// Some servers treat paths as case-insensitive, so a protected native route matches any case.
+    /// Whether the path is matched case-insensitively. Set for protected native routes, because some servers ignore the
+    /// case of paths.
     ignores_case: bool,
     is_legacy: bool,
     route_index: usize,
@@ -123,7 +124,8 @@ fn specificity(route: &Route) -> Specificity {
 }
 
 fn more_specific<'a>(native: &'a Entry, labeled: &'a Entry) -> &'a Entry {
-    // A condition such as `PathRegexp` may be narrower than any path.
+    // Let a protected label route with a condition win over an unprotected native route: a condition such as
+    // `PathRegexp` may be narrower than any path.
     let protects_part = labeled.condition.is_some() && labeled.restricts_access && !native.restricts_access;
     if protects_part && labeled.specificity.0 == native.specificity.0 {
         return labeled;

@@ -6,12 +6,12 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
-/// The requests that a route is for.
+/// The hosts and paths that a route matches.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Rule {
-    /// Its hosts.
+    /// The hosts that the rule matches.
     pub host: HostRule,
-    /// Its paths.
+    /// The paths that the rule matches.
     pub path: PathRule,
 }
 
@@ -52,7 +52,7 @@ pub enum PathMatch {
 }
 
 impl HostRule {
-    /// Whether a normalized host matches. Patterns are compiled elsewhere, and never match here.
+    /// Whether a normalized host matches. Always `false` for `Pattern`, which the router compiles and matches itself.
     pub(crate) fn matches(&self, host: &str) -> bool {
         match self {
             Self::Name(name) => name == host,
@@ -64,7 +64,7 @@ impl HostRule {
 }
 
 impl PathRule {
-    /// A rule of this kind.
+    /// Creates a path rule. Unless `kind` is `Exact`, the path `/` yields the rule that matches every path.
     pub fn new(path: &str, kind: PathMatch) -> Self {
         if path == "/" && kind != PathMatch::Exact {
             Self::default()
@@ -73,7 +73,7 @@ impl PathRule {
         }
     }
 
-    /// This rule with its path in the [form for matching](address::decode_for_matching).
+    /// Returns this rule with its path [decoded for matching](address::decode_for_matching).
     pub(crate) fn decode_for_matching(&self) -> Self {
         Self { path: address::decode_for_matching(&self.path).into_owned(), kind: self.kind }
     }

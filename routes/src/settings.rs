@@ -28,15 +28,15 @@ pub struct LabelSettings {
     pub requires_enable: bool,
     /// An expression that a service's labels must satisfy; may be empty.
     pub constraints: String,
-    /// More names for the entry point on port 80.
+    /// Additional Traefik entry point names that mean port 80.
     pub http_entry_points: Vec<String>,
-    /// More names for the entry point on port 443.
+    /// Additional Traefik entry point names that mean port 443.
     pub https_entry_points: Vec<String>,
     /// The names of entry points that gateways do not serve.
     pub unserved_entry_points: Vec<String>,
-    /// The middlewares that run before those of each router.
+    /// The names of the middlewares that run before each router's own middlewares.
     pub default_middlewares: Vec<String>,
-    /// The TLS options that routers may name without effect.
+    /// The names of Traefik TLS options that are ignored, instead of blocking the routers that use them.
     pub ignored_tls_options: Vec<String>,
 }
 
@@ -69,7 +69,7 @@ impl AddressBlock {
 
 /// The network address of `address` for this prefix length; `None` if the prefix is too long.
 fn network_address(address: IpAddr, prefix: u8) -> Option<IpAddr> {
-    // A shift by the full width yields an empty mask.
+    // For a /0 prefix, `checked_shl` returns `None`, so the mask falls back to zero.
     Some(match address {
         IpAddr::V4(address) => {
             let host_bits = 32u32.checked_sub(prefix.into())?;

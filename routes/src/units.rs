@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// The longest duration. Longer ones would overflow deadlines.
+/// The longest accepted duration, which keeps deadline calculations from overflowing.
 const DURATION_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Parses `500ms`, `30s` or `1h30m`. A plain number is seconds, as in Traefik.

@@ -1,5 +1,5 @@
-//! Files, archives, the clock and seccomp profiles. Both the CLI and the daemon need these, and they involve no
-//! containers. The crate also compiles for macOS.
+//! Utilities for files, archives, the clock and seccomp profiles, which the CLI and the daemon share. They need no
+//! container runtime, and the crate also compiles for macOS.
 
 pub mod files;
 pub mod manifest;

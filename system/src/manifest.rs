@@ -1,4 +1,5 @@
-//! The list of an upload's files. It has no timestamps, so that a fresh checkout has the same digest.
+//! The manifest of a directory tree that is uploaded to the cluster. It lists the files without timestamps, so that a
+//! fresh checkout has the same digest.
 
 use ring::digest::{Context, SHA256};
 use rswarm_control::model::Upload;
@@ -35,7 +36,7 @@ pub struct Entry {
     pub content: Content,
     /// The permission bits.
     pub mode: u32,
-    /// The user and the group.
+    /// The owner's user ID and group ID.
     pub owner: (u32, u32),
 }
 
@@ -100,7 +101,8 @@ impl Manifest {
         blobs.collect()
     }
 
-    /// The total size of all files and links, excluding placeholders. A tree of size 0 is considered empty.
+    /// The total size of all files and links, excluding placeholders such as `.gitkeep`. A tree of size 0 is considered
+    /// empty.
     pub fn bytes(&self) -> u64 {
         self.subtree_bytes("")
     }
@@ -124,7 +126,8 @@ impl Manifest {
             .chain(descendants.take_while(move |(path, _)| path.starts_with(&prefix)))
     }
 
-    /// Removes the placeholders of an empty tree, since databases only initialize an empty directory.
+    /// Removes placeholders such as `.gitkeep` from an otherwise empty tree, because databases only initialize an empty
+    /// directory.
     pub fn drop_placeholders(&mut self) {
         if self.bytes() == 0 {
             self.entries.retain(|path, entry| entry.is_directory() || !is_placeholder(path));
@@ -191,7 +194,7 @@ pub fn is_placeholder(path: &str) -> bool {
     PLACEHOLDERS.contains(&split(path).1)
 }
 
-/// The directory and the name of a path.
+/// Splits a path into its parent directory and its file name.
 pub fn split(path: &str) -> (&str, &str) {
     path.rsplit_once('/').unwrap_or(("", path))
 }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// How many paths are listed.
+/// The maximum number of paths that a message lists.
 const PATHS_MAX: usize = 10;
 
 /// The first few paths of a list, and the total count.
@@ -14,7 +14,7 @@ pub struct PathSample {
 }
 
 impl PathSample {
-    /// Counts a path.
+    /// Counts `path`, and adds it to the sample unless the sample is full.
     pub fn add(&mut self, path: &str) {
         self.paths.extend((self.paths.len() < PATHS_MAX).then(|| path.to_owned()));
         self.count += 1;

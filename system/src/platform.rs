@@ -14,7 +14,7 @@ pub struct Platform {
     /// The architecture: `amd64`, `arm64`, …
     #[serde(default)]
     pub architecture: String,
-    /// The variant: `v7`; empty if the architecture has only one.
+    /// The CPU variant, such as `v7`; empty if the architecture has only one variant.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub variant: String,
 }
@@ -41,13 +41,13 @@ impl Platform {
         match (&*self.variant, &*offered.variant) {
             (ours, theirs) if ours == theirs || is_default(ours) && is_default(theirs) => Some(0),
             (_, "") => Some(1),
-            // Every amd64 CPU supports the baseline variant, but may be too old for a later one.
+            // Prefer the lowest variant: every amd64 CPU supports the baseline, but may be too old for a later variant.
             ("", theirs) if self.architecture == "amd64" => Some(variant_level(theirs).saturating_sub(1)),
-            // The newest variant that most machines support is preferred.
+            // Prefer the newest variant up to v7, which most machines support; later variants rank last.
             ("", theirs) => {
                 Some(10 - variant_level(theirs).min(7) + if variant_level(theirs) > 7 { 100 } else { 0 })
             }
-            // Machines also run images for older variants.
+            // An ARM machine can also run images for older variants; prefer the newest of those.
             (ours, theirs) if self.architecture == "arm" && variant_level(theirs) < variant_level(ours) => {
                 Some(10 - variant_level(theirs))
             }

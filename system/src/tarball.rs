@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Read};
 
 const BLOCK_SIZE: usize = 512;
-/// The largest long name or set of PAX records.
+/// The maximum size of an extension header (a GNU long name or PAX records), in bytes.
 const EXTENSION_MAX: u64 = 1 << 20;
 /// The kernel's limit for paths and link targets.
 const PATH_MAX: usize = 4096;
@@ -40,9 +40,9 @@ pub struct Entry {
     pub mode: u32,
     pub uid: u32,
     pub gid: u32,
-    /// Seconds since 1970.
+    /// The modification time, in seconds since the Unix epoch.
     pub mtime: i64,
-    /// The size of the data that follow.
+    /// The size of the entry's data, in bytes.
     pub size: u64,
     /// The major and minor number, if this is a character device.
     pub character_device: Option<(u32, u32)>,
@@ -50,7 +50,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// The path for messages.
+    /// Returns the entry's path for error messages, truncated to 200 bytes.
     pub fn name(&self) -> String {
         String::from_utf8_lossy(&self.path[..self.path.len().min(200)]).into_owned()
     }

@@ -6,10 +6,10 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-/// Deeper directories are not visited.
+/// The maximum directory depth that is visited.
 const DEPTH_MAX: usize = 400;
 
-/// The size and age of a tree.
+/// The disk usage and latest modification time of a directory tree.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     /// The disk space that the tree uses, in bytes.
@@ -31,7 +31,7 @@ pub fn measure_tree(root: &Path) -> io::Result<Usage> {
     Ok(usage)
 }
 
-/// A file of the tree that a process has open for writing, with the id of that process.
+/// Finds a file under `root` that a process has open for writing, and returns its path and that process's PID.
 pub fn find_file_open_for_writing(root: &Path) -> io::Result<Option<(PathBuf, u32)>> {
     let mut written = HashMap::new();
     for process in fs::read_dir("/proc")?.flatten() {
@@ -39,8 +39,8 @@ pub fn find_file_open_for_writing(root: &Path) -> io::Result<Option<(PathBuf, u3
             continue;
         };
         for descriptor in fs::read_dir(process.path().join("fd")).into_iter().flatten().flatten() {
-            // The link's own mode shows how the file was opened. Its inode number is read from `fdinfo`, because a
-            // `stat` would wait for a file system that hangs.
+            // The mode of the `/proc/PID/fd` link shows whether the file is open for writing. Read the inode number
+            // from `fdinfo`, because `stat` would block on a hung file system.
             if descriptor.metadata().is_ok_and(|link| link.mode() & 0o200 != 0) {
                 let info = fs::read_to_string(process.path().join("fdinfo").join(descriptor.file_name()));
                 let inode = info.ok().and_then(|info| {

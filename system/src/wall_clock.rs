@@ -1,8 +1,9 @@
-//! This node's wall clock: the system clock, plus in a lab an offset read from a file.
+//! This node's wall clock: the system clock, plus an offset from a file if the node belongs to a lab (a local test
+//! cluster).
 //!
-//! The nodes of a lab share one machine's clock. `RSWARM_LAB_CLOCK` names a file with a number of
-//! milliseconds, which is read each time, so that the clock can jump while the daemon runs. This adds no
-//! risk: a user who can set a daemon's environment controls the daemon anyway.
+//! The nodes of a lab share one machine's clock. `RSWARM_LAB_CLOCK` names a file with an offset in milliseconds, which
+//! is read on every call, so that the clock can jump while the daemon runs. This adds no risk: a user who can set a
+//! daemon's environment controls the daemon anyway.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -27,16 +28,18 @@ pub fn now_ms() -> u64 {
     now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }
 
-/// Whether the kernel reports the clock as synchronized with a time server. For lab nodes, this is unknown.
+/// Whether the kernel reports the clock as synchronized with a time server. Always `false` on a lab node that uses a
+/// clock offset file.
 #[cfg(target_os = "linux")]
 pub fn is_synchronized() -> bool {
     use nix::libc;
     if std::env::var_os(CLOCK_VARIABLE).is_some() {
         return false;
     }
-    // SAFETY: the structure consists of numbers.
+    // SAFETY: `timex` contains only integers, so all-zero is a valid value.
     let mut clock: libc::timex = unsafe { std::mem::zeroed() };
-    // SAFETY: the kernel writes the structure, and changes nothing, because no mode is set in it.
+    // SAFETY: `clock` is a valid `timex` for the kernel to fill in. Its `modes` is zero, so the call does not adjust
+    // the clock.
     let state = unsafe { libc::adjtimex(&raw mut clock) };
     state >= 0 && clock.status & libc::STA_UNSYNC == 0
 }

@@ -1,4 +1,4 @@
-//! Authenticates requests: only the browser of the user who started the command is allowed.
+//! Authenticates web UI requests: only the browser of the user who ran `rswarm ui` is allowed.
 
 use super::error::HttpError;
 use super::{owner, page, reply};
@@ -40,8 +40,8 @@ impl Access {
         (access, token)
     }
 
-    /// All routes. Static files are open to all local users, and `private` needs the cookie. Requests must carry the
-    /// peer's [`SocketAddr`] as an extension.
+    /// Builds the complete router. Static files are open to all local users, while the `private` routes require the
+    /// session cookie. Requests must carry the peer's [`SocketAddr`] as an extension.
     pub(super) fn into_router(self, private: Router) -> Router {
         let access = Arc::new(self);
         let public = page::router().route("/enter", post(handle_sign_in).with_state(access.clone()));
@@ -69,7 +69,7 @@ impl Access {
         Ok(format!("{}={}; Path=/; HttpOnly; SameSite=Strict", self.cookie, self.session_secret))
     }
 
-    /// Checks that the request has the cookie.
+    /// Checks that the request carries a valid session cookie.
     pub(super) fn check_cookie(&self, headers: &HeaderMap) -> Result<(), HttpError> {
         if cookie_values(headers, &self.cookie).any(|value| constant_time_eq(value, &self.session_secret)) {
             return Ok(());
@@ -80,7 +80,7 @@ impl Access {
 
 /// The values of a request's cookies with this name.
 pub(super) fn cookie_values<'a>(headers: &'a HeaderMap, name: &'a str) -> impl Iterator<Item = &'a str> {
-    // Another site's cookie for the parent domain need not be text.
+    // Split the header as bytes, because a cookie that another site set for the parent domain may not be valid text.
     let pairs = headers.get_all(COOKIE).into_iter().flat_map(|it| it.as_bytes().split(|byte| *byte == b';'));
     pairs
         .filter_map(move |pair| str::from_utf8(pair.trim_ascii()).ok()?.strip_prefix(name)?.strip_prefix('='))
@@ -95,7 +95,7 @@ async fn handle_sign_in(
     Extension(peer): Extension<SocketAddr>,
     token: String,
 ) -> Result<Response, HttpError> {
-    // The server listens on IPv4 only.
+    // Accept only trusted IPv4 peers; the server does not listen on IPv6.
     if !matches!(peer, SocketAddr::V4(peer) if owner::is_trusted(peer).await) {
         let message = "Only the user who ran `rswarm ui` can open this page.";
         return Err(HttpError::new(StatusCode::FORBIDDEN, message));

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-/// The maximum number of removals remembered. A page that missed more reloads everything.
+/// The maximum number of object removals that are remembered. A browser that missed more must reload all objects.
 const REMOVED_MAX: usize = 50_000;
-/// The maximum number of objects in one event. A page cannot draw while it parses an event.
+/// The maximum number of objects in one server-sent event, because a browser cannot render while it parses an event.
 const OBJECTS_PER_EVENT: usize = 2_000;
 
-/// The objects as JSON, by keys such as `task/0000000000001`. The keys need no escapes.
+/// The JSON-encoded objects, by keys such as `task/0000000000001`. The keys never need JSON escaping.
 pub(super) type Objects = BTreeMap<String, String>;
 
 #[derive(Debug)]
@@ -24,7 +24,8 @@ pub(super) struct Board {
     pruned_through: u64,
 }
 
-/// The last version that a page has seen.
+/// A version of the object store. A browser sends the last version that it has seen in order to resume its change
+/// stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Cursor {
     /// Identifies the `rswarm ui` process, because the board's version numbers restart with it.
@@ -48,7 +49,8 @@ impl FromStr for Cursor {
 }
 
 impl Board {
-    /// An empty board. `run` is a random number.
+    /// Creates an empty object store. `run` is a random number that distinguishes its versions from those of earlier
+    /// processes.
     pub(super) fn new(run: u64) -> Self {
         let version = Cursor { run, number: 0 };
         Self { version, objects: BTreeMap::new(), removed: BTreeMap::new(), pruned_through: 0 }

@@ -1,4 +1,5 @@
-//! Streams changes to a page as server-sent events, resuming after the version that the page has seen.
+//! Streams object changes to a browser as server-sent events, resuming after the last version that the browser has
+//! seen.
 
 use super::board::Cursor;
 use super::live::LiveView;
@@ -19,7 +20,7 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 #[derive(Debug, Deserialize)]
 pub(super) struct Params {
     after: Option<String>,
-    /// 0 omits the tasks.
+    /// Set to 0 to omit tasks from the stream.
     tasks: Option<u8>,
 }
 
@@ -30,7 +31,7 @@ struct ChangeSubscriber {
     with_tasks: bool,
 }
 
-/// Sends all objects that the page has not seen, and then each change.
+/// Streams all objects that the browser has not seen yet, followed by each later change.
 pub(super) async fn stream(
     State(live): State<Arc<LiveView>>,
     Query(params): Query<Params>,
@@ -46,7 +47,7 @@ pub(super) async fn stream(
 }
 
 impl ChangeSubscriber {
-    /// The next message; `None` at the end. Changes are batched for a slow browser.
+    /// Waits for the next message; `None` once the stream is closed. Changes are batched if the browser is slow.
     async fn next(&mut self) -> Option<String> {
         loop {
             if let Some((version, message)) = self.live.message(self.seen, self.with_tasks) {

@@ -18,7 +18,7 @@ use rswarm_proto::v1::planned_request::What;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-/// A stack as the page sends it.
+/// The stack name and Compose file that the browser submits for planning.
 #[derive(Debug, Deserialize)]
 struct Draft {
     name: String,
@@ -32,7 +32,7 @@ struct ApplyRequest {
     plan: String,
 }
 
-/// A diagnostic for a line of the file.
+/// An error or warning for one line of the Compose file.
 #[derive(Debug, PartialEq, Serialize)]
 pub(super) struct Diagnostic {
     line: usize,
@@ -82,7 +82,7 @@ pub(super) async fn apply(State(mut client): State<Client>, body: Bytes) -> Resu
     Ok(reply::json(to_json(&json!({ "objects": lines, "warnings": set.warnings }))))
 }
 
-/// The objects that a source declares.
+/// Parses a stack's Compose source into the objects that it declares.
 pub(super) fn translate(name: &str, source: &StoredSource) -> Result<Declared, HttpError> {
     let declared = source
         .read(name)
@@ -95,7 +95,7 @@ pub(super) fn translate(name: &str, source: &StoredSource) -> Result<Declared, H
     }
 }
 
-/// The errors and warnings to show.
+/// Returns the Compose file's errors and warnings, for display in the editor.
 pub(super) fn warnings(declared: &Declared) -> Vec<Diagnostic> {
     let response = declared.diagnostics.iter().filter(|warning| warning.outcome != Outcome::Applied);
     let rendered = response.map(|warning| {

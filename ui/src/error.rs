@@ -20,12 +20,12 @@ impl HttpError {
         Self::new(StatusCode::NOT_FOUND, format!("`{name}` was not found"))
     }
 
-    /// A valid request that cannot be executed.
+    /// Creates a 409 Conflict error, for a valid request that cannot be executed.
     pub(super) fn rejected(reason: impl Into<String>) -> Self {
         Self::new(StatusCode::CONFLICT, reason)
     }
 
-    /// An invalid request.
+    /// Creates a 400 Bad Request error.
     pub(super) fn invalid(reason: impl Display) -> Self {
         Self::new(StatusCode::BAD_REQUEST, reason.to_string())
     }
@@ -62,7 +62,7 @@ impl From<rswarm_client::Error> for HttpError {
     }
 }
 
-/// The UI evaluates only roles, so all of its rejections are denials.
+/// Maps every rejection to 403 Forbidden, because role checks are the only admission checks that the web UI runs.
 impl From<rswarm_control::admission::Rejection> for HttpError {
     fn from(denial: rswarm_control::admission::Rejection) -> Self {
         Self::new(StatusCode::FORBIDDEN, denial.to_string())

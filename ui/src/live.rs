@@ -1,7 +1,7 @@
-//! Keeps the board up to date while any page is open.
+//! Keeps the web UI's cluster snapshot and object store (`Board`) up to date while any browser is connected.
 //!
 //! All browsers with the same roles share one polling loop, so the load on a manager does not grow with their number.
-//! Their sessions take turns to run it, each with its own credentials.
+//! One session at a time runs that loop, with its own credentials.
 
 use super::board::{Board, Cursor, Objects};
 use super::error::HttpError;
@@ -19,12 +19,12 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Notify, watch};
 use tokio::task::spawn_blocking;
 
-/// How long a snapshot is used while no page keeps it up to date.
+/// How long a snapshot stays valid when no browser is subscribed to changes.
 const UNWATCHED_LIFETIME: Duration = Duration::from_secs(1);
-/// How long a session whose roles were not confirmed waits before it asks for another turn.
+/// How long a session waits before it tries to poll again, after its roles could not be confirmed.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// What determines a user's view of the cluster.
+/// A user's identity kind and grants, which determine what the user can see of the cluster.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Audience(Option<i32>, Vec<pb::Grant>);
 
@@ -34,20 +34,22 @@ impl From<&pb::WhoAmIResponse> for Audience {
     }
 }
 
-/// The board, and the notifications between its writers and readers.
+/// The web UI's live view of the cluster: the latest snapshot, the versioned object store, and their change
+/// notifications.
 #[derive(Debug)]
 pub(super) struct LiveView {
-    /// Held by the session that polls. The value is whether a page has ever asked for data.
+    /// Locked by the session that is currently polling. The flag records whether a browser has ever requested data.
     poller_lock: tokio::sync::Mutex<bool>,
     board: Mutex<Board>,
-    /// Whether a client has subscribed to tasks. The page does not, and they are most of a large cluster's objects.
+    /// Whether any client has subscribed to tasks. They are omitted until then, because the front end does not
+    /// subscribe to them and they are most of a large cluster's objects.
     has_tasks: AtomicBool,
-    /// Sent after each change of the board. Its receivers are the open pages.
+    /// Signals each change of `board`. Every connected browser tab holds a receiver.
     changed: watch::Sender<()>,
-    /// Notified when a page is opened, and when a request waits for a snapshot.
+    /// Wakes the polling loop when the first browser subscribes, or when a request waits for a snapshot.
     refresh_requested: Notify,
     latest: watch::Sender<LatestSnapshot>,
-    /// The user's grants, and a number that increases whenever everything fetched so far is outdated.
+    /// The user's grants, and a counter that is incremented to invalidate all data fetched so far.
     epoch: Mutex<(Vec<Grant>, u64)>,
 }
 
@@ -56,7 +58,7 @@ struct LatestSnapshot {
     snapshot: Arc<Snapshot>,
     version: u64,
     epoch: u64,
-    /// Set while polling continues.
+    /// Whether the snapshot is fresh. Cleared when polling pauses because no browser is subscribed.
     is_current: bool,
 }
 
@@ -73,7 +75,7 @@ impl LiveView {
         }
     }
 
-    /// The current snapshot, after a number that changes with it.
+    /// Returns the current snapshot with its version number, waiting for a refresh if it is stale.
     pub(super) async fn snapshot(&self) -> Result<(u64, Arc<Snapshot>), HttpError> {
         let (epoch, mut updates) = (self.epoch(), self.latest.subscribe());
         let mut latest = updates.borrow_and_update().clone();
@@ -105,7 +107,7 @@ impl LiveView {
         }
     }
 
-    /// Signals each change of the board from now on.
+    /// Subscribes to future changes of the object store.
     pub(super) fn changes(&self, with_tasks: bool) -> watch::Receiver<()> {
         if with_tasks && !self.has_tasks.swap(true, Ordering::Relaxed) && self.latest.borrow().version > 0 {
             self.update_board();
@@ -125,8 +127,8 @@ impl LiveView {
         (last_seen != Some(version)).then(|| (version, board.message(last_seen, with_tasks)))
     }
 
-    /// Reads the cluster's events as they happen, and polls its state while a page is open. If the board is shared with
-    /// an `audience`, only what was read with that audience's roles is published.
+    /// Watches the cluster's events, and polls its state while a browser is connected. If the results are shared with
+    /// an `audience` (users with the same roles), they are published only if they were read with those roles.
     pub(super) async fn follow(self: Arc<Self>, connection: Connection, audience: Option<Audience>) {
         // Stale reads let the web UI work while there is no leader.
         let ages = SharedResponseAge::default();
@@ -149,7 +151,7 @@ impl LiveView {
         }
     }
 
-    /// Returns once the client's roles cannot be confirmed.
+    /// Polls the cluster and publishes snapshots, until the client's roles can no longer be confirmed.
     async fn poll(
         &self,
         mut client: Client,
@@ -177,7 +179,8 @@ impl LiveView {
                     _ => return,
                 }
             }
-            // Copying thousands of tasks would stall the requests that this thread handles.
+            // Clone the snapshot on a blocking thread, because copying thousands of tasks would stall this thread's
+            // other requests.
             let copying = spawn_blocking(move || (snapshot.clone(), snapshot));
             let Ok((copy, original)) = copying.await else { return };
             snapshot = original;
@@ -204,7 +207,7 @@ impl LiveView {
             (latest.snapshot, latest.version) = (Arc::new(snapshot), latest.version + 1);
         }
         let previous = self.latest.send_replace(LatestSnapshot { epoch, is_current: true, ..latest });
-        // Freeing a snapshot is slow, too.
+        // Drop the old snapshot on a blocking thread, because freeing thousands of tasks is slow.
         spawn_blocking(move || drop(previous));
         if is_changed {
             self.update_board();
@@ -218,7 +221,8 @@ impl LiveView {
         if self.has_tasks.load(Ordering::Relaxed) {
             objects.extend(snapshot.tasks.iter().map(|(id, task)| (format!("task/{id}"), to_json(task))));
         } else {
-            // Pages reload their lists when the board changes, which it must also do if only a task has changed.
+            // Publish the snapshot's version instead of the tasks, so that browsers reload their lists even if only a
+            // task has changed.
             objects.insert("snapshot".into(), version.to_string());
         }
         if board.replace(objects) {
@@ -235,7 +239,7 @@ fn objects_without_tasks(snapshot: &Snapshot) -> Objects {
     objects.extend(snapshot.services.iter().map(|(id, service)| (format!("service/{id}"), to_json(service))));
     objects.extend(snapshot.cron_jobs.iter().map(|(name, job)| (format!("job/{name}"), to_json(job))));
     objects.insert("backups".into(), to_json(&snapshot.backups));
-    // The keys sort in event order.
+    // Zero-pad the keys so that they sort in event order.
     let key = |(index, position): &EventPosition| format!("event/{index:012}.{position:04}");
     objects.extend(snapshot.events.iter().map(|(at, event)| (key(at), to_json(event))));
     objects

@@ -8,7 +8,7 @@ mod lsof;
 use std::fs;
 use std::net::SocketAddrV4;
 
-/// Whether the process at the other end of a connection belongs to root, or to the user who started this command.
+/// Whether the process at the other end of a connection belongs to root, or to the user who ran `rswarm ui`.
 pub(super) async fn is_trusted(peer: SocketAddrV4) -> bool {
     let owner = if cfg!(target_os = "linux") {
         let tables = ["/proc/net/tcp", "/proc/net/tcp6"];
@@ -19,7 +19,7 @@ pub(super) async fn is_trusted(peer: SocketAddrV4) -> bool {
     owner.is_some_and(|owner| owner == 0 || trusted_uids().contains(&Some(owner)))
 }
 
-/// The UIDs of the user who started this command, including the original one if they have switched users.
+/// The UIDs of the user who ran `rswarm ui`: the effective UID, and the original UID from before `sudo` or `su`.
 fn trusted_uids() -> [Option<u32>; 3] {
     let number = |text: String| text.trim().parse::<u32>().ok();
     [
@@ -29,8 +29,8 @@ fn trusted_uids() -> [Option<u32>; 3] {
     ]
 }
 
-/// The UID that owns the connection with local address `from`. Each row has an index, both addresses, five other
-/// columns, and the UID.
+/// Finds the UID of the socket with local address `from` in a table such as `/proc/net/tcp`. Each row has an index,
+/// both addresses, four other columns, and the UID.
 fn find_socket_owner(table: &str, from: SocketAddrV4) -> Option<u32> {
     // The kernel prints an IPv4 address as one hex number. In the IPv6 table, it is the end of a longer number.
     let from = format!("{:08X}:{:04X}", u32::from_ne_bytes(from.ip().octets()), from.port());

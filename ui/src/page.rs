@@ -43,7 +43,7 @@ const FILES: &[(&str, &str, &str)] = &[
     ("/theme.js", SCRIPT, include_str!("page/theme.js")),
 ];
 
-/// A route for each file.
+/// Builds a router that serves each embedded static file.
 pub(super) fn router() -> Router {
     FILES.iter().fold(Router::new(), |router, &(path, kind, content)| {
         router.route(path, get(async move || ([(CONTENT_TYPE, kind)], content)))

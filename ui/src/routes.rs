@@ -1,4 +1,4 @@
-//! The routes that act for one user. The servers authenticate requests before they get here.
+//! The HTTP routes that act on behalf of one user. Requests are authenticated before they reach these routes.
 
 use super::api::Feed;
 use super::error::HttpError;
@@ -21,23 +21,23 @@ use tokio::task::JoinSet;
 /// The maximum size of a request body, in bytes.
 const BODY_BYTES_MAX: usize = 8 << 20;
 
-/// The UI of the user that a connection belongs to.
+/// One user's web UI: its routes, its live cluster data and its background tasks.
 pub(super) struct App {
     pub(super) router: Router,
     pub(super) feed: Arc<Feed>,
-    /// Follows the cluster until it is dropped.
+    /// The background tasks, such as polling the cluster. They are aborted on drop.
     pub(super) background: JoinSet<()>,
 }
 
 impl App {
-    /// A UI that follows the cluster by itself.
+    /// Creates a web UI with its own background task that polls the cluster.
     pub(super) fn new(connection: Connection) -> Self {
         let mut app = Self::with_feed(connection.clone(), Arc::default());
         app.background.spawn(app.feed.live.clone().follow(connection, None));
         app
     }
 
-    /// A UI that shows a feed, which the caller must keep up to date.
+    /// Creates a web UI that shows the cluster data in `feed`, which the caller must keep up to date.
     pub(super) fn with_feed(connection: Connection, feed: Arc<Feed>) -> Self {
         let all_namespaces = in_all_namespaces(connection.clone());
         let not_found = async || HttpError::new(StatusCode::NOT_FOUND, "not found");
@@ -66,8 +66,8 @@ pub(super) fn in_all_namespaces(connection: Connection) -> Connection {
     connection.with_header(NAMESPACE, HeaderValue::from_static(ALL_NAMESPACES))
 }
 
-/// The routes outside `/api` keep the statuses of 0.1.0: 409 for whatever the daemon rejects, and 400 for a body that is
-/// too large. There, 401 and 403 are only about the browser's session and origin.
+/// Maps status codes to those of rswarm 0.1.0, for the routes outside `/api`: 409 for anything that the daemon rejects,
+/// and 400 for an oversized body. On these routes, 401 and 403 are reserved for session and origin errors.
 async fn map_to_legacy_status(mut response: Response) -> Response {
     *response.status_mut() = match response.status() {
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND => StatusCode::CONFLICT,

@@ -31,7 +31,8 @@ pub(super) async fn serve(listener: TcpListener, access: Access, connection: Con
         }
         match listener.accept().await {
             Ok((stream, peer)) => {
-                // Log lines and shell frames are small writes that must not wait for an acknowledgment.
+                // Disable Nagle's algorithm, so that small writes such as log lines and shell frames are sent
+                // immediately.
                 let _ = stream.set_nodelay(true);
                 connections.spawn(serve_connection(router.clone().layer(Extension(peer)), stream));
             }

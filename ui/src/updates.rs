@@ -1,4 +1,4 @@
-//! A service's buttons: pause or resume its update, and roll it back.
+//! Handles the buttons that pause or resume a service's update, or roll the service back.
 
 use super::error::HttpError;
 use axum::body::Bytes;
@@ -11,7 +11,7 @@ use serde::Deserialize;
 #[derive(Debug, Deserialize)]
 struct ButtonRequest {
     service: String,
-    /// The revision of the service that the page showed.
+    /// The revision of the service that the user saw when clicking the button.
     revision: u64,
     button: Button,
 }

@@ -25,7 +25,7 @@ impl Failure {
 
     pub fn from_connection(error: &(dyn Error + 'static)) -> Self {
         let text = printable(&causes(error).map(ToString::to_string).collect::<Vec<_>>().join(": "));
-        // This is how rustls reports its errors.
+        // rustls reports TLS errors as I/O errors of the kind `InvalidData`.
         if causes(error)
             .filter_map(|cause| cause.downcast_ref::<io::Error>())
             .any(|io| io.kind() == ErrorKind::InvalidData)
@@ -36,7 +36,7 @@ impl Failure {
         Self::transient(ErrorKind::NotConnected, format!("{text}; check the S3 endpoint and the network"))
     }
 
-    /// `secrets` are removed from the server's text, which may quote the request.
+    /// Classifies an S3 error response. `secrets` are redacted from the server's message, which may quote the request.
     pub fn from_response(response: &Response<Bytes>, is_listing: bool, secrets: &[String]) -> Self {
         let (status, body) = (response.status().as_u16(), String::from_utf8_lossy(response.body()));
         let element = |name| Some(body.split_once(&format!("<{name}>"))?.1.split_once('<')?.0.trim());
@@ -46,7 +46,8 @@ impl Failure {
         let region = response.headers().get("x-amz-bucket-region").and_then(|value| value.to_str().ok());
         let region = region.or_else(|| element("Region")).filter(|region| !region.is_empty());
         let set_region = format!("set AWS_REGION to {}", clean(region.unwrap_or("the bucket's region")));
-        // There is no standard code for this. Backblaze B2 sends `AccessDenied`.
+        // S3 has no standard error code for a full bucket (Backblaze B2 sends `AccessDenied`), so search the message
+        // too.
         let text = format!("{code} {message}").to_lowercase();
         let is_full = ["quotaexceeded", "quota exceeded", "storagefull", "storage cap", "no space left"]
             .iter()

@@ -25,7 +25,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_millis(if cfg!(test) { 1 } else { 250 });
 /// Retries for half a minute, which outlasts a restart of the server.
 const RETRIES_MAX: u32 = 7;
-/// For stalled requests, and for servers that are not known to work.
+/// The lower retry limit, for stalled requests and for servers that are not known to be available.
 const REDUCED_RETRIES_MAX: u32 = 2;
 const LISTING_PAGES_MAX: usize = 10_000;
 const LISTING_ENTRIES_MAX: usize = 4_000_000;
@@ -52,7 +52,7 @@ pub struct S3Config {
 /// Storage under a prefix of a bucket. Its methods must not be called from async code.
 pub struct S3Storage {
     bucket: AmazonS3,
-    /// Empty, or with a trailing slash.
+    /// The prefix of all object keys. It is either empty or ends with a slash.
     prefix: String,
     is_available: AtomicBool,
 }
@@ -128,7 +128,8 @@ impl S3Storage {
         let mut entry_count = 0;
         for _ in 0..LISTING_PAGES_MAX {
             let page = match self.request(|| self.bucket.list_paginated(Some(prefix), options.clone())) {
-                // Servers that are backed by a file system may report a missing directory.
+                // Servers that are backed by a file system may report a missing directory. Treat that as an empty
+                // listing.
                 Err(error) if error.kind() == ErrorKind::NotFound && options.page_token.is_none() => {
                     return Ok(());
                 }
@@ -147,7 +148,7 @@ impl S3Storage {
         )))
     }
 
-    /// Sends a request with retries. All of ours are idempotent.
+    /// Sends a request with retries, which is safe because all requests made here are idempotent.
     fn request<T, F: Future<Output = object_store::Result<T>>>(&self, send: impl Fn() -> F) -> io::Result<T> {
         let mut retries = 0;
         loop {

@@ -33,7 +33,8 @@ impl Transport {
     async fn send(&self, mut request: Request<Bytes>) -> Result<Response<Bytes>, Failure> {
         let progress = Arc::new(AtomicUsize::new(0));
         request.extensions_mut().insert(SentBytes(progress.clone()));
-        // The end of an upload waits in socket buffers and proxies, where its progress is invisible.
+        // Allow large uploads more time: their last bytes wait in socket buffers and proxies, where progress cannot be
+        // observed.
         let timeout = self.stall_timeout * if request.body().len() > 64 << 10 { 3 } else { 1 };
         let mut exchange = pin!(self.exchange(request, &progress));
         loop {
@@ -73,14 +74,14 @@ impl Transport {
         if !response.status().is_success() {
             return Err(Failure::from_response(&response, is_listing, &self.secrets));
         }
-        // Any XML or HTML document would pass for an empty listing.
+        // Without this check, any XML or HTML document would be parsed as an empty listing.
         if is_listing && !String::from_utf8_lossy(response.body()).contains("ListBucket") {
             return Err(Failure::permanent(
                 ErrorKind::InvalidData,
                 "the endpoint is not an S3 server; check its URL",
             ));
         }
-        // rclone sends ranges with the status 200.
+        // rclone responds to range requests with status 200, so correct the status to 206.
         if response.headers().contains_key(http::header::CONTENT_RANGE) {
             *response.status_mut() = http::StatusCode::PARTIAL_CONTENT;
         }

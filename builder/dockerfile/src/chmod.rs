@@ -8,7 +8,7 @@ use crate::diagnostic::quote;
 
 const ALL_BITS: u32 = 0o7777;
 const OPERATORS: [char; 3] = ['+', '-', '='];
-/// A mode is applied to every file, so its cost is bounded.
+/// The maximum length of a `--chmod` value. It is bounded because the mode is evaluated for every copied file.
 const MODE_BYTES_MAX: usize = 256;
 
 /// The value of `--chmod`, such as `755` or `u=rwX,go=rX`.
@@ -17,13 +17,13 @@ pub struct Chmod(Vec<Action>);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 struct Action {
-    /// The bits of the classes before the operator.
+    /// The mode bits selected by the classes (`u`, `g`, `o`, `a`) before the operator.
     mask: u32,
     operator: char,
     bits: u32,
     /// `X`: execute permission for directories and for files that already have some.
     conditional_execute: bool,
-    /// The position of the class whose permissions are copied, as in `g=u`.
+    /// The bit offset of the class whose permissions are copied, such as `u` in `g=u`.
     copy_shift: Option<u32>,
 }
 

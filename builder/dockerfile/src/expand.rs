@@ -31,7 +31,7 @@ impl Variables {
         self.entries.iter().map(|(name, value)| format!("{name}={value}")).collect()
     }
 
-    /// Accounts for one copy of the variables.
+    /// Charges the size of one copy of the variables to the planning budget.
     pub fn charge_to_budget(&self, budget: &Budget) -> Result<(), String> {
         self.entries.iter().try_for_each(|(name, value)| budget.spend(name.len() + value.len()))
     }
@@ -48,7 +48,7 @@ pub struct Expander<'a> {
     depth: usize,
 }
 
-/// Patterns keep their escape characters, so that `\*` differs from `*`.
+/// Whether expansion keeps escape characters. Patterns keep them, so that `\*` differs from `*`.
 #[derive(Clone, Copy, PartialEq)]
 enum Escapes {
     Keep,
@@ -180,7 +180,8 @@ impl<'a> Expander<'a> {
         }
     }
 
-    /// Returns one token for each character, so that the pattern can be reversed.
+    /// Reads a wildcard pattern up to `end`. Returns one token per character, so that the pattern can be reversed to
+    /// match suffixes.
     fn read_pattern(&mut self, end: char) -> Result<Vec<Token>, String> {
         let pattern = self.read_until(Some(end), Escapes::Keep)?;
         let (mut tokens, mut chars) = (Vec::new(), pattern.chars());

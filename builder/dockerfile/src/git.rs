@@ -48,7 +48,7 @@ impl GitUrl {
     }
 }
 
-/// `USER@HOST:PATH`, unless Git or SSH could mistake it for an option.
+/// Whether the address has the form `USER@HOST:PATH`, and Git or SSH could not mistake it for an option.
 fn is_scp_style(address: &str) -> bool {
     let is_name = |name: &str, extra: char| {
         name.starts_with(|c| c != '-')

@@ -32,7 +32,7 @@ pub(crate) enum Token {
         is_negated: bool,
         ranges: Vec<RangeInclusive<char>>,
     },
-    /// Any text without this character.
+    /// Matches any text that does not contain the character `except`.
     Star {
         except: char,
     },
@@ -41,7 +41,7 @@ pub(crate) enum Token {
 }
 
 impl Token {
-    /// Any part of a path.
+    /// Matches any text in a path, including slashes.
     pub const ANY_PATH: Self = Self::Star { except: '\0' };
 
     pub fn any_char_except(c: char) -> Self {
@@ -49,7 +49,7 @@ impl Token {
     }
 }
 
-/// With `globstar`, `**` crosses directories.
+/// Compiles a wildcard pattern into tokens. With `globstar`, `**` matches across directories.
 pub(crate) fn compile(pattern: &str, globstar: bool) -> Result<Vec<Token>, String> {
     crate::path::validate(pattern)?;
     let invalid = |fix| format!("invalid pattern {}; {fix}", quote(pattern));

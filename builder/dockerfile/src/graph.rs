@@ -36,7 +36,7 @@ pub struct Lines {
 /// An error or a warning.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Diagnostic {
-    /// The instruction that it concerns.
+    /// The lines of the instruction that the diagnostic refers to.
     pub lines: Lines,
     /// The cause and, if there is one, the fix.
     pub message: String,
@@ -58,7 +58,7 @@ pub type Config = Map<String, Value>;
 pub enum PlanOutcome {
     /// The plan. The caller has supplied every image that it mentions.
     Complete(Plan),
-    /// Plan again with the configurations of these images added.
+    /// The caller must fetch the configurations of these images, and then plan again.
     NeedsImages(Vec<(ImageName, Lines)>),
 }
 
@@ -82,15 +82,15 @@ pub struct Plan {
 pub struct Stage {
     /// The name after AS, or `stage-N`.
     pub name: String,
-    /// The FROM instruction.
+    /// The lines of the stage's FROM instruction.
     pub lines: Lines,
     /// The files that the stage starts with.
     pub base: Source,
     /// The requested platform.
     pub platform: String,
-    /// The stage is one of [`Options::no_cache_stages`].
+    /// Whether the stage bypasses the cache, because it is listed in [`Options::no_cache_stages`].
     pub no_cache: bool,
-    /// One step for each instruction, after those for the ONBUILD triggers of the base.
+    /// The steps for the base image's ONBUILD triggers, followed by one step for each instruction.
     pub steps: Vec<Step>,
 }
 
@@ -103,20 +103,20 @@ pub enum Source {
     Image(ImageName),
     /// An index into [`Plan::stages`].
     Stage(usize),
-    /// A context of the client, by name; the main context has an empty name.
+    /// A build context that the client sends, by name. The main context has an empty name.
     Context(String),
 }
 
-/// An instruction.
+/// A build step, which corresponds to one Dockerfile instruction.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Step {
-    /// Its place in the Dockerfile.
+    /// The instruction's lines in the Dockerfile.
     pub lines: Lines,
     /// The instruction in one short line, for progress output.
     pub title: String,
-    /// Its entry in the image's history.
+    /// The step's entry in the image's history.
     pub created_by: String,
-    /// Its effect on files; `None` if it changes only the configuration.
+    /// The step's effect on files, or `None` if it changes only the image configuration.
     pub operation: Option<Operation>,
 }
 
@@ -176,7 +176,7 @@ pub enum Mount {
         source: String,
         writable: bool,
     },
-    /// A new cache starts with the files at `source` in `from`.
+    /// A cache mount. A new cache is seeded with the files at `source` in `from`.
     Cache {
         target: String,
         id: String,
@@ -198,7 +198,7 @@ pub enum Mount {
         required: bool,
         permissions: Permissions,
     },
-    /// The builder sets SSH_AUTH_SOCK to the first of these that the client forwards.
+    /// An SSH agent socket. The builder sets SSH_AUTH_SOCK to the first SSH mount whose agent the client forwards.
     Ssh {
         id: String,
         target: String,
@@ -238,15 +238,16 @@ pub struct Copy {
     pub from: Source,
     /// What to copy, in order.
     pub sources: Vec<CopySource>,
-    /// Ends with `/` if it was written as a directory, which includes `.`.
+    /// The absolute destination path. It ends with `/` if the Dockerfile wrote it as a directory, such as `dir/` or
+    /// `.`.
     pub destination: String,
     /// `USER[:GROUP]`, by name or number.
     pub chown: Option<String>,
     /// The value of `--chmod`.
     pub chmod: Option<crate::Chmod>,
-    /// The layer is reused even if earlier steps change.
+    /// `--link`: the layer is reused even if earlier steps change.
     pub link: bool,
-    /// Sources keep their parent directories, from a `/./` in the path onward.
+    /// `--parents`: sources keep their parent directories, starting after the `/./` in the path if there is one.
     pub parents: bool,
     /// Patterns as in `.dockerignore`, relative to each source.
     pub excludes: Vec<String>,

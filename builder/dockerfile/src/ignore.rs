@@ -28,7 +28,7 @@ impl IgnoreRules {
         Ok(rules)
     }
 
-    /// Compiles a list of patterns, which has no comments.
+    /// Compiles a list of patterns. Unlike in a `.dockerignore` file, `#` does not start a comment.
     pub fn new(patterns: &[String]) -> Result<Self, String> {
         let mut rules = Self::default();
         patterns.iter().try_for_each(|pattern| rules.add(pattern))?;
@@ -41,7 +41,7 @@ impl IgnoreRules {
             && self.rules.iter().rfind(|rule| rule.matches(path)).is_some_and(|rule| !rule.is_exception)
     }
 
-    /// Whether an exception could match inside this ignored directory.
+    /// Whether a negated (`!`) pattern could re-include a path inside this ignored directory.
     pub fn may_include_below(&self, directory: &str) -> bool {
         let mut later_rules =
             self.rules.iter().rev().take_while(|rule| rule.is_exception || !rule.matches(directory));
@@ -90,7 +90,7 @@ impl Rule {
     }
 
     fn may_match_below(&self, directory: &str) -> bool {
-        // A class can match a slash, so components no longer line up after one.
+        // Compare only the components before the first `**`, character class or escape, since those can match a slash.
         let fixed =
             self.pattern.split('/').take_while(|part| !part.contains("**") && !part.contains(['[', '\\']));
         fixed.zip(directory.split('/')).all(|(part, name)| glob::matches(part, name))

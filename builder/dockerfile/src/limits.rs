@@ -4,13 +4,13 @@ use std::cell::Cell;
 
 /// The largest Dockerfile or `.dockerignore` file.
 pub const DOCKERFILE_BYTES_MAX: usize = 1 << 20;
-/// Includes ONBUILD triggers.
+/// The maximum number of instructions in a build, including ONBUILD triggers.
 pub const INSTRUCTIONS_MAX: usize = 10_000;
 pub const STAGES_MAX: usize = 500;
 pub const IMAGES_MAX: usize = 500;
-/// For one instruction.
+/// The maximum number of flags on one instruction.
 pub const FLAGS_MAX: usize = 256;
-/// For `${a:-${b:-…}}`.
+/// The maximum nesting depth of variable expansions, as in `${a:-${b:-…}}`.
 pub const NESTING_MAX: usize = 32;
 pub const VALUE_BYTES_MAX: usize = 1 << 20;
 pub const PATH_BYTES_MAX: usize = 4096;
@@ -21,8 +21,8 @@ const PLAN_BYTES_MAX: usize = 32 << 20;
 /// The approximate cost of an empty string in a collection.
 const OVERHEAD_BYTES: usize = 32;
 
-/// Counts the bytes that planning copies or scans. A short file can double a variable in each line, or copy a large
-/// environment into thousands of steps.
+/// Limits the bytes that planning copies or scans. Otherwise a short Dockerfile could double a variable on each line,
+/// or copy a large environment into thousands of steps.
 #[derive(Default)]
 pub struct Budget {
     spent_bytes: Cell<usize>,

@@ -21,7 +21,7 @@ pub fn clean(path: &str) -> String {
     }
 }
 
-/// The path below a root that `..` cannot leave, or `.` for the root itself.
+/// Normalizes a path relative to a root that `..` cannot escape. Returns `.` for the root itself.
 pub fn relative(path: &str) -> String {
     clean(clean(&format!("/{path}")).trim_start_matches('/'))
 }

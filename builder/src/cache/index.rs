@@ -1,4 +1,5 @@
-//! The cache's records and keys. An index that cannot be read means an empty cache, so its format may change freely.
+//! The build cache's index of records and their keys. An unreadable index is treated as an empty cache, so its format
+//! may change freely.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -7,12 +8,12 @@ use ring::digest::{Context, SHA256};
 use rswarm_containers::image::PackedLayer;
 use serde::{Deserialize, Serialize};
 
-/// Raise this when an operation gives other files than before.
+/// Increment this to invalidate existing caches when a build operation starts to produce different files.
 const FORMAT_VERSION: u32 = 1;
 /// How many of its most recent keys a record keeps.
 const KEYS_MAX: usize = 12;
 
-/// A SHA-256 of whatever a result depends on.
+/// A cache key: the SHA-256 hash of all inputs that a cached result depends on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Key(String);
 
@@ -20,14 +21,14 @@ pub struct Key(String);
 pub struct Record {
     pub keys: Vec<Key>,
     pub description: String,
-    /// The operation that created the record.
+    /// The hash of the operation that created the record.
     pub definition: Key,
     pub bytes: u64,
     pub is_empty: bool,
     pub is_mount: bool,
     pub is_synced: bool,
     pub created_ms: u64,
-    /// When a command last produced these files, or had this cache mount.
+    /// When a command last produced this layer or used this cache mount, in Unix milliseconds.
     pub ran_ms: u64,
     pub used_ms: u64,
     /// The `ETag` of a download.
@@ -43,7 +44,7 @@ pub struct Index {
     format: u32,
     boot_id: String,
     pub records: BTreeMap<String, Record>,
-    /// The disk space of the context files. If it is 0 at startup, they are deleted.
+    /// The disk space used by cached build context files. If it is 0 at startup, any such files are deleted.
     pub files_bytes: u64,
     pub files_used_ms: u64,
     /// The start times of the running builds.

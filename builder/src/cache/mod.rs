@@ -37,7 +37,7 @@ pub use index::{Key, Record};
 pub use partitions::Partitions;
 
 const DEFAULT_BUDGET_MAX: u64 = 20 << 30;
-/// Builds leave this much of the disk to services and the Raft log, or a twentieth if that is less.
+/// The disk space that builds leave free for services and the Raft log, capped at 5% of the disk.
 const RESERVED_BYTES: u64 = 1 << 30;
 
 pub struct Cache {
@@ -56,7 +56,7 @@ pub struct Lease<'a> {
 /// A path in `tmp/`, which is removed when this is dropped.
 pub struct TempPath(pub PathBuf);
 
-/// Protects the context files that are used while it exists.
+/// A guard for a running build. Cached context files that are used during its lifetime are not pruned.
 pub struct ActiveBuild<'a> {
     cache: &'a Cache,
     id: String,
@@ -79,7 +79,7 @@ impl Cache {
         for name in ["records", "files", "tmp", "empty"] {
             fs::create_dir_all(self.directory.join(name)).context("cannot create the build cache")?;
         }
-        // Layers contain source code and setuid programs.
+        // Restrict the cache to its owner, because layers contain source code and setuid binaries.
         fs::set_permissions(&self.directory, Permissions::from_mode(0o700))?;
         let id = random_id();
         lock(&self.index).active_builds.insert(id.clone(), now_ms());
@@ -105,7 +105,7 @@ impl Cache {
         Ok(path)
     }
 
-    /// How much builds may still write.
+    /// The disk space that builds may still use: the free space minus the node's reserve.
     pub fn available_bytes(&self) -> Result<u64> {
         let (free, total) = free_and_total_bytes(&self.directory)?;
         Ok(free.saturating_sub(RESERVED_BYTES.min(total / 20)))
@@ -164,7 +164,7 @@ impl Cache {
         self.directory.join("files").join(hex(hash))
     }
 
-    /// Whether the cache has a context file. If so, it stays until the current builds end.
+    /// Returns whether a build context file is cached. If so, protects it from pruning until the running builds finish.
     pub fn retain_file(&self, hash: &Sha256, size: u64) -> bool {
         let mut index = lock(&self.index);
         let Ok(file) = File::open(self.file_path(hash)) else { return false };
@@ -224,7 +224,7 @@ impl Lease<'_> {
         lock(&self.cache.index).records.entry(self.id.clone()).and_modify(change);
     }
 
-    /// Makes these keys lead to this record instead of any other.
+    /// Maps these cache keys to this record, and removes them from any other record.
     pub fn add_keys(&self, keys: &[Key]) {
         lock(&self.cache.index).add_keys(&self.id, keys);
     }
@@ -250,7 +250,7 @@ impl Drop for TempPath {
     }
 }
 
-/// A context file's modification time is the time of its last use.
+/// Marks a cached context file as used by setting its modification time, which pruning reads as the time of last use.
 fn mark_used(index: &mut Index, file: &File) -> std::io::Result<()> {
     index.files_used_ms = index.active_builds.values().copied().fold(now_ms(), u64::max);
     file.set_modified(UNIX_EPOCH + Duration::from_millis(index.files_used_ms))

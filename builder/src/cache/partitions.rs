@@ -17,7 +17,7 @@ use crate::lock;
 const NAMESPACES_DIRECTORY: &str = "namespaces";
 
 pub struct Partitions {
-    /// The cache of the builds whose images are shared.
+    /// The cache for builds whose images are not private to a namespace.
     pub shared: Arc<Cache>,
     private: Mutex<BTreeMap<String, Arc<Cache>>>,
 }

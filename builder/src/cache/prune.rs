@@ -13,7 +13,8 @@ use super::index::Index;
 use super::{Cache, Record, TempPath};
 use crate::lock;
 
-/// The index is searched linearly, and written after each build.
+/// The maximum number of cache records. It is low because the index is searched linearly and rewritten after each
+/// build.
 const RECORDS_MAX: usize = 4000;
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -87,7 +88,8 @@ impl Cache {
         Ok(())
     }
 
-    /// What the request may remove, least recently used first. Also measures the context files again.
+    /// Returns the records and context files that the request allows to prune, least recently used first. Also
+    /// recomputes `index.files_bytes`.
     fn candidates(&self, index: &mut Index, request: &pb::PruneBuildCacheRequest) -> Vec<(u64, Candidate)> {
         let now = now_ms();
         let matches = |kind: Kind, used_ms: u64| {
@@ -116,11 +118,12 @@ impl Cache {
         candidates
     }
 
-    /// Renames a directory first, so that a crash cannot leave it half deleted under its name.
+    /// Moves a directory to `tmp/` before it is deleted, so that a crash cannot leave it half deleted at its original
+    /// path.
     fn move_to_trash(&self, path: PathBuf) -> TempPath {
         let trash = self.temp_path();
         if fs::rename(&path, &trash.0).is_err() {
-            // On a full disk, even a rename can fail.
+            // On a full disk even a rename can fail, so delete the directory in place.
             drop(TempPath(path));
         }
         trash

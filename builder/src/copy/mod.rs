@@ -1,7 +1,7 @@
 //! COPY, ADD and WORKDIR, which change files without a container.
 //!
-//! The cache is consulted twice. The first key covers the whole source and costs nothing to compute. The second covers
-//! only the resulting changes, and takes reading them.
+//! The cache is checked with two keys. The first covers the whole source and is cheap to compute. The second covers
+//! only the resulting changes, but requires reading the copied files.
 
 mod remote;
 mod target;
@@ -19,7 +19,7 @@ use crate::stage::{Files, StepRun};
 use target::Target;
 pub use target::describe_missing;
 
-/// A source whose identity is known.
+/// A source of COPY or ADD, fetched if it is remote, so that its cache key can be computed.
 enum Input<'s, 'a> {
     Path { pattern: &'s str, unpack: bool },
     Heredoc { name: &'s str, content: &'s str },
@@ -84,7 +84,8 @@ pub fn create_workdir<'a>(step: &StepRun<'_, 'a>, path: &str, user: &str) -> Res
     find_or_create_layer(step, &changes, key, false)
 }
 
-/// Finds or creates the layer with these changes. With `is_linked`, it may have been made on top of other layers.
+/// Finds or creates the cached layer with these changes. With `is_linked` (`--link`), a layer that was built on
+/// different parent layers is reused too.
 fn find_or_create_layer<'a>(
     step: &StepRun<'_, 'a>,
     changes: &Changes,
@@ -93,7 +94,8 @@ fn find_or_create_layer<'a>(
 ) -> Result<Lease<'a>> {
     let (cache, session) = (step.build.cache, step.build.session);
     let content_key = Key::of(&((!is_linked).then_some(&step.rootfs.layers_key), changes.content_key()?));
-    // Tools such as make compare timestamps, so `--no-cache` must not bring back old ones.
+    // With `--no-cache`, reuse a layer only if its modification times match too, because tools such as make compare
+    // them.
     let times: Vec<_> = changes.entries().map(|(_, entry)| entry.modified.map(|time| time.tv_sec)).collect();
     let exact_key = Key::of(&(&content_key, times));
     let _lock = step.lock(&content_key)?;
@@ -133,7 +135,8 @@ impl<'s, 'a> Input<'s, 'a> {
         })
     }
 
-    /// What the step's definition does not say about this source.
+    /// The cache key of a remote source's contents, which the instruction alone does not determine. Empty for other
+    /// sources.
     fn key(&self) -> Key {
         match self {
             Self::Path { .. } | Self::Heredoc { .. } => Key::default(),

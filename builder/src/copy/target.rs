@@ -15,9 +15,9 @@ pub struct Target<'s, 'a> {
     step: &'s StepRun<'s, 'a>,
     copy: &'s Copy,
     excludes: IgnoreRules,
-    /// The destination without symlinks.
+    /// The destination path, with symlinks resolved.
     path: PathBuf,
-    /// A file has been copied to the destination itself.
+    /// Whether a file has been copied to the destination path itself, rather than into it as a directory.
     is_file: bool,
     /// The contents of extracted archives.
     extracted: Vec<TempPath>,
@@ -30,7 +30,7 @@ impl<'s, 'a> Target<'s, 'a> {
         Ok(Self { changes, step, copy, excludes, path, is_file: false, extracted: Vec::new() })
     }
 
-    /// Copies whatever matches. As in BuildKit, a wildcard may match nothing.
+    /// Copies the files that match `pattern`. As in BuildKit, it is not an error if a wildcard matches nothing.
     pub fn add_pattern(&mut self, tree: &dyn Tree, pattern: &str, unpack: bool) -> Result<()> {
         for path in select::expand(tree, pattern, self.copy.parents)? {
             self.step.build.session.check_canceled()?;
@@ -100,7 +100,7 @@ impl<'s, 'a> Target<'s, 'a> {
         self.changes.add(&self.path, entry)
     }
 
-    /// Copies a directory's contents. The destination does not take its owner or mode.
+    /// Copies a directory's contents. The destination does not inherit the source directory's owner or mode.
     fn add_directory(&mut self, tree: &dyn Tree, from: &Path) -> Result<()> {
         if self.changes.get(&self.path)?.is_none_or(|entry| !entry.is_directory()) {
             self.changes.add(&self.path, Entry::new(Kind::Directory, 0o755))?;

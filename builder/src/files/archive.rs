@@ -17,7 +17,7 @@ use rustix::fs::{FileType, Timespec, makedev};
 use super::{Changes, Data, Entry, EntryBudget, Kind, normalize};
 use crate::cache::{Cache, TempPath};
 
-/// Twice what `xz -9` needs.
+/// The memory limit of the xz decoder: twice what an `xz -9` archive needs.
 const XZ_MEMORY_BYTES_MAX: u64 = 130 << 20;
 
 /// If `data` is a tar archive, adds its files below `to`, and returns the directory that holds their contents.
@@ -42,7 +42,8 @@ pub fn extract(
             tarball::Kind::Symlink => Kind::Symlink(link.into()),
             tarball::Kind::Fifo => Kind::Special(FileType::Fifo, 0),
             tarball::Kind::Device => {
-                // `add` skips the number 0. Containers have their own /dev, and cannot open block devices.
+                // Give block devices and devices under /dev the number 0, so that `Changes::add` skips them. Containers
+                // have their own /dev, and cannot open block devices.
                 let device_numbers = header.character_device.filter(|_| !to.join(&path).starts_with("dev"));
                 Kind::Special(
                     FileType::CharacterDevice,

@@ -25,7 +25,8 @@ pub struct Attributes<'a> {
 pub struct Changes<'a> {
     lower: Option<&'a dyn Tree>,
     attributes: Attributes<'a>,
-    /// By path, so parents come before their children. Strings compare faster than paths.
+    /// The entries sorted by path, so parents come before their children. The keys are `OsString`s, which compare
+    /// faster than paths.
     entries: BTreeMap<OsString, Entry>,
     budget: EntryBudget,
 }
@@ -82,7 +83,8 @@ impl<'a> Changes<'a> {
         };
         let path = self.create_directories(parent)?.join(name);
         match (self.get(&path)?.map(|existing| existing.kind), &entry.kind) {
-            // Images have no sockets, and overlayfs would take the device 0:0 for a whiteout.
+            // Skip sockets, which images cannot contain, and the character device 0:0, which overlayfs would treat as a
+            // whiteout.
             (_, Kind::Special(FileType::Socket, _) | Kind::Special(FileType::CharacterDevice, 0)) => {
                 return Ok(());
             }
@@ -100,7 +102,8 @@ impl<'a> Changes<'a> {
         self.store(&path, entry)
     }
 
-    /// Copies what is below the directory `from` into `to`. For `excludes`, that directory has the path `prefix`.
+    /// Recursively copies the contents of the directory `from` into `to`. `excludes` are matched against paths with
+    /// `from` replaced by `prefix`.
     pub fn add_children(
         &mut self,
         tree: &dyn Tree,

@@ -14,7 +14,8 @@ use rustix::io::Errno;
 
 use super::{Data, Entry, Kind, Tree};
 
-/// The [`Data`] of its files can be read while the tree exists, provided that nothing changes it.
+/// A file tree on disk. The [`Data`] of its files stays readable as long as this value exists and the files are not
+/// modified.
 pub struct DiskTree(OwnedFd);
 
 impl DiskTree {

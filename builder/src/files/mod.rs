@@ -1,7 +1,7 @@
 //! Trees of files, and the changes that COPY makes to them.
 //!
-//! Paths are relative to the root of their tree. Only [`resolve`] follows symlinks, and never out of the tree; the
-//! kernel is given paths without any.
+//! Paths are relative to the root of their tree. Only [`resolve`] follows symlinks, and never out of the tree. Paths
+//! that are passed to the kernel contain no symlinks.
 
 pub mod archive;
 mod changes;
@@ -28,11 +28,11 @@ use crate::cache::{Cache, Key};
 pub use changes::{Attributes, Changes};
 pub use disk::{DiskTree, descriptor_path};
 
-/// The most files in a context, and in one COPY or ADD.
+/// The maximum number of files in a build context, and in one COPY or ADD.
 pub const ENTRIES_MAX: usize = 500_000;
-/// The most memory for their paths, link targets and attributes.
+/// The memory limit for the paths, link targets and extended attributes of one build context, COPY or ADD.
 const METADATA_BYTES_MAX: usize = 128 << 20;
-/// The longest path. With the cache's directory before it, it must still fit into PATH_MAX.
+/// The maximum length of a path. It must still fit into PATH_MAX when prefixed with the cache's directory.
 pub const PATH_BYTES_MAX: usize = 3500;
 /// The kernel's limit on symlinks in one path.
 const LINKS_MAX: usize = 40;
@@ -40,7 +40,7 @@ const LINKS_MAX: usize = 40;
 pub type Sha256 = [u8; 32];
 
 pub trait Tree {
-    /// The entry at a path whose parents are directories.
+    /// Returns the entry at `path`, without following symlinks in any component.
     fn get(&self, path: &Path) -> Result<Option<Entry>>;
     /// The names in a directory, sorted.
     fn names(&self, directory: &Path) -> Result<Vec<OsString>>;
@@ -51,7 +51,7 @@ pub struct Entry {
     pub kind: Kind,
     pub mode: u32,
     pub owner: (u32, u32),
-    /// `None` for the time at which the entry is written.
+    /// The modification time, or `None` to use the time at which the entry is written.
     pub modified: Option<Timespec>,
     pub xattrs: Xattrs,
 }
@@ -73,13 +73,13 @@ pub enum Kind {
 /// Where a file's content is.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Data {
-    /// Among the cache's context files.
+    /// A build context file in the build cache, identified by its hash.
     Cached(Sha256),
     Disk(PathBuf),
     Inline(String),
 }
 
-/// Counts entries that are held in memory.
+/// Limits the number and metadata size of the file entries that are held in memory.
 #[derive(Default)]
 pub struct EntryBudget {
     count: usize,
@@ -149,7 +149,7 @@ pub fn resolve(get: &dyn Fn(&Path) -> Result<Option<Entry>>, path: &Path) -> Res
     Ok(resolved)
 }
 
-/// The entry that a path leads to, and its path without symlinks.
+/// Follows the symlinks in `path`, and returns the resolved path and its entry.
 pub fn follow_symlinks(tree: &dyn Tree, path: &Path) -> Result<Option<(PathBuf, Entry)>> {
     let resolved = resolve(&|path| tree.get(path), path)?;
     Ok(tree.get(&resolved)?.map(|entry| (resolved, entry)))

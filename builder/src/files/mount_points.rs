@@ -1,4 +1,4 @@
-//! Finds what a container's writable layer contains only because something was mounted there.
+//! Finds the files and directories that exist in a container's writable layer only as mount points.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,8 @@ use rswarm_containers::executor::ContainerLayers;
 
 use super::{DiskTree, Kind, Tree, resolve};
 
-/// The mount points that the shim created in `upper`, and their parents if nothing else changed in those.
+/// Returns the mount points that the shim created in `upper`, and their parent directories if those have no other
+/// changes.
 pub fn find(upper: &Path, layers: &ContainerLayers, tmp: &Path) -> Result<BTreeSet<PathBuf>> {
     let (upper, mut mount_points) = (DiskTree::open(upper)?, BTreeSet::new());
     if upper.names(Path::new(""))?.is_empty() {

@@ -10,16 +10,18 @@ use crate::cache::Cache;
 
 const FILE_BYTES_MAX: u64 = 10 << 20;
 
-/// As in BuildKit, the default group of a name is its primary group, and that of a number is the same number.
+/// Resolves `USER[:GROUP]` to a UID and a GID. As in BuildKit, the GID defaults to a named user's primary group, or to
+/// a numeric user's UID.
 pub fn resolve_owner(cache: &Cache, tree: &dyn Tree, owner: &str) -> Result<(u32, u32)> {
     let (user, group) = owner.split_once(':').unwrap_or((owner, ""));
     let (uid, primary) = find_ids(cache, tree, "user", "/etc/passwd", user)?;
     Ok((uid, if group.is_empty() { primary } else { find_ids(cache, tree, "group", "/etc/group", group)?.0 }))
 }
 
-/// The ID of a name, and the number in the next column if there is one.
+/// Looks up a name in `/etc/passwd` or `/etc/group`. Returns its ID and the number in the next column (a user's primary
+/// GID), which defaults to the ID.
 fn find_ids(cache: &Cache, tree: &dyn Tree, kind: &str, file: &str, name: &str) -> Result<(u32, u32)> {
-    // To `chown`, the highest ID means "unchanged".
+    // Reject `u32::MAX`, which `chown` interprets as "leave unchanged".
     let parse = |text: &str| text.parse().ok().filter(|id| *id != u32::MAX);
     if let Some(id) = parse(name).or(matches!(name, "" | "root").then_some(0)) {
         return Ok((id, id));

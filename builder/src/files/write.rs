@@ -14,7 +14,7 @@ use super::{Changes, Data, Entry, Kind};
 use crate::cache::{Cache, TempPath};
 
 impl Changes<'_> {
-    /// Writes the entries to a new directory, until `check_canceled` fails.
+    /// Writes the entries to a new temporary directory. Stops early if `check_canceled` returns an error.
     pub fn write(&self, cache: &Cache, check_canceled: &dyn Fn() -> Result<()>) -> Result<TempPath> {
         let size = |entry: &Entry| if let Kind::File { size, .. } = entry.kind { size } else { 0 };
         cache.check_space(self.entries().map(|(_, entry)| size(entry)).fold(0, u64::saturating_add))?;
@@ -34,7 +34,8 @@ impl Changes<'_> {
             };
             created.with_context(|| failed(path))?;
         }
-        // Afterward, because new files change their directory's time and inherit its default ACL.
+        // Set the metadata in a second pass, because new files change their directory's mtime and inherit its default
+        // ACL.
         for (path, entry) in self.entries().rev() {
             set_metadata(&root.0.join(path), entry).with_context(|| failed(path))?;
         }
@@ -56,7 +57,7 @@ fn create(cache: &Cache, path: &Path, kind: &Kind) -> io::Result<()> {
 }
 
 fn set_metadata(path: &Path, entry: &Entry) -> io::Result<()> {
-    // First the owner, because changing it clears setuid and capabilities.
+    // Set the owner first, because changing it clears the setuid bit and file capabilities.
     lchown(path, Some(entry.owner.0), Some(entry.owner.1))?;
     if !matches!(entry.kind, Kind::Symlink(_)) {
         for (name, value) in &entry.xattrs {

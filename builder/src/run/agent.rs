@@ -18,7 +18,7 @@ use crate::cache::{Cache, TempPath};
 use crate::files::descriptor_path;
 use crate::session::{Request, Session};
 
-/// OpenSSH's limit.
+/// The maximum size of an SSH agent message, as in OpenSSH.
 const MESSAGE_BYTES_MAX: u32 = 256 << 10;
 const CONNECTIONS_MAX: usize = 32;
 
@@ -32,7 +32,7 @@ pub struct AgentSocket {
 impl AgentSocket {
     pub fn listen(cache: &Cache, ssh_id: &str, permissions: Permissions) -> Result<Self> {
         let directory = cache.temp_directory()?;
-        // The real path may be too long for a socket address.
+        // Bind through `/proc/self/fd`, because the real path may be too long for a Unix socket address.
         let opened = fs::File::open(&directory.0)?;
         let listener = UnixListener::bind(descriptor_path(&opened).join("agent"))?;
         let path = directory.0.join("agent");
@@ -42,7 +42,7 @@ impl AgentSocket {
     }
 }
 
-/// Serves connections until one cannot be accepted.
+/// Relays connections on the SSH agent sockets to the client. Returns only if accepting a connection fails.
 pub async fn serve(session: &Session, sockets: &[AgentSocket]) -> io::Error {
     let servers = sockets.iter().map(|socket| {
         let connections = stream::poll_fn(|context| socket.listener.poll_accept(context).map(Some));

@@ -70,7 +70,8 @@ pub fn acquire<'a>(
     Ok(mounts)
 }
 
-/// Returns the key of the instance that was locked, and the lock's guard.
+/// Locks a cache mount according to its sharing mode. Returns the guard and the key of the locked instance, which
+/// differs from `key` if a private cache is busy.
 fn lock(step: &StepRun, mut key: Key, spec: &CacheMountSpec) -> Result<(Key, Box<dyn Any>)> {
     let session = step.build.session;
     let report = || step.progress.report_waiting(&format!("waiting for the cache mount {}", spec.id));

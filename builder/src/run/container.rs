@@ -17,7 +17,7 @@ use crate::files::mount_points;
 use crate::progress::Progress;
 use crate::{ID_PREFIX, random_id};
 
-/// The shim kills the step this long after the daemon has died.
+/// The duration of a step's lease. If the daemon dies and stops renewing it, the shim kills the step.
 const LEASE_DURATION: Duration = Duration::from_secs(30);
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -42,7 +42,7 @@ impl<'s, 'a> Container<'s, 'a> {
         Ok(container)
     }
 
-    /// Runs the command to its end, and sends its output to the client.
+    /// Runs the command until it exits, and sends its output to the client.
     pub fn run(
         &self,
         progress: &Progress,
@@ -90,7 +90,7 @@ impl<'s, 'a> Container<'s, 'a> {
                 tokio::time::sleep(CHECK_INTERVAL).await;
                 self.build.cache.check_space(0)?;
                 let until = rswarm_shim::protocol::boot_time_ms() + LEASE_DURATION.as_millis() as u64;
-                // This fails once the container has exited, which `work` notices.
+                // Ignore errors: renewing fails once the container has exited, and `work` detects the exit.
                 let _ = self.executor.extend_lease(&self.id, until).await;
             }
         };
@@ -101,7 +101,7 @@ impl<'s, 'a> Container<'s, 'a> {
         }
     }
 
-    /// Takes the files that the exited command has changed.
+    /// Moves the exited container's writable layer to a temporary directory, and removes the mount points from it.
     pub fn into_layer(self) -> Result<TempPath> {
         let (layers, layer) = (self.executor.layers(&self.id)?, self.build.cache.temp_path());
         self.build.session.runtime.block_on(self.executor.take_layer(&self.id, &layer.0))?;

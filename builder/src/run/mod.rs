@@ -23,17 +23,18 @@ use container::Container;
 use mounts::Mounts;
 use output::OutputFilter;
 
-/// The same everywhere, since commands write it into files.
+/// The hostname of every build container. It is fixed because commands may write it into files.
 const HOSTNAME: &str = "builder";
 const PIDS_MAX: u64 = 8192;
-/// Services have the weight 100.
+/// The cgroup CPU weight of a build step. It is lower than the weight of services, which is 100.
 const CPU_WEIGHT: u16 = 20;
-/// A node that runs out of memory kills steps before services.
+/// Makes the OOM killer choose build steps before services.
 const OOM_SCORE_ADJ: i32 = 1000;
-/// A step that took this long is recorded at once, in case the daemon stops before the build ends.
+/// The cache index is saved right after a step that took longer than this, in case the daemon stops before the build
+/// finishes.
 const SLOW_STEP_THRESHOLD: Duration = Duration::from_secs(1);
 
-/// Returns the step's layer, and the key of everything that it read.
+/// Executes a RUN step, unless it is cached. Returns its layer and the cache key of all its inputs.
 pub fn run<'a>(step: &StepRun<'_, 'a>, run: &Run) -> Result<(Lease<'a>, Key)> {
     let (build, settings) = (step.build, &step.build.settings);
     let mounted = mounts::input_keys(build, run)?;
@@ -93,7 +94,7 @@ pub fn run<'a>(step: &StepRun<'_, 'a>, run: &Run) -> Result<(Lease<'a>, Key)> {
 fn store_layer<'a>(step: &StepRun<'_, 'a>, layer: &TempPath) -> Result<Lease<'a>> {
     let (cache, images) = (step.build.cache, &step.build.builder.images);
     if let Some(previous) = cache.find(&step.position_key())
-        // The same files can take a few blocks more or less.
+        // Compare the sizes with a tolerance, because identical files can occupy slightly different numbers of blocks.
         && previous.record().bytes.abs_diff(measure_tree(&layer.0)?.bytes) < 1 << 20
         && let (Ok(old), Ok(new)) = (images.content_id(&previous.directory()), images.content_id(&layer.0))
         && old == new
@@ -117,10 +118,10 @@ fn container_request(step: &StepRun, run: &Run) -> ContainerRequest {
     request.limits.cpu_weight = Some(CPU_WEIGHT);
     request.limits.nano_cpus = non_zero(options.nano_cpus);
     request.limits.memory_bytes = non_zero(options.memory_bytes).or(non_zero(build.builder.memory_bytes));
-    // Output goes only to the client, and the command waits for it as it would on a pipe.
+    // Send the output only to the client, not to a log. As with a pipe, the command blocks if its output is not read.
     request.log_options.driver = LogDriver::None;
     request.options.awaits_listener = true;
-    // Dockerfiles use sudo.
+    // Do not set `no_new_privs`, because Dockerfiles use sudo.
     request.options.new_privileges = true;
     request.options.oom_score_adj = OOM_SCORE_ADJ;
     request.options.userns = if options.user_namespace { Userns::Auto } else { Userns::Host };
@@ -134,7 +135,8 @@ fn container_request(step: &StepRun, run: &Run) -> ContainerRequest {
     request
 }
 
-/// Gives the step a network namespace, and returns it with whether it has egress.
+/// Assigns a network namespace to the step. Returns whether it has egress and the namespace itself, or `None` for the
+/// host network.
 fn attach_network(
     step: &StepRun,
     run: &Run,

@@ -17,10 +17,10 @@ use crate::files::{Changes, Kind, Tree, follow_symlinks};
 use crate::session::Request;
 use crate::stage::{Files, StepRun};
 
-/// The name of the file or directory that is mounted, in the directory that holds it.
+/// The fixed name of a mount's source inside its temporary directory or cache record.
 pub const MOUNT_SOURCE_NAME: &str = "mounted";
 
-/// What must exist while the step runs.
+/// The resources behind a RUN step's mounts, which must be kept alive while the step runs.
 #[derive(Default)]
 pub struct Mounts<'a> {
     pub secrets: Vec<Bytes>,
@@ -29,7 +29,7 @@ pub struct Mounts<'a> {
     _caches: Vec<CacheMount<'a>>,
 }
 
-/// Waits for the stages that a step mounts, and identifies the mounted files.
+/// Waits for the stages that a step mounts, and returns the cache keys of the mounted files.
 pub fn input_keys(build: &Build, run: &Run) -> Result<Vec<Key>> {
     let mut keys = Vec::new();
     for mount in &run.mounts {
@@ -151,7 +151,8 @@ impl<'a> Mounts<'a> {
             request.mounts.iter().map(|mount| (mount.target(), is_file(mount))).chain(files).collect();
         for outer in request.mounts.iter().filter(|mount| !is_file(mount)) {
             let executor::Mount::Bind { source, target, readonly: true } = outer else { continue };
-            // Other steps can change a cache mount meanwhile.
+            // Modify only this step's private copies. Cache mounts are skipped, because other steps can change them
+            // concurrently.
             if !self.copies.iter().any(|copy| source.starts_with(&copy.0)) {
                 continue;
             }

@@ -29,7 +29,8 @@ impl<'a> OutputFilter<'a> {
         Self { secrets, pending: Vec::new(), tail: VecDeque::new() }
     }
 
-    /// Returns the output that can be shown now.
+    /// Adds a chunk of output, and returns the masked text that is safe to send. Bytes that may start a secret are held
+    /// back.
     pub fn push(&mut self, bytes: &[u8], is_last: bool) -> Vec<u8> {
         let masked = if self.secrets.is_empty() { bytes.to_vec() } else { self.mask(bytes, is_last) };
         self.tail.extend(&masked);

@@ -21,7 +21,7 @@ use crate::session::{Output, diagnostic};
 /// Ctrl-D.
 const END_OF_FILE: &[u8] = &[4];
 
-/// Returns when the shell has exited or the client is gone.
+/// Opens a debug shell for a failed step, and blocks until the shell exits or the client disconnects.
 pub fn open(
     build: &Build,
     failed: Container,
@@ -69,7 +69,7 @@ pub fn open(
     }
 }
 
-/// Writes the client's input until it ends.
+/// Forwards the client's input and terminal size changes to the shell, until the input is closed.
 async fn forward_input(
     input: OwnedFd,
     mut messages: mpsc::Receiver<Input>,

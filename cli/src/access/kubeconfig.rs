@@ -77,7 +77,7 @@ impl Kubeconfig {
         Ok(writeln!(cx.out, "{config:#}")?)
     }
 
-    /// Returns a manager's address, and a user entry with the new token.
+    /// Creates an API token. Returns a manager's address, and a kubeconfig user entry with the token.
     async fn create_token(&self, cx: &mut Context, client: &mut Client) -> Result<(String, Value)> {
         let grant =
             Grant::new(self.role.unwrap_or(AccessRole::Admin), cx.namespace().unwrap_or(ALL_NAMESPACES));
@@ -106,7 +106,8 @@ impl Kubeconfig {
     }
 }
 
-/// A login's certificate is short-lived, so the client gets it from this command.
+/// Returns the kubeconfig user entry for the current credentials. Login certificates are short-lived, so the entry for
+/// a login runs rswarm as a credential plugin.
 async fn current_user(cx: &Context, address: &ApiAddress) -> Result<Value> {
     if let Ok(token) = std::env::var(TOKEN_VARIABLE) {
         return Ok(json!({"token": token}));

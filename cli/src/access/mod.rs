@@ -75,7 +75,8 @@ impl TokenOutput {
     }
 }
 
-/// A token is shown only once, so a format has to fail before the token is created.
+/// Validates `--format` on a sample token. The real token is shown only once, so a bad format must fail before it is
+/// created.
 fn parse_token_format(format: &str) -> Result<String> {
     let example = pb::IssuedToken { addresses: vec![String::new()], ..Default::default() };
     render_token(&example, format).map(|_| format.to_owned())

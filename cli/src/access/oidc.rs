@@ -19,7 +19,7 @@ const BROWSER_TIMEOUT: Duration = Duration::from_secs(600);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const REQUEST_BYTES_MAX: u64 = 64 << 10;
 const CONNECTIONS_MAX: usize = 32;
-/// RFC 8628, section 3.5.
+/// How much the polling interval grows after a `slow_down` response (RFC 8628, section 3.5).
 const SLOW_DOWN_STEP: Duration = Duration::from_secs(5);
 
 pub(super) struct OidcFlow<'a> {
@@ -71,7 +71,7 @@ impl OidcFlow<'_> {
         anyhow::bail!("the code expired before it was approved; run the command again")
     }
 
-    /// Without a `state`, starts the device flow.
+    /// Starts an OIDC login on the manager: the browser flow if `state` is given, and otherwise the device flow.
     async fn start(&mut self, state: Option<&str>) -> Result<pb::StartOidcLoginResponse> {
         let request = pb::StartOidcLoginRequest {
             csr_pem: self.request.csr_pem.clone(),
@@ -89,7 +89,8 @@ impl OidcFlow<'_> {
         Ok(self.connect().await?.login.log_in(request).await.into_message()?)
     }
 
-    /// Each step has its own connection, because the manager closes anonymous ones after a short time.
+    /// Connects to the manager. Each login request uses a new connection, because the manager soon closes
+    /// unauthenticated ones.
     async fn connect(&self) -> Result<Client> {
         Ok(self.address.connect(self.ca_hash, None).await?.client(None))
     }
@@ -120,7 +121,7 @@ async fn serve_redirect(mut stream: TcpStream, state: String) -> Option<Result<S
         None => ("404 Not Found", "This request does not belong to the login in progress."),
     };
     let headers = format!("Content-Type: text/plain\r\nContent-Length: {}\r\nConnection: close", text.len());
-    // The code is valid even if the browser has disconnected.
+    // Ignore write errors: the authorization code is valid even if the browser has disconnected.
     let _ = stream.write_all(format!("HTTP/1.1 {status}\r\n{headers}\r\n\r\n{text}").as_bytes()).await;
     code
 }

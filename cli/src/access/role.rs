@@ -130,7 +130,7 @@ async fn list_grants(cx: &mut Context, options: &ListOptions) -> Result<()> {
     cx.print(&GRANTS.print(&rows, "Name", options)?)
 }
 
-/// Each cell comes from the function that authorizes requests.
+/// Renders the table of what each role allows. The cells are computed by the same function that authorizes requests.
 fn render_actions(options: &ListOptions) -> Result<String> {
     filter::validate_keys(&options.filters, &["action"])?;
     let row = |action: &Action| {

@@ -20,7 +20,7 @@ group! {
     }
 }
 
-/// Keeps the rows that match the filters. `keys` has the column of each filter.
+/// Keeps the rows that match the filters. `keys` maps each filter key to the column that it tests.
 fn apply_filters(rows: &mut Vec<Struct>, options: &ListOptions, keys: &[(&str, &str)]) -> anyhow::Result<()> {
     filter::validate_keys(&options.filters, &Vec::from_iter(keys.iter().map(|it| it.0)))?;
     for (key, column) in keys {

@@ -7,7 +7,7 @@ use clap::builder::PossibleValuesParser;
 use rswarm_control::model::{ALL_NAMESPACES, Severity, WebhookFormat};
 use std::io::Read;
 
-/// More than any URL that the managers accept.
+/// The maximum number of bytes read from a URL file, which is more than any URL that the managers accept.
 const FILE_BYTES_MAX: u64 = 16 << 10;
 
 /// Add a receiver, which is notified when a problem starts and when it resolves
@@ -64,7 +64,8 @@ fn reject_namespace(cx: &Context) -> Result<()> {
     Err(failure.with_help("use --namespace '*'").into())
 }
 
-/// Errors name the option instead of the path, which may be a URL that was passed by mistake.
+/// Reads a URL from a file or stdin. Errors name the option instead of the path, in case the secret URL was passed as
+/// the path by mistake.
 fn read_url(option: &str, path: Option<String>) -> Result<Option<String>> {
     let context = || format!("cannot read the file given to {option}");
     let file: Box<dyn Read> = match path.as_deref() {

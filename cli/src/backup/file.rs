@@ -102,7 +102,7 @@ async fn write(
         Ok(summary)
     });
     if written.is_err() {
-        // A partial backup is useless.
+        // Remove the partial backup file.
         let _ = fs::remove_file(&part);
     }
     written

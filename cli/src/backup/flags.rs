@@ -43,9 +43,9 @@ pub struct PolicyOptions {
 }
 
 impl PolicyOptions {
-    /// The `existing` settings, or new ones, with these options.
+    /// Applies these options to the `existing` backup spec, or to a default one.
     pub fn into_spec(self, existing: Option<BackupSpec>) -> BackupSpec {
-        // Rules that are in effect stay, even default ones, because dropping a rule deletes snapshots.
+        // Keep the retention rules that are in effect, even default ones, because dropping a rule deletes snapshots.
         let has_rules = existing.is_some() || self.keep_default;
         let mut spec = existing.unwrap_or_default();
         spec.retention.take_if(|_| self.keep_default);

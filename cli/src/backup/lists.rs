@@ -125,7 +125,7 @@ impl BackupList {
             .with("Destination", &snapshot.destination)
             .with("Generation", snapshot.generation.to_string())
             .with("ID", if self.no_trunc { snapshot.id.as_str() } else { short_id(&snapshot.id) })
-            // It comes from the repository, and must not add rows or columns.
+            // Escape the hostname, which comes from the repository, so that it cannot add rows or columns to the table.
             .with("Node", snapshot.hostname.escape_debug().to_string())
             .with("Size", units::size(snapshot.total_bytes))
             .with("Time", format_utc(WallTime(snapshot.time_ms)))

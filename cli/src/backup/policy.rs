@@ -1,4 +1,4 @@
-//! Reads and changes the backup policy of a volume, or with the name [`CLUSTER`] that of the cluster.
+//! Reads and changes backup policies. The volume name [`CLUSTER`] selects the cluster's own policy.
 
 use super::text::{self, command, label};
 use crate::output::{inspect, units};

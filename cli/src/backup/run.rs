@@ -13,7 +13,7 @@ use std::io::Write as _;
 use std::time::{Duration, Instant};
 use tonic::{Code, Status};
 
-/// How often a backup that waits for its turn tries to start.
+/// How often to retry starting a backup that cannot start yet.
 const START_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Backs up a volume or the cluster, and fails unless every destination has the snapshot.
@@ -34,7 +34,7 @@ pub async fn run(cx: &mut Context, volume: &str, waiting: &Waiting) -> Result<()
         writeln!(cx.out, "Stored snapshot {}.", format_stored(stored))?;
     }
     if !result.error.is_empty() {
-        // A closed output must not hide the failure.
+        // Ignore a flush error, so that a closed stdout does not hide the backup's failure.
         let _ = cx.out.flush();
         return Err(
             Failure::general(format!("the backup of {} failed: {}", subject(volume), result.error)).into()
@@ -48,7 +48,7 @@ pub async fn run(cx: &mut Context, volume: &str, waiting: &Waiting) -> Result<()
     Ok(writeln!(cx.out, "Backed up {} in {elapsed}{paused}.", subject(volume))?)
 }
 
-/// Starts a run once it is its turn, and returns its ID.
+/// Starts a backup run, retrying for as long as the manager says that it has to wait, and returns the run's ID.
 async fn start(cx: &mut Context, client: &mut Client, volume: &str) -> Result<u64> {
     let mut display = cx.new_progress();
     loop {

@@ -10,12 +10,12 @@ pub fn label(volume: &str) -> &str {
     if volume.is_empty() { "cluster" } else { volume }
 }
 
-/// What a policy backs up, in a sentence.
+/// Names what a policy backs up, the cluster or a volume, for use in messages.
 pub fn subject(volume: &str) -> String {
     if volume.is_empty() { "the cluster".into() } else { format!("volume `{volume}`") }
 }
 
-/// The command that applies `verb` to a policy.
+/// Formats the `rswarm` command line that applies `verb` to a backup policy, for use in hints.
 pub fn command(verb: &str, volume: &str) -> String {
     if volume.is_empty() {
         format!("rswarm backup {verb}")
@@ -37,7 +37,8 @@ pub fn state(policy: &BackupPolicy) -> &'static str {
     }
 }
 
-/// The age of the data in the last backup that was stored. A restored cluster has no record of the latest ones.
+/// Formats the age of the last stored backup. The fallback is "none recorded", because a restored cluster has no record
+/// of its latest backups.
 pub fn last_backup(policy: &BackupPolicy, now_ms: u64) -> String {
     policy
         .last_stored

@@ -10,10 +10,11 @@ use std::path::{Path, PathBuf};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
-/// OpenSSH's limit.
+/// The maximum size of an SSH agent message, as in OpenSSH.
 const MESSAGE_BYTES_MAX: u32 = 256 << 10;
 const CONNECTIONS_MAX: usize = 128;
-/// The starts of `REQUEST_IDENTITIES`, `SIGN_REQUEST`, and the extension that destination-restricted keys need.
+/// The prefixes of the SSH agent messages that are forwarded: `REQUEST_IDENTITIES`, `SIGN_REQUEST`, and the extension
+/// that destination-restricted keys need.
 const ALLOWED_MESSAGE_PREFIXES: [&[u8]; 3] = [&[11], &[13], b"\x1b\0\0\0\x18session-bind@openssh.com"];
 const SSH_AGENT_FAILURE: &[u8] = &[5];
 
@@ -42,7 +43,7 @@ impl Agents {
         Ok(agents)
     }
 
-    /// The agent for Git repositories.
+    /// The socket of the SSH agent with the ID `default`, which is used to fetch Git repositories.
     pub fn default_socket(&self) -> Option<&Path> {
         self.sockets.get("default").map(PathBuf::as_path)
     }

@@ -134,7 +134,7 @@ const RESULT: ListFormat = ListFormat {
 impl Build {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let job = self.job(&|name| std::env::var_os(name))?;
-        // A mistake in the template should not surface only after the build.
+        // Render a sample result, so that an invalid `--format` template fails before the build starts.
         let digest = format!("sha256:{:064}", 0);
         self.render(&pb::BuildResult {
             image_id: digest.clone(),
@@ -150,7 +150,7 @@ impl Build {
         if self.load == Some(false) {
             cx.print_warnings(&["the image is always stored on the node".into()])?;
         }
-        // As in Docker, a failed build does not leave the ID of an earlier one.
+        // As in Docker, remove the old `--iidfile`, so that a failed build does not leave an earlier image ID behind.
         if let Some(path) = self.iidfile.as_ref().filter(|path| path.is_file() && !path.is_symlink()) {
             std::fs::remove_file(path).with_context(|| format!("cannot remove `{}`", path.display()))?;
         }

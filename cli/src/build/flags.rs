@@ -36,7 +36,8 @@ pub fn parse_platform(text: &str) -> Result<String, String> {
     }
 }
 
-/// A duration that may be in days. The result is at least 1, because the daemon reads 0 as no limit.
+/// Parses a duration such as `12h` or `7d` into milliseconds. The result is at least 1, because the daemon treats 0 as
+/// no limit.
 pub fn parse_age_ms(text: &str) -> Result<u64, String> {
     let age = match text.strip_suffix('d').filter(|days| days.parse::<f64>().is_ok()) {
         Some(days) => units::parse_duration(&format!("{days}h")).map(|hours| hours * 24),
@@ -46,7 +47,8 @@ pub fn parse_age_ms(text: &str) -> Result<u64, String> {
         .map_err(|_| "expected a duration, such as 12h or 7d".into())
 }
 
-/// Docker's forms of `--secret`, and `from=cluster`. Errors quote no values, which could be the secret itself.
+/// Parses `--secret` in Docker's syntax, extended with `from=cluster`. Errors never quote values, which could be the
+/// secret itself.
 pub fn parse_secret(text: &str, environment: Environment<'_>) -> Result<(String, Secret), String> {
     const FORMS: &str = "expected id=ID,src=FILE or id=ID,env=VARIABLE or id=ID,from=cluster[,src=SECRET]";
     let [mut id, mut kind, mut source, mut variable] = [None; 4];

@@ -17,14 +17,16 @@ use tokio::process::Command;
 const OUTPUT_BYTES_MAX: u64 = 16 << 10;
 const SETTINGS: &str = "core.autocrlf=false core.eol=lf core.hooksPath=/dev/null core.fsmonitor=false \
     core.logAllRefUpdates=false gc.auto=0 maintenance.auto=false http.lowSpeedLimit=1 http.lowSpeedTime=300";
-/// The variables that a Dockerfile's checkout inherits, in upper or lower case.
+/// The only environment variables (matched case-insensitively) that `git` inherits when the URL comes from a
+/// Dockerfile.
 const INHERITED_VARIABLES: &str = "PATH HTTP_PROXY HTTPS_PROXY ALL_PROXY NO_PROXY SSL_CERT_FILE SSL_CERT_DIR GIT_SSL_CAINFO \
     GIT_SSL_CAPATH GIT_EXEC_PATH";
-/// In a Git hook, these variables point at the user's own repository.
+/// Variables that are removed from the environment of `git`, because inside a Git hook they point at the user's own
+/// repository.
 const REPOSITORY_VARIABLES: &str = "GIT_DIR GIT_WORK_TREE GIT_INDEX_FILE GIT_COMMON_DIR GIT_OBJECT_DIRECTORY \
     GIT_ALTERNATE_OBJECT_DIRECTORIES GIT_QUARANTINE_PATH GIT_SHALLOW_FILE GIT_NAMESPACE GIT_CONFIG";
 
-/// Who chose the URL.
+/// Where a Git URL came from, which determines the credentials that `git` may use.
 #[derive(Clone, Copy)]
 pub enum Origin<'a> {
     /// The user, whose Git configuration and credentials apply.
@@ -42,12 +44,12 @@ pub struct GitSource<'a> {
 }
 
 impl GitSource<'_> {
-    /// The repository without any credentials.
+    /// The repository's URL without credentials or query, for display.
     pub fn name(&self) -> String {
         self.public_remote().split('?').next().unwrap_or_default().to_owned()
     }
 
-    /// Returns the files, which exist until the temporary directory is dropped.
+    /// Checks out the repository. The files exist until the returned temporary directory is dropped.
     pub async fn check_out(&self) -> Result<(TempDir, Directory)> {
         let private = fs::Permissions::from_mode(0o700);
         let temp = tempfile::Builder::new().prefix("rswarm-git-").permissions(private).tempdir();
@@ -77,14 +79,14 @@ impl GitSource<'_> {
         if root.join(".gitmodules").exists() {
             let update = ["submodule", "-q", "update", "--init", "--recursive"];
             if git(&[&update[..], &["--depth=1"]].concat()).await.is_err() {
-                // Some servers only serve whole branches.
+                // Retry with full clones of the submodules, because some servers only serve whole branches.
                 git(&["submodule", "-q", "deinit", "--all", "--force"]).await?;
                 let _ = fs::remove_dir_all(root.join(".git/modules"));
                 git(&[&update[..], &["--no-recommend-shallow"]].concat()).await?;
             }
         }
         if self.keep_git_dir {
-            // The index holds inode numbers and times, which would invalidate the build cache.
+            // Recreate Git's index without inode numbers and timestamps, which would invalidate the build cache.
             git(&["read-tree", "HEAD"]).await?;
             git(&["submodule", "-q", "foreach", "--recursive", "git read-tree HEAD"]).await?;
             fs::remove_file(root.join(".git/FETCH_HEAD"))?;
@@ -119,11 +121,11 @@ impl GitSource<'_> {
         let Err(error) = fetch(&["--depth=1", "--", "origin", reference]).await else {
             return Ok("FETCH_HEAD");
         };
-        // An abbreviated commit can only be found in the whole history.
+        // Fetch the whole history, which is the only way to resolve an abbreviated commit hash.
         if reference.len() >= 4 && reference.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return fetch(&["--tags", "origin"]).await.map(|_| reference);
         }
-        // Git's "dumb" HTTP protocol has no shallow fetches.
+        // Retry without `--depth`, because Git's "dumb" HTTP protocol does not support shallow fetches.
         if self.url.remote.starts_with("http") {
             return fetch(&["--", "origin", reference]).await.map(|_| "FETCH_HEAD");
         }
@@ -178,7 +180,8 @@ impl GitSource<'_> {
                 ),
             ]);
         }
-        // A password in the URL must not be stored in `.git`, which can end up in the image.
+        // Pass the URL's credentials through the environment, so that they are not stored in `.git`, which can end up
+        // in the image.
         if let Some((private, public)) = self.base_url_pair() {
             git.env("GIT_CONFIG_COUNT", "1").env("GIT_CONFIG_KEY_0", format!("url.{private}.insteadOf"));
             git.env("GIT_CONFIG_VALUE_0", public);
@@ -186,7 +189,7 @@ impl GitSource<'_> {
         git
     }
 
-    /// For an HTTP URL with credentials, its server with and without them.
+    /// For an HTTP remote with credentials, returns `scheme://user@host/` and `scheme://host/`.
     fn base_url_pair(&self) -> Option<(String, String)> {
         let (scheme, rest) =
             self.url.remote.split_once("://").filter(|(scheme, _)| scheme.starts_with("http"))?;
@@ -212,7 +215,7 @@ impl Drop for ProcessGroup {
     }
 }
 
-/// Reads a pipe to its end, and returns the first part.
+/// Drains a pipe, and returns its first `OUTPUT_BYTES_MAX` bytes as text.
 async fn read_truncated(pipe: Option<impl AsyncRead + Unpin>) -> String {
     let mut bytes = Vec::new();
     if let Some(mut pipe) = pipe {

@@ -18,20 +18,20 @@ use tempfile::TempDir;
 const SECRET_BYTES_MAX: usize = 500 << 10;
 const DEFAULT_NAMES: [&str; 3] = ["Dockerfile", "dockerfile", "Containerfile"];
 
-/// Everything that the daemon can ask for.
+/// The client-side inputs that the daemon can request during a build.
 #[derive(Default)]
 pub struct Inputs {
     pub start: pb::BuildStart,
     /// The Dockerfile's name in messages.
     pub dockerfile_name: String,
-    /// The main context has an empty name.
+    /// The build contexts by name. The main context has an empty name.
     pub contexts: BTreeMap<String, BuildContext>,
     pub secrets: BTreeMap<String, Bytes>,
     pub agents: Agents,
     checkouts: Vec<TempDir>,
 }
 
-/// A context that may not be open yet.
+/// Where the files of a build context come from.
 enum Source {
     Local(PathBuf),
     Checkout(Directory),
@@ -43,7 +43,7 @@ enum Source {
 enum Scope<'a> {
     /// On this machine, relative to a directory.
     Local(&'a Path),
-    /// In a context, which links cannot leave.
+    /// Inside a build context, which symlinks cannot escape.
     Confined(&'a dyn Tree),
 }
 
@@ -69,7 +69,8 @@ impl Inputs {
             inputs.start.contexts.insert(name.clone(), image.unwrap_or_default().into());
             if image.is_none() {
                 let source = inputs.locate(&location, notify).await?;
-                // Without a Dockerfile of its own, only its `.dockerignore` applies.
+                // A named context has no Dockerfile, so pass an empty one. Only the context's own `.dockerignore` then
+                // applies.
                 let (context, ..) =
                     run_blocking(|| open_context(source, Dockerfile::Inline(String::new()))).await?;
                 inputs.contexts.insert(name, context);
@@ -117,7 +118,7 @@ impl Inputs {
 
 /// Opens a context with its ignore rules. Also returns the Dockerfile's name and contents.
 fn open_context(source: Source, dockerfile: Dockerfile) -> Result<(BuildContext, String, Vec<u8>)> {
-    // As in Docker, an archive is used as it is.
+    // As in Docker, `.dockerignore` does not apply to an archive from stdin.
     let has_rules = !matches!(source, Source::Stdin);
     let (mut context, directory) = match source {
         Source::Local(path) => (open_directory(&path)?, Some(path)),
@@ -138,7 +139,8 @@ fn open_context(source: Source, dockerfile: Dockerfile) -> Result<(BuildContext,
         }
     };
     let confined = Scope::Confined(&*context.tree);
-    // Ignore files may be links out of a local context: they are not uploaded, and skipping one would expose files.
+    // Let a `.dockerignore` symlink point outside a local context: its target is not uploaded, and skipping it would
+    // expose ignored files.
     let root = directory.as_deref().map_or(confined, Scope::Local);
     let (location, text) = match dockerfile {
         Dockerfile::Inline(text) => (None, read_limited(text.as_bytes(), DOCKERFILE_BYTES_MAX)),
@@ -218,7 +220,8 @@ impl Scope<'_> {
 
     fn read_rules(self, path: &Path) -> Result<Option<IgnoreRules>> {
         let text = self.read(path)?;
-        // Building without the rules would upload the files that they were meant to keep out.
+        // Reject a dangling `.dockerignore` symlink, because building without its rules would upload files that should
+        // be excluded.
         let is_broken =
             text.is_none() && matches!(self, Self::Local(directory) if directory.join(path).is_symlink());
         ensure!(!is_broken, "{} is a link to a file that does not exist: fix or remove it", path.display());

@@ -51,7 +51,8 @@ pub struct Job {
     pub secrets: BTreeMap<String, Secret>,
     /// Agent sockets by ID; `None` for `SSH_AUTH_SOCK`.
     pub ssh: BTreeMap<String, Option<PathBuf>>,
-    /// Its `dockerfile`, `contexts`, `ssh_ids` and `cluster_secrets` are filled in from the other fields.
+    /// The request that starts the build. Its `dockerfile`, `contexts`, `ssh_ids` and `cluster_secrets` are filled in
+    /// from the job's other fields.
     pub start: pb::BuildStart,
 }
 
@@ -99,7 +100,8 @@ pub async fn run_jobs(client: &Client, jobs: Vec<Job>, progress: Progress) -> Re
         results = Box::pin(run_all(client, jobs, &display)) => Some(results),
         () = redraw => None,
     };
-    // Ctrl-C also reaches `git`, whose failure can arrive first.
+    // After a signal, report a cancellation even if there is a result: Ctrl-C also kills `git`, whose error can arrive
+    // first.
     let Some(results) = results.filter(|_| !interrupt.was_received()) else {
         display.borrow_mut().finish("CANCELED");
         return Err(Failure::new(ExitStatus::Interrupted, "the build was canceled").into());
@@ -137,7 +139,8 @@ async fn run_all(
     Ok(builds.try_collect::<BTreeMap<_, _>>().await?.into_values().collect())
 }
 
-/// Runs blocking work on a detached thread. With `spawn_blocking`, a canceled command could not exit until it ends.
+/// Runs blocking work on a detached thread. With `spawn_blocking`, a canceled command could not exit until the work
+/// finished.
 async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     let (sender, receiver) = tokio::sync::oneshot::channel();
     std::thread::Builder::new().spawn(move || drop(sender.send(work()))).context("cannot start a thread")?;

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use tempfile::TempDir;
 use tokio::sync::mpsc;
 
-/// The size of a file chunk, and the size at which a part of a reply is sent.
+/// Maximum size of a file chunk. A partial reply is also flushed once it reaches this size.
 const CHUNK_BYTES: usize = 256 << 10;
 /// An upper bound for the fixed-size fields of an entry or a chunk.
 const OVERHEAD_BYTES: usize = 80;
@@ -34,17 +34,17 @@ impl<'a> Responder<'a> {
         Self { inputs, sender, listings: RefCell::default(), checkouts: RefCell::default() }
     }
 
-    /// Sends a whole reply. Errors go to the daemon, which knows the instruction that caused them.
+    /// Replies to one request. Errors are sent to the daemon, which knows the Dockerfile instruction that caused them.
     pub async fn reply(&self, request: pb::BuildRequest) {
         let id = request.id;
         let last = self.handle(request).await;
         let last =
             last.unwrap_or_else(|error| pb::BuildReply { error: format!("{error:#}"), ..Default::default() });
-        // If the build has ended, its output says why.
+        // Ignore send errors: the build has ended, and its output stream reports why.
         let _ = self.sender.send(message(pb::BuildReply { id, is_last: true, ..last })).await;
     }
 
-    /// Sends all parts but the last, which it returns.
+    /// Handles a request. Sends every part of the reply except the last, which is returned.
     async fn handle(&self, request: pb::BuildRequest) -> Result<pb::BuildReply> {
         let writer =
             ReplyWriter { id: request.id, sender: self.sender.clone(), part: Default::default(), bytes: 0 };
@@ -59,7 +59,7 @@ impl<'a> Responder<'a> {
                 return run_blocking(move || writer.write_files(&listing, &request.paths)).await;
             }
             Request::Secret(id) => self.inputs.secrets.get(&id).cloned(),
-            // The node uses its own credentials, as for `image pull`.
+            // Send no registry credentials: the node uses its own, as it does for `image pull`.
             Request::Credentials(_) => None,
             Request::Agent(request) => {
                 self.inputs.agents.forward(request).await.context("cannot use the SSH agent")?
@@ -95,7 +95,7 @@ impl<'a> Responder<'a> {
     }
 }
 
-/// Splits a reply into parts, and blocks while the daemon is behind.
+/// Splits a reply into several messages, and blocks while the channel to the daemon is full.
 struct ReplyWriter {
     id: u64,
     sender: mpsc::Sender<pb::BuildInput>,
@@ -132,7 +132,7 @@ impl ReplyWriter {
                 let mut data = vec![0; file.limit().min(CHUNK_BYTES as u64) as usize];
                 let count = file.read(&mut data).map_err(|error| read_error(path, &error))?;
                 data.truncate(count);
-                // The daemon notices if the file has shrunk.
+                // An early EOF is not an error here, because the daemon detects a file that has shrunk.
                 is_last = count == 0 || file.limit() == 0;
                 self.part.chunks.push(pb::BuildFileChunk { data: data.into(), is_last });
                 self.advance(count)?;

@@ -1,4 +1,4 @@
-//! The stream of one build. Dropping it cancels the build.
+//! Drives the gRPC stream of one build. Dropping the stream cancels the build.
 
 use super::inputs::Inputs;
 use super::progress::{Display, SourceFile};
@@ -30,7 +30,7 @@ pub async fn run(
     let source = SourceFile { name: &inputs.dockerfile_name, text: &inputs.start.dockerfile };
     let responder = Responder::new(&inputs, sender.clone());
     let mut replies = FuturesUnordered::new();
-    // The display numbers the steps of all builds together.
+    // Map this build's step IDs to display numbers, which are unique across all builds.
     let (mut step_numbers, mut shell) = (BTreeMap::new(), None);
     loop {
         let message = tokio::select! {
@@ -41,7 +41,7 @@ pub async fn run(
         let mut display = display.borrow_mut();
         match kind {
             Output::Request(request) => replies.push(responder.reply(request)),
-            // The shell owns the terminal.
+            // Suppress build progress while the debug shell owns the terminal.
             Output::Step(_) | Output::Log(_) | Output::Warning(_) if shell.is_some() => {}
             Output::Step(step) => {
                 let number = *step_numbers.entry(step.id).or_insert_with(|| display.next_number());
@@ -62,7 +62,7 @@ pub async fn run(
             Output::ShellOutput(bytes) => shell.iter().for_each(|shell: &Shell| shell.write(&bytes)),
             Output::Result(result) => return Ok(result),
             Output::Failure(mut failure) if shell.is_some() => {
-                // The output was shown before the shell.
+                // Do not repeat the failed step's output, which was printed before the shell opened.
                 failure.last_lines.clear();
                 bail!(Failure::general(source.explain(&failure)))
             }
@@ -71,7 +71,7 @@ pub async fn run(
     }
 }
 
-/// The failure for an error from the `Builds` service.
+/// Converts a gRPC error from the `Builds` service into a user-facing failure.
 pub fn explain_status(status: &Status) -> Failure {
     match status.code() {
         Code::Unimplemented => Failure::general("the daemon is too old to build images")

@@ -8,7 +8,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc::Sender;
 use tokio::task::JoinSet;
 
-/// Restores the terminal when it is dropped.
+/// A debug shell attached to this terminal. Restores the terminal mode on drop.
 pub struct Shell {
     has_terminal: bool,
     _raw_mode: Option<RawModeGuard>,
@@ -30,9 +30,10 @@ impl Shell {
     }
 
     pub fn write(&self, bytes: &[u8]) {
-        // An interactive shell must stay visible in `image=$(rswarm build --shell .)`.
+        // If stdout is captured, as in `image=$(rswarm build --shell .)`, use stderr so that the interactive shell
+        // stays visible.
         let is_captured = self.has_terminal && !io::stdout().is_terminal();
-        // The build's failure matters more than a closed pipe.
+        // Ignore write errors, so that a closed pipe does not hide the build's failure.
         let _ = match is_captured {
             true => io::stderr().write_all(bytes),
             false => io::stdout().write_all(bytes).and_then(|()| io::stdout().flush()),
@@ -45,7 +46,7 @@ fn terminal_size() -> pb::BuildTerminalSize {
     pb::BuildTerminalSize { rows, columns }
 }
 
-/// Starts with the current size, which may have changed during the build.
+/// Forwards terminal resizes to the shell. Sends the current size first, because it may have changed during the build.
 async fn forward_resizes(sender: Sender<pb::BuildInput>) {
     let Ok(mut changes) = signal(SignalKind::window_change()) else { return };
     while sender.send(pb::BuildInput { kind: Some(Input::ShellResize(terminal_size())) }).await.is_ok() {

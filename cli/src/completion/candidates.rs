@@ -31,7 +31,8 @@ impl Candidates {
         if let Some(namespace) = take_namespace(&mut self.words) {
             cx.target.namespace = Some(namespace);
         }
-        // `cx` is the default daemon, whose names would be those of another cluster.
+        // Offer nothing if the command line selects another daemon: `cx` targets the default daemon, so the names would
+        // come from the wrong cluster.
         let first = self.words.get(1).map(|word| word.to_string_lossy()).unwrap_or_default();
         if ["-H", "--host", "--context", "context"].iter().any(|prefix| first.starts_with(prefix)) {
             return Ok(());
@@ -103,7 +104,7 @@ fn expected_value_name(root: &Command, args: &[OsString]) -> Option<String> {
             continue;
         }
         match command.find_subcommand(&*word) {
-            // Lab nodes do not belong to this node's cluster.
+            // Offer no names for `rswarm lab`, whose nodes do not belong to this node's cluster.
             Some(lab) if lab.get_name() == "lab" => return None,
             Some(next) => (command, position) = (next, 0),
             None => position += 1,
@@ -169,7 +170,7 @@ async fn collect_names(cx: &Context, kinds: &str, names: &mut BTreeSet<String>) 
             names.extend(contents.into_iter().map(|(content, _)| content.name));
         }
     }
-    // These come last, because an older daemon rejects them.
+    // Query the remaining kinds last, because an older daemon rejects these requests.
     if kinds == "NAMESPACE" {
         let response =
             client.namespaces.list_namespaces(pb::ListNamespacesRequest::default()).await?.into_inner();

@@ -37,7 +37,7 @@ pub struct Update {
 }
 
 impl Update {
-    /// Runs the command and waits for the services that use the object.
+    /// Updates the secret or config, and waits for the services that use it to roll out.
     pub async fn run(self, kind: ContentKind, cx: &mut Context) -> Result<()> {
         let Self { content: name, file, allow_empty, label_add, label_rm, dry, wait } = self;
         let error_context = || format!("cannot update {kind} `{name}`");

@@ -27,7 +27,7 @@ fn adapt_arg_for_cron_create(arg: Arg) -> Arg {
     adapt_arg_for_cron(match arg.get_id().as_str() {
         "name" => arg.required(true).help("Name of the cron job").display_order(0),
         "schedule" => arg.required(true),
-        // Endless retries would block all later runs.
+        // Do not restart by default, because endless retries would block all later runs.
         "restart_condition" => arg.default_value("none"),
         _ => arg,
     })

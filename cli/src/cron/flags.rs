@@ -52,7 +52,7 @@ impl CronOptions {
     }
 }
 
-/// The prefixes of the service options that do not apply, with the reason.
+/// Name prefixes of the service options that do not apply to cron jobs, with the error message for each group.
 const SERVICE_ONLY: [(&[&str], &str); 2] = [
     (&["update_", "rollback_"], "cron jobs have no rolling updates; a change applies to the next run"),
     (
@@ -61,7 +61,8 @@ const SERVICE_ONLY: [(&[&str], &str); 2] = [
     ),
 ];
 
-/// Adapts an option of `service create` or `service update`, or hides and rejects it.
+/// Adapts an option of `service create` or `service update` to cron jobs. An option that does not apply is hidden and
+/// rejected.
 pub fn adapt_arg_for_cron(arg: Arg) -> Arg {
     let id = arg.get_id().as_str();
     let rejected =

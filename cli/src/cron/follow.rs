@@ -23,7 +23,7 @@ pub async fn follow(
     mut run: CronRun,
     options: &LogOptions,
 ) -> Result<CronRun> {
-    // Every run is queued for a moment.
+    // Every run is queued briefly, so poll once before reporting that it is waiting.
     if run.service.is_none() {
         run = poll(client, name, &run).await?;
     }
@@ -79,7 +79,7 @@ async fn wait_reasons(client: &mut Client, run: &CronRun) -> Option<Vec<String>>
     is_waiting.then(|| notes.map(|task| format!("{} is pending: {}", run.name, task.note)).collect())
 }
 
-/// The state of a run after a short wait.
+/// Sleeps for `POLL_INTERVAL`, then fetches the current state of the run.
 async fn poll(client: &mut Client, name: &str, run: &CronRun) -> Result<CronRun> {
     sleep(POLL_INTERVAL).await;
     let mut retries = RetryTimer::default();
@@ -103,12 +103,13 @@ struct LogReader<'a> {
 }
 
 impl LogReader<'_> {
-    /// Follows the log, and reconnects until the output fails.
+    /// Follows the log, reconnecting as needed. Returns only if writing the output fails.
     async fn follow(&mut self, cx: &mut Context) -> anyhow::Error {
         loop {
             match self.read(cx, true).await {
                 Err(error) if !error.is::<Error>() => return error,
-                // The grant excludes logs. Each retry would be audited, and the last read reports the error.
+                // The caller may not read logs. Stop retrying, because each attempt would be audited; the final read
+                // reports the error.
                 Err(error)
                     if error
                         .downcast_ref::<Error>()
@@ -132,7 +133,8 @@ impl LogReader<'_> {
                     continue;
                 }
                 self.printed.advance(&line);
-                // Later reads start where the tail did, however many lines follow.
+                // Replace `--tail` with the timestamp of the first printed line, so that a reconnect starts there
+                // however many lines follow.
                 if self.request.tail >= 0 {
                     (self.request.tail, self.request.since_ms) = (-1, line.at_ns / 1_000_000);
                 }
@@ -155,7 +157,7 @@ impl LogPositions {
         *at_ns = line.at_ns;
     }
 
-    /// Whether the next line of a log that is read again is before the position.
+    /// Returns whether `line` was already printed. Call it for each line, in order, when rereading the log.
     fn skip(&mut self, line: &pb::LogLine) -> bool {
         match self.0.get_mut(&line.task_id) {
             Some((at_ns, count)) if *count > 0 && line.at_ns <= *at_ns => {

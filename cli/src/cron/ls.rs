@@ -58,7 +58,7 @@ pub fn render(jobs: &[CronJob], options: &ListOptions, now_ms: u64) -> Result<St
 
 fn table_row(job: &CronJob, now_ms: u64) -> Struct {
     let schedule = &job.spec.schedule;
-    // A skipped time would hide the result of the run that caused it.
+    // Ignore skipped runs, which would hide the result of the run that they overlapped.
     let has_result = |run: &&CronRun| !run.is_active() && run.state != CronRunState::Skipped;
     let last = job.history.iter().rfind(has_result).map(|run| {
         format!("{} {}", run.state, units::format_age(run.finished_at.unwrap_or(run.scheduled_at), now_ms))

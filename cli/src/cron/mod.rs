@@ -35,7 +35,7 @@ group! {
     }
 }
 
-/// Prints the name of a cron job that has changed, and on standard error its next times.
+/// Prints the name of a created or updated cron job, and its next run times on standard error.
 fn print_name_and_next_runs(cx: &mut Context, mut response: pb::PutCronJobResponse) -> Result<()> {
     let job: CronJob = decode_one(response.cron_job.context("the daemon returned no cron job")?)?;
     let restart = &job.job.task.restart;

@@ -31,7 +31,7 @@ fn chart(name: &str, values: &[Option<u32>], format_value: impl Fn(u32) -> Strin
     let now = values.last().copied().flatten().map_or_else(|| "unknown".to_owned(), &format_value);
     let bar = |values: &[Option<u32>]| {
         let highest = values.iter().flatten().copied().max();
-        // A time without a measurement is a gap.
+        // Leave a gap where there are no samples.
         highest.map_or(' ', |value| BARS[(u64::from(value) * 7 / u64::from(peak.max(1))) as usize])
     };
     let line = values.rchunks(SAMPLES_PER_BAR).rev().map(bar).collect();

@@ -40,10 +40,10 @@ pub(super) fn draw(
         lines.extend(text.rows(width, available).iter().map(|text| line(text, Style::new())));
     } else {
         let selected = state.selected_index(rows);
-        // Only the rows near the selection need to be aligned.
+        // Lay out only the visible rows, scrolled so that the selection is on screen.
         let first = (selected + 1).saturating_sub(available);
         let visible = &rows[first.min(rows.len())..(first + available).min(rows.len())];
-        // Task errors may have several lines.
+        // Replace control characters with spaces, so that a multiline task error stays on one row.
         let is_unsafe = |next: char| next.is_control() && next != '\t';
         let row = |row: &Row| {
             format!("\n{} {}", status_symbol(row.display_status), row.text.replace(is_unsafe, " "))

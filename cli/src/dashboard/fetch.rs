@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 
 /// The number of past log lines to show.
 const LOG_TAIL_LINES: i64 = 1_000;
-/// The maximum number of lines in a batch.
+/// The maximum number of log lines sent to the text view in one batch.
 const LINES_MAX: usize = 256;
 /// The maximum number of tasks whose usage is fetched at once.
 const TASKS_MAX: usize = 30;
@@ -55,7 +55,7 @@ impl TextFetcher {
         Self { client, running: None }
     }
 
-    /// The next lines. Waits forever if there are none.
+    /// Returns the next batch of lines from the running fetch. Never completes if no fetch is running.
     pub(super) async fn next(&mut self) -> Vec<String> {
         if let Some((_, lines)) = &mut self.running
             && let Some(lines) = lines.recv().await
@@ -115,7 +115,8 @@ impl TextFetcher {
             nodes.insert(id.to_owned());
             names.extend(snapshot.nodes.get(id).map(|node| (id.to_owned(), node.name.clone())));
         }
-        // A task may not have a node yet. An empty list of names would query all nodes.
+        // Unscheduled tasks have an empty node ID. If no node remains, skip the request, because an empty list would
+        // query all nodes.
         nodes.remove("");
         let mut client = self.client.clone();
         self.start(|lines| async move {

@@ -4,8 +4,8 @@ use ratatui::crossterm::event::{self, Event, KeyCode, KeyModifiers};
 use std::{io, thread};
 use tokio::sync::mpsc;
 
-/// The line that a navigation key moves to from the line `from`. `last` is the last line, and `height` is the number of
-/// visible lines.
+/// Returns the line that a navigation key moves to, starting at line `from`. `last` is the last line, and `height` is
+/// the number of visible lines.
 pub(super) fn navigate(key: KeyCode, from: usize, last: usize, height: usize) -> Option<usize> {
     let to = match key {
         KeyCode::Up | KeyCode::Char('k') => from.saturating_sub(1),
@@ -19,7 +19,7 @@ pub(super) fn navigate(key: KeyCode, from: usize, last: usize, height: usize) ->
     Some(to.min(last))
 }
 
-/// Sends each key press and each change of the terminal's size.
+/// Spawns a thread that forwards key presses and terminal resizes to the returned channel.
 pub(super) fn listen() -> io::Result<mpsc::Receiver<Event>> {
     let (sender, receiver) = mpsc::channel(64);
     let listen = move || -> Option<()> {

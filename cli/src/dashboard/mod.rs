@@ -29,7 +29,7 @@ use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How often ages are refreshed.
+/// How often the screen is redrawn to keep relative times current.
 const AGE_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Show a live terminal dashboard of problems, services, tasks, nodes and logs

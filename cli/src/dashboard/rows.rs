@@ -44,7 +44,7 @@ impl List {
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Row {
-    /// `service`, `task` or `node`; empty for objects that have no explanation and no tasks.
+    /// `service`, `task` or `node`; empty for other objects, which have no detail view in the dashboard.
     pub(super) kind: &'static str,
     pub(super) id: String,
     pub(super) name: String,
@@ -119,7 +119,8 @@ fn problem_rows(snapshot: &Snapshot, now_ms: u64) -> Vec<Row> {
     snapshot.problems.iter().map(row).collect()
 }
 
-/// The object kind for a row; empty if objects of this kind have no explanation and no tasks.
+/// Returns `name` if it is `service`, `task` or `node`. Other object kinds have no detail view and map to an empty
+/// string.
 fn kind(name: &str) -> &'static str {
     ["service", "task", "node"].into_iter().find(|kind| *kind == name).unwrap_or_default()
 }
@@ -130,7 +131,7 @@ fn event_row(event: &Event, snapshot: &Snapshot, now_ms: u64) -> Row {
         ["fail", "miss", "reject", "orphan", "health_status: unhealthy"].contains(&event.action.as_str());
     let description = format!("{} {}", event.kind, event.action);
     Row {
-        // Containers belong to tasks.
+        // Treat a container event as an event of the container's task.
         kind: if event.service.is_empty() { kind(&event.kind) } else { "task" },
         id: event.id.clone(),
         name: event.name.clone(),

@@ -19,7 +19,8 @@ pub(super) struct Screen {
 impl Screen {
     /// Takes over the terminal. Returns `None` if there is no terminal.
     pub(super) fn enter() -> Option<Self> {
-        // Use a fixed viewport: a serial console reports a size of zero, which `window` replaces with a default size.
+        // Use a fixed viewport: a serial console reports a size of zero, which `window_size` replaces with a default
+        // size.
         let options = TerminalOptions { viewport: Viewport::Fixed(Rect::ZERO) };
         let terminal = Terminal::with_options(CrosstermBackend::new(io::stdout()), options).ok()?;
         let screen = Self { terminal: ManuallyDrop::new(terminal), _raw: RawModeGuard::enable()? };

@@ -29,7 +29,7 @@ pub(super) enum Action {
     Follow(String),
     /// Fetch the resource usage of the object with this kind and ID.
     FetchUsage(&'static str, String),
-    /// Stop fetching.
+    /// Cancel the running fetch of logs, an explanation or usage.
     Stop,
     /// Exit the dashboard.
     Quit,
@@ -73,7 +73,7 @@ impl State {
 
     pub(super) fn selected_index(&self, rows: &[Row]) -> usize {
         let (index, id) = &self.selected;
-        // An object may have several problems, and so several rows.
+        // Prefer the stored index over a search by ID, because an object with several problems has several rows.
         if rows.get(*index).is_some_and(|row| row.id == *id) {
             return *index;
         }
@@ -86,7 +86,7 @@ impl State {
         let key = match key.code {
             code if !key.modifiers.contains(KeyModifiers::CONTROL) => code,
             KeyCode::Char('c') => return Action::Quit,
-            // Some terminals send this for Backspace.
+            // Some terminals send Ctrl-H for Backspace.
             KeyCode::Char('h') => KeyCode::Backspace,
             KeyCode::Char('z') if self.typing.is_none() && self.text.is_none() => {
                 self.problems_only = !self.problems_only;
@@ -170,7 +170,8 @@ impl State {
         self.filter.clear();
     }
 
-    /// Removes the most recent filter.
+    /// Handles Escape: clears the text filter if there is one, else the service or node scope, and otherwise returns to
+    /// the problem list.
     fn back(&mut self) {
         if !self.filter.is_empty() {
             self.filter.clear();

@@ -128,7 +128,7 @@ fn sanitize_line(line: &str) -> String {
                 Some('[') => {
                     chars.find(|next| ('@'..='~').contains(next));
                 }
-                // The match guard has consumed the string up to its terminator.
+                // The match guard consumed the OSC string through `ESC`; skip the `\` that follows.
                 Some(']') if chars.find(|next| next.is_control()) == Some('\x1b') => {
                     chars.next();
                 }

@@ -112,7 +112,8 @@ struct SecretRedactor(Vec<(Regex, &'static str)>);
 
 impl SecretRedactor {
     fn new() -> Result<Self> {
-        // The archive holds rendered output and logs of any version, so probe output can only be found by its prefix.
+        // Find health probe output by its message prefix, because the archive holds only rendered text and logs, from
+        // any version.
         let probes = TaskReason::PROBE_FAILURES
             .map(|reason| regex::escape(reason.message_prefix().trim_end_matches(": ")));
         let probes = probes.join("|");

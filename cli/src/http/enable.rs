@@ -1,5 +1,5 @@
-//! `rswarm http enable` and `disable`: Traefik labels and automatic certificates. An upgrade alone enables neither: a
-//! label may have had no effect for years, and someone must accept the CA's terms of service.
+//! `rswarm http enable` and `disable`: Traefik labels and automatic certificates. Both stay off after an upgrade,
+//! because long-ignored labels would suddenly take effect, and someone must accept the CA's terms of service.
 
 use super::{ls, settings};
 use crate::{Context, Failure, pb};

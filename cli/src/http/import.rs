@@ -21,7 +21,7 @@ pub struct Import {
     file: PathBuf,
 }
 
-/// The part of the file for one of Traefik's resolvers.
+/// The section of `acme.json` for one Traefik certificate resolver.
 #[derive(Deserialize)]
 struct TraefikResolver {
     #[serde(rename = "Certificates")]

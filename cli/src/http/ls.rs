@@ -60,7 +60,7 @@ pub(super) async fn fetch_routes(
     Ok(client.control.list_routes(request).await.into_message()?)
 }
 
-/// The routes that labels would publish.
+/// Renders a table of the routes that Traefik labels would publish.
 pub(super) fn render_preview(routes: &[pb::RouteStatus]) -> Result<String> {
     let rows: Vec<Struct> = routes.iter().filter(|route| route.from_labels).map(table_row).collect();
     LISTING.print(

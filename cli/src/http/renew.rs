@@ -51,7 +51,7 @@ impl Renew {
                     .into());
             }
             sleep(POLL_INTERVAL).await;
-            // The leader may be changing.
+            // Keep polling after an error, because a leader election may be in progress.
             let Ok(cluster) = super::fetch_cluster(&mut client).await else { continue };
             for certificate in
                 cluster.certificates.iter().filter(|it| !it.is_requested || !it.problem.is_empty())

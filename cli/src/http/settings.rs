@@ -24,7 +24,7 @@ pub(super) fn upgrade_required_error() -> Failure {
         .with_help("upgrade all nodes first")
 }
 
-/// Whether a cluster has these settings.
+/// Whether the cluster reflects the HTTP settings in `request`.
 fn has_settings(cluster: &pb::GetClusterResponse, request: &pb::UpdateClusterRequest) -> bool {
     let acme = request.acme.as_ref().filter(|acme| !acme.email.is_empty());
     request.http_labels.is_none_or(|enabled| enabled == cluster.http_labels)

@@ -36,7 +36,7 @@ const LISTING: ListFormat = ListFormat {
     raw_template: "service: {{.Service}}\nrevision: {{.Revision}}\nrequests: {{.Requests}}\nerrors: {{.Errors}}\n",
 };
 
-/// The requests of one revision on all nodes.
+/// HTTP request counters for one service revision, summed over all nodes.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct RequestTotals {
     requests: u64,
@@ -144,7 +144,7 @@ fn render(sums: &TotalsByRevision, services: &[Service], options: &ListOptions) 
     let row = |((name, version), sum): (&(String, u64), &RequestTotals)| {
         let service = services.iter().find(|service| service.spec.name == *name);
         let revision = match version {
-            // Requests that no task served, such as redirects.
+            // Version 0 counts the requests that no task served, such as redirects.
             0 => "--".to_owned(),
             version => service
                 .and_then(|service| service.revision_for_version(*version))

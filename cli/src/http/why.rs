@@ -76,7 +76,7 @@ impl Why {
         let request = |probe| pb::ListRoutesRequest { preview: None, probe: Some(probe) };
         let mut client = cx.client().await?;
         let mut response = ls::fetch_routes(&mut client, request(probe.clone())).await?;
-        // Without a scheme, browsers fall back to HTTP.
+        // If the URL has no scheme and HTTPS has no working route, fall back to HTTP, as browsers do.
         if is_tls.is_none() && !has_working_route(&response) {
             let http_routes =
                 ls::fetch_routes(&mut client, request(Probe { is_tls: false, ..probe })).await?;

@@ -73,7 +73,7 @@ fn table_rows(details: &pb::ImageDetails, no_trunc: bool, now_ms: u64) -> Result
         serde_json::from_slice(&details.config).context("the image configuration is corrupt")?;
     let id = details.image.as_ref().map(|image| super::super::view::image::id(image, no_trunc));
     let mut sizes = details.layers.iter().map(|layer| layer.size_bytes);
-    // An image without a history still has layers.
+    // If the image records no history, show one row per layer.
     let steps = match config.history.is_empty() {
         true => details.layers.iter().map(|_| HistoryEntry::default()).collect(),
         false => config.history,

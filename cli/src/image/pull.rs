@@ -34,7 +34,7 @@ impl Pull {
         let mut progress = cx.new_progress();
         let mut layers: Vec<pb::ImageProgress> = Vec::new();
         let mut last = None;
-        // Registry errors already name the image.
+        // Add no error context here, because registry errors already name the image.
         while let Some(message) = stream.message().await.into_message()? {
             if !message.digest.is_empty() {
                 last = Some(message.clone());

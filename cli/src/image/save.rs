@@ -29,7 +29,7 @@ impl Save {
         let stream = cx.client().await?.local.save_images(request).await;
         let mut stream = stream.into_message().context("cannot save the images")?;
         let Some(path) = &self.output else { return copy(&mut stream, cx.out.raw_writer()).await };
-        // An existing archive of this name is kept until the new one is complete.
+        // Write to a temporary file and rename it, so that an existing archive survives until the new one is complete.
         let part = temp_path(path);
         let error_context = || format!("cannot write {}", path.display());
         let file = std::fs::File::create(&part).with_context(error_context)?;
@@ -37,7 +37,7 @@ impl Save {
         let written = copy(&mut stream, &mut out).await;
         let written = written.and_then(|()| std::fs::rename(&part, path).with_context(error_context));
         if written.is_err() {
-            // A partial archive is useless.
+            // Remove the partial archive.
             let _ = std::fs::remove_file(&part);
         }
         written

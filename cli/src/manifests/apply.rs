@@ -59,7 +59,7 @@ impl Apply {
         let mut objects = Vec::from_iter(documents.iter().map(|document| &document.object));
         if objects.iter().copied().any(hooks::is_job) {
             ensure!(!self.dry.writes_plan_file(), "a plan file cannot run Helm hooks; omit them with --skip");
-            // No hook runs unless all objects are valid.
+            // Dry-run all objects first, so that no Helm hook runs unless they are all valid.
             let planned = writer.send(pb::WriteObjectsRequest { dry_run: true, ..request(&objects) }).await?;
             let (mut steps, mut wait) =
                 (hooks::steps(&objects, is_upgrade(&objects, &planned)), self.wait.clone());

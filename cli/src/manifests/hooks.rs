@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 const HOOK_ANNOTATION: &str = "helm.sh/hook";
 
-/// Hooks run by weight, and then by name.
+/// The stages of applying a Helm chart, in order. Hooks are sorted by weight, then by name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage<'a> {
     Prerequisites,
@@ -15,7 +15,7 @@ enum Stage<'a> {
     After(i64, &'a str),
 }
 
-/// Removes the hooks for tests, deletions and rollbacks. Returns notes.
+/// Removes the Helm test, delete and rollback hooks, and returns a user-facing note for each.
 pub fn remove_unused(documents: &mut Vec<Document>) -> Vec<String> {
     let is_unused = |document: &mut Document| {
         document
@@ -38,7 +38,8 @@ pub fn is_job(object: &Object) -> bool {
     object.annotation(HOOK_ANNOTATION).is_some() && matches!(object.kind(), "Job" | "Pod")
 }
 
-/// The objects of each request. Each includes the earlier ones, so that the last can prune.
+/// Splits a Helm chart into successive apply requests. Each includes the objects of the earlier requests, so that the
+/// last one can prune.
 pub fn steps<'a>(objects: &[&'a Object], is_upgrade: bool) -> Vec<Vec<&'a Object>> {
     let staged =
         Vec::from_iter(objects.iter().filter_map(|object| Some((stage(object, is_upgrade)?, *object))));

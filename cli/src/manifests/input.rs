@@ -9,7 +9,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 const STDIN_NAME: &str = "-";
-/// Only bounds the memory. The parser has lower limits.
+/// Maximum size of an input file. This only bounds memory use; the parser enforces lower limits.
 const READ_BYTES_MAX: u64 = 64 << 20;
 
 /// The options that select manifests.
@@ -48,12 +48,14 @@ impl InputOptions {
                 cx.print_warnings(&[format!("--skip {skipped} matches no object")])?;
             }
         }
-        // With `--prune`, the empty output of a failed `helm template` would remove everything.
+        // Reject empty input: with `--prune`, the empty output of a failed `helm template` would remove the whole
+        // stack.
         ensure!(!documents.is_empty(), "the manifests contain no objects");
         Ok(documents)
     }
 
-    /// The name of the first directory, or of the one with the first file.
+    /// The default stack name: the name of the first input directory, or of the directory that contains the first input
+    /// file.
     pub fn default_stack(&self) -> Option<String> {
         let path =
             self.paths().next().filter(|path| *path != Path::new(STDIN_NAME) && !path.starts_with("/dev"))?;
@@ -62,7 +64,7 @@ impl InputOptions {
         Some(normalize_name(&directory.file_name()?.to_string_lossy())).filter(|name| !name.is_empty())
     }
 
-    /// The paths, for the stack's history.
+    /// The comma-separated input paths, which are recorded in the stack's history.
     pub fn origin(&self) -> String {
         format!("{:.128}", Vec::from_iter(self.paths().map(|path| LocalFiles.display(path))).join(", "))
     }

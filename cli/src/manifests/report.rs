@@ -6,7 +6,7 @@ use rswarm_kubernetes::diagnostic::{Diagnostic, Severity};
 use rswarm_kubernetes::manifest::Document;
 use std::collections::BTreeMap;
 
-/// Prints the warnings, and returns all errors as one.
+/// Prints the warnings, and combines all error diagnostics into a single error.
 pub fn report(cx: &mut Context, documents: &[Document], diagnostics: &[Diagnostic]) -> Result<()> {
     let mut by_name: BTreeMap<_, Vec<_>> = BTreeMap::new();
     documents.iter().for_each(|it| by_name.entry([it.object.kind(), it.object.name()]).or_default().push(it));
@@ -30,7 +30,7 @@ fn locate(by_name: &BTreeMap<[&str; 2], Vec<&Document>>, diagnostic: &Diagnostic
         .or_else(|| candidates().find(|it| it.object.namespace().is_empty() || key.namespace.is_empty()))
     {
         Some(document) => format!("{}: {diagnostic}", document.source.locate(&diagnostic.path)),
-        // A change can also affect objects that were applied earlier.
+        // The diagnostic is about a previously applied object that is not in these files, so it has no source location.
         None => diagnostic.to_string(),
     }
 }

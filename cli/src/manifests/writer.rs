@@ -19,13 +19,14 @@ pub struct ManifestWriter<'a> {
     client: Client,
     namespace: String,
     documents: &'a [Document],
-    /// The objects and warnings that an earlier request has printed.
+    /// The objects and warnings already printed for earlier requests, so that they are not repeated.
     printed: BTreeSet<String>,
 }
 
 impl<'a> ManifestWriter<'a> {
     pub async fn connect(cx: &'a mut Context, documents: &'a [Document]) -> Result<Self> {
-        // The selected namespace is only a default, and the manifests may have yet to create it.
+        // Connect to all namespaces: `--namespace` is only the default for the objects, and may not exist until the
+        // manifests create it.
         let selected =
             cx.target.namespace.as_mut().map(|name| std::mem::replace(name, ALL_NAMESPACES.into()));
         let namespace = selected.filter(|name| name != ALL_NAMESPACES).unwrap_or_default();

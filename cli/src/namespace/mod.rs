@@ -28,10 +28,10 @@ group! {
     }
 }
 
-/// What counts toward each quota, by resource.
+/// A namespace's quota usage, by resource name.
 type QuotaUsage = BTreeMap<String, u64>;
 
-/// Requests the named namespaces, or all.
+/// Fetches the named namespaces, or all namespaces if `names` is empty.
 async fn fetch(cx: &mut Context, names: &[String]) -> Result<pb::ListNamespacesResponse> {
     let request = pb::ListNamespacesRequest { namespaces: names.to_vec() };
     let response = cx.client().await?.namespaces.list_namespaces(request).await;

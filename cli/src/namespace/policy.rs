@@ -5,7 +5,7 @@ use anyhow::{Context as _, Result};
 use rswarm_client::decode_one;
 use rswarm_control::model::AdmissionPolicy;
 
-// A doc comment would replace the description of the commands that include these.
+// Not a doc comment, because clap would use it as the description of each command that flattens these options.
 #[derive(Debug, Default, PartialEq, clap::Args)]
 pub struct PolicyOptions {
     /// Allow only images under these prefixes, such as ghcr.io/acme; `none` removes the restriction

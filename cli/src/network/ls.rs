@@ -32,7 +32,7 @@ pub const LISTING: ListFormat = ListFormat {
     raw_template: "network_id: {{.ID}}\nname: {{.Name}}\ndriver: {{.Driver}}\nscope: {{.Scope}}\n",
 };
 
-/// Docker's drivers. Only `overlay` networks exist here.
+/// The values that the `driver` filter accepts: Docker's network drivers, although rswarm has only `overlay` networks.
 const DRIVERS: [&str; 7] = ["overlay", "bridge", "host", "ipvlan", "macvlan", "none", "null"];
 
 impl Ls {

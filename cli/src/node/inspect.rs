@@ -34,7 +34,7 @@ impl Inspect {
         let tasks =
             client.tasks(pb::ListTasksRequest { nodes: ids.clone(), ..Default::default() }).await?.tasks;
         let shows_all_fields = self.pretty || matches!(self.format.as_deref(), None | Some("json"));
-        // The leader collects the nodes' usage, and with `--stale` there may be no leader.
+        // Skip usage with `--stale`: the leader collects it, and there may be no leader.
         let measured = match cx.stale_read_age.is_none()
             && (shows_all_fields || usage::uses_any_field(self.format.as_deref(), ["Usage"]))
         {
@@ -78,7 +78,8 @@ impl Inspect {
     }
 }
 
-/// The view of the matching node, without usage, and whether `name` is its full hostname or ID.
+/// Returns the `inspect` output of the matching node, without resource usage, and whether `name` matched exactly rather
+/// than as an ID prefix.
 pub async fn find_view(client: &mut Client, name: &str) -> Result<Option<(Value, bool)>> {
     let (nodes, response) = list_nodes(client).await?;
     let Ok(node) = find(&nodes, &response.self_id, name) else { return Ok(None) };

@@ -96,7 +96,7 @@ impl Update {
         let updated = client.control.update_node(request).await;
         updated.into_message().with_context(|| format!("cannot update `{}`", self.node))?;
         if let Some(id) = evacuated_node {
-            // A new volume may have been placed on the node in the meantime.
+            // Move volumes again, in case a new volume was placed on the node before the drain took effect.
             evacuate_node(cx, &mut client, &id).await?;
         }
         writeln!(cx.out, "{}", self.node)?;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 const CONTEXT_LINES: usize = 3;
 const LINES_MAX: usize = 1000;
-/// After this time, the remaining changes are shown as replaced blocks.
+/// Time limit for computing a diff. Once it expires, the remaining changes are shown as replaced blocks.
 const TIME_LIMIT: Duration = Duration::from_millis(500);
 
 /// The changed lines with their context, in hunks. Lines that are not changes have [`Action::Unspecified`].

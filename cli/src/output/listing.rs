@@ -6,7 +6,7 @@ use super::{inspect, table};
 use anyhow::{Result, anyhow};
 use rswarm_proto::headers::Age;
 
-/// The formats of a list.
+/// The columns and built-in output templates of a list command.
 #[derive(Debug)]
 pub struct ListFormat {
     /// The names of the columns for templates, and their headings.

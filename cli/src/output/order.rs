@@ -8,7 +8,8 @@ pub fn natural_cmp(one: &str, other: &str) -> Ordering {
         let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
         text.split_at(digits).0.len()
     };
-    // Names in a list share long prefixes. Skip that up to its last character that cannot be part of a number.
+    // Listed names often share a long prefix. Skip it, but only up to its last non-digit, so that numbers are compared
+    // whole.
     let common = one.bytes().zip(other.bytes()).take_while(|(a, b)| a == b).count();
     let start = one.as_bytes()[..common].iter().rposition(|it| it.is_ascii() && !it.is_ascii_digit());
     let (mut a, mut b) = (&one[start.unwrap_or(0)..], &other[start.unwrap_or(0)..]);

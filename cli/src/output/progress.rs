@@ -4,7 +4,7 @@
 use super::terminal::Output;
 use std::io::{self, Write};
 
-/// Draws lines over the previous ones.
+/// A multiline progress display that is redrawn in place on a terminal.
 #[derive(Debug)]
 pub struct ProgressDisplay {
     pub(super) is_terminal: bool,
@@ -13,7 +13,7 @@ pub struct ProgressDisplay {
 }
 
 impl ProgressDisplay {
-    /// With `live`, lines are redrawn, and cut at `width` characters.
+    /// Creates a display. If `live` is true, lines are redrawn in place and truncated to fit `width` columns.
     pub fn new(live: bool, width: usize) -> Self {
         Self { is_terminal: live, width: width.max(20), drawn_lines: Vec::new() }
     }

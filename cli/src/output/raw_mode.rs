@@ -10,7 +10,7 @@ pub(crate) fn window_size() -> pb::WindowSize {
     pb::WindowSize { rows: rows.into(), columns: columns.into() }
 }
 
-/// This terminal in raw mode, until the value is dropped.
+/// Keeps the terminal in raw mode, and restores its previous settings on drop.
 pub(crate) struct RawModeGuard(Termios);
 
 impl RawModeGuard {

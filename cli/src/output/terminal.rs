@@ -19,7 +19,7 @@ const COLOR_MARKERS: [(char, &str); 4] =
     [('\u{fdd0}', "\x1b[31m"), ('\u{fdd1}', "\x1b[32m"), ('\u{fdd2}', "\x1b[33m"), ('\u{fdd3}', "\x1b[0m")];
 
 impl Color {
-    /// The text in this color, for an [`Output`] with colors.
+    /// Wraps `text` in color markers, which an [`Output`] with colors enabled turns into ANSI escape sequences.
     pub fn paint(self, text: &str) -> String {
         format!("{}{text}{}", COLOR_MARKERS[self as usize].0, COLOR_MARKERS[3].0)
     }
@@ -34,12 +34,13 @@ pub struct Output<W = Box<dyn Write>> {
 }
 
 impl<W: Write> Output<W> {
-    /// A writer that makes all text safe. With `colors`, it shows text that was [painted](Color::paint).
+    /// Creates a writer that escapes control characters. With `colors`, the markers from [`Color::paint`] become ANSI
+    /// colors.
     pub fn new(inner: W, colors: bool) -> Self {
         Self { inner, use_colors: colors, is_verbatim: false }
     }
 
-    /// A writer that changes nothing, for values that a script reads.
+    /// Creates a writer that does not escape anything, for output that a script reads.
     pub fn new_verbatim(inner: W) -> Self {
         Self { inner, use_colors: false, is_verbatim: true }
     }

@@ -28,7 +28,7 @@ fn utc_offset_seconds(zone: &TimeZone, wall_ms: u64) -> i32 {
     let wall = Timestamp::from_nanosecond(i128::from(wall_ms) * 1_000_000).unwrap_or(Timestamp::MAX);
     match zone.to_ambiguous_timestamp(Offset::UTC.to_datetime(wall)).offset() {
         AmbiguousOffset::Unambiguous { offset } | AmbiguousOffset::Fold { before: offset, .. } => offset,
-        // A local time that a daylight saving transition skips has no offset of its own.
+        // A daylight saving transition skips this local time, so use the offset in effect at the same time in UTC.
         AmbiguousOffset::Gap { .. } => zone.to_offset(wall),
     }
     .seconds()
@@ -39,7 +39,7 @@ pub fn format_time_ago(at_ms: u64, now_ms: u64) -> String {
     format!("{} ago", humanize_duration(Duration::from_millis(now_ms.saturating_sub(at_ms))))
 }
 
-/// A rough age within a sentence, such as `about an hour ago`.
+/// A rough age in lowercase, for use within a sentence, such as `about an hour ago`.
 pub fn format_age(at: WallTime, now_ms: u64) -> String {
     format_time_ago(at.0, now_ms).to_lowercase()
 }

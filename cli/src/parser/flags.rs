@@ -1,9 +1,9 @@
-//! Flags accept a value, as Docker's do: `--detach=false`.
+//! Lets boolean flags accept an explicit value, as Docker's do: `--detach=false`.
 
 use clap::builder::TypedValueParser;
 use clap::{Arg, ArgAction, Command, value_parser};
 
-/// Gives each flag of the command an optional value. A flag without a value keeps its meaning.
+/// Lets every boolean flag of the command and its subcommands take an optional `=BOOL`. A bare flag still means true.
 pub fn with_optional_bool_values(root: Command) -> Command {
     root.mut_args(with_optional_bool_value).mut_subcommands(with_optional_bool_values)
 }

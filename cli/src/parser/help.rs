@@ -1,4 +1,4 @@
-//! Help on one screen: the commands in groups, and examples of each.
+//! Help text: a one-screen overview of the commands by group, and usage examples for each command.
 
 use clap::Command;
 
@@ -179,9 +179,9 @@ pub const EXAMPLES: &[(&str, &[&str])] = &[
     ("why", &["rswarm why web.1", "rswarm why n2"]),
 ];
 
-/// The column at which the names of a group begin.
+/// The column at which each group's command names begin in the top-level help.
 const INDENT: usize = 13;
-/// The width of the narrowest terminal.
+/// The width at which the top-level help is wrapped, to fit a narrow terminal.
 const TERMINAL_WIDTH: usize = 80;
 
 /// Adds examples to each command, and groups the top-level commands.

@@ -37,7 +37,7 @@ pub fn parse<P: Parser>(args: impl IntoIterator<Item = OsString>) -> Result<P, E
     })
 }
 
-/// A parser for an enum of the model, given its variants and their names.
+/// A clap value parser for a model enum, given its variants and a function that names them.
 pub(crate) fn one_of<T: Copy + Send + Sync>(
     choices: &'static [T],
     name: fn(T) -> &'static str,

@@ -3,7 +3,7 @@
 use clap::{Arg, Command};
 use std::ffi::OsString;
 
-/// Each alias, and the words that replace it. Docker's containers are this node's tasks.
+/// Command aliases and their expansions. Docker's `container` commands map to the commands for this node's tasks.
 pub const ALIASES: &[(&str, &str)] = &[
     ("builder build", "build"),
     ("buildx build", "build"),

@@ -1,4 +1,4 @@
-//! `rswarm context`: names for daemons, stored in a file of the current user.
+//! `rswarm context`: named daemon addresses, stored in the current user's configuration directory.
 
 use super::credentials::Credentials;
 use super::{DaemonAddress, docker};

@@ -14,7 +14,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// A command does not wait longer for a renewal, so that it stays usable without a leader.
+/// Timeout for renewing the login certificate. It is short so that commands stay usable without a leader.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
 const RENEWAL_POLL_INTERVAL: Duration = Duration::from_secs(20);
 
@@ -36,7 +36,8 @@ pub(crate) enum Secret {
 impl Credentials {
     pub fn from_certificate(ca_hash: String, key_pem: String, issued: pb::UserCertificate) -> Self {
         let pb::UserCertificate { cert_pem, ca_pem, expires_at_ms, renewable_until_ms, .. } = issued;
-        // Renew early, because an expired certificate cannot be renewed, and each command may be the last for hours.
+        // Renew after 1/48 of the certificate's lifetime: an expired certificate cannot be renewed, and hours may pass
+        // before the user's next command.
         let renew_at_ms = now_ms() + expires_at_ms.saturating_sub(now_ms()) / 48;
         let renew_at_ms = (expires_at_ms < renewable_until_ms).then_some(renew_at_ms);
         Self {
@@ -51,7 +52,7 @@ impl Credentials {
         let unreadable = || format!("cannot read the credentials in {}", path.display());
         match fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            // A parser's error may quote the secret.
+            // Discard the JSON parse error, because it may quote the secret.
             read => serde_json::from_slice::<Option<Self>>(&read.with_context(unreadable)?)
                 .ok()
                 .with_context(unreadable),
@@ -106,7 +107,7 @@ impl Credentials {
     /// Connects, and keeps the certificate renewed while the command runs.
     pub async fn connect_and_renew(mut self, address: &ApiAddress, context: String) -> Result<Connection> {
         let connection = self.connect(address).await?;
-        // After a failure the certificate is still valid, and the next attempt or command tries again.
+        // Ignore a failed renewal: the certificate is still valid, and the background task or a later command retries.
         let _ = self.renew_if_due(address, &context, &connection).await;
         let (address, renewed) = (address.clone(), connection.clone());
         tokio::spawn(async move {
@@ -118,7 +119,8 @@ impl Credentials {
         Ok(connection)
     }
 
-    /// The key stays the same, so concurrent commands and the Docker CLI always read a matching pair.
+    /// Renews the login certificate if it is due. The private key is reused, so concurrent commands and the Docker CLI
+    /// always read a matching key and certificate.
     async fn renew_if_due(
         &mut self,
         address: &ApiAddress,
@@ -136,7 +138,8 @@ impl Credentials {
         let renewed = Self::from_certificate(self.ca_hash.clone(), key_pem.clone(), issued);
         connection.switch_to(&renewed.connect(address).await?);
         *self = renewed;
-        // The user may have logged out, or in again, since this command started.
+        // Save the renewed certificate only if the user has not logged out or logged in again since this command
+        // started.
         if Self::load(context)?.is_some_and(|stored| stored.key_pem() == self.key_pem()) {
             self.save(context)?;
             docker::update_login(context, self)?;
@@ -162,7 +165,7 @@ pub(super) fn write_private(path: &Path, text: &str) -> Result<()> {
     let write = || -> io::Result<()> {
         let directory = path.parent().unwrap_or(path);
         DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-        // A temporary file has the mode 0600.
+        // `NamedTempFile` creates the file with mode 0600.
         let mut file = tempfile::NamedTempFile::new_in(directory)?;
         file.write_all(text.as_bytes())?;
         file.as_file().sync_all()?;

@@ -27,7 +27,7 @@ pub fn run_if_named_docker() -> Option<ExitCode> {
     }
     let args: Vec<String> = args.map(|arg| arg.to_string_lossy().into_owned()).collect();
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
-    // Any other command is rswarm's own.
+    // Leave every other command to rswarm's regular parser.
     let options = args.strip_suffix(&["system", "dial-stdio"])?;
     Some(run_without_daemon(|_| match options.join("=").strip_prefix("--host=unix://") {
         Some(socket) => relay(Path::new(socket), b""),
@@ -45,12 +45,12 @@ fn relay(socket: &Path, greeting: &[u8]) -> Result<ExitCode> {
         };
         anyhow::anyhow!("{error}\n  help: {help}")
     })?;
-    // `io::stdout` would hold back everything after the last newline.
+    // Write to the file descriptor directly, because `io::stdout` is line-buffered.
     let mut output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
     output.write_all(greeting)?;
     let requests = daemon.try_clone()?;
     std::thread::spawn(move || {
-        // After an error as after EOF, the daemon may still have output to deliver.
+        // On EOF or an error, close only the write half, because the daemon may still have output to deliver.
         let _ = copy(io::stdin(), &requests);
         let _ = requests.shutdown(Shutdown::Write);
     });

@@ -1,4 +1,4 @@
-//! `rswarm context docker`, and the Docker contexts of logins.
+//! Manages the Docker CLI contexts that `rswarm context docker` and `rswarm auth login` create.
 
 use super::DaemonAddress;
 use super::credentials::{Credentials, Secret, write_private};
@@ -20,7 +20,8 @@ pub struct Docker {
 
 /// File name of the Docker API socket, next to the daemon's socket.
 const SOCKET_NAME: &str = "docker.sock";
-/// Marks the Docker contexts that logins may replace and remove.
+/// The description that marks a Docker context as created by `rswarm auth login`, so that rswarm may replace or remove
+/// it.
 const LOGIN_DESCRIPTION: &str = "rswarm auth login";
 
 impl Docker {

@@ -26,7 +26,7 @@ pub enum DaemonAddress {
     Unix(PathBuf),
     /// A node that is reached over SSH.
     Ssh(SshAddress),
-    /// A manager's `api-addr`.
+    /// A manager's TLS API endpoint (its `api-addr` setting).
     Api(ApiAddress),
 }
 
@@ -122,7 +122,8 @@ impl DaemonSelector {
     }
 }
 
-/// An empty variable is an error, because it is usually a missing CI secret, and another daemon would get the command.
+/// Reads an environment variable. An empty value is an error: it is usually a missing CI secret, and ignoring it would
+/// send the command to the wrong daemon.
 fn env_var(name: &str) -> Result<Option<OsString>> {
     match std::env::var_os(name) {
         Some(value) if value.is_empty() => {

@@ -20,7 +20,7 @@ pub struct Target {
     pub(crate) namespace: Option<String>,
     /// The context that the address comes from.
     context: Option<String>,
-    /// A failure is kept too, so that a command logs in only once.
+    /// The cached connection. An error is cached too, so that a command attempts to log in only once.
     remote: OnceCell<Result<Connection, Error>>,
 }
 
@@ -29,7 +29,7 @@ impl Target {
         Self { address, namespace, context, remote: OnceCell::new() }
     }
 
-    /// A target for a process that inherits its only connection, or has none.
+    /// Creates a target that uses `connection` and never opens another. With `None`, connecting fails.
     pub(crate) fn with_connection(connection: Option<Connection>) -> Self {
         let connection =
             connection.ok_or_else(|| Error::new(Code::Unavailable, "no connection to the daemon"));
@@ -40,7 +40,8 @@ impl Target {
         // Boxed, because every command's future would otherwise contain this one.
         let open = || Box::pin(async { self.open().await.map_err(into_client_error) });
         match self.address {
-            // A local daemon may have been started since the last attempt.
+            // Do not cache the result for a local socket, because the daemon may have been started since the last
+            // attempt.
             DaemonAddress::Unix(_) if !self.remote.initialized() => open().await,
             _ => self.remote.get_or_init(open).await.clone(),
         }
@@ -57,7 +58,8 @@ impl Target {
             (DaemonAddress::Api(address), Some(token)) => {
                 connect_with_token(address, &token.to_string_lossy()).await?
             }
-            // Ignoring the token would run the command with the socket's permissions.
+            // Reject a token for a Unix or SSH address: ignoring it would run the command with the socket's
+            // permissions.
             (other, Some(_)) => {
                 let failure =
                     Failure::general(format!("{TOKEN_VARIABLE} is set, but {other} does not use tokens"));
@@ -75,7 +77,8 @@ impl Target {
                 logins.extend(Credentials::load(&name)?.map(|credentials| (name, credentials)));
             }
         }
-        // After a logout, a context must not act as another user.
+        // Fall back to other logins to the same cluster, unless this context was logged out: it must not then act as
+        // another user.
         if logins.is_empty() && !self.context.as_deref().is_some_and(Credentials::has_file) {
             logins = cluster_logins(&file, address).await?;
         }
@@ -92,7 +95,8 @@ impl Target {
     }
 }
 
-/// The logins whose root certificate the manager has, or just the current context's. This sends no credentials.
+/// Finds the stored logins whose root CA matches the manager at `address`, without sending credentials. If the current
+/// context matches, returns only its login.
 async fn cluster_logins(file: &ContextFile, address: &ApiAddress) -> Result<Vec<(String, Credentials)>> {
     let mut logins = Vec::new();
     for name in file.names() {
@@ -111,7 +115,8 @@ async fn cluster_logins(file: &ContextFile, address: &ApiAddress) -> Result<Vec<
     Ok(logins)
 }
 
-/// The user chooses the manager, because commands such as `leave` and `volume rm` act on the node that they reach.
+/// Adds a hint to try another manager if this one is unavailable. There is no automatic failover, because commands such
+/// as `leave` and `volume rm` act on the node that they reach.
 fn suggest_other_manager(mut error: anyhow::Error) -> anyhow::Error {
     if let Some(Error { code: Code::Unavailable, help, .. }) = error.downcast_mut::<Error>() {
         *help = Some("your login works with every manager; select another with -H tcp://HOST".into());
@@ -128,7 +133,8 @@ async fn connect_with_token(address: &ApiAddress, text: &str) -> Result<Connecti
     Ok(address.connect(&token.ca_hash, None).await?.with_token(&token.to_string())?)
 }
 
-/// Callers act on the code of a connection's error. All other errors here are about credentials.
+/// Converts to a client error. Connection errors keep their code, which callers depend on; all others concern
+/// credentials and become `Unauthenticated`.
 fn into_client_error(error: anyhow::Error) -> Error {
     error.downcast().unwrap_or_else(|error| Error {
         help: error.downcast_ref().and_then(Failure::help).map(Into::into),

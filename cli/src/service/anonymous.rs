@@ -66,7 +66,7 @@ fn keeps_volumes(service: &Service) -> bool {
 
 /// Fetches the named services that exist. Errors are ignored, because a warning must not fail the command.
 async fn fetch_existing_services(client: &mut Client, names: &[String]) -> Vec<Service> {
-    // A request for several services fails if one of them is missing.
+    // Try one batched request first. It fails if any service is missing, so fall back to one request per service.
     if names.len() > 1
         && let Some(services) = fetch_services(client, names).await
     {

@@ -119,7 +119,7 @@ impl PolicyOptions {
     }
 }
 
-/// Sets the count of an autoscaled service.
+/// Sets the replica count of an autoscaled service.
 pub(super) async fn scale(
     client: &mut Client,
     service: &Service,
@@ -130,7 +130,8 @@ pub(super) async fn scale(
     Ok(client.autoscaling.scale_service(request).await.into_message()?)
 }
 
-/// Rejects a dry run that would omit the new count, because a plan holds only an update of the spec.
+/// Rejects a dry run that scales an autoscaled service to the replica count already in its spec. A plan holds only spec
+/// changes, so it would omit the scaling.
 pub(super) fn check_dry_run(service: &Service, replicas: Option<u32>) -> Result<(), Failure> {
     match replicas
         .filter(|it| service.ignores_replicas(*it) && service.effective_mode().replicas() != Some(*it))

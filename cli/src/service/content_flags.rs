@@ -68,7 +68,7 @@ fn update_files(
 ) {
     files.retain(|file| !removed.iter().any(|name| is_from_source(file, name)));
     for new in added {
-        // A container never sees two versions of the same secret.
+        // Unpin the other mounts of this secret or config, so that a container never sees two versions of it.
         for file in files.iter_mut().filter(|file| is_from_source(file, &new.name)) {
             (file.version, file.payload) = (0, PayloadId::default());
         }

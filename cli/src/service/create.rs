@@ -125,7 +125,7 @@ impl Create {
     }
 }
 
-/// A request for a service that joins these networks.
+/// Builds the request that creates a service attached to `networks`.
 pub async fn build_request(
     client: &mut Client,
     mut spec: ServiceSpec,

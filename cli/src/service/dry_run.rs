@@ -32,7 +32,7 @@ pub struct DryRun {
 }
 
 impl DryRun {
-    /// Whether the command must not change anything.
+    /// Whether this is a dry run (`--dry-run` or `--plan-out`).
     pub fn is_enabled(&self) -> bool {
         self.dry_run || self.plan_out.is_some()
     }
@@ -71,7 +71,7 @@ impl DryRun {
     }
 }
 
-/// Prints the result of a dry run, with these lines about volumes.
+/// Prints the result of a dry run. `volumes` has one line for each volume that would move.
 pub fn print_dry_run(cx: &mut Context, plan: &pb::Rehearsal, volumes: &[String]) -> Result<()> {
     cx.print_warnings(&plan.warnings)?;
     print_diff(cx, diff(plan))?;

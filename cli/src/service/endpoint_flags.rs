@@ -1,4 +1,4 @@
-//! Options for connections to a service.
+//! Options for a service's endpoints, networks and published ports.
 
 use super::flags::push_unique;
 use super::removals::removal_warnings;

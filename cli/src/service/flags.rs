@@ -1,4 +1,4 @@
-//! The types of the options of `service create` and `service update`.
+//! Command-line options and value types shared by `service create` and `service update`.
 
 use crate::Failure;
 use clap::ValueEnum;
@@ -49,7 +49,7 @@ pub fn set_env(env: &mut Vec<EnvVar>, variable: EnvVar) {
     }
 }
 
-/// Adds a value to a list that does not have it yet.
+/// Appends `value` unless the list already contains it.
 pub fn push_unique<T: PartialEq>(list: &mut Vec<T>, value: T) {
     if !list.contains(&value) {
         list.push(value);
@@ -271,7 +271,7 @@ impl CommonOptions {
     }
 }
 
-/// The container to which the options apply.
+/// Returns the task's first container, which command-line options apply to. Creates it if there is none.
 pub fn main_container(task: &mut TaskSpec) -> &mut ContainerSpec {
     if task.containers.is_empty() {
         task.containers.push(ContainerSpec::new(""));

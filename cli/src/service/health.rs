@@ -157,7 +157,7 @@ fn probe_from_flags(cmd: Option<HealthCommand>, http: Option<HttpProbe>, tcp: Op
     cmd.and_then(|HealthCommand(probe)| probe).or(http.map(Probe::Http)).or(tcp.map(Probe::Tcp))
 }
 
-/// Writes the lines of `service inspect --pretty`.
+/// Writes a container's probes, hooks, scratch volumes and subpaths for `service inspect --pretty`.
 pub fn write_pretty(out: &mut String, container: &ContainerSpec) -> std::fmt::Result {
     let HealthSpec { test, interval, timeout, retries, start_period, start_interval } = &container.health;
     if container.health != HealthSpec::default() {

@@ -60,7 +60,7 @@ impl HttpChanges {
         warnings
     }
 
-    /// Fails if options are set on a service that will have no route.
+    /// Fails if `--http-option-add` is used on a service that has no native HTTP route and is not being given one.
     pub fn require_native_route(&self, spec: &ServiceSpec) -> Result<(), Failure> {
         if self.http_option_add.is_empty() || !self.http_add.is_empty() || !spec.endpoint.http.is_empty() {
             return Ok(());

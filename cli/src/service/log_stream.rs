@@ -1,5 +1,5 @@
-//! Opens a stream of log lines, and reopens a followed one when the leader or the daemon fails. The new stream overlaps
-//! the old one, and repeated lines are dropped here, so this works with any version of the leader.
+//! Opens a log stream and, with `--follow`, reconnects when the leader or the daemon fails. The new stream overlaps the
+//! old one and the client drops the duplicates, so this works with any version of the leader.
 
 mod progress;
 
@@ -20,7 +20,7 @@ pub(crate) enum Query {
     Search(pb::SearchLogsRequest),
 }
 
-/// Sends the request. An interruption of a followed stream appears in it as a note.
+/// Opens a log stream. When following, it reconnects after an interruption and reports that in a line's `note` field.
 pub(crate) async fn open(
     mut client: Client,
     query: Query,
@@ -51,12 +51,13 @@ impl Query {
         Ok(response.into_inner())
     }
 
-    /// The request for at least the lines that have not arrived.
+    /// Adjusts the query for a reconnect, so that it covers every line not yet received. Some lines may be sent again.
     fn resume(mut self, progress: &Progress) -> Self {
         let (names, since_ms, until_ms) = match &mut self {
             Self::Read(request) => {
                 request.tail = -1;
-                // Past its deadline, a followed log ends before it has caught up.
+                // Stop following if `--until` has passed; otherwise the stream would end before it delivers the missed
+                // lines.
                 request.follow = !(1..now_ms()).contains(&request.until_ms);
                 (std::slice::from_mut(&mut request.of), &mut request.since_ms, request.until_ms)
             }
@@ -76,7 +77,7 @@ struct LogFollower {
     client: Client,
     query: Query,
     progress: Progress,
-    /// `None` after an interruption.
+    /// The current log stream; `None` while disconnected.
     lines: Option<Streaming<pb::LogLine>>,
 }
 
@@ -119,7 +120,7 @@ impl LogFollower {
     }
 }
 
-/// A broken connection has no code of its own.
+/// Whether reconnecting may help. Several gRPC codes qualify, because a broken connection has no dedicated code.
 fn is_transient(status: &Status) -> bool {
     matches!(
         status.code(),

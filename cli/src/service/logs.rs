@@ -71,12 +71,12 @@ impl Logs {
 }
 
 impl LogOptions {
-    /// All lines, without prefixes.
+    /// Options that print the whole log without line prefixes.
     pub fn raw() -> Self {
         Self { tail: -1, raw: true, ..Self::default() }
     }
 
-    /// The request for these options, without its service or task.
+    /// Builds a logs request from these options. The caller fills in the service or task.
     pub fn request(&self) -> Result<pb::LogsRequest> {
         let moment = |text: &Option<String>| {
             let moment = text.as_deref().map(|text| parse_time_ms(text, now_ms())).transpose();
@@ -127,7 +127,7 @@ impl LogOptions {
     fn print(&self, cx: &mut Context, line: &pb::LogLine, width: &mut usize) -> Result<()> {
         let text = self.render(line, width);
         if line.stderr {
-            // Flushed, so that lines stay in order if both streams go to the same place.
+            // Flush stdout first, so that lines stay in order if stdout and stderr go to the same place.
             cx.out.flush()?;
             cx.err.raw_writer().write_all(&text)?;
         } else {
@@ -170,7 +170,7 @@ pub struct LogPrinter<'a> {
 }
 
 impl LogPrinter<'_> {
-    /// Prints a note, or a line once it is complete.
+    /// Prints a status note immediately, or a log line once all its fragments have arrived.
     pub fn push(&mut self, cx: &mut Context, line: pb::LogLine) -> Result<()> {
         if !line.note.is_empty() {
             let note = cx.colorize(Color::Yellow, "Note:", &format!("Note: {}", line.note));
@@ -179,7 +179,7 @@ impl LogPrinter<'_> {
         self.parts.join(line).map_or(Ok(()), |line| self.options.print(cx, &line, &mut self.width))
     }
 
-    /// Prints the lines whose end has not arrived.
+    /// Prints any incomplete lines that are still buffered.
     pub fn finish(mut self, cx: &mut Context) -> Result<()> {
         self.parts.into_partial_lines().try_for_each(|line| self.options.print(cx, &line, &mut self.width))
     }
@@ -211,7 +211,7 @@ impl LineAssembler {
         self.partial_lines.remove(&stream_key).map(assemble_line)
     }
 
-    /// Lines whose end has not arrived.
+    /// Returns the incomplete lines that are still buffered.
     fn into_partial_lines(self) -> impl Iterator<Item = pb::LogLine> {
         self.partial_lines.into_values().map(assemble_line)
     }

@@ -130,7 +130,7 @@ pub fn without_digest(image: &str) -> &str {
     image.split_once('@').map_or(image, |(name, _)| name)
 }
 
-/// The ports that are published on every node, or on the nodes of the tasks: `*:8080->80/tcp, *:53->53/udp`.
+/// Formats the ports published in `mode` (ingress or host), such as `*:8080->80/tcp, *:53->53/udp`.
 pub fn format_ports(service: &Service, mode: PortMode) -> String {
     let published = service.endpoint.ports.iter().filter(|port| port.mode == mode);
     let port = |port: &rswarm_control::model::PublishedPort| {

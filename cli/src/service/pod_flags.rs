@@ -104,7 +104,7 @@ impl PodOptions {
     }
 }
 
-/// Writes the lines of `service inspect --pretty`.
+/// Writes the startup probe, lifecycle hooks, scratch volumes and subpaths for `service inspect --pretty`.
 pub fn write_pretty(out: &mut String, options: &RuntimeOptions) -> std::fmt::Result {
     let mut lines = Vec::new();
     lines.extend(options.startup_probe.iter().map(|it| ("Startup probe", it.probe.to_string())));
@@ -117,7 +117,7 @@ pub fn write_pretty(out: &mut String, options: &RuntimeOptions) -> std::fmt::Res
         .try_for_each(|(label, text)| writeln!(out, " {label}:\t{}", text.replace(char::is_control, " ")))
 }
 
-/// The value of an option; `None` if it is empty.
+/// An option value for which the empty string, parsed as `None`, clears the setting.
 #[derive(Clone, Debug)]
 struct Clearable<T>(Option<T>);
 

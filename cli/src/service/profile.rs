@@ -370,7 +370,7 @@ pub fn write_pretty(out: &mut String, container: &ContainerSpec) -> std::fmt::Re
     Ok(())
 }
 
-/// Writes a task's process and swap limits for `--pretty`.
+/// Writes a task's process, swap, disk and huge page limits for `--pretty`.
 pub fn write_pretty_limits(out: &mut String, bounds: &Bounds) -> std::fmt::Result {
     if let Some(pids) = bounds.pids {
         let max = if pids == 0 { "unlimited".to_owned() } else { pids.to_string() };

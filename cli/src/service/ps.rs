@@ -84,7 +84,7 @@ impl Ps {
 impl PsOptions {
     pub fn validate_filters(&self) -> Result<()> {
         filter::validate_keys(&self.list.filters, &["id", "name", "node", "desired-state"])?;
-        // No task stays accepted, but it is a valid state in Docker.
+        // `accepted` never matches a task here, but is allowed because Docker allows it as a filter value.
         let states = ["running", "shutdown", "accepted", "ready", "remove"];
         filter::validate_values(&self.list.filters, "desired-state", &states)
     }
@@ -230,7 +230,7 @@ fn table_row(task: &Task, name: &str, node: &str, is_lost: bool, now_ms: u64, no
         units::format_time_ago(task.status.at.0, now_ms).to_lowercase()
     );
     let current = match health::health_text(task) {
-        // The state is from the node's last report.
+        // Point out a lost node, because the state comes from its last report and may be stale.
         _ if is_lost => format!("{current} (node lost)"),
         Some(badge) => format!("{current} {badge}"),
         None => current,
@@ -246,7 +246,8 @@ fn table_row(task: &Task, name: &str, node: &str, is_lost: bool, now_ms: u64, no
         .with("Ports", "")
 }
 
-/// The desired state. A task that has exited never runs again, even if no other task replaces it.
+/// The desired state to display. An exited task is shown as `Shutdown`, because it never runs again even if nothing
+/// replaces it.
 fn desired_state(task: &Task) -> &'static str {
     match task.desired {
         Desired::Running if !task.is_live() => "Shutdown",

@@ -1,4 +1,4 @@
-//! Docker's options for the registry of a service's image.
+//! Docker-compatible registry options of `service create` and `service update`, such as `--with-registry-auth`.
 
 use crate::{Client, Context, failure_from_status, pb};
 use anyhow::Result;

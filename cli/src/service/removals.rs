@@ -1,9 +1,9 @@
-//! Warnings about options that remove something a service does not have. Docker accepts such options, too, so
-//! scripts rely on the exit code 0.
+//! Warnings for `--*-rm` options that name something the service does not have. They are not errors, because Docker
+//! accepts such options and scripts rely on exit code 0.
 
 use std::fmt::Display;
 
-/// Warnings about the values of an option that match nothing.
+/// Returns a warning for each value of a `--*-rm` option that is not set on the service.
 pub fn removal_warnings<T: Display>(
     option: &str,
     requested: &[T],

@@ -18,7 +18,7 @@ pub async fn print_results_and_wait(
     options: &wait::WaitOptions,
 ) -> Result<()> {
     let pb::ApplySetResponse { objects, warnings, mut images, owner, release, .. } = response;
-    // Many services may have the same image.
+    // Deduplicate the image notes, because several services may use the same image.
     images.sort();
     images.dedup();
     cx.print_warnings(&warnings)?;
@@ -32,7 +32,7 @@ pub async fn print_results_and_wait(
     wait_for_applied_objects(cx, client, &objects, (&owner, release), options).await
 }
 
-/// Waits for the services among `objects`, and for the stack's release with this number.
+/// Waits for the services among `objects` to converge, then for `release` (stack name and release number) to finish.
 pub async fn wait_for_applied_objects(
     cx: &mut Context,
     client: &mut Client,
@@ -53,7 +53,7 @@ pub async fn wait_for_updates(
     names: &[String],
     options: &wait::WaitOptions,
 ) -> Result<()> {
-    // Without names, the manager would return all services.
+    // Return early, because the manager treats an empty list of names as a request for all services.
     if names.is_empty() {
         return Ok(());
     }

@@ -79,7 +79,8 @@ impl History {
     }
 }
 
-/// An author for a history's default table. If the history has verified authors, the others are marked.
+/// Formats an author for the default history table. An unverified author is marked "(unverified)" only if the history
+/// also has verified authors.
 pub fn format_author<'a>(
     author: &str,
     mut all: impl Iterator<Item = &'a String>,

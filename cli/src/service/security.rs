@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::Read;
 use std::str::FromStr;
 
-/// Maximum file size in bytes. The file is stored with its whitespace removed.
+/// The maximum number of bytes read from a seccomp profile, before its whitespace is removed for storage.
 const SECCOMP_FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// One `--security-opt`: `NAME=VALUE`, or as in older files `NAME:VALUE`.
@@ -21,7 +21,7 @@ pub enum SecurityOption {
     AppArmor(String),
     /// Whether processes may gain privileges.
     NewPrivileges(bool),
-    /// A setting that all containers have anyway.
+    /// An option that has no effect because it is always in force, such as `label=disable`.
     NoOp,
 }
 

@@ -50,7 +50,8 @@ pub struct CanaryOptions {
 }
 
 impl CanaryOptions {
-    /// Absent options keep the settings of the service's running or declared canary.
+    /// Applies the canary options to `spec`. Omitted options default to the settings of the service's running or
+    /// declared canary.
     pub fn apply(self, service: &Service, spec: &mut ServiceSpec) {
         if let Some(weight) = self.canary {
             let strategy = spec.strategy.get_or_insert_default();

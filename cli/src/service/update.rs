@@ -163,7 +163,7 @@ impl Update {
 }
 
 impl SpecChanges {
-    /// Applies the options, and warns about those that remove nothing.
+    /// Applies the options to `spec`, and warns about `--*-rm` options that match nothing.
     pub async fn update_spec(
         self,
         cx: &mut Context,
@@ -307,7 +307,8 @@ pub async fn find(client: &mut Client, name: &str) -> Result<Service> {
     }
 }
 
-/// Sends a new spec for the service, based on the version that the caller has read.
+/// Updates the service to `spec`. The request carries the version of `service`, so that concurrent changes are
+/// detected.
 pub async fn send_update(
     client: &mut Client,
     service: &Service,
@@ -317,7 +318,7 @@ pub async fn send_update(
     Ok(client.control.update_service(request).await.into_message()?)
 }
 
-/// The request for a new spec.
+/// Builds the request that updates `service` to `spec`.
 pub fn build_request(service: &Service, spec: &ServiceSpec) -> pb::UpdateServiceRequest {
     pb::UpdateServiceRequest {
         service: service.id.to_string(),

@@ -1,4 +1,4 @@
-//! The options for the replacement of tasks: `--update-…` and `--rollback-…`.
+//! The rolling update and rollback options: `--update-…` and `--rollback-…`.
 
 use super::flags::set;
 use clap::ValueEnum;

@@ -1,4 +1,4 @@
-//! Waits until a service runs as specified, and shows the progress.
+//! Waits for a service to converge on its spec, and shows the progress.
 
 mod many;
 mod release;
@@ -32,12 +32,13 @@ pub struct WaitOptions {
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The canaries that a wait has seen.
+/// A summary of the canary rollouts observed while waiting for services.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SeenCanaries {
-    /// The sum of their durations, since dependencies can make them run one after another.
+    /// The sum of all canary durations, which extends the default timeout. Dependencies can make canaries run one after
+    /// another.
     duration: Duration,
-    /// Whether one still waits for manual promotion.
+    /// Whether any canary is waiting for manual promotion.
     awaits_promotion: bool,
 }
 
@@ -68,7 +69,7 @@ const TASKS_SHOWN_MAX: usize = 20;
 /// Waits until the service converges on the given spec `version`.
 ///
 /// # Errors
-/// If the service cannot converge without another request, the wait times out, or the user interrupts.
+/// If the service cannot converge without user action, the wait times out, or the user interrupts.
 pub async fn wait_for_convergence(
     cx: &mut Context,
     client: &mut Client,
@@ -119,7 +120,7 @@ fn print_outcome(cx: &mut Context, name: &str, detail: &str, started: Instant) -
 /// The number of a failing task's log lines that are shown.
 const LOG_TAIL_LINES: i64 = 10;
 
-/// Prints the last lines that a failing task logged, if they arrive soon.
+/// Prints the last log lines of a failing task, unless fetching them fails or times out.
 async fn print_log_tail(cx: &mut Context, client: &mut Client, last: &pb::ServiceProgress) -> Result<()> {
     if last.failing_task_id.is_empty() {
         return Ok(());
@@ -209,7 +210,8 @@ fn progress_lines(
     lines
 }
 
-/// Why a service has no tasks yet, if it is blocked on dependencies. There are no task lines to show the reason.
+/// The reason why a service that is blocked on dependencies has no tasks yet. It goes in the summary line, as there are
+/// no task lines.
 fn blocked_reason(progress: &pb::ServiceProgress) -> Option<&str> {
     let is_blocked = progress.state() == State::Converging
         && progress.tasks.is_empty()
@@ -227,7 +229,7 @@ pub fn task_line(task: &pb::TaskProgress) -> String {
     line + &state_reason(task).map(|reason| format!(": {reason}")).unwrap_or_default()
 }
 
-/// Why a task is in its state, unless that only repeats the state.
+/// The task's status message, unless it merely repeats the name of the state.
 fn state_reason(task: &pb::TaskProgress) -> Option<&str> {
     Some(task.message.as_str()).filter(|detail| !task.observed.starts_with(detail))
 }
@@ -236,7 +238,7 @@ fn format_task_count(tasks: usize) -> String {
     if tasks == 1 { "1 task".into() } else { format!("{tasks} tasks") }
 }
 
-/// The final message, or `None` while the service is still changing.
+/// The success message or failure that ends the wait, or `None` while the service is still converging.
 fn final_outcome(
     name: &str,
     progress: &pb::ServiceProgress,

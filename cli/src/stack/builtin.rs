@@ -32,7 +32,7 @@ impl BuiltinStack {
         }
     }
 
-    /// The advice for a user who has deployed the stack under this name.
+    /// The hint printed after the built-in stack is deployed as `name`.
     pub(super) fn next_step_hint(self, name: &str) -> String {
         match self {
             Self::Monitoring => {
@@ -47,8 +47,8 @@ impl BuiltinStack {
         }
     }
 
-    /// Adds the files to a project's files, and returns the name of the Compose file. They get their own directory, so
-    /// that the user can have a `./prometheus.yml` too.
+    /// Adds the embedded files to `contents`, and returns the path of the Compose file. They go in a separate directory
+    /// to avoid clashing with user files such as `./prometheus.yml`.
     pub(super) fn add_to(self, contents: &mut BTreeMap<String, Vec<u8>>) -> String {
         let folder = format!("built-in/{}", self.name());
         for (name, text) in self.files() {

@@ -77,7 +77,7 @@ impl Config {
     }
 }
 
-/// Checks that an empty cluster would accept the objects, from `up` or from `stack deploy`.
+/// Checks that an empty cluster would accept the declared objects, deployed with either `up` or `stack deploy`.
 pub(super) fn validate(name: &str, mut declared: Declared) -> Result<()> {
     let (mut cluster, mut contents) = (EmptyCluster::new()?, Vec::new());
     for (kind, name) in &declared.external {
@@ -93,7 +93,7 @@ pub(super) fn validate(name: &str, mut declared: Declared) -> Result<()> {
     }
     let tasks = declared.services.values_mut().map(|service| Arc::make_mut(&mut service.spec.task));
     for mount in tasks.flat_map(|task| &mut task.containers).flat_map(|container| &mut container.mounts) {
-        // The files of relative paths are not read.
+        // Use a placeholder digest, because validation does not read the files of relative bind mounts.
         if let Mount::Volume { upload: Some(upload), .. } = mount {
             upload.digest = "0".repeat(64);
         }

@@ -1,4 +1,4 @@
-//! The cron jobs of a deployed stack, for the commands that otherwise deal with its services.
+//! Helpers that let stack commands cover a stack's cron jobs as well as its services.
 
 use crate::{Client, Context, pb};
 use anyhow::Result;
@@ -8,7 +8,7 @@ use std::io::Write as _;
 
 /// The templates of the stack's cron jobs.
 pub(super) async fn templates(client: &mut Client, set: &pb::SetSummary) -> Result<Vec<ServiceSpec>> {
-    // Older daemons cannot list cron jobs.
+    // Skip the request if it is not needed, because older daemons cannot list cron jobs.
     if set.cron_jobs.is_empty() {
         return Ok(Vec::new());
     }
@@ -35,7 +35,7 @@ pub fn services_and_runs(set: &pb::SetSummary) -> Vec<String> {
     set.services.iter().chain(set.cron_jobs.iter().flat_map(|cron| &cron.runs)).cloned().collect()
 }
 
-/// The tasks of the stack's services and runs.
+/// Fetches the tasks of the stack's services and cron job runs.
 pub async fn tasks(client: &mut Client, set: &pb::SetSummary) -> Result<pb::ListTasksResponse> {
     let services = services_and_runs(set);
     if services.is_empty() {
@@ -44,7 +44,7 @@ pub async fn tasks(client: &mut Client, set: &pb::SetSummary) -> Result<pb::List
     Ok(client.tasks(pb::ListTasksRequest { services, ..Default::default() }).await?)
 }
 
-/// Points to the cron jobs that a command's output does not cover.
+/// Prints `text` as a note, followed by the names of the stack's cron jobs, if it has any.
 pub fn print_note(cx: &mut Context, set: &pb::SetSummary, text: &str) -> Result<()> {
     let names: Vec<&str> = set.cron_jobs.iter().map(|cron| cron.name.as_str()).collect();
     if !names.is_empty() {

@@ -123,7 +123,8 @@ pub(super) async fn deploy_or_prepare(
     if declared.services.is_empty() {
         cx.print_warnings(&["the files declare no services in the active profiles".to_owned()])?;
     }
-    // A plan file must not contain the variables, and a synced stack is edited in git.
+    // Store the Compose source for later editing only on a full deployment. Skip dry runs, because a plan file must not
+    // contain the variables, and synced stacks, which are edited in Git.
     let is_editable = !options.dry.is_enabled() && !options.is_sync && mode.selected_services.is_empty();
     let stored = is_editable.then(|| source.to_stored(name, &declared)).flatten().unwrap_or_default();
     let selected = select(declared.clone(), &mode);
@@ -141,7 +142,7 @@ pub(super) async fn deploy_or_prepare(
         check_external(&mut client, &selected.external).await.with_context(error_context)?;
         let progress = if options.wait.is_quiet() { Progress::Quiet } else { Progress::Auto };
         builds.build(&mut client, &source, progress).await?;
-        // Containers may have written to their volumes during a long build.
+        // Refresh the deployed state, because containers may have written to their volumes during a long build.
         deployed = find_deployed(cx, &mut source, name, &first, &mode).await.with_context(error_context)?;
         declared = source.read(name)?;
         if !declared.is_valid() {
@@ -155,7 +156,8 @@ pub(super) async fn deploy_or_prepare(
     let mut uploader =
         Uploader { cx, client: &mut client, deployed, on_conflict: options.on_conflict, bytes: 0 };
     uploader.upload_all(source.base_directory(), &mut declared).await.with_context(error_context)?;
-    // Volumes for relative paths depend on all services, so unselected services are dropped only now.
+    // Drop the unselected services only now, because the volumes for relative bind mounts are derived from all
+    // services.
     let mut declared = select(declared, &mode);
     if options.with_registry_auth && !options.dry.is_enabled() {
         share_logins(cx, &mut client, declared.services.values().map(|service| &service.spec)).await?;
@@ -165,7 +167,8 @@ pub(super) async fn deploy_or_prepare(
     if is_compose {
         anonymous::warn_about_volume_loss_on_adoption(cx, &mut client, &names).await?;
         let specs = declared.services.values().map(|service| &service.spec);
-        // A laptop's files say nothing about the nodes, so assume that the paths are meant to exist.
+        // A remote client or a Git sync cannot check host paths against its own filesystem, so assume that they are
+        // meant to exist.
         let is_remote = cx.is_remote() || options.is_sync;
         cx.print_warnings(&limit_created_paths(specs, &mut declared.create_paths, |path| {
             is_remote || Path::new(path).exists()
@@ -210,8 +213,8 @@ pub(super) async fn deploy_or_prepare(
     Ok(None)
 }
 
-/// Fetches what earlier deployments left for relative mounts, and makes later reads of `source` use it. `declared` is
-/// the project as an empty cluster would get it.
+/// Fetches the volumes and uploads that earlier deployments created for relative bind mounts, and records them in
+/// `source`. `declared` is the project as it would be deployed to an empty cluster.
 async fn find_deployed(
     cx: &mut Context,
     source: &mut ProjectSource,
@@ -227,7 +230,7 @@ async fn find_deployed(
     Ok(deployed)
 }
 
-/// The part of a project that the command line selects.
+/// Narrows the project to the services named on the command line, if any, and optionally their dependencies.
 fn select(mut declared: Declared, mode: &DeployMode) -> Declared {
     if !mode.selected_services.is_empty() {
         declared.select(&mode.selected_services, !mode.ignores_dependencies);
@@ -235,7 +238,7 @@ fn select(mut declared: Declared, mode: &DeployMode) -> Declared {
     declared
 }
 
-/// Whether a service mounts a volume, which may have replaced a relative path.
+/// Whether any service mounts a volume, which may have replaced a relative bind mount of an earlier deployment.
 fn has_volumes(declared: &Declared) -> bool {
     declared.services.values().any(|service| service.spec.task.volumes().next().is_some())
 }

@@ -12,23 +12,24 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use tonic::Code;
 
-/// The results of a stack's earlier deployments.
+/// The volumes, uploads and services that already exist in the cluster when a stack is deployed.
 #[derive(Default)]
 pub(super) struct DeployedState {
     pub(super) existing_objects: ExistingObjects,
-    /// The uploads that its services mount, by volume and path.
+    /// The uploads that the stack's services mount, keyed by volume name and local path.
     pub(super) uploads: BTreeMap<(String, String), Upload>,
     /// The time at which each imported volume was imported.
     pub(super) import_times: BTreeMap<String, u64>,
     stack_name: String,
     /// Whether this deployment removes the stack's services that it does not declare.
     prunes_services: bool,
-    /// Includes the templates of cron jobs.
+    /// The specs of the stack's deployed services and cron job templates.
     services: Vec<ServiceSpec>,
 }
 
 impl DeployedState {
-    /// Fetches the state left by earlier deployments. `declared` is the project as an empty cluster would get it.
+    /// Fetches the state left by earlier deployments. `declared` is the project as it would be deployed to an empty
+    /// cluster.
     pub(super) async fn find(
         client: &mut Client,
         stack: &str,
@@ -44,7 +45,7 @@ impl DeployedState {
                 .extend(contents.map(|(it, _)| (it.name, it.labels.contains_key(MOUNTED_FILE_LABEL))));
         }
         let volumes = match client.control.list_cluster_volumes(pb::ListClusterVolumesRequest {}).await {
-            // Not all managers are upgraded yet.
+            // Some managers are not upgraded yet, so continue without support for uploads.
             Err(status) if matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition) => {
                 return Ok(deployed);
             }
@@ -84,7 +85,8 @@ impl DeployedState {
         containers.flat_map(|it| it.options.configs.iter().chain(&it.options.secrets)).collect()
     }
 
-    /// For a path that the project mounts read-only: whether its volume has another writer or contains written files.
+    /// Whether the volume behind a read-only relative mount is writable by another service, or contains files that
+    /// containers wrote.
     async fn has_writes(&self, client: &mut Client, volume: &str, declared: &Declared) -> bool {
         if !self.existing_objects.volumes.contains_key(volume) {
             return false;
@@ -94,7 +96,8 @@ impl DeployedState {
             !declared.services.contains_key(*service)
                 && matches!(mount, Mount::Volume { read_only: false, .. })
         };
-        // An offline node must not make services switch back to a volume that they no longer use.
+        // If the files cannot be listed, assume writes only if the volume is still mounted. Otherwise an offline node
+        // would switch services back to a volume that they no longer use.
         users.iter().any(writes_elsewhere)
             || list_written_files(client, volume, "").await.map_or(!users.is_empty(), |it| it.count > 0)
     }
@@ -211,7 +214,8 @@ impl DeployedState {
         warnings
     }
 
-    /// The relative-path volumes that this volume replaces, each with its target relative to this volume's target.
+    /// Finds the volumes of earlier relative bind mounts that `volume` replaces. Returns each one's name and its mount
+    /// point relative to that of `volume`.
     fn volumes_replaced_by<'a>(
         &'a self,
         volume: &'a str,
@@ -219,7 +223,8 @@ impl DeployedState {
     ) -> Vec<(&'a str, &'a Path)> {
         let replaced = self.mounts().filter_map(|(service, mount)| {
             let old_volume = mount_source(mount).filter(|old_volume| Upload::is_volume(old_volume))?;
-            // A pruned service may reappear under another name.
+            // A service that is being pruned may have been renamed, so treat every declared service as a possible
+            // successor.
             let is_successor = |name: &String| {
                 name == service || self.prunes_services && !declared.services.contains_key(service)
             };
@@ -243,7 +248,8 @@ impl DeployedState {
     }
 }
 
-/// Checks that no written path is mounted under two names, which would give it two volumes. Returns warnings.
+/// Checks that no writable local path is mounted under two spellings, which would give it two separate volumes. Returns
+/// warnings.
 pub(super) fn check_aliases(directory: &Path, declared: &Declared) -> Result<Vec<String>> {
     let resolved_paths = declared
         .paths
@@ -269,7 +275,7 @@ pub(super) fn check_aliases(directory: &Path, declared: &Declared) -> Result<Vec
     Ok(warnings)
 }
 
-/// The files at or below a path of a volume that did not come from an upload.
+/// Lists the files at or below `path` in a volume that did not come from an upload.
 async fn list_written_files(client: &mut Client, volume: &str, path: &str) -> Result<PathSample> {
     let request =
         pb::CompareRequest { volume: volume.to_owned(), path: path.to_owned(), ..Default::default() };
@@ -277,7 +283,7 @@ async fn list_written_files(client: &mut Client, volume: &str, path: &str) -> Re
     Ok(PathSample { paths: written.paths, count: written.count })
 }
 
-/// The failure for a new volume at a path `inside` an existing one.
+/// The error for a new volume that would hide the files at the path `inside` of the existing volume `former`.
 fn hidden_files_failure(
     path: &str,
     mounted: &MountedPath,
@@ -294,7 +300,7 @@ fn hidden_files_failure(
     missing_files_failure(path, mounted, (former, files), &copy)
 }
 
-/// The error for a new volume that replaces the volume `former`, which was mounted at `rest` below the new target.
+/// The error for a new volume that replaces `old_volume`, which was mounted at `subpath` below the new mount point.
 fn replaced_volume_failure(
     path: &str,
     mounted: &MountedPath,

@@ -8,7 +8,7 @@ use rswarm_formats::files::repository::{Layout, StackSource};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-/// Takes precedence, because a Compose file beside it is usually for development.
+/// This file takes precedence over a Compose file in the same directory, which is usually meant for development.
 const STACK_FILE_NAME: &str = "docker-stack.yml";
 const STACKS_MAX: usize = 500;
 
@@ -46,7 +46,8 @@ pub(super) fn find_stacks(
         };
         stacks.push(StackSource { directory, name: name.map_err(describe) });
     }
-    // Otherwise these would count as deleted.
+    // Report an error for deployed stacks that are now behind a symlink or in a submodule, so that they are not treated
+    // as deleted.
     for directory in &layout.deployed {
         if stacks.iter().all(|it| it.directory != *directory)
             && is_behind_link_or_submodule(root, directory, layout)
@@ -74,7 +75,8 @@ pub(super) fn open_stack(root: &Path, directory: &str, layout: &Layout) -> Resul
     let main_file = find_main_file(&path, layout).with_context(|| format!("`{directory}` has no stack"))?;
     let paths = |names: &[String]| Vec::from_iter(names.iter().map(PathBuf::from));
     let mut explicit_paths = paths(&layout.files);
-    // The search of `rswarm up` would skip a dangling link, and continue in the parent directory.
+    // Pass the path explicitly, because the default Compose file lookup would miss `docker-stack.yml` or a dangling
+    // symlink and continue in the parent directory.
     if explicit_paths.is_empty() && (main_file.ends_with(STACK_FILE_NAME) || !main_file.is_file()) {
         explicit_paths.push(main_file);
     }
@@ -93,7 +95,7 @@ fn find_directories(root: &Path, layout: &Layout) -> Result<BTreeSet<(PathBuf, P
     let (mut directories, mut next) = (BTreeSet::new(), vec![start]);
     while let Some(directory) = next.pop() {
         let entries = match directory.read_dir() {
-            // A submodule.
+            // Skip Git submodules, which appear in the checkout as unreadable directories.
             Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => continue,
             entries => entries?,
         };

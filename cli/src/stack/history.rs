@@ -89,7 +89,7 @@ fn render(set: &pb::SetSummary, now_ms: u64, options: &ListOptions) -> Result<St
     LISTING.print(&rows.collect::<Vec<_>>(), "Release", options)
 }
 
-/// The objects that a release has changed, services by their short names: `+cache, ~web, -config site`.
+/// Formats the objects that a release changed, without the stack prefix: `+cache, ~web, -config site`.
 fn format_changes(owner: &str, release: &pb::Release) -> String {
     let prefix = format!("{owner}_");
     let changes = release.changes.iter().map(|(object, done)| {

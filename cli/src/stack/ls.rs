@@ -51,7 +51,8 @@ fn render(mut sets: Vec<pb::SetSummary>, now_ms: u64, options: &ListOptions) -> 
     ListFormat { table, ..LISTING }.print(&rows, "Name", options)
 }
 
-/// A stack deployed with the Docker CLI has no releases.
+/// Builds a stack's table row. The release columns are empty for a stack deployed with the Docker CLI, which has no
+/// releases.
 fn table_row(set: &pb::SetSummary, now_ms: u64) -> Struct {
     let last = set.releases.last();
     let last_release_field = |text: fn(&pb::Release) -> String| last.map(text).unwrap_or_default();

@@ -68,7 +68,8 @@ pub fn validate_name(name: &str) -> Result<&str, Failure> {
     Err(if normal.is_empty() { failure } else { failure.with_help(format!("try `{normal}`")) })
 }
 
-/// Rejects `shop/app` as the name for a project's files, because labels, images and uploads derive from it.
+/// Rejects a namespace-qualified project name such as `shop/app`, because the names of labels, images and uploads
+/// derive from it.
 pub fn reject_namespace_prefix(name: &str) -> Result<(), Failure> {
     let QualifiedName { namespace, local } = QualifiedName::parse(name);
     if local == name {
@@ -82,7 +83,8 @@ pub fn reject_namespace_prefix(name: &str) -> Result<(), Failure> {
         .with_help(format!("use the name `{}` with --namespace {namespace}", sanitize_for_display(local))))
 }
 
-/// The error for a service that is not among a project's `services` services. All names are full cluster names.
+/// The error for a service that is not among the project's `services`. Both `name` and `services` include the project
+/// prefix.
 pub fn no_such_service<'a>(
     project: &str,
     name: &'a str,

@@ -24,7 +24,8 @@ impl ProjectOptions {
         self.name.is_some() || !self.files.is_empty()
     }
 
-    /// The project's files and name. The `services` are enabled regardless of their profiles.
+    /// Opens the project's Compose files and determines its name. The `services` are enabled regardless of their
+    /// Compose profiles.
     pub fn open(
         &self,
         cx: &mut Context,
@@ -40,7 +41,7 @@ impl ProjectOptions {
         Ok((source, name))
     }
 
-    /// The name of the project. Files are read only if it is not given.
+    /// Returns the project name, reading the Compose files only if `--project-name` is absent.
     pub fn name(&self, cx: &mut Context, options: &FileOptions) -> Result<String> {
         match &self.name {
             Some(name) => Ok(validate_name(name)?.to_owned()),
@@ -60,7 +61,8 @@ impl ProjectOptions {
             opened => opened?,
         };
         let declared = source.read(name)?;
-        // A rejected key does not matter here, but an unreadable file could declare any volume.
+        // Report errors only if the files could not be loaded, since they might then declare any volume. Unsupported
+        // keys do not matter here.
         if declared.name.is_none() {
             source.print_diagnostics(cx, &declared.diagnostics)?;
         }

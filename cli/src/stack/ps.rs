@@ -70,7 +70,7 @@ impl Logs {
     }
 }
 
-/// Prints the logs of a stack's services and runs.
+/// Prints the logs of a stack's services and cron job runs.
 pub async fn print_logs(cx: &mut Context, set: &pb::SetSummary, options: &LogOptions) -> Result<()> {
     if options.follow {
         cron_jobs::print_note(cx, set, "later runs of these cron jobs are not followed")?;
@@ -86,7 +86,7 @@ async fn fetch_nonempty_stack(client: &mut Client, stack: &str) -> Result<pb::Se
     Ok(set)
 }
 
-/// A stack with its objects and releases.
+/// Fetches a summary of a stack's objects and releases.
 pub async fn fetch_stack_summary(client: &mut Client, stack: &str) -> Result<pb::SetSummary> {
     let request = pb::ListSetsRequest { owners: vec![stack.to_owned()] };
     let set = client.control.list_sets(request).await.into_message()?.sets.into_iter().next();

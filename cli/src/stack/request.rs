@@ -39,7 +39,8 @@ pub struct DeployMode {
     pub force_recreate: bool,
 }
 
-/// The apply set that the files declare, without its secrets and configs.
+/// Converts a Compose project to the set of objects that the managers apply atomically. Secrets and configs are left
+/// out.
 pub fn to_declared_set(owner: &str, origin: String, declared: Declared, mode: DeployMode) -> DeclaredSet {
     let Declared { services, networks, disabled, create_paths, cron_jobs, backups, autoscale, .. } = declared;
     let is_recreated = |name: &&String| {
@@ -57,7 +58,8 @@ pub fn to_declared_set(owner: &str, origin: String, declared: Declared, mode: De
         backups,
         autoscale,
         prune: mode.prune,
-        // Swarm treats services of inactive profiles as absent from the files.
+        // Only Compose mode protects services of inactive profiles from pruning; Swarm treats them as absent from the
+        // files.
         keep: if mode.compose_project.is_some() { disabled } else { BTreeSet::new() },
         ignores_dependencies: mode.ignores_dependencies,
         compose: mode.compose_project.map(|project| ComposeProject { create_paths, ..project }),
@@ -121,14 +123,16 @@ pub(super) async fn check_external(
     }
 }
 
-/// The volumes that have data on a current node, or had data on a node that left the cluster.
+/// Lists the volumes that can be used as `external`: those with data on a current node, or on a node that has left the
+/// cluster.
 async fn list_existing_volumes(
     client: &mut Client,
     external: &BTreeSet<(&'static str, String)>,
 ) -> Result<Vec<String>> {
     let required = external.iter().filter(|(kind, _)| *kind == "volume").map(|(_, name)| name.clone());
     let listed = match client.control.list_cluster_volumes(pb::ListClusterVolumesRequest {}).await {
-        // The managers' volume list is incomplete until all managers are upgraded.
+        // Assume that the volumes exist, because the cluster's volume list is incomplete until all managers are
+        // upgraded.
         Err(status) if matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition) => {
             return Ok(required.collect());
         }
@@ -137,7 +141,7 @@ async fn list_existing_volumes(
     let has_data =
         |it: &Listed| !it.copies.is_empty() || it.volume.as_ref().is_some_and(|it| it.generation != 0);
     let existing = listed.into_iter().filter(has_data).map(|listed| listed.name);
-    // This node may not have reported a volume that was created a moment ago.
+    // Also list local volumes, because this node may not have reported a new volume to the managers yet.
     let local = client.local.list_volumes(pb::ListVolumesRequest::default()).await.into_message()?.volumes;
     Ok(existing
         .chain(local.into_iter().map(|it| it.name))

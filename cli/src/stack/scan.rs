@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 /// The name of the files that exclude paths from uploads, in `.gitignore` syntax.
 const IGNORE_FILE: &str = ".rswarmignore";
-/// A directory that exists only in the cluster.
+/// The manifest entry for a directory that is created in the cluster but has no local counterpart.
 const VIRTUAL_DIRECTORY: Entry = Entry { content: Content::Directory, mode: 0o755, owner: (0, 0) };
 
 /// The files found under one mounted path.
@@ -110,7 +110,8 @@ impl ScanResult {
     pub(super) fn add_hidden_paths(&mut self, root: &Path, covered: &BTreeMap<String, bool>) {
         for (path, is_file) in covered.iter().filter(|_| !root.is_file()) {
             if !self.manifest.entries.contains_key(path) {
-                // This fails below a symbolic link. The runtime then finds the mount point or reports the error.
+                // Ignore the error, which occurs for paths below a symlink. The container runtime then finds the mount
+                // point or reports the problem.
                 let _ =
                     self.add_mount_points(&[(path.clone(), *is_file || root.join(path).is_file())].into());
             }
@@ -152,7 +153,7 @@ pub(super) fn is_ignored(project: &Path, path: &str) -> bool {
     full.exists() && !builder.build().flatten().any(|entry| entry.path() == full)
 }
 
-/// A file below `root` that was modified after this time, in milliseconds since the Unix epoch.
+/// Finds a file below `root` that was modified after `time_ms` (milliseconds since the Unix epoch).
 pub(super) fn find_modified_after(
     root: &Path,
     mount_points: &BTreeMap<String, bool>,
@@ -174,7 +175,7 @@ fn walk_files(
     builder.standard_filters(false).parents(true).add_custom_ignore_filename(IGNORE_FILE);
     builder.filter_entry(move |entry| !excluded.iter().any(|path| path == entry.path()));
     let describe = move |entry: DirEntry| {
-        // An unreadable pattern may have been meant to exclude private files.
+        // Fail on an invalid ignore pattern, because it may have been meant to keep private files out of the upload.
         if let Some(error) = entry.error() {
             bail!("{error}");
         }

@@ -11,8 +11,8 @@ use rswarm_control::model::{Observed, Task};
 use rswarm_formats::compose::service_name;
 use std::io::Write as _;
 
-/// Expands the short name of a service or slot in the current directory's project. Returns `text` unchanged if a
-/// service has exactly that name, with a warning if the project has deployed one too.
+/// Adds the current project's prefix to a service or task name, so that `web.1` becomes `shop_web.1`. A service named
+/// exactly `web` takes precedence, with a warning if both exist.
 pub async fn expand_name(cx: &mut Context, client: &mut Client, text: &str) -> Result<String> {
     let Some((key, service)) = resolve_in_project(text) else { return Ok(text.to_owned()) };
     if !is_service(client, key).await {
@@ -27,7 +27,8 @@ pub async fn expand_name(cx: &mut Context, client: &mut Client, text: &str) -> R
 /// Like [`expand_name`], but resolves a service to its first running task, and prints that task's name to stderr.
 pub async fn expand_to_task(cx: &mut Context, client: &mut Client, text: &str) -> Result<String> {
     let name = expand_name(cx, client, text).await?;
-    // Service names have no dots. Local tasks are checked first, because they are reachable without a leader.
+    // A name with a dot is a task, because service names have none. Check local tasks before services, because that
+    // needs no leader.
     let is_task = name.contains('.') || find_running_task(client, &name).await.as_ref() == Some(&name);
     if is_task || name == text && !is_service(client, &name).await {
         return Ok(name);
@@ -40,7 +41,7 @@ pub async fn expand_to_task(cx: &mut Context, client: &mut Client, text: &str) -
 /// The name of a service's first running task.
 pub async fn first_running_task(client: &mut Client, service: &str) -> Result<String> {
     let request = pb::ListTasksRequest { services: vec![service.to_owned()], ..Default::default() };
-    // Without a leader, a node can still reach its own tasks by name.
+    // If tasks cannot be listed, fall back to slot 1: even without a leader, a node can reach its own tasks by name.
     let Ok(response) = client.tasks(request).await else { return Ok(format!("{service}.1")) };
     let tasks: Vec<Task> = decode_all(response.tasks)?;
     let has_container = |task: &&Task| matches!(task.observed, Observed::Starting | Observed::Running);
@@ -64,7 +65,8 @@ pub async fn services(client: &mut Client, project: &str, keys: &[String]) -> Re
     Ok(set.services)
 }
 
-/// The project with only the services and cron jobs that have the given Compose keys, or with all if `keys` is empty.
+/// Fetches the project's summary, keeping only the services and cron jobs with the given Compose keys, or all if `keys`
+/// is empty.
 pub async fn select(client: &mut Client, project: &str, keys: &[String]) -> Result<pb::SetSummary> {
     let mut set = fetch_stack_summary(client, project).await?;
     let deployed: Vec<String> =

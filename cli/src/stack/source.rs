@@ -18,11 +18,12 @@ use std::io::{ErrorKind, Read};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-/// Maximum file size in bytes. It exceeds the size limits of secrets and configs.
+/// The maximum size of a Compose file or a file that it references. It is larger than the size limits of secrets and
+/// configs.
 const FILE_BYTES_MAX: u64 = 4 << 20;
-/// Maximum length of an apply set's origin, in bytes.
+/// The maximum length of a stack's origin (the list of Compose file names shown in its history), in bytes.
 const ORIGIN_BYTES_MAX: usize = 512;
-/// The name under which standard input is read.
+/// The file name that stands for standard input.
 const STDIN_NAME: &str = "-";
 
 /// The options that control how Compose files are interpreted.
@@ -60,7 +61,7 @@ impl ProjectSource {
         Self::find(explicit_paths, options, &process_environment(), cwd)
     }
 
-    /// Reads the project in a `directory` of the checkout at `root`, without this process's variables.
+    /// Reads the project in `directory` of the Git checkout at `root`, ignoring this process's environment variables.
     pub(super) fn in_checkout(
         explicit_paths: &[PathBuf],
         options: &FileOptions,
@@ -117,7 +118,8 @@ impl ProjectSource {
     /// Compose files, or the directory name.
     pub fn name(&mut self, cx: &mut Context) -> Result<String> {
         self.resolve_name_with(|source| {
-            // Avoid a full load if the files set no name: other values may need `COMPOSE_PROJECT_NAME`, which is unset.
+            // Skip the full load if the files have no `name`: interpolation may need `COMPOSE_PROJECT_NAME`, which is
+            // not set yet.
             if let Ok(Ok(Project { name: None, .. })) = source.try_load(load::load_unresolved) {
                 return Ok(None);
             }
@@ -179,7 +181,7 @@ impl ProjectSource {
             .filter(|name| !name.is_empty())
     }
 
-    /// The merged files, with diagnostics that have not been printed yet.
+    /// Loads and merges the Compose files. The caller is responsible for printing the returned project's diagnostics.
     pub fn load(&mut self, cx: &mut Context) -> Result<Project> {
         self.load_with(cx, load::load)
     }
@@ -211,7 +213,7 @@ impl ProjectSource {
         })
     }
 
-    /// The objects that the files declare for a project or a stack of this name. Diagnostics are printed.
+    /// Translates the Compose files into the objects of the stack `name`, and prints the diagnostics.
     pub fn load_declared(&mut self, cx: &mut Context, name: &str) -> Result<Declared> {
         self.print_notes(cx)?;
         let declared = self.read(name)?;
@@ -233,7 +235,8 @@ impl ProjectSource {
         self.files.existing = existing;
     }
 
-    /// Gives mounted files the owners and permissions of their `deployed` copies. Git stores only the executable bit.
+    /// Copies the owner and permissions of each mounted file from its `deployed` version, because Git stores only the
+    /// executable bit.
     pub(super) fn inherit_file_metadata(&mut self, stack: &str, deployed: &[&ContentFile]) {
         for (path, local) in &mut self.files.local_paths {
             let name = compose::content_name(&format!("{stack}_"), path);
@@ -250,7 +253,8 @@ impl ProjectSource {
         }
     }
 
-    /// The encoded inputs from which the web UI can derive `declared` again, if that is possible.
+    /// Serializes the Compose inputs so that the web UI can edit and redeploy the stack; `None` if they cannot be
+    /// stored.
     pub(super) fn to_stored(&self, name: &str, declared: &Declared) -> Option<Vec<u8>> {
         super::stored::StoredSource::capture(name, &self.files, &self.options, declared)?.encode(declared)
     }
@@ -270,7 +274,7 @@ impl ProjectSource {
         &self.directory
     }
 
-    /// The files' names, for the history of the stack.
+    /// The comma-separated Compose file names, recorded as the origin in the stack's history.
     pub fn format_file_names(&self) -> String {
         let names: Vec<String> = self.options.files.iter().map(|name| self.display_path(name)).collect();
         let mut origin = names.join(", ");
@@ -278,7 +282,7 @@ impl ProjectSource {
         origin
     }
 
-    /// Calls `read` until it needs no more files.
+    /// Calls `read` repeatedly, loading the files that it asks for, until it needs no more.
     fn load_until_complete<T>(
         &mut self,
         read: impl Fn(&Files, &compose::Options) -> Result<T, BTreeSet<String>>,
@@ -367,7 +371,8 @@ fn process_environment() -> Variables {
     std::env::vars_os().filter_map(text).collect()
 }
 
-/// The variables for a directory's Compose files, with notes. The environment takes precedence over env files.
+/// Loads the interpolation variables for a directory's Compose files, with notes about unset ones. The environment
+/// takes precedence over env files.
 fn load_variables(
     environment: &Variables,
     options: &FileOptions,
@@ -415,7 +420,8 @@ fn read_regular_file(path: &Path) -> Result<Vec<u8>, String> {
     File::open(path).map_err(|error| error.to_string()).and_then(read_limited)
 }
 
-/// The kind of a path, if it can be mounted.
+/// Classifies the source of a bind mount as a file, a directory, an empty directory or absent; `None` if it cannot be
+/// mounted.
 fn local_path_kind(path: &Path) -> Option<LocalPath> {
     let is_placeholder = |entry: fs::DirEntry| entry.file_name().to_str().is_some_and(is_placeholder);
     match fs::metadata(path) {

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 const FILE_NAME: &str = "compose.yaml";
-/// The maximum number of bytes that are parsed to find the inputs that have no effect.
+/// The maximum total bytes to parse while detecting unused variables, which translates the Compose file again for each
+/// variable.
 const REPARSE_BYTES_MAX: usize = 8 << 20;
 
 /// A Compose file with everything that it refers to.
@@ -19,7 +20,7 @@ pub struct StoredSource {
     pub text: String,
     /// Other files, such as those of `env_file` and `configs`.
     pub files: BTreeMap<String, String>,
-    /// The values of variables.
+    /// The values of the variables that are interpolated into the Compose file.
     pub variables: BTreeMap<String, String>,
     /// The variables that hold the data of secrets. Their values are not stored.
     pub secret_variables: BTreeSet<String>,
@@ -28,7 +29,8 @@ pub struct StoredSource {
 }
 
 impl StoredSource {
-    /// The inputs that `declared` depends on; `None` if it needs builds, uploads or several Compose files.
+    /// Captures the files and variables needed to reproduce `declared`; `None` if it needs builds, uploads or several
+    /// Compose files.
     pub(super) fn capture(
         stack: &str,
         inputs: &Files,
@@ -63,7 +65,8 @@ impl StoredSource {
             return None;
         }
         for (name, value) in source.variables.clone().into_iter().filter(|(_, value)| !value.is_empty()) {
-            // Removal alone would not reveal a variable that equals its default.
+            // Test whether the variable is used by changing it as well as removing it. Removal alone would miss a
+            // variable whose value equals its default.
             source.variables.insert(name.clone(), format!("{value}0"));
             let has_effect = !is_complete(&source);
             source.variables.remove(&name);
@@ -74,7 +77,8 @@ impl StoredSource {
         Some(source)
     }
 
-    /// The stored form; `None` if it is too large, or if a secret of `declared` does not come from a variable.
+    /// Serializes the source without secret values; `None` if it is too large, or if a secret of `declared` does not
+    /// come from a variable.
     pub fn encode(mut self, declared: &Declared) -> Option<Vec<u8>> {
         self.secret_variables.clear();
         for secret in declared.contents.iter().filter(|it| it.kind == ContentKind::Secret) {

@@ -1,5 +1,5 @@
-//! Runs the code of `stack deploy` for a sync, up to the finished request. The process is confined to the checkout,
-//! which is why the paths in the files need no checks here.
+//! Runs the `stack deploy` logic for a Git sync, returning the request instead of sending it. The process is sandboxed
+//! to the checkout, so paths in the Compose files need no checks here.
 
 use super::build::BuildPolicy;
 use super::deploy::{DeployOptions, deploy_or_prepare};
@@ -74,7 +74,7 @@ fn to_source_error(error: anyhow::Error) -> SourceError {
         Some(error) => Some(Failure::from(error.clone()).kind),
         None => cause.downcast_ref::<Failure>().map(|failure| failure.kind),
     });
-    // These are the only unreadable files of a checkout.
+    // Reword "permission denied": the only unreadable files in a checkout are Git LFS pointers and submodules.
     let message = format_error(&error).replace(
         &io::Error::from(rustix::io::Errno::ACCESS).to_string(),
         "it is a Git LFS pointer or part of a submodule, which a sync does not fetch; commit the file itself",

@@ -1,4 +1,4 @@
-//! Copies the files of relative bind mounts into the cluster, and puts their digests into the services.
+//! Uploads the files of relative bind mounts to the cluster, and records their digests in the service specs.
 
 use super::deployed::{DeployedState, check_aliases};
 use super::scan::{ScanResult, UploadTooLarge, find_modified_after, is_ignored};
@@ -36,18 +36,19 @@ pub(super) enum ConflictAction {
     Replace,
 }
 
-/// The uploads of one deployment.
+/// Uploads the relative bind mounts of one deployment.
 pub(super) struct Uploader<'a> {
     pub(super) cx: &'a mut Context,
     pub(super) client: &'a mut Client,
     pub(super) deployed: DeployedState,
     pub(super) on_conflict: Option<ConflictAction>,
-    /// The size of the paths that have been read.
+    /// The total size of the local files scanned so far.
     pub(super) bytes: u64,
 }
 
 impl Uploader<'_> {
-    /// Uploads the paths of the project in `directory`, and fills in its mounts.
+    /// Uploads the relative bind mounts of the project in `directory`, and records each upload in the mounts of
+    /// `declared`.
     pub(super) async fn upload_all(&mut self, directory: &Path, declared: &mut Declared) -> Result<()> {
         let mut uploads = BTreeMap::new();
         self.cx.print_warnings(&check_aliases(directory, declared)?)?;
@@ -107,7 +108,8 @@ impl Uploader<'_> {
         Ok(Manifest::decode(&bytes).ok())
     }
 
-    /// In a read-only copy, preserves untracked files uploaded from another checkout. Volumes do this automatically.
+    /// Carries over Git-ignored files that were uploaded from another checkout. Only read-only mounts need this,
+    /// because volumes keep such files anyway.
     fn keep_untracked(&mut self, path: &str, manifest: &mut Manifest, previous: &Manifest) -> Result<()> {
         let (merged, mut kept) = (manifest.merge_over(previous), PathSample::default());
         let files = merged.entries.iter().filter(|(_, entry)| entry.content != Content::Directory);
@@ -153,7 +155,8 @@ impl Uploader<'_> {
         }
         let mut scanned = self.scan(path, local, mounted)?;
         scanned.mark_untracked(local);
-        // A rollback keeps the mounts, and so needs their mount points.
+        // Mark nested mount points as untracked to preserve them: a rollback keeps the mounts, so it still needs their
+        // mount points.
         scanned.manifest.untracked.extend(mounted.mount_points.keys().cloned());
         let checkout = directory.metadata()?;
         let created =
@@ -193,7 +196,7 @@ impl Uploader<'_> {
             {
                 return Ok(Some(previous_upload));
             }
-            // Changing only the conflict policy would restart the service.
+            // The files are unchanged, so keep the previous conflict policy; changing it would restart the service.
             Some(previous_upload) if previous_upload.digest == upload.digest => {
                 upload.on_conflict = previous_upload.on_conflict
             }
@@ -226,7 +229,8 @@ impl Uploader<'_> {
                     "files removed locally from {path} will also be deleted from its volume: {deleted}"
                 )])?;
             }
-            // An unchanged upload has conflicts only if its merge failed.
+            // Apply `--on-conflict` to an unchanged upload only if it has conflicts, which means that its earlier merge
+            // failed.
             match self.on_conflict.filter(|_| is_changed || written.is_some()) {
                 Some(ConflictAction::Keep) => upload.on_conflict = OnConflict::Keep,
                 Some(ConflictAction::Replace) => upload.on_conflict = OnConflict::Replace,

@@ -1,4 +1,5 @@
-//! A stack's volumes, stored on the nodes where its tasks ran. The leader asks each node to remove its local volumes.
+//! Lists and removes a stack's volumes. They are stored on the nodes where its tasks ran, so the leader asks each node
+//! to remove its own.
 
 use crate::{Context, Failure, IntoMessage, pb};
 use anyhow::Result;

@@ -13,8 +13,8 @@ const UNIT_TEMPLATE: &str = include_str!("../../../node/systemd/rswarm.service")
 /// The binary's path in the template.
 const TEMPLATE_BINARY: &str = "/usr/local/bin/rswarm";
 
-/// Whether systemd manages this machine and this process may control it. In a lab's namespaces, the systemd of
-/// the host must be left alone.
+/// Whether systemd manages this machine and this process may control it. This is false inside the network namespaces of
+/// `rswarm lab`, which must not touch the host's systemd.
 pub fn is_systemd_usable() -> bool {
     let network = |process: &str| fs::read_link(format!("/proc/{process}/ns/net")).ok();
     rustix::process::geteuid().is_root()
@@ -33,7 +33,7 @@ pub fn enable_for_running_daemon(err: &mut dyn Write) -> Result<()> {
     enable_unit().map(drop)
 }
 
-/// The changes that were made to start the daemon.
+/// Records the systemd changes made to start the daemon, so that they can be undone.
 #[derive(Debug)]
 pub struct UnitSetup {
     newly_installed: bool,
@@ -41,8 +41,8 @@ pub struct UnitSetup {
 }
 
 impl UnitSetup {
-    /// Installs the unit if there is none, enables it and starts it. `None`, with a warning, if it cannot be
-    /// installed. A failure leaves nothing behind.
+    /// Installs the systemd unit if needed, then enables and starts it. Warns and returns `None` if it cannot be
+    /// installed. On failure, all changes are undone.
     pub fn run(err: &mut dyn Write) -> Result<Option<Self>> {
         let mut setup =
             Self { newly_installed: read_unit_property("LoadState")? == "not-found", newly_enabled: false };
@@ -92,7 +92,7 @@ fn install() -> Result<()> {
     let text = render(&binary)?;
     let mut file = fs::File::create_new(UNIT_PATH).with_context(|| format!("cannot create {UNIT_PATH}"))?;
     if let Err(error) = file.write_all(text.as_bytes()).and_then(|()| file.sync_all()) {
-        // systemd would treat an empty file as a masked unit.
+        // Remove the incomplete file, because systemd would treat an empty one as a masked unit.
         let _ = fs::remove_file(UNIT_PATH);
         return Err(error).with_context(|| format!("cannot write {UNIT_PATH}"));
     }
@@ -122,10 +122,11 @@ fn render(binary: &Path) -> Result<String> {
     bail!("the binary {path} {reason}; install it as {TEMPLATE_BINARY}")
 }
 
-/// A binary moved from a home directory keeps its SELinux label, which may prevent systemd from executing it.
+/// Resets the binary's SELinux label. A binary moved from a home directory keeps its old label, which may prevent
+/// systemd from executing it.
 fn restore_selinux_label(binary: &Path) {
     if Path::new("/sys/fs/selinux/enforce").exists() {
-        // If this fails, the journal shows the denial.
+        // Best effort: if relabeling fails, any resulting SELinux denial appears in the journal.
         let _ = Command::new("restorecon").arg(binary).stdin(Stdio::null()).output();
     }
 }

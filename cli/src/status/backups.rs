@@ -7,12 +7,12 @@ use rswarm_client::BackupPolicies;
 use rswarm_control::model::BackupPolicy;
 use std::time::Duration;
 
-/// The status must appear even if the policies cannot be read.
+/// The timeout for fetching backup policies, after which the status is printed without them.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The number of volumes that are named, of those with a policy and of those without.
+/// The maximum number of volumes listed by name. It applies separately to volumes with and without a backup policy.
 const NAMES_MAX: usize = 5;
 
-/// The policies that this manager knows; `None` on a worker or with an older daemon.
+/// Fetches the backup policies from this manager; `None` on a worker, with an older daemon, or if the request fails.
 pub(super) async fn fetch(client: &mut Client, status: &pb::StatusResponse) -> Option<BackupPolicies> {
     if status.state() != pb::status_response::State::Active || status.role() != pb::Role::Manager {
         return None;
@@ -20,7 +20,8 @@ pub(super) async fn fetch(client: &mut Client, status: &pb::StatusResponse) -> O
     tokio::time::timeout(TIMEOUT, client.backup_policies()).await.ok()?.ok()
 }
 
-/// The rows for the summary table, the oldest backups first. Empty without volumes and policies.
+/// Formats the backup rows of the status table, oldest backup first. Empty if there are no volumes and no backup
+/// policies.
 pub(super) fn format_rows(backups: &BackupPolicies, now_ms: u64) -> String {
     let BackupPolicies { policies, unprotected } = backups;
     if policies.is_empty() && unprotected.is_empty() {

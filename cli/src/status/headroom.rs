@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 /// The largest number of services that are listed; the rest are only counted.
 const LINES_MAX: usize = 10;
 
-/// A summary in one line; `None` if no task would have to move.
+/// Summarizes the cluster's spare capacity in one line; `None` if losing a node would not move any task.
 pub(super) fn format_summary(spare: &pb::Spare) -> Option<String> {
     let pb::Spare { losses, examined, of, pinned_tasks } = spare;
     let subject = match (examined, of) {

@@ -10,7 +10,7 @@ use std::time::Duration;
 /// The largest number of problems that are listed; the rest are only counted.
 const LINES_MAX: usize = 20;
 
-/// One line for each problem, worst first, with a command that shows details.
+/// Appends one line per problem, most severe first, each with a command that shows details.
 pub(super) fn append_list(text: &mut String, status: &pb::StatusResponse, now_ms: u64) {
     text.push_str("\nWhat is wrong:\n");
     for problem in status.problem_details.iter().take(LINES_MAX) {
@@ -33,7 +33,7 @@ pub(super) fn append_list(text: &mut String, status: &pb::StatusResponse, now_ms
 
 fn format_problem(problem: &pb::Problem, now_ms: u64) -> String {
     let pb::Problem { kind, of, name, message, since_ms, command, .. } = problem;
-    // Messages about this node's membership are complete sentences.
+    // Cluster membership messages are complete sentences, so print them without a prefix or suffix.
     if kind == Kind::Membership.word() {
         return message.clone();
     }

@@ -64,7 +64,7 @@ pub struct SyncFlags {
 }
 
 impl SyncFlags {
-    /// Applies the options that were given, and returns the token.
+    /// Applies the given options to `spec`, and returns the access token from `--token-file`, if any.
     pub fn apply(self, spec: &mut SyncSpec) -> Result<Option<String>> {
         if self.branch.is_some() || self.tag.is_some() {
             (spec.branch, spec.tag) = (self.branch.unwrap_or_default(), self.tag.unwrap_or_default());
@@ -99,7 +99,7 @@ fn set<T>(field: &mut T, new_value: Option<T>) {
     }
 }
 
-/// Errors name the option instead of the path, which may be a token that was passed by mistake.
+/// Reads the file passed to `option`. Errors omit the path, in case the user passed a token instead of a file name.
 fn read_option_file(option: &str, path: Option<String>) -> Result<Option<String>> {
     let context = || format!("cannot read the file passed to {option}");
     let file: Box<dyn Read> = match path.as_deref() {

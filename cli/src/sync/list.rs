@@ -57,7 +57,7 @@ impl Ls {
     }
 }
 
-/// One row for each stack, after those for the problems that belong to no stack.
+/// Builds the table rows of a Git sync: first the problems that are not specific to a stack, then one row per stack.
 fn table_rows(sync: &GitSync, poll: &pb::SyncPoll, now_ms: u64) -> Vec<Struct> {
     let next = poll
         .next_ms

@@ -41,7 +41,7 @@ impl Add {
         let mut client = cx.client().await?;
         let planned = client.syncs.plan_sync(request.clone()).await.into_message()?;
         plan::print(cx, &planned)?;
-        // One broken stack does not keep the others from being deployed.
+        // Stop here only for a dry run or if every stack is invalid; one broken stack must not block the others.
         if self.dry_run || planned.stacks.iter().all(plan::is_invalid) {
             return plan::ensure_deployable(&planned);
         }

@@ -1,4 +1,4 @@
-//! Requests a poll, and follows the deployment of the newest commit.
+//! Makes a Git sync poll its repository now, and waits for the newest commit to be deployed.
 
 use crate::waiting::{RetryTimer, Waiting};
 use crate::{Client, Context, ExitStatus, Failure, pb};
@@ -81,7 +81,7 @@ async fn wait_for_deployment(
     }
 }
 
-/// The latest updates of the services in stacks that were rolled back, unless they have begun another canary.
+/// The update status of each service in a rolled-back stack, except services that have since started another canary.
 async fn rollback_statuses(client: &mut Client, sync: &GitSync) -> Vec<(String, UpdateStatus)> {
     if sync.paused || !sync.stacks.values().any(is_rolled_back) {
         return Vec::new();
@@ -106,7 +106,8 @@ fn needs_decision(stack: &SyncedStack) -> bool {
     stack.deadline.is_some_and(|it| it.needs_decision)
 }
 
-/// Why the newest commit is not deployed, except where a user has held or paused a stack.
+/// The error that explains why the newest commit is not deployed, if any. Stacks that a user has held or paused are
+/// ignored.
 fn sync_failure(sync: &GitSync) -> Option<Failure> {
     let name = &sync.name;
     if sync.paused {

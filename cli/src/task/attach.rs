@@ -16,8 +16,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tonic::Streaming;
 
-/// Signals that are forwarded to the task, unless they have another meaning here. Each has its number on this machine
-/// and its number on Linux.
+/// The signals that `--sig-proxy` forwards to the task, as (number on this OS, number on Linux).
 const PROXIED_SIGNALS: [(i32, i32); 7] = [
     (nix::libc::SIGHUP, 1),
     (nix::libc::SIGINT, 2),
@@ -109,7 +108,7 @@ pub enum SessionEnd {
 }
 
 impl Attach {
-    /// Attaches to a task that was just started by this command.
+    /// Creates the options for attaching to a task that this command has just started.
     pub fn for_task(task: String, stdin: bool, sig_proxy: bool, detach_keys: KeySequence) -> Self {
         Self { no_stdin: !stdin, sig_proxy, detach_keys, task }
     }
@@ -132,7 +131,7 @@ impl Attach {
             open_task_stream(&mut cx.client().await?, &self.task, StreamKind::Attach(stream_options)).await?;
         let credit = FlowControlCredit::default();
         let pb::TaskStreams { tty, stdin } = wait_until_attached(&self.task, &mut output, &credit).await?;
-        // This terminal becomes raw only if the task has a terminal too.
+        // Put the local terminal in raw mode only if the task has a TTY.
         let _raw = (terminal && tty).then(RawModeGuard::enable).flatten();
         if tty && has_window_size {
             tokio::spawn(forward_resizes(sender.clone()));

@@ -15,7 +15,7 @@ use tonic::Streaming;
 
 /// Chunk size in bytes.
 const CHUNK_BYTES: usize = 32 * 1024;
-/// The number of chunks buffered for the disk.
+/// The number of received chunks that may be queued for writing to disk.
 const BUFFERED_MESSAGES: usize = 16;
 
 /// Copy files between a task and this machine; `-` is a tar archive on standard input or output
@@ -49,7 +49,7 @@ enum CopyPath<'a> {
 fn parse_path(text: &str) -> CopyPath<'_> {
     match text.split_once(':') {
         _ if text == "-" => CopyPath::Stream,
-        // A local path with a colon is written with ./ before it.
+        // A local path that contains a colon needs a `./` prefix to distinguish it from `TASK:PATH`.
         Some((task, path)) if !task.is_empty() && !task.contains('/') && !task.starts_with('.') => {
             CopyPath::Task(task, path)
         }
@@ -194,7 +194,7 @@ impl Cp {
     }
 }
 
-/// A path in a task, which is always relative to the task's root directory.
+/// Makes a path inside a task absolute. Relative paths start at the container's root directory.
 fn absolute_task_path(path: &str) -> String {
     if path.starts_with('/') { path.to_owned() } else { format!("/{path}") }
 }
@@ -204,7 +204,7 @@ fn base_name(path: &Path) -> OsString {
     path.file_name().map_or_else(|| ".".into(), Into::into)
 }
 
-/// Restores the trailing slash, which marks a directory, if the path as `written` had one.
+/// Restores the trailing slash, which marks a directory, if the user's original argument `written` had one.
 fn restore_trailing_slash(path: PathBuf, written: &str) -> PathBuf {
     if !written.ends_with('/') || path == Path::new("/") {
         return path;
@@ -252,7 +252,7 @@ async fn receive_into(
             Some(Output::Stdout(bytes)) => {
                 *copied += bytes.len() as u64;
                 if sender.send(Ok(bytes)).await.is_err() {
-                    // The extraction reports the error.
+                    // The extraction thread has stopped, and reports its own error.
                     return Ok(());
                 }
             }

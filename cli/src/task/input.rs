@@ -1,5 +1,5 @@
-//! Forwards standard input to a task, but only as much as the task accepts, so that signals and window sizes
-//! never wait behind input that the task does not read.
+//! Forwards standard input to a task with flow control, so that signals and terminal resizes never queue behind input
+//! that the task does not read.
 
 use super::input_message;
 use rswarm_proto::v1 as pb;

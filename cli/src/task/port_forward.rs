@@ -83,7 +83,8 @@ async fn listen(
             Ok((stream, _)) => stream,
             Err(error) => {
                 let _ = problem.send(format!("cannot accept a connection: {error}")).await;
-                // Most likely there are no free file descriptors, so other connections must close first.
+                // Back off: the process has probably run out of file descriptors, so other connections must close
+                // first.
                 tokio::time::sleep(std::time::Duration::from_millis(100)).await;
                 continue;
             }
@@ -110,7 +111,7 @@ async fn forward_connection(stream: TcpStream, mut client: Client, task: &str, p
             }
         }
         let _ = sender.send(input_message(Input::End(true))).await;
-        // The response may take longer, so the stream stays open until the other side closes it.
+        // The response may still be arriving, so keep the stream open until the remote side closes it.
         sender.closed().await;
     });
     let outward = async {

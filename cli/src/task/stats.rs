@@ -119,7 +119,7 @@ async fn sample_usage(
 fn table_row(response: &pb::TaskActionResponse, before: Option<&pb::TaskActionResponse>) -> Struct {
     let now = response.usage.unwrap_or_default();
     let previous = before.and_then(|before| before.usage).filter(|previous| previous.at_ns < now.at_ns);
-    // For a task that has just started, there is no earlier measurement.
+    // CPU usage needs two samples, so it is unknown for a task that has just started.
     let cpu_percent = previous.map(|previous| {
         let cpu = now.cpu_ns.saturating_sub(previous.cpu_ns) as f64;
         cpu * 100.0 / (now.at_ns - previous.at_ns) as f64

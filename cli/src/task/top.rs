@@ -16,7 +16,7 @@ pub struct Top {
 }
 
 impl Top {
-    /// Runs the command. PIDs are those on the task's node.
+    /// Lists the task's processes. PIDs are as seen on the task's node, not inside the container.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
         let task = expand_to_task(cx, &mut client, &self.task).await?;
@@ -27,7 +27,8 @@ impl Top {
     }
 }
 
-/// Adds a tip for `kubectl top` arguments such as `node`, but only after a failed lookup: they are valid task names.
+/// Adds a hint for users who typed a `kubectl top` argument such as `node`. This happens only after the lookup fails,
+/// because a task could have that name.
 fn with_kubectl_tip(error: anyhow::Error, task: &str) -> anyhow::Error {
     let tip = match task {
         "node" | "nodes" => "`rswarm node ls --usage` shows the resource usage of nodes",
@@ -43,7 +44,7 @@ fn render(processes: &[pb::TaskProcess], now_ms: u64) -> String {
         let age_ms = now_ms.saturating_sub(process.started_at_ms).max(1);
         let cpu_percent = (process.cpu_ns / 10_000 / age_ms).min(99);
         let timestamp = format_rfc3339(process.started_at_ms * 1_000_000);
-        // The time for processes of the last 24 hours, and the date for older ones.
+        // Show the start time for processes younger than 24 hours, and the start date for older ones.
         let started = match age_ms < 24 * 60 * 60 * 1000 {
             true => timestamp.get(11..16),
             false => timestamp.get(5..10),

@@ -1,4 +1,4 @@
-//! The output for images.
+//! Formats images for CLI output.
 
 use crate::output::{Struct, Value};
 use anyhow::{Context as _, Result};
@@ -70,7 +70,7 @@ pub fn repository_and_tag(reference: &str) -> (&str, &str) {
     }
 }
 
-/// The first twelve digits of an image's id, or the whole id.
+/// The image ID, shortened to twelve hex digits unless `no_trunc` is set.
 pub fn id(image: &pb::Image, no_trunc: bool) -> &str {
     let short = image.id.strip_prefix("sha256:").unwrap_or(&image.id);
     if no_trunc { &image.id } else { short.get(..12).unwrap_or(short) }

@@ -1,4 +1,4 @@
-//! The output for nodes.
+//! Formats nodes for `inspect` and JSON output.
 
 use crate::output::{Struct, Value};
 use crate::usage::NodeUsages;

@@ -128,7 +128,7 @@ pub fn sample_service(name: &str) -> Service {
     }
 }
 
-/// The second version of a secret or a config.
+/// A sample secret or config with two versions.
 pub fn sample_content(kind: ContentKind, name: &str) -> Content {
     let version = |payload, size| ContentVersion {
         payload: PayloadId(payload),
@@ -148,7 +148,7 @@ pub fn sample_content(kind: ContentKind, name: &str) -> Content {
     }
 }
 
-/// A network with every default.
+/// A sample network with default settings.
 pub fn sample_network() -> Network {
     Network {
         id: NetworkId(1),

@@ -21,12 +21,12 @@ const EVENT_WINDOW_MS: u64 = 24 * 60 * 60 * 1000;
 /// twice after a daemon restart.
 pub type EventPosition = (u64, usize);
 
-/// An event.
+/// A cluster event, prepared for display.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Event {
-    /// When it happened.
+    /// When the event occurred, in milliseconds since the Unix epoch.
     pub at_ms: u64,
-    /// The kind of its object: `service`, `node`, `container`, …
+    /// The kind of object that the event is about: `service`, `node`, `container`, …
     pub kind: String,
     /// The kind of event: `create`, `die`, …
     pub action: String,
@@ -34,18 +34,18 @@ pub struct Event {
     pub id: String,
     /// The object's name.
     pub name: String,
-    /// For a task, its service's id.
+    /// The ID of the task's service, if the event is about a task.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub service: String,
-    /// For a task, its node's id.
+    /// The ID of the task's node, if the event is about a task.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub node: String,
-    /// Further details.
+    /// The event's attributes, as comma-separated `name=value` pairs.
     #[serde(rename = "words")]
     pub message: String,
 }
 
-/// The recent events, and a notification of new ones.
+/// Buffers the cluster's recent events, and signals when new ones arrive.
 #[derive(Debug, Default)]
 pub struct EventFeed {
     state: Mutex<FeedState>,
@@ -100,7 +100,7 @@ impl EventFeed {
 }
 
 impl FeedState {
-    /// Adds events in the order of the log.
+    /// Records events, which must be in Raft log order, and notes the services that they affect.
     fn add(&mut self, events: Vec<pb::Event>) {
         for event in events {
             match event.r#type.as_str() {

@@ -6,7 +6,7 @@ use rswarm_proto::v1 as pb;
 use serde::Serialize;
 use std::collections::BTreeSet;
 
-/// The sentinel value for a step without a measurement.
+/// The sentinel value for a sampling interval without a measurement.
 const MISSING_SAMPLE: u32 = u32::MAX;
 
 /// The resource usage of a task or a node.
@@ -14,13 +14,13 @@ const MISSING_SAMPLE: u32 = u32::MAX;
 pub struct UsageSeries {
     /// The ID of the task or node that was measured.
     pub id: String,
-    /// The end of the last step.
+    /// The time at which the last sampling interval ended.
     pub end_ms: u64,
-    /// The length of a step.
+    /// The length of a sampling interval.
     pub step_ms: u32,
-    /// CPU usage in millicores: one value for each step, oldest first.
+    /// CPU usage in millicores: one value per sampling interval, oldest first.
     pub milli_cpus: Vec<Option<u32>>,
-    /// Memory usage, with the same steps.
+    /// Memory usage in KiB: one value per sampling interval, oldest first.
     pub memory_kib: Vec<Option<u32>>,
 }
 

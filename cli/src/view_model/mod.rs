@@ -1,6 +1,7 @@
-//! The view model of the cluster, built from the daemon's responses, for the web UI and the dashboard.
+//! The view model of the cluster for the web UI and the dashboard, built from the daemon's responses.
 //!
-//! A snapshot changes only when the cluster does, so it holds timestamps rather than ages. It has no layout.
+//! A snapshot holds timestamps rather than ages, so that it changes only when the cluster does. Layout is left to each
+//! UI.
 
 mod events;
 mod history;
@@ -30,7 +31,8 @@ use std::sync::PoisonError;
 use std::time::Duration;
 use task_cache::ChangedServices;
 
-/// The age at which a state is stale. A follower normally hears from the leader many times in that period.
+/// The age at which a manager's view of the cluster is shown as stale. A Raft follower normally hears from the leader
+/// many times in this period.
 const STALE_AFTER: Duration = Duration::from_secs(2);
 
 /// The responses from which a snapshot is built.
@@ -48,12 +50,12 @@ pub struct SnapshotResponses {
     pub cron_jobs: Vec<model::CronJob>,
     /// The backup policies.
     pub backups: BackupPolicies,
-    /// The time since this state was last confirmed as current.
+    /// The time since the responding manager last confirmed that its state is current.
     pub staleness: Duration,
 }
 
 impl SnapshotResponses {
-    /// Checks that the daemon can serve these requests.
+    /// Checks that the daemon can provide a snapshot of the cluster.
     ///
     /// # Errors
     /// If it does not respond, or its node is a worker, which knows only its own tasks.
@@ -66,8 +68,8 @@ impl SnapshotResponses {
         Ok(())
     }
 
-    /// Queries the daemon. `ages` must be the handle that the client was created with, which allows stale reads.
-    /// The tasks are left in `cache`.
+    /// Fetches the data for a snapshot, storing the tasks in `cache` rather than in the result. `client` must have been
+    /// created with `ages`, which enables stale reads and records their age.
     async fn fetch(
         client: &mut Client,
         ages: &SharedResponseAge,
@@ -75,7 +77,7 @@ impl SnapshotResponses {
         changed: ChangedServices,
     ) -> rswarm_client::Result<Self> {
         *ages.lock().unwrap_or_else(PoisonError::into_inner) = None;
-        // Skip the headroom: it is not shown, and computing it takes seconds with a thousand nodes.
+        // Skip the spare capacity analysis: it is not shown, and takes seconds with a thousand nodes.
         let status = client.status_without_headroom().await?;
         if status.state() != pb::status_response::State::Active {
             *cache = TaskCache::default();
@@ -85,7 +87,7 @@ impl SnapshotResponses {
         let services = client.control.list_services(brief_request).await?.into_inner();
         let routes = fetch_label_routes(client, &services.services).await;
         cache.refresh(client, changed).await?;
-        // An older daemon has neither.
+        // Ignore errors, because older daemons support neither cron jobs nor backups.
         let cron_jobs = client.cron_jobs().await.unwrap_or_default();
         let backups = client.backup_policies().await.unwrap_or_default();
         let age = *ages.lock().unwrap_or_else(PoisonError::into_inner);
@@ -99,7 +101,7 @@ impl SnapshotResponses {
 pub struct Snapshot {
     /// The cluster as a whole.
     pub cluster: Cluster,
-    /// The problems, the worst first.
+    /// The cluster's problems, most severe first.
     pub problems: Vec<Problem>,
     /// The nodes.
     pub nodes: BTreeMap<String, Node>,
@@ -145,11 +147,11 @@ pub struct Cluster {
     pub leader: String,
     /// When the leader was lost; 0 if there is one.
     pub leaderless_since_ms: u64,
-    /// Whole seconds since this state was last confirmed as current; 0 if it is current.
+    /// Whole seconds since the responding manager last confirmed that its state is current; 0 unless it is stale.
     pub behind_s: u64,
     /// The total number of problems. Only the worst are listed.
     pub problems: u32,
-    /// Commands that fix the managers' problems, one step each.
+    /// Suggested commands for fixing problems with the managers, one step per entry.
     #[serde(rename = "cures")]
     pub remedies: Vec<String>,
     /// Why the cluster's state is unavailable; empty if it is available.
@@ -164,13 +166,13 @@ pub struct Problem {
     pub severity: String,
     /// The kind, such as `crash-loop`.
     pub kind: String,
-    /// The kind of the object: `cluster`, `node` or `service`.
+    /// The kind of the affected object: `cluster`, `node` or `service`.
     pub of: String,
-    /// The object's name; empty if `message` is a complete sentence.
+    /// The name of the affected object; empty if `message` should be shown on its own.
     pub name: String,
-    /// The object's id; may be empty.
+    /// The ID of the affected object; may be empty.
     pub id: String,
-    /// The description.
+    /// A human-readable description of the problem.
     #[serde(rename = "words")]
     pub message: String,
     /// When the problem began; 0 if unknown.
@@ -196,7 +198,7 @@ impl Snapshot {
         let impairs = |problem: &&Problem| problem.of == "service" && problem.severity != "warning";
         let impaired: BTreeSet<String> =
             problems.iter().filter(impairs).map(|problem| problem.id.clone()).collect();
-        // Daemons of the first release send no task counts.
+        // Default to zero task counts, because daemons of release 0.1.0 send none.
         let statuses =
             services.statuses.iter().copied().chain(std::iter::repeat(pb::ServiceStatus::default()));
         let service_views = service_models.iter().zip(statuses).map(|(service, status)| {
@@ -239,7 +241,8 @@ impl Snapshot {
         unsettled.for_each(|task| changed.add(&task.service));
         let responses = SnapshotResponses::fetch(client, ages, cache, changed).await;
         let tasks = cache.list.clone();
-        // Converting thousands of tasks would stall the requests and key presses that this thread handles.
+        // Build the snapshot on a blocking thread: converting thousands of tasks here would stall requests and key
+        // presses.
         let built = tokio::task::spawn_blocking(move || {
             let built =
                 responses.and_then(|it| Self::new(SnapshotResponses { tasks: (*tasks).clone(), ..it }));
@@ -288,7 +291,7 @@ fn cluster_summary(status: &pb::StatusResponse, problems: u32, unconfirmed: Dura
 /// The listed problems, and the total number of problems.
 fn collect_problems(status: &pb::StatusResponse) -> (Vec<Problem>, u32) {
     if status.problem_details.is_empty() {
-        // Daemons of the first release send only unstructured messages.
+        // Fall back to the plain-text problems, which are all that daemons of release 0.1.0 send.
         let to_problem = |message: &String| Problem {
             severity: "degraded".into(),
             message: message.clone(),
@@ -304,7 +307,7 @@ fn collect_problems(status: &pb::StatusResponse) -> (Vec<Problem>, u32) {
         severity: error.severity.clone(),
         kind: error.kind.clone(),
         of: error.of.clone(),
-        // Messages about this node's membership are complete sentences.
+        // Omit the name for cluster membership problems, whose messages are complete sentences.
         name: if error.kind == "membership" { String::new() } else { error.name.clone() },
         id: error.id.clone(),
         message: error.message.clone(),

@@ -1,4 +1,4 @@
-//! Nodes in a snapshot.
+//! The view model of nodes, for the web UI and the dashboard.
 
 use super::DisplayStatus;
 use rswarm_control::NodeId;
@@ -7,7 +7,7 @@ use rswarm_formats::named::Named as _;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// A node.
+/// A cluster node, prepared for display.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Node {
     /// The hostname.
@@ -16,25 +16,25 @@ pub struct Node {
     pub role: String,
     /// Whether the node is the leader.
     pub is_leader: bool,
-    /// Its display status.
+    /// Selects the node's color and symbol.
     #[serde(rename = "mood")]
     pub display_status: DisplayStatus,
-    /// Whether it responds: `ready`, `down`, …
+    /// The node's status: `ready`, `down`, …
     pub status: &'static str,
-    /// Whether it accepts tasks: `active`, `pause` or `drain`.
+    /// The node's scheduling availability: `active`, `pause` or `drain`.
     pub availability: &'static str,
-    /// When its status last changed.
+    /// When the node's status last changed.
     pub since_ms: u64,
-    /// The reason for its status; may be empty.
+    /// The reason for the node's status; may be empty.
     #[serde(rename = "words")]
     pub message: String,
-    /// Its CPU capacity, in nano-CPUs.
+    /// The node's CPU capacity, in nano-CPUs.
     pub nano_cpus: u64,
-    /// The CPU that its tasks have reserved, in nano-CPUs.
+    /// The CPU reserved by the node's tasks, in nano-CPUs.
     pub reserved_nano_cpus: u64,
     /// The node's memory capacity.
     pub memory_bytes: u64,
-    /// The memory that its tasks have reserved.
+    /// The memory reserved by the node's tasks.
     pub reserved_memory_bytes: u64,
 }
 

@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 const REFRESH_PAUSE_FACTOR: u32 = 50;
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
-/// The longest wait for an event. Some problems arise from the passage of time alone.
+/// How long to wait for an event before refreshing anyway, because time-based problems appear without an event.
 const EVENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay before resubscribing to events after the daemon closes the stream.
 pub(super) const RESUBSCRIBE_DELAY: Duration = Duration::from_secs(2);

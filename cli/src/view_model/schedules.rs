@@ -1,4 +1,4 @@
-//! Cron jobs and backups in a snapshot.
+//! The view model of cron jobs and backups, for the web UI and the dashboard.
 
 use super::DisplayStatus;
 use crate::backup::text;
@@ -15,7 +15,7 @@ const RUNS_SHOWN_MAX: usize = 30;
 pub struct CronJob {
     name: String,
     schedule: String,
-    /// `None` while it is suspended.
+    /// When the next run is due; `None` while the cron job is suspended.
     next_ms: Option<u64>,
     /// The latest runs, oldest first.
     runs: Vec<Run>,
@@ -27,14 +27,14 @@ struct Run {
     state: &'static str,
     status: DisplayStatus,
     message: String,
-    /// The ID of its service, while its logs are kept.
+    /// The ID of the service created for this run, for as long as its logs are retained.
     service: Option<String>,
 }
 
 /// The backups of a volume, or of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Backup {
-    /// The volume; empty for the cluster.
+    /// The volume's name; empty for the backup of the cluster itself.
     pub volume: String,
     /// The state, as `volume backup ls` shows it.
     pub state: &'static str,
@@ -46,7 +46,7 @@ pub struct Backup {
     pub next_ms: Option<u64>,
     /// The size of the last stored backup.
     pub bytes: u64,
-    /// The repositories.
+    /// The repositories that backups are written to, separated by commas.
     pub destinations: String,
     /// Why the last backup failed.
     pub error: String,
@@ -76,7 +76,7 @@ impl CronJob {
     }
 }
 
-/// The policies, the failed ones first, and then the volumes without one.
+/// Builds a row for each backup policy, failed ones first, followed by the volumes that have no policy.
 pub(super) fn backups(response: BackupPolicies) -> Vec<Backup> {
     let policies = response.policies.iter().map(|policy| {
         let error = policy.last.as_ref().map(|last| last.error.clone()).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Services in a snapshot.
+//! The view model of services, for the web UI and the dashboard.
 
 use super::DisplayStatus;
 use crate::service::hostnames::format_hostnames;
@@ -13,16 +13,16 @@ use serde::Serialize;
 pub struct Service {
     /// The name.
     pub name: String,
-    /// The stack to which it belongs; may be empty.
+    /// The stack that the service belongs to; may be empty.
     pub stack: String,
-    /// Whether it is the run of a cron job, which lists leave out.
+    /// Whether the service was created for a cron job run. Service lists hide such services.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_run: bool,
     /// The image's name, without its digest.
     pub image: String,
     /// `replicated`, `global`, `replicated-job` or `global-job`.
     pub mode: &'static str,
-    /// Its display status.
+    /// Selects the service's color and symbol.
     #[serde(rename = "mood")]
     pub display_status: DisplayStatus,
     /// Number of running tasks.
@@ -33,11 +33,11 @@ pub struct Service {
     pub completed: u32,
     /// For a job, the number of slots that must complete.
     pub total: u32,
-    /// The ports that it publishes on every node: `*:8080->80/tcp`.
+    /// The service's ingress ports, such as `*:8080->80/tcp`.
     pub ports: String,
-    /// The hosts of its HTTP routes: `a.test,b.test`.
+    /// The hostnames of the service's HTTP routes, such as `a.test,b.test`.
     pub hostnames: String,
-    /// The revision number of its spec, as used by rollbacks.
+    /// The revision number of the service's spec, as used by rollbacks.
     pub revision: u64,
     /// The last update, if there was one.
     pub update: Option<ServiceUpdate>,
@@ -50,7 +50,7 @@ pub struct ServiceUpdate {
     pub state: &'static str,
     /// Whether the update waits until a user resumes it.
     pub is_paused: bool,
-    /// Whether slots are still to be replaced.
+    /// Whether the update or rollback is unfinished, either in progress or paused.
     pub is_open: bool,
     /// When the update started or completed.
     pub since_ms: u64,
@@ -70,7 +70,7 @@ impl Service {
         is_impaired: bool,
     ) -> Self {
         let pb::ServiceStatus { running, desired, completed, total } = status;
-        // The daemon counts the slots of each service.
+        // The daemon reports slot counts for every service, but they are meaningful only for jobs.
         let (completed, total) = if service.spec.mode.is_job() { (completed, total) } else { (0, 0) };
         let container = service.spec.task.containers.first();
         let update = service.update_status.as_ref().map(ServiceUpdate::new);

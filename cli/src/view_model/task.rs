@@ -1,4 +1,4 @@
-//! Tasks in a snapshot.
+//! The view model of tasks, for the web UI and the dashboard.
 
 use super::DisplayStatus;
 use crate::output::units::format_memory;
@@ -18,24 +18,24 @@ pub struct Task {
     /// The node's id; empty before the task has one.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub node: String,
-    /// Its display status.
+    /// Selects the task's color and symbol.
     #[serde(rename = "mood")]
     pub display_status: DisplayStatus,
     /// The observed state: `running`.
     pub state: String,
-    /// Why it is waiting, how it failed, or what is wrong with it; empty if it is healthy.
+    /// Why the task is waiting, has failed or is unhealthy; empty if it is healthy.
     #[serde(skip_serializing_if = "String::is_empty")]
     #[serde(rename = "words")]
     pub message: String,
-    /// When the state was reached.
+    /// When the task entered its current state.
     pub since_ms: u64,
     /// Number of earlier tasks in the slot that exited on their own.
     #[serde(skip_serializing_if = "is_zero")]
     pub failures: u32,
-    /// Whether it runs an earlier spec of the service.
+    /// Whether the task runs an older version of its service's spec.
     #[serde(skip_serializing_if = "is_false")]
     pub is_outdated: bool,
-    /// Whether another task has taken its slot.
+    /// Whether the task is historical: it has been replaced, or it belongs to a cron job run and has exited.
     #[serde(skip_serializing_if = "is_false")]
     pub is_past: bool,
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// With fewer tasks than this, all are always fetched.
+/// The minimum task count for incremental refreshes. Smaller lists are always fetched in full.
 const INCREMENTAL_TASKS_MIN: usize = 2_000;
 /// With more changed services than this, all tasks are fetched.
 const CHANGED_SERVICES_MAX: usize = 32;
@@ -34,7 +34,7 @@ impl ChangedServices {
     }
 }
 
-/// The tasks that a manager has listed.
+/// A cached copy of the cluster's task list.
 #[derive(Debug, Default)]
 pub struct TaskCache {
     pub(super) list: Arc<pb::ListTasksResponse>,
@@ -55,7 +55,7 @@ impl TaskCache {
                 services: changed.services.iter().cloned().collect(),
                 ..brief_request.clone()
             };
-            // The request fails if a service has been removed.
+            // Fall back to a full fetch if this fails, as it does when one of the services has been removed.
             if let Ok(part) = client.tasks(request).await {
                 self.replace(&changed.services, part);
                 return Ok(());
@@ -71,7 +71,8 @@ impl TaskCache {
         is_recent && !changed.affects_all && self.list.tasks.len() >= INCREMENTAL_TASKS_MIN
     }
 
-    /// Replaces all cached tasks of `services`. In a brief list, tasks share specs, so single tasks cannot be replaced.
+    /// Replaces all cached tasks of `services`. Tasks cannot be replaced individually, because in a `brief` response
+    /// they share their specs.
     fn replace(&mut self, services: &BTreeSet<String>, part: pb::ListTasksResponse) {
         let list = Arc::make_mut(&mut self.list);
         list.tasks.retain(|task| !services.contains(&task.service));

@@ -10,7 +10,8 @@ use clap::builder::NonEmptyStringValueParser as NonEmpty;
 use pb::change_backup_policy_request::Action;
 
 /// Back up volumes to other nodes or to S3
-// An empty name, as from an unset variable, would select the cluster's policy.
+// Volume names must be non-empty: an empty one, such as an unset shell variable, would select the cluster's backup
+// policy.
 #[derive(Debug, clap::Subcommand)]
 #[allow(clippy::large_enum_variant, reason = "only one value ever exists")]
 pub enum BackupCommand {

@@ -1,4 +1,4 @@
-//! The managers' view of volumes, for the commands that need it.
+//! Helpers that query and change volumes cluster-wide, through the managers.
 
 use crate::{Client, Context, IntoMessage, pb};
 use anyhow::Result;
@@ -17,8 +17,8 @@ pub async fn list(client: &mut Client) -> Result<pb::ListClusterVolumesResponse>
     Ok(client.control.list_cluster_volumes(pb::ListClusterVolumesRequest {}).await.into_message()?)
 }
 
-/// All volumes of the cluster, even on a worker. `None` if the node is not in a cluster, or its managers are too old to
-/// track volumes.
+/// Lists all volumes in the cluster; this also works on a worker. Returns `None` if the node is not in a cluster,
+/// access is denied, or the managers are too old to track volumes.
 pub async fn list_if_tracked(cx: &Context) -> Result<Option<pb::ListClusterVolumesResponse>> {
     let mut client = cx.connect_or_masked().await?;
     if client.brief_status().await?.state() != pb::status_response::State::Active {
@@ -94,9 +94,10 @@ pub fn volumes_only_on<'a>(
     volumes.filter(move |(volume, _)| volume.home == node && volume.scope == "single")
 }
 
-/// On a terminal, asks whether to abandon the data that services need on a node.
+/// Asks the user to confirm removing a node that holds the only current copy of volumes in use. Returns `true` without
+/// asking if standard input is not a terminal.
 pub async fn confirm_data_loss(cx: &mut Context, node: &str) -> Result<bool> {
-    // Removing a node must work in a broken cluster, too.
+    // Ignore errors, because removing a node must also work in a broken cluster.
     let listed = if std::io::stdin().is_terminal() { list_if_tracked(cx).await.ok().flatten() } else { None };
     let needed = listed
         .iter()

@@ -47,7 +47,7 @@ impl Export {
                 "the archive omits paths inside {name} that have their own volumes: {nested}"
             )])?;
         }
-        // The archive gets its final name only when it is complete.
+        // Write to a temporary file, and rename it only when the archive is complete.
         let create = |path: &PathBuf| {
             let directory =
                 path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(".".as_ref());

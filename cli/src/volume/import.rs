@@ -41,7 +41,8 @@ pub struct Import {
 
 impl Import {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        // The daemon reads a directory itself, so it would import its own machine's files.
+        // Require a local daemon: it reads the directory itself, so a remote one would import files from the wrong
+        // machine.
         if self.from_docker || self.source.is_dir() {
             cx.local_socket(
                 "importing a directory",
@@ -65,7 +66,7 @@ impl Import {
         }
         let error_context = || format!("cannot import `{name}`");
         if existing.is_some() {
-            // Only a manager can activate the imported copy.
+            // Fail before uploading if this node is a worker, because only a manager can activate the imported copy.
             client.nodes().await.with_context(error_context)?;
         }
         let head = pb::ImportVolumeChunk { name: name.clone(), as_stale: exists, ..Default::default() };
@@ -162,7 +163,7 @@ async fn send_chunks(
     Ok(())
 }
 
-/// Waits until the managers know of the copy, so that the next deployment finds it.
+/// Waits until the managers have registered the imported volume copy, so that the next deployment finds it.
 async fn wait_until_registered(cx: &Context, name: &str, node: &str, generation: u64) -> Result<()> {
     let deadline = Instant::now() + REPORT_TIMEOUT;
     loop {

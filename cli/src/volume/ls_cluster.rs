@@ -91,7 +91,8 @@ fn render(
     LISTING.print(&rows, "Name", options)
 }
 
-/// A row (node, state, details) for each copy of the volume, plus one for the home node if it has reported no copy.
+/// Returns a row (node, state, details) for each copy of the volume, plus one for the node that should hold the volume
+/// if no usable copy was reported.
 fn copy_rows(entry: &Listed) -> Vec<(&str, &'static str, Option<&pb::VolumeCopy>)> {
     let single = entry.volume.as_ref().filter(|volume| volume.scope == "single");
     let state = |copy: &Copy| match (copy.copy.as_ref().map(pb::VolumeCopy::location), single) {

@@ -44,7 +44,7 @@ group! {
     }
 }
 
-/// The volumes with these names, or all volumes.
+/// Lists this node's volumes with the given names, or all of them if `names` is empty.
 async fn volumes(cx: &Context, names: Vec<String>) -> Result<Vec<pb::Volume>> {
     Ok(cx
         .client()

@@ -71,7 +71,7 @@ pub async fn move_to(cx: &mut Context, client: &mut Client, name: &str, to: Stri
     wait_for_move(cx, client, name, &moving_volumes).await
 }
 
-/// Moves all volumes that can be moved off a node, one placement group at a time.
+/// Moves all movable volumes off a node, one move at a time. Volumes that must share a node move together.
 pub async fn evacuate_node(cx: &mut Context, client: &mut Client, node: &str) -> Result<()> {
     let (mut tried, mut failures) = (std::collections::BTreeSet::new(), Vec::new());
     loop {

@@ -104,14 +104,15 @@ impl Restore {
     }
 }
 
-/// Names a snapshot with its destination, size and age.
+/// Describes a backup snapshot by its ID, destination, size and age.
 pub(super) fn describe_snapshot(snapshot: &pb::BackupSnapshot) -> String {
     let pb::BackupSnapshot { id, destination, total_bytes, time_ms, .. } = snapshot;
     let (time, age) = (format_utc(WallTime(*time_ms)), format_time_ago(*time_ms, now_ms()).to_lowercase());
     format!("snapshot {} in {destination} ({}, taken {time}, {age})", short_id(id), size(*total_bytes))
 }
 
-/// Whether the name is that of a snapshot on this node, or cannot be that of a backup.
+/// Whether `snapshot` refers to a local snapshot rather than a backup: it exists on this node, or is neither `latest`
+/// nor a hex ID.
 async fn is_local_snapshot(client: &mut Client, volume: &str, snapshot: &str) -> Result<bool> {
     if snapshot != LATEST && !snapshot.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Ok(true);

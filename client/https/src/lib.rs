@@ -73,8 +73,8 @@ impl HttpsClient {
         })
     }
 
-    /// Checks a server's addresses after resolving its name, and connects only to those, which defeats DNS rebinding.
-    /// A proxy resolves the name again.
+    /// Runs `address_check` on a server's resolved addresses and connects only to the checked ones, which defeats DNS
+    /// rebinding. A proxy, however, resolves the name again on its own.
     #[must_use]
     pub fn with_address_check(self, address_check: Option<AddressCheck>) -> Self {
         Self { address_check, ..self }
@@ -123,7 +123,7 @@ impl HttpsClient {
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
         let stream: Box<dyn Stream> = if let Some(proxy) = http_proxy {
             self.check_proxied_host(host).await?;
-            // The absolute form of RFC 9112, section 3.2.2.
+            // A request to a proxy uses the absolute form of the target (RFC 9112, section 3.2.2).
             *request.uri_mut() = format!("http://{server}{path}").parse()?;
             request.headers_mut().extend(proxy.basic_auth().map(|auth| (PROXY_AUTHORIZATION, auth.clone())));
             Box::new(tcp::connect_to_proxy(&proxy).await.context("cannot reach the proxy in HTTP_PROXY")?)
@@ -160,7 +160,7 @@ impl HttpsClient {
         if self.address_check.is_none() {
             return Ok(());
         }
-        // Behind a proxy, this machine may be unable to resolve external names.
+        // Ignore DNS errors: behind a proxy, this machine may be unable to resolve external names.
         self.check_addresses(&tcp::resolve_host(host, 0).await.unwrap_or_default())
     }
 

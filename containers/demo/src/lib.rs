@@ -176,7 +176,7 @@ async fn serve(options: Demo) -> io::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Stores a row, and returns once it is on disk.
+/// Appends `row` as a line to the file at `path`, and syncs the file to disk.
 fn append(path: &Path, row: u64) -> io::Result<String> {
     let mut file = std::fs::File::options().create(true).append(true).open(path)?;
     file.write_all(format!("{row}\n").as_bytes())?;
@@ -276,8 +276,9 @@ async fn serve_http(listener: TcpListener, state: Arc<State>, stop: Cancellation
                 _ = connection.as_mut() => return,
                 () = stop.cancelled() => {}
             }
-            // A graceful shutdown would immediately close a connection without a request. Its first request may
-            // already be in flight, since the server was still accepting when the client connected.
+            // Wait briefly for the first request, because a graceful shutdown immediately closes a connection that has
+            // none. That request may already be in flight, since the client connected while the server was still
+            // accepting.
             tokio::select! {
                 _ = connection.as_mut() => return,
                 _ = tokio::time::timeout(FIRST_REQUEST_TIMEOUT, first_request.notified()) => connection.as_mut().graceful_shutdown(),
@@ -523,7 +524,7 @@ async fn echo_udp(socket: UdpSocket, stop: CancellationToken) {
         tokio::select! {
             () = stop.cancelled() => return,
             received = socket.recv_from(&mut buffer) => {
-                // An error here belongs to an earlier datagram, and there is no client to report it to.
+                // Ignore receive errors: they concern an earlier datagram, and there is no client to report them to.
                 if let Ok((n, client)) = received {
                     let _ = socket.send_to(&buffer[..n], client).await;
                 }

@@ -70,7 +70,7 @@ async fn serve(socket: Arc<Path>) -> io::Result<()> {
     Ok(())
 }
 
-/// Serves the only request of a connection.
+/// Serves a single request, then closes the connection.
 async fn handle(mut client: TcpStream, socket: Arc<Path>, part: &'static str) {
     match timeout(REQUEST_TIMEOUT, proxy_request(&mut client, &socket, part)).await {
         Ok(Ok(())) => {}
@@ -123,7 +123,8 @@ fn upstream_path(head: &str, part: &str, client: IpAddr) -> Option<String> {
             Some(target.into())
         }
         "/metrics" => Some(format!("/metrics?part={part}")),
-        // Pass the client's address: it scrapes the tasks on the network that it shares with this container.
+        // Pass the client's address to the daemon, because the client scrapes tasks on the network that it shares with
+        // this container.
         "/v1/sd/tasks" => Some(format!("/v1/sd/tasks?client={client}")),
         _ => None,
     }

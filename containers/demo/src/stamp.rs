@@ -31,7 +31,7 @@ pub fn dispatch() -> Option<ExitCode> {
         eprintln!("Error: cannot write below {}: {error}", directory.display());
         return Some(ExitCode::FAILURE);
     }
-    // PID 1 of a container ignores every signal for which it has no handler.
+    // Handle SIGTERM explicitly, because PID 1 of a container ignores signals that have no handler.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let stopped = runtime.and_then(|runtime| {
         runtime.block_on(async {

@@ -21,7 +21,8 @@ pub struct AttachedClient {
 }
 
 impl AttachedClient {
-    /// A client with one or two descriptors to write to.
+    /// Creates a client whose `fds` receive stdout and, optionally, stderr. With `is_waited_for`, the container blocks
+    /// when the client reads too slowly.
     pub fn new(client: RawFd, fds: Vec<OwnedFd>, is_waited_for: bool) -> io::Result<Self> {
         let mut fds = fds.into_iter();
         let mut sinks = [None, None];
@@ -59,7 +60,7 @@ impl AttachedClient {
         }
     }
 
-    /// Stops blocking the container on this client.
+    /// Stops applying backpressure to the container when this client reads too slowly.
     pub fn stop_waiting(&mut self) {
         self.is_waited_for = false;
         self.flush_pending();
@@ -68,7 +69,7 @@ impl AttachedClient {
     fn write(&mut self, stream: Stream, bytes: &[u8]) {
         let sink = &mut self.output_fds[stream as usize];
         let Some(fd) = sink else { return };
-        // SAFETY: pointer and length of a live buffer.
+        // SAFETY: the pointer and length come from `bytes`, which outlives the call.
         let count = unsafe { libc::write(fd.as_raw_fd(), bytes.as_ptr().cast(), bytes.len()) };
         let written = usize::try_from(count).unwrap_or(0);
         if written == bytes.len() {

@@ -49,7 +49,8 @@ fn read_json<T: DeserializeOwned>(path: &Path) -> Result<T> {
         .map_err(|error| StartFailure::setup_error(format!("{}: {error}", path.display())))
 }
 
-/// Each filter is a little-endian count of instructions, followed by the instructions of eight bytes each.
+/// Reads compiled seccomp filters. Each is a little-endian instruction count, followed by that many 8-byte BPF
+/// instructions.
 fn read_seccomp_filters(path: &Path) -> Result<Vec<Vec<libc::sock_filter>>> {
     let bytes = match fs::read(path) {
         Ok(bytes) => bytes,

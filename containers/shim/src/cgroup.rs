@@ -21,7 +21,7 @@ pub use usage::{OpenFiles, Pressure, Usage, UsageReader};
 const V1_CONTROLLERS: [&str; 7] = ["memory", "cpu", "cpuacct", "pids", "devices", "blkio", "hugetlb"];
 /// The additional v1 controller that freezes processes where there is no unified hierarchy.
 const FREEZER_CONTROLLER: &str = "freezer";
-/// The unified controllers we use.
+/// The cgroup v2 (unified hierarchy) controllers we use.
 const UNIFIED_CONTROLLERS: [&str; 4] = ["cpu", "memory", "pids", "io"];
 const CGROUP2_MAGIC: i64 = 0x6367_7270;
 const CGROUP1_MAGIC: i64 = 0x0027_e0eb;
@@ -325,8 +325,8 @@ impl Cgroup {
         let or_max = |value: Option<u64>| value.map_or("max".to_owned(), |value| value.to_string());
         let used = || parse_number(&self.read("", "memory.current")).unwrap_or(0);
         let too_much = |bytes: u64| used() > bytes;
-        // Exceeding `memory.max` triggers the OOM killer. Exceeding `memory.high` only triggers reclaim, which runs
-        // synchronously during the write.
+        // If usage is above the new limit, lower `memory.high` first: that only triggers reclaim, synchronously during
+        // the write, whereas exceeding `memory.max` triggers the OOM killer.
         let reclaim_target = limits.memory_bytes.filter(|bytes| too_much(*bytes));
         if let Some(bytes) = reclaim_target {
             self.set("", "memory.high", &bytes.to_string(), false)?;
@@ -339,7 +339,8 @@ impl Cgroup {
             let _ = self.set("", "memory.high", "max", false);
         }
         set?;
-        // Without swap, the memory limit is exact. Not every kernel has swap accounting.
+        // Limit swap too, so that the container cannot exceed its memory limit by swapping. Ignore errors, because not
+        // every kernel has swap accounting.
         let swap = total.map(|_| limits.swap_bytes);
         let _ = self.set("", "memory.swap.max", &or_max(swap), false);
         Ok(())
@@ -413,7 +414,8 @@ impl Cgroup {
             let rule = format!("{kind} {}:{} {access}", number(major), number(minor));
             self.set("devices", "devices.allow", &rule, true)?;
         }
-        // `CAP_MKNOD` controls the creation of device nodes; these rules only control opening them.
+        // Allow `mknod` for all devices: `CAP_MKNOD` already controls creating device nodes, so the cgroup only
+        // restricts opening them.
         self.set("devices", "devices.allow", "c *:* m", true)?;
         self.set("devices", "devices.allow", "b *:* m", true)
     }
@@ -581,7 +583,7 @@ pub(crate) fn enable_controllers(directory: &Path, controllers: &[&str]) {
     let contains = |list: &str, controller: &str| list.split_whitespace().any(|name| name == controller);
     for controller in controllers {
         if contains(&available, controller) && !contains(&enabled, controller) {
-            // If a controller cannot be enabled, setting a limit later fails with an error.
+            // Ignore errors: if the controller cannot be enabled, setting a limit reports the failure later.
             let _ = fs::write(directory.join("cgroup.subtree_control"), format!("+{controller}"));
         }
     }
@@ -590,7 +592,7 @@ pub(crate) fn enable_controllers(directory: &Path, controllers: &[&str]) {
 /// The processes of a cgroup and its descendants.
 fn read_pids_recursive(directory: &Path) -> Vec<i32> {
     let text = fs::read_to_string(directory.join("cgroup.procs")).unwrap_or_default();
-    // A process of another pid namespace is listed as 0.
+    // Skip PID 0, which is how the kernel lists processes of other PID namespaces.
     let direct_pids = text.lines().filter_map(|line| line.parse().ok()).filter(|pid| *pid > 0);
     direct_pids.chain(child_cgroups(directory).iter().flat_map(|child| read_pids_recursive(child))).collect()
 }

@@ -110,7 +110,7 @@ fn spawn_operation(task: &CgroupOperation, cgroup: &Cgroup) -> io::Result<OwnedF
             // SAFETY: exits without running the shim's exit handlers or destructors.
             unsafe { libc::_exit(0) }
         }
-        // The forked child is reaped with all other children.
+        // No need to wait here: the shim reaps this fork along with its other children.
         ForkResult::Parent(_) => Ok(report),
     }
 }

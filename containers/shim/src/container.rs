@@ -19,7 +19,7 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// A container whose command has been executed.
 pub struct StartedContainer {
     pub child: Child,
-    /// The master side of its terminal, if it has one.
+    /// The master side of the container's pseudoterminal, if it has one.
     pub pty_master: Option<OwnedFd>,
     /// Kills the container when the shim exits, if nothing else does.
     pub kill_guard: Option<KillGuard>,
@@ -100,7 +100,7 @@ fn exec_container(
     namespaces.join()?;
     rootfs::build(bundle, users)?;
     if let Some(name) = &bundle.spec.hostname {
-        // SAFETY: pointer and length of a live string.
+        // SAFETY: the pointer and length come from `name`, which outlives the call.
         check(unsafe { libc::sethostname(name.as_ptr().cast(), name.len()) }, "sethostname")?;
     }
     let launch = &bundle.launch_options;
@@ -173,12 +173,13 @@ impl Namespaces {
 
     fn join(&self) -> Result<()> {
         for (flag, namespace, path) in &self.join {
-            // SAFETY: an open descriptor and a flag, in a single-threaded process.
+            // SAFETY: `namespace` is an open descriptor, and the process is single-threaded.
             let result = unsafe { libc::setns(namespace.as_raw_fd(), *flag) };
             check(result, format_args!("join namespace {path}"))?;
         }
         if self.cgroup {
-            // SAFETY: as above. The process is in its cgroup already, which becomes the namespace's root.
+            // SAFETY: `unshare` takes only a flag, and the process is single-threaded. It has already joined its
+            // cgroup, which becomes the namespace's root.
             check(unsafe { libc::unshare(libc::CLONE_NEWCGROUP) }, "unshare cgroup namespace")?;
         }
         Ok(())

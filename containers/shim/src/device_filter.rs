@@ -50,7 +50,7 @@ pub(crate) fn attach_filter(cgroup: BorrowedFd<'_>, allowed: &[DeviceRule]) -> i
     if fd < 0 {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: the call has just returned this descriptor.
+    // SAFETY: `bpf` has just returned this descriptor, so nothing else owns it.
     let filter = unsafe { OwnedFd::from_raw_fd(fd as i32) };
     let attach: [u32; 4] =
         [cgroup.as_raw_fd() as u32, filter.as_raw_fd() as u32, BPF_CGROUP_DEVICE, BPF_F_ALLOW_MULTI];
@@ -72,7 +72,8 @@ fn build_program(allowed: &[DeviceRule]) -> Vec<u64> {
         encode_instruction(OP_LOAD_WORD, 4, 1, 4, 0),
         encode_instruction(OP_LOAD_WORD, 5, 1, 8, 0),
     ];
-    // `CAP_MKNOD` controls the creation of device nodes; this filter only controls opening them.
+    // Allow `mknod` for all devices: `CAP_MKNOD` already controls creating device nodes, so this filter only restricts
+    // opening them.
     program.extend(allow_if(&[], ACCESS_READ | ACCESS_WRITE));
     for DeviceRule { is_block: block, major, minor, access } in allowed {
         let mut conditions = vec![(2, if *block { BLOCK_DEVICE } else { CHARACTER_DEVICE })];

@@ -103,16 +103,16 @@ impl PendingExec {
 fn enter_container(target: &OwnedFd, program: &ProcessLaunch<'_>, reports: &OwnedFd) -> Result<()> {
     let mut namespaces = libc::CLONE_NEWNS | libc::CLONE_NEWPID | libc::CLONE_NEWUTS;
     namespaces |= libc::CLONE_NEWIPC | libc::CLONE_NEWNET | libc::CLONE_NEWCGROUP;
-    // SAFETY: an open pidfd and flags, in a single-threaded process; the calls affect only this process.
+    // SAFETY: `target` is an open pidfd, and the calls affect only this single-threaded process.
     unsafe {
         check(libc::prctl(libc::PR_SET_DUMPABLE, 0), "PR_SET_DUMPABLE")?;
         check(libc::setns(target.as_raw_fd(), namespaces), "enter the container")?;
     }
-    // A process cannot move into a pid namespace; only its new children are created there.
+    // Fork again, because `setns` moves only future children into the PID namespace, not the caller.
     match sys::clone_process(libc::CLONE_PARENT, None)? {
         ForkResult::Child => process::report_and_exit(reports, || {
             exit_with_shim()?;
-            // SAFETY: a call on this process only.
+            // SAFETY: `setsid` takes no arguments and affects only this process.
             check(unsafe { libc::setsid() }, "setsid")?;
             match program.tty_size {
                 None => process::exec_program(program),
@@ -132,6 +132,6 @@ fn enter_container(target: &OwnedFd, program: &ProcessLaunch<'_>, reports: &Owne
 
 /// Makes the kernel kill this process when the shim exits. Otherwise a hung process would keep holding the shim's lock.
 fn exit_with_shim() -> Result<()> {
-    // SAFETY: a call on this process only.
+    // SAFETY: the call takes only integers and affects only this process.
     check(unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) }, "PR_SET_PDEATHSIG").map(drop)
 }

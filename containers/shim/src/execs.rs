@@ -49,14 +49,16 @@ struct ExecSession {
 }
 
 impl ExecSession {
-    /// Terminates the process through its reaper, if it has one, and kills it if the reaper does not exit in time.
+    /// Stops the exec process. If it runs under a subreaper, the first call sends SIGTERM and sets a deadline for
+    /// SIGKILL; otherwise it is killed immediately.
     fn terminate(&mut self, pid: i32) {
         if !self.kills_descendants || self.timed_out {
             (self.timed_out, self.deadline) = (true, None);
             return self.kill(pid);
         }
         (self.timed_out, self.deadline) = (true, Some(Instant::now() + REAP_TIMEOUT * 2));
-        // Descendants in other process groups are out of the reaper's reach.
+        // Kill the cgroup's other processes here, because the subreaper cannot reach descendants in other process
+        // groups.
         for other in self.cgroup.iter().flat_map(Cgroup::pids).filter(|other| *other != pid) {
             // SAFETY: signals a process of this cgroup; at worst, a race hits a zombie's PID.
             unsafe { libc::kill(other, libc::SIGKILL) };
@@ -69,8 +71,8 @@ impl ExecSession {
         let _ = self.signal(libc::SIGKILL);
         match &self.cgroup {
             Some(cgroup) => cgroup.kill(),
-            // SAFETY: a plain signal. The process leads its own process group, which exists as long as the process
-            // does.
+            // SAFETY: `kill` takes no pointers. The exec process leads its own process group, which exists as long as
+            // the process does.
             None => unsafe {
                 libc::kill(-pid, libc::SIGKILL);
             },
@@ -105,7 +107,7 @@ impl ExecTable {
         self.starting.iter().map(|(pending_exec, _)| pending_exec.status_fd())
     }
 
-    /// The time of the next timeout or sweep.
+    /// When the next exec timeout expires or the next cgroup removal attempt is due.
     pub fn deadline(&self) -> Option<Instant> {
         let sessions = self.running.values().chain(self.starting.iter().map(|(_, exec)| exec));
         let timeouts = sessions.filter_map(|exec| exec.deadline);
@@ -130,7 +132,7 @@ impl ExecTable {
         let mut process = bundle.spec.process.clone();
         process.args = exec.args;
         for entry in exec.env {
-            // If two variables have the same name, most applications use the first.
+            // Remove any existing variable of the same name, because most applications use the first duplicate.
             let name = entry.split('=').next();
             process.env.retain(|existing| existing.split('=').next() != name);
             process.env.push(entry);
@@ -270,8 +272,8 @@ impl ExecTable {
         aborted.into_iter().map(given_up).collect()
     }
 
-    /// Removes the cgroups of exited processes. If a process was not `contained`, its descendants are allowed to keep
-    /// running in its cgroup.
+    /// Removes the cgroups of exited exec processes. Remaining descendants are killed only if the exec timed out or had
+    /// the `contained` option.
     pub fn remove_leftover_cgroups(&mut self) {
         let now = Instant::now();
         self.leftover_cgroups.retain_mut(|leftover| {
@@ -283,7 +285,7 @@ impl ExecTable {
         });
     }
 
-    /// Forgets a disconnected client, killing its pending starts and its `contained` processes.
+    /// Forgets a disconnected client. Kills its exec processes that are still starting or have the `contained` option.
     pub fn remove_client(&mut self, client: RawFd) {
         for exec in self.abort(|exec| exec.client == Some(client)) {
             self.leftover_cgroups.extend(exec.into_leftover_cgroup());

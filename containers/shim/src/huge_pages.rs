@@ -8,7 +8,7 @@ use std::path::Path;
 use crate::cgroup::{Cgroup, CgroupLayout, Limits, enable_controllers};
 
 const CONTROLLER: &str = "hugetlb";
-/// The kernel's directory of supported sizes.
+/// The sysfs directory that lists the supported huge page sizes.
 const HUGEPAGES_DIR: &str = "/sys/kernel/mm/hugepages";
 
 /// Formats a page size as cgroup files and OCI runtimes do, such as `2MB`.
@@ -128,7 +128,7 @@ impl Cgroup {
     }
 }
 
-/// The control files that limit use and reservation.
+/// The names of the cgroup files that limit huge page usage and reservations.
 fn limit_file_names(controller: &str, size: &str) -> (String, String) {
     let max = if controller.is_empty() { "max" } else { "limit_in_bytes" };
     (format!("{CONTROLLER}.{size}.{max}"), format!("{CONTROLLER}.{size}.rsvd.{max}"))

@@ -13,11 +13,12 @@ pub fn fork_and_supervise() -> Result<()> {
     unsafe {
         let (mut all_signals, mut before): (libc::sigset_t, libc::sigset_t) = (mem::zeroed(), mem::zeroed());
         libc::sigfillset(&raw mut all_signals);
-        // From here on, no signal to PID 1 is lost.
+        // Block all signals before forking, so that none sent to PID 1 is lost.
         check(libc::sigprocmask(libc::SIG_SETMASK, &raw const all_signals, &raw mut before), "sigprocmask")?;
         match check(libc::fork(), "fork from the init")? as i32 {
             0 => {
-                // Terminal-generated signals, such as Ctrl-C, go to the main process instead of init.
+                // Become the foreground process group, so that terminal signals such as Ctrl-C go to the main process
+                // instead of init.
                 libc::setpgid(0, 0);
                 if libc::isatty(0) == 1 {
                     libc::tcsetpgrp(0, libc::getpid());
@@ -32,7 +33,7 @@ pub fn fork_and_supervise() -> Result<()> {
 
 /// Forwards signals and reaps children until the main process has exited.
 fn supervise_child(child_pid: i32, signals: &libc::sigset_t) -> ! {
-    // SAFETY: calls on this process and its children only; the status is valid for writing.
+    // SAFETY: the calls affect only this process and its children, and the name and `signals` outlive them.
     unsafe {
         libc::prctl(libc::PR_SET_NAME, c"rswarm-init".as_ptr());
         // Close all inherited descriptors, or the pipes and the status socket to the shim would never reach EOF.
@@ -57,7 +58,7 @@ pub fn hide_arguments() {
     let (Some(start), Some(end)) = (address(), address()) else { return };
     let name = c"rswarm-init".to_bytes_with_nul();
     for (at, byte) in (start..end).zip(name.iter().chain(std::iter::repeat(&0))) {
-        // SAFETY: this process's own stack, which is writable; nothing reads its arguments any more.
+        // SAFETY: `at` points into the argument area of this process's stack, which is writable and no longer read.
         unsafe { ptr::with_exposed_provenance_mut::<u8>(at).write_volatile(*byte) };
     }
 }

@@ -25,7 +25,7 @@ pub struct LogFile {
 /// A process that compresses one file of the log, so that the shim does not wait for it.
 struct Compressor {
     pid: i32,
-    /// The number of the file, which grows with each rotation.
+    /// The `N` in the name of the file being compressed (`log.N`). Each rotation increments it.
     index: u32,
 }
 
@@ -67,7 +67,7 @@ impl LogFile {
     /// Closes the log, and aborts any compression in progress.
     pub fn finish(&mut self) {
         if let Some(Compressor { pid, .. }) = self.compressor.take() {
-            // SAFETY: a signal to our own child, which is not reaped before the wait for it.
+            // SAFETY: `pid` is our own child and has not been reaped yet, so the PID cannot have been reused.
             unsafe {
                 libc::kill(pid, libc::SIGKILL);
                 libc::waitpid(pid, std::ptr::null_mut(), 0);
@@ -131,7 +131,7 @@ impl LogFile {
             0 => {
                 let compress = || -> io::Result<()> {
                     sys::tie_to_parent_and_close_all_but(&[from.as_raw_fd(), to.as_raw_fd()]);
-                    // SAFETY: a call on this process only. Compression gets the lowest priority.
+                    // SAFETY: `nice` affects only this process. It gives compression the lowest priority.
                     let _ = unsafe { libc::nice(19) };
                     let mut out = GzBuilder::new().comment(source_identity).write(&to, Compression::fast());
                     io::copy(&mut from, &mut out)?;

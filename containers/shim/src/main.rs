@@ -57,12 +57,12 @@ fn main() -> ExitCode {
         return ExitCode::from(2);
     };
     let bundle = Bundle::read(&directory);
-    // In a cgroup of its own, the shim survives when the daemon's whole cgroup is killed.
+    // Fork into the cgroup for shims, so that the shim survives when the daemon's whole cgroup is killed.
     let shims = bundle.as_ref().ok().and_then(|bundle| bundle.launch_options.shims.as_ref());
     let unified = shims.and_then(Cgroup::open_unified);
     let forked = match sys::clone_process(0, unified.as_ref().map(AsFd::as_fd)) {
         Ok(side) => Some((side, unified.is_some())),
-        // A missing cgroup does not keep the container from starting.
+        // Retry without the cgroup, so that a missing one does not prevent the container from starting.
         Err(_) => sys::clone_process(0, None).ok().map(|side| (side, false)),
     };
     let cloned = match forked {
@@ -76,7 +76,7 @@ fn main() -> ExitCode {
         eprintln!("{error}");
     }
     drop(unified);
-    // SAFETY: calls on this process only.
+    // SAFETY: the calls affect only this process, and their only pointers are C string literals.
     unsafe {
         libc::setsid();
         libc::prctl(libc::PR_SET_NAME, c"rswarm-shim".as_ptr());
@@ -153,7 +153,8 @@ fn run(bundle: &Bundle, run_directory: &Path) -> Result<()> {
     if let Err(error) = save_state(run_directory, &running) {
         eprintln!("cannot save the state in {}: {error}", run_directory.display());
     }
-    // Set after the container has started, because it must not inherit the shim's OOM protection.
+    // Protect the shim from the OOM killer only after the container has started, so that the container does not inherit
+    // the protection.
     let _ = fs::write("/proc/self/oom_score_adj", "-999");
     report_ready(&StartOutcome::Running(running.clone()));
     let log = LogWriter::open(
@@ -170,8 +171,8 @@ fn run(bundle: &Bundle, run_directory: &Path) -> Result<()> {
         outputs = vec![(Stream::Stdout, copy)];
     }
     for (_, output) in &outputs {
-        // A read may block although poll reported data: a terminal may have been flushed, or the container
-        // may have read from /dev/stdout itself.
+        // Use non-blocking reads, because data that `poll` reported may be gone: a terminal may have been flushed, or
+        // the container may have read from /dev/stdout itself.
         sys::set_nonblocking(output)
             .map_err(|error| StartFailure::from_io("set non-blocking mode", &error))?;
     }
@@ -189,14 +190,14 @@ fn report_ready(ready: &StartOutcome) {
     line.push(b'\n');
     let _ = io::stdout().write_all(&line).and_then(|()| io::stdout().flush());
     if let Ok(null) = File::open("/dev/null") {
-        // SAFETY: both are descriptors of this process.
+        // SAFETY: `null` and stdout are both open descriptors of this process.
         unsafe { libc::dup2(null.as_raw_fd(), 1) };
     }
 }
 
 /// Blocks SIGCHLD and SIGTERM, and returns a descriptor from which the poll loop reads them.
 fn block_signals() -> Result<OwnedFd> {
-    // SAFETY: the set is initialized before it is used, and a descriptor just returned is ours.
+    // SAFETY: the signal set is initialized before use, and nothing else owns the descriptor that `signalfd` returns.
     unsafe {
         let mut set: libc::sigset_t = mem::zeroed();
         libc::sigemptyset(&raw mut set);

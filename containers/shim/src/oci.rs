@@ -16,7 +16,7 @@ pub struct HostFacts<'a> {
     pub user: &'a User,
     /// Whether this process may raise resource limits.
     pub may_raise_limits: bool,
-    /// This process's hard limit for a resource, by the limit's name.
+    /// Looks up this process's hard rlimit by name, such as `RLIMIT_NOFILE`.
     pub hard_limit: &'a dyn Fn(&str) -> Option<u64>,
     /// The `oom_score_adj` of this process.
     pub oom_score_adj: i32,
@@ -44,7 +44,7 @@ fn adapt_process(process: &mut Value, host_facts: &HostFacts<'_>) {
     process["user"] =
         json!({"uid": user.uid, "gid": user.gid, "additionalGids": user.groups, "umask": 0o022});
     if user.uid != 0 {
-        // Match the kernel's behavior when a non-root user calls `execve`.
+        // Clear the effective and permitted capabilities, as the kernel does when a non-root user calls `execve`.
         for set in ["effective", "permitted"] {
             process["capabilities"][set] = json!([]);
         }
@@ -57,7 +57,7 @@ fn adapt_process(process: &mut Value, host_facts: &HostFacts<'_>) {
     if host_facts.may_raise_limits {
         return;
     }
-    // External runtimes fail to start the container if an rlimit cannot be set.
+    // Clamp rlimits to our own hard limits, because external runtimes fail to start the container if one cannot be set.
     if let Value::Array(limits) = &mut process["rlimits"] {
         limits
             .iter_mut()

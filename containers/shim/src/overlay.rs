@@ -16,7 +16,8 @@ pub fn mount(bundle: &Bundle, mount_point: &Path) -> Result<()> {
     replace_symlinked_mount_targets(bundle, mount_point)
 }
 
-/// The options that keep the writable layer from referring to lower layers, if the container needs that.
+/// The overlayfs options that keep the writable layer from referring to lower layers. Empty unless
+/// `self_contained_layer` is set.
 fn layer_options(bundle: &Bundle) -> &'static [(&'static str, &'static str)] {
     match bundle.launch_options.self_contained_layer {
         // `redirect_dir=off` can mean `follow`, which the kernel rejects together with `userxattr`.

@@ -34,7 +34,7 @@ pub struct ProcessLaunch<'a> {
     pub is_main_process: bool,
     /// Whether the process runs as a child of rswarm's init (PID 1).
     pub init: bool,
-    /// Whether the process runs as a child of a [reaper](crate::reaper).
+    /// Whether the process runs under a [subreaper](crate::reaper) that cleans up its descendants.
     pub has_reaper: bool,
     /// If set, the process gets a terminal of this size instead of `stdio`.
     pub tty_size: Option<WindowSize>,
@@ -111,11 +111,11 @@ pub fn exec_program(program: &ProcessLaunch<'_>) -> Result<()> {
     if sys::maps_only_root() {
         user.restrict_to_root(program.supplementary_groups)?;
     } else if !process.no_new_privileges && user.uid != 0 && !user.groups.contains(&user.gid) {
-        // Otherwise a setgid program could drop the primary group (CVE-2022-36109).
+        // Add the primary group to the supplementary groups, so that a setgid binary cannot drop it (CVE-2022-36109).
         user.groups.push(user.gid);
     }
     set_up_stdio(program, &user)?;
-    // SAFETY: calls on this process only, with plain integers.
+    // SAFETY: `umask` takes only an integer and affects only this process.
     unsafe {
         libc::umask(0o022);
     }
@@ -131,7 +131,7 @@ pub fn exec_program(program: &ProcessLaunch<'_>) -> Result<()> {
     let command = PreparedCommand::new(&process.args, &env)?;
     process.apparmor_profile.as_deref().map_or(Ok(()), apply_apparmor_on_exec)?;
     let capabilities = capability_mask(&process.capabilities.bounding)?;
-    // SAFETY: a call on this process only.
+    // SAFETY: the call takes only integers, and only marks this process's descriptors close-on-exec.
     check(
         unsafe { libc::syscall(libc::SYS_close_range, 3_u32, u32::MAX, libc::CLOSE_RANGE_CLOEXEC) },
         "close_range",
@@ -141,13 +141,13 @@ pub fn exec_program(program: &ProcessLaunch<'_>) -> Result<()> {
         program.seccomp_filters.iter().filter(|_| is_due).try_for_each(|filter| load_filter(filter))
     };
     switch_user(&user, program.user_namespace, capabilities, || load_filters(!process.no_new_privileges))?;
-    // SAFETY: calls on this process only; the signal set is initialized before it is used.
+    // SAFETY: the calls affect only this process, and the signal set is initialized before use.
     unsafe {
         if process.no_new_privileges {
             check(libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0), "PR_SET_NO_NEW_PRIVS")?;
         }
-        // A container without its shim would have no log and no exit record. The kernel clears this setting
-        // when the user changes, so it is set afterward.
+        // Die with the shim, without which the container would have no log and no exit record. This comes after the
+        // user switch, which clears the setting.
         check(libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL), "PR_SET_PDEATHSIG")?;
         for signal in 1..=64 {
             libc::signal(signal, libc::SIG_DFL);
@@ -171,7 +171,7 @@ fn apply_apparmor_on_exec(profile: &str) -> Result<()> {
         let file =
             File::options().write(true).custom_flags(libc::O_NOFOLLOW).open("/proc/self/attr/apparmor/exec");
         let mut file = file?;
-        // SAFETY: an open descriptor; an all-zero statfs is a valid buffer.
+        // SAFETY: `file` is open, and an all-zero `statfs` is a valid buffer.
         let is_proc = unsafe {
             let mut system: libc::statfs = mem::zeroed();
             libc::fstatfs(file.as_raw_fd(), &raw mut system) == 0 && system.f_type == libc::PROC_SUPER_MAGIC
@@ -189,17 +189,17 @@ fn set_up_stdio(program: &ProcessLaunch<'_>, user: &User) -> Result<()> {
     let to_host = |id: u32| program.user_namespace.map_or(Ok(id), |users| users.host_id(id));
     let (uid, gid) = (to_host(user.uid)?, to_host(user.gid)?);
     redirect_stdio(program.stdio)?;
-    // SAFETY: descriptors of this process; the stat buffer is valid when zero.
+    // SAFETY: descriptors 0 to 2 belong to this process, and an all-zero `stat` is a valid buffer.
     unsafe {
         for stream in 0..3 {
             let mut status: libc::stat = mem::zeroed();
             let has_status = libc::fstat(stream, &raw mut status) == 0;
-            // Applications that reopen `/dev/stdout` need permission for it, whichever user they run as.
+            // Make the container's user the owner of the stdio pipes, so that applications can reopen `/dev/stdout`.
             if program.is_main_process && has_status && status.st_mode & libc::S_IFMT == libc::S_IFIFO {
                 let _ = libc::fchown(stream, uid, gid);
             }
             if program.tty_size.is_some() {
-                // A terminal keeps its group.
+                // Change only the terminal's owner: a GID of -1 leaves its group unchanged.
                 let _ = libc::fchown(stream, uid, libc::gid_t::MAX);
             }
         }
@@ -210,7 +210,7 @@ fn set_up_stdio(program: &ProcessLaunch<'_>, user: &User) -> Result<()> {
 /// Makes these descriptors the process's standard streams.
 pub fn redirect_stdio(stdio: [RawFd; 3]) -> Result<()> {
     let mut copies = [0; 3];
-    // SAFETY: descriptors of this process.
+    // SAFETY: the calls only duplicate descriptors that this process owns.
     unsafe {
         for (copy, fd) in copies.iter_mut().zip(stdio) {
             *copy =
@@ -272,12 +272,12 @@ fn enter_workdir(path: &str) -> Result<()> {
     let path = if path.is_empty() { "/" } else { path };
     let name = c_string(path)?;
     let mut buffer = [0_u8; libc::PATH_MAX as usize];
-    // SAFETY: a C string that outlives the call; a buffer of the given length.
+    // SAFETY: `name` is a C string that outlives the call, and `buffer` has the given length.
     unsafe {
         check(libc::chdir(name.as_ptr()), format_args!("enter workdir {path}"))?;
         check(libc::syscall(libc::SYS_getcwd, buffer.as_mut_ptr(), buffer.len()), "getcwd")?;
     }
-    // A directory outside the root is reported with "(unreachable)" before its path.
+    // Reject a workdir outside the container's root, which `getcwd` reports with an "(unreachable)" prefix.
     if buffer[0] == b'/' {
         Ok(())
     } else {
@@ -298,7 +298,7 @@ fn switch_user(
     if let Some(users) = users {
         users.enter()?;
     }
-    // SAFETY: calls on this process only; the groups and the capability words outlive the calls.
+    // SAFETY: the calls affect only this process, and the group list and the `capset` arguments outlive them.
     unsafe {
         if !user.groups.is_empty() || may_have_groups {
             check(libc::setgroups(user.groups.len(), user.groups.as_ptr()), "setgroups")?;
@@ -375,12 +375,12 @@ impl PreparedCommand {
         let (args, env) = (pointers(&self.args), pointers(&self.env));
         let mut rejected = None;
         for candidate in &self.candidate_paths {
-            // SAFETY: null-terminated arrays of C strings that outlive the call.
+            // SAFETY: `args` and `env` are null-terminated arrays of C strings that outlive the call.
             unsafe { libc::execve(candidate.as_ptr(), args.as_ptr(), env.as_ptr()) };
             let error = io::Error::last_os_error();
             match error.raw_os_error() {
                 Some(libc::ENOENT | libc::ENOTDIR) => {}
-                // A later `PATH` entry may have an executable file.
+                // Keep searching, because a later `PATH` entry may have an executable file.
                 Some(libc::EACCES) => rejected = Some(error),
                 _ => return self.exec_failure(126, &error_message(&error)),
             }
@@ -455,7 +455,7 @@ impl User {
         };
         let name = if name.is_empty() { "0" } else { name };
         let number = name.parse::<u32>().ok();
-        // name:password:uid:gid:comment:home:shell
+        // Lines of /etc/passwd are `name:password:uid:gid:comment:home:shell`.
         let entry = passwd.lines().map(|line| line.split(':').collect::<Vec<_>>()).find(|fields| {
             fields.len() >= 6 && (fields[0] == name || number.is_some() && fields[2].parse().ok() == number)
         });
@@ -465,7 +465,7 @@ impl User {
                 "user {name:?} is not in the image's /etc/passwd"
             )));
         };
-        // name:password:gid:members
+        // Lines of /etc/group are `name:password:gid:members`.
         let groups = group.lines().map(|line| line.split(':').collect::<Vec<_>>());
         let (gid, extra) = match group_name {
             None => {
@@ -488,7 +488,7 @@ impl User {
 
 /// The id of a group given by name or number.
 fn resolve_gid(name_or_id: &str, group: &str) -> Result<u32> {
-    // name:password:gid:members
+    // Lines of /etc/group are `name:password:gid:members`.
     let mut groups = group.lines().map(|line| line.split(':').collect::<Vec<_>>());
     let by_name = groups.find(|fields| fields.len() >= 3 && fields[0] == name_or_id);
     let gid = by_name.and_then(|fields| fields[2].parse().ok()).or(name_or_id.parse().ok());

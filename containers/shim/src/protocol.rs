@@ -15,13 +15,13 @@ pub const CONFIG_FILE: &str = "config.json";
 pub const LAUNCH_FILE: &str = "shim.json";
 /// Compiled seccomp filters in load order, written by the daemon; absent if the container runs unconfined.
 pub const SECCOMP_FILE: &str = "seccomp.bpf";
-/// The current log; older ones are `log.1`, `log.2`, ...
+/// The file name of the container's current log. Rotated files are `log.1`, `log.2` and so on.
 pub const LOG_FILE: &str = "log";
 /// The suffix of a compressed log file.
 pub const COMPRESSED_SUFFIX: &str = ".gz";
 /// The journald socket.
 pub const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
-/// The shim's own messages, empty unless something is wrong.
+/// The file for the shim's own diagnostics. It is empty unless something went wrong.
 pub const SHIM_LOG_FILE: &str = "shim.log";
 /// The mount point of the container's root, in the container's own mount namespace only.
 pub const ROOT_DIR: &str = "rootfs";
@@ -29,7 +29,7 @@ pub const ROOT_DIR: &str = "rootfs";
 pub const PREOWNED_MOUNT_OPTION: &str = "x-rswarm.owned";
 /// The directory for an external OCI runtime's files, in the run directory.
 pub const RUNTIME_DIR: &str = "runtime";
-/// A [`RunningRecord`], in the container's run directory.
+/// The file that holds the [`RunningRecord`], in the container's run directory.
 pub const STATE_FILE: &str = "state.json";
 /// The shim's socket, in the run directory.
 pub const SOCKET_FILE: &str = "shim.sock";
@@ -65,7 +65,8 @@ pub struct LaunchOptions {
     pub upper: PathBuf,
     /// Overlayfs's scratch directory, on the same file system as `upper`.
     pub work: PathBuf,
-    /// `""`, `uid[:gid]` or `name[:group]`, resolved in the container's `/etc/passwd` and `/etc/group`.
+    /// The user to run as: `""`, `uid[:gid]` or `name[:group]`, resolved in the container's `/etc/passwd` and
+    /// `/etc/group`.
     pub user: String,
     /// Supplementary groups, by name or number, resolved in the container's `/etc/group`.
     #[serde(default)]
@@ -80,7 +81,8 @@ pub struct LaunchOptions {
     /// never disconnected for being slow: the container blocks instead, as on a pipe.
     #[serde(default)]
     pub awaits_listener: bool,
-    /// The writable layer never refers to files of the lower layers.
+    /// Whether to disable the overlayfs features, such as `metacopy`, that let the writable layer refer to files in
+    /// lower layers.
     #[serde(default)]
     pub self_contained_layer: bool,
     /// The container gets a terminal of this size for its standard streams.
@@ -90,9 +92,9 @@ pub struct LaunchOptions {
     pub cgroup: Option<Cgroup>,
     /// The cgroup that the shim itself moves into, if it can.
     pub shims: Option<Cgroup>,
-    /// Settings of the log.
+    /// The container's log driver and rotation settings.
     pub log: LogOptions,
-    /// Fields of every journal entry, for a log that is kept in the journal.
+    /// Fields added to every log entry when the log driver is journald.
     #[serde(default)]
     pub journal: Vec<(String, String)>,
     /// The container is killed this many milliseconds after its start, unless [`Request::Lease`] extends the
@@ -105,23 +107,23 @@ pub struct LaunchOptions {
     /// How the shim stops the container when it gets SIGTERM itself.
     #[serde(default)]
     pub stop: StopOptions,
-    /// For a bind mount's destination, the path in its source that is mounted instead.
+    /// Maps a bind mount's destination to the subpath of its source to mount, like `subPath` in Kubernetes.
     #[serde(default)]
     pub subpaths: BTreeMap<String, String>,
     /// The start fails if `user` resolves to root.
     #[serde(default)]
     pub run_as_non_root: bool,
-    /// A file in memory with [`ProcessOverrides`].
+    /// The path of an in-memory file that holds the [`ProcessOverrides`].
     #[serde(default)]
     pub overrides: Option<PathBuf>,
 }
 
-/// Variables and arguments that may contain secrets, and are therefore not in the container's directory.
+/// Environment variables and arguments that may contain secrets, and so are not stored in the container's directory.
 #[derive(Default, Serialize, Deserialize)]
 pub struct ProcessOverrides {
     /// Variables that extend or override the environment.
     pub env: BTreeMap<String, String>,
-    /// Replacements for the same number of arguments at the end of the command.
+    /// Replaces the last `args.len()` arguments of the container's command.
     pub args: Vec<String>,
 }
 
@@ -173,7 +175,7 @@ impl Default for LogOptions {
     }
 }
 
-/// A running container.
+/// The PIDs and start time of a running container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunningRecord {
     /// The PID of the container's main process, in the daemon's PID namespace.
@@ -182,14 +184,15 @@ pub struct RunningRecord {
     pub start_ticks: u64,
     /// The shim's PID.
     pub shim_pid: i32,
-    /// The time of the start, in nanoseconds since the epoch.
+    /// When the container started, in nanoseconds since the Unix epoch.
     pub started_unix_ns: u64,
 }
 
 /// The start of a process in clock ticks since boot, as in [`RunningRecord`].
 pub fn start_ticks(pid: i32) -> Option<u64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The command's name, in parentheses, may contain anything; fields 3, 4, ... follow it.
+    // Skip past the parenthesized command name, which may contain any character, then read `starttime` (field 22 in
+    // proc(5)).
     stat.rsplit(')').next()?.split_whitespace().nth(19)?.parse().ok()
 }
 
@@ -211,9 +214,9 @@ pub struct ExitRecord {
     /// The recorded reason code of `error`. Read [`ExitRecord::reason`] instead, which also covers older records.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason_code: Option<ExitReason>,
-    /// The time of the start, in nanoseconds since the epoch; none if the container never started.
+    /// When the container started, in nanoseconds since the Unix epoch; `None` if it never did.
     pub started_unix_ns: Option<u64>,
-    /// The time of the exit, in nanoseconds since the epoch.
+    /// When the container exited, in nanoseconds since the Unix epoch.
     pub finished_unix_ns: u64,
     /// Log bytes that did not fit on the disk.
     pub log_dropped_bytes: u64,
@@ -253,13 +256,13 @@ fn parse_legacy_reason(error: &str) -> Option<ExitReason> {
 /// The one line that a shim writes to its standard output once the container has started or failed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum StartOutcome {
-    /// The command has been executed.
+    /// The container's command has started.
     Running(RunningRecord),
     /// The command could not be executed; the exit record gives the reason.
     Failed(ExitRecord),
 }
 
-/// A request to a shim, in one line.
+/// A request to a shim, sent as one line of JSON.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the names and types say it")]
 pub enum Request {
@@ -331,7 +334,7 @@ pub struct WindowSize {
     pub columns: u16,
 }
 
-/// A reply from a shim, in one line.
+/// A reply from a shim, sent as one line of JSON.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the names and types say it")]
 pub enum Reply {
@@ -342,7 +345,7 @@ pub enum Reply {
     },
     /// The container has exited.
     Exited(ExitRecord),
-    /// Resources in use.
+    /// The container's current resource usage.
     Usage(Usage),
     /// The request succeeded.
     Done,

@@ -34,7 +34,7 @@ pub fn fork_and_supervise() {
 /// Waits for the child to exit or for SIGTERM, kills and reaps its process group, and exits with the child's status.
 fn supervise(child_pid: i32, signals: &libc::sigset_t) -> ! {
     let (mut code, mut deadline) = (None, None);
-    // SAFETY: calls on this process and its children only; the status is valid for writing.
+    // SAFETY: the calls affect only this process and its children, and `status` is valid for writing.
     unsafe {
         libc::prctl(libc::PR_SET_NAME, c"rswarm-reaper".as_ptr());
         // Close all inherited descriptors, or the pipes and the status socket to the shim would never reach EOF.
@@ -70,14 +70,14 @@ fn supervise(child_pid: i32, signals: &libc::sigset_t) -> ! {
 /// container's seccomp filter applies.
 fn kill_children() {
     let mut list = [0_u8; 4096];
-    // SAFETY: a C string and a buffer that outlive the calls.
+    // SAFETY: the path is a C string literal, and `list` has the given length and outlives the calls.
     let length = unsafe {
         let file = libc::open(c"/proc/thread-self/children".as_ptr(), libc::O_RDONLY);
         let length = libc::read(file, list.as_mut_ptr().cast(), list.len());
         libc::close(file);
         usize::try_from(length).unwrap_or(0)
     };
-    // Each complete number is followed by a space.
+    // Accept only PIDs that are followed by a space, because the read may have cut off the last one.
     let pids = str::from_utf8(&list[..length]).unwrap_or_default().split_inclusive(' ');
     for pid in pids.filter_map(|number| number.strip_suffix(' ')?.parse::<i32>().ok()).filter(|pid| *pid > 1)
     {

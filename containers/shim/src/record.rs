@@ -27,7 +27,7 @@ pub fn write(directory: &Path, exit: &ExitRecord) -> io::Result<File> {
     let temporary = directory.join(TEMPORARY_FILE);
     let mut file = OpenOptions::new().create(true).write(true).truncate(false).open(&temporary)?;
     let mut bytes = serde_json::to_vec(exit)?;
-    // Spaces after the JSON value are ignored, so the file keeps its length.
+    // Pad with spaces, which JSON parsers ignore, so that the file keeps its preallocated length.
     bytes.resize(bytes.len().max(MAX_RECORD_BYTES), b' ');
     file.write_all(&bytes)?;
     fs::rename(temporary, directory.join(EXIT_FILE))?;

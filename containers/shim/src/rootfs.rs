@@ -29,7 +29,8 @@ pub fn build(bundle: &Bundle, users: Option<&UserNamespace>) -> Result<()> {
     mount_legacy(None, c"/", None, libc::MS_PRIVATE | libc::MS_REC, None, "make mounts private")?;
     if let Some(users) = users {
         users.create_files_as_root()?;
-        // The container sees the files of its own directory through this mapped view.
+        // ID-map the bundle directory and the image layers, so that their files have the right owners inside the user
+        // namespace.
         users.mount_idmapped_view(&bundle.directory)?;
         bundle.launch_options.lower.iter().try_for_each(|layer| users.mount_idmapped_view(layer))?;
     }
@@ -89,7 +90,7 @@ pub fn build(bundle: &Bundle, users: Option<&UserNamespace>) -> Result<()> {
 
 /// Mounts only the rootfs, without the mounts inside it, in a private mount namespace.
 pub fn build_for_external_runtime(bundle: &Bundle, mount_point: &Path) -> Result<()> {
-    // SAFETY: a call on this process only, which has one thread.
+    // SAFETY: `unshare` affects only this process, which is single-threaded.
     check(unsafe { libc::unshare(libc::CLONE_NEWNS) }, "unshare mount namespace")?;
     mount_legacy(None, c"/", None, libc::MS_PRIVATE | libc::MS_REC, None, "make mounts private")?;
     overlay::mount(bundle, mount_point)
@@ -97,13 +98,13 @@ pub fn build_for_external_runtime(bundle: &Bundle, mount_point: &Path) -> Result
 
 fn pivot_into(mount_point: &Path) -> Result<()> {
     let name = c_path(mount_point)?;
-    // SAFETY: C strings that outlive the calls, in a single-threaded process.
+    // SAFETY: all paths are C strings that outlive the calls, and the process is single-threaded.
     unsafe {
         check(libc::chdir(name.as_ptr()), "chdir to the container's rootfs")?;
         let dot = c".".as_ptr();
         let pivoted = libc::syscall(libc::SYS_pivot_root, dot, dot);
         check(pivoted, "pivot_root (not possible on the initial ramdisk: use switch_root first)")?;
-        // The old root is now stacked on the new one at the same place.
+        // Detach the old root, which `pivot_root(".", ".")` has stacked on top of the new one.
         check(libc::umount2(dot, libc::MNT_DETACH), "detach the old root")?;
         check(libc::chdir(c"/".as_ptr()), "chdir /")?;
     }
@@ -169,7 +170,8 @@ fn create_detached_mount(
         "proc" | "sysfs" | "tmpfs" | "devpts" | "mqueue" => {
             let file_system = FileSystem::open(kind)?;
             for (key, value) in options {
-                // The `tty` group may be unmapped; a terminal then belongs to the user that opens it.
+                // Skip devpts's `gid` option, because the `tty` group may be unmapped in a user namespace. A terminal
+                // then belongs to the user that opens it.
                 if (kind, key) == ("devpts", "gid") && sys::in_user_namespace() {
                     continue;
                 }
@@ -276,7 +278,7 @@ fn populate_dev(dev: &OwnedFd) -> Result<()> {
     }
     for (target, name) in DEV_SYMLINKS {
         let (target, name) = (c_string(target)?, c_string(name)?);
-        // SAFETY: as above.
+        // SAFETY: `target` and `name` are C strings that outlive the call; `dev` is an open directory.
         check(
             unsafe { libc::symlinkat(target.as_ptr(), dev.as_raw_fd(), name.as_ptr()) },
             "create a symlink in /dev",
@@ -304,7 +306,7 @@ fn make_device(root: &OwnedFd, device: &DeviceNode) -> Result<()> {
         let mut present: libc::stat = std::mem::zeroed();
         let flags = libc::AT_SYMLINK_NOFOLLOW;
         let exists = libc::fstatat(parent.as_raw_fd(), name.as_ptr(), &raw mut present, flags) == 0;
-        // The default devices already exist in every container.
+        // An identical existing node is not an error, because every container already has the default devices.
         let is_same_device = exists && present.st_rdev == number && present.st_mode & libc::S_IFMT == format;
         if is_same_device { Ok(()) } else { Err(failed(&error)) }
     }
@@ -366,7 +368,8 @@ pub const DEFAULT_SYSCTLS: [&str; 2] = ["net.ipv4.ip_unprivileged_port_start", "
 fn set_sysctls(bundle: &Bundle, root: &OwnedFd) -> Result<()> {
     const PROC_MAGIC: i64 = 0x9fa0;
     for (name, value) in &bundle.spec.linux.sysctl {
-        // Dots separate the parts of a name; in a dotted name, a slash stands for a dot within a part.
+        // Convert the sysctl name to a path: dots become slashes, and a slash in a dotted name stands for a literal
+        // dot.
         let swapped = |c: char| match c {
             '.' => '/',
             '/' if !name.starts_with('/') && name.contains('.') => '.',
@@ -387,7 +390,8 @@ fn set_sysctls(bundle: &Bundle, root: &OwnedFd) -> Result<()> {
             }
             Err(error) => return Err(StartFailure::from_io(format_args!("set {name}"), &error)),
         };
-        // SAFETY: an all-zero statfs is a valid buffer; pointer and length of a live string.
+        // SAFETY: an all-zero `statfs` is a valid buffer; the pointer and length come from `value`, which outlives the
+        // call.
         unsafe {
             let mut status: libc::statfs = std::mem::zeroed();
             check(libc::fstatfs(file.as_raw_fd(), &raw mut status), "fstatfs")?;

@@ -35,7 +35,7 @@ const STATE_DIR: &str = "state";
 /// The maximum number of bytes read from a runtime's log.
 const LOG_BYTES_MAX: u64 = 64 * 1024;
 
-/// A runtime that creates one container.
+/// An external OCI runtime, such as runc, set up to run one container.
 pub struct OciRuntime<'a> {
     bundle: &'a Bundle,
     path: &'a Path,
@@ -44,7 +44,7 @@ pub struct OciRuntime<'a> {
 }
 
 impl<'a> OciRuntime<'a> {
-    /// The runtime for a container; none if the shim creates it.
+    /// Returns the container's external runtime, or `None` if the shim creates the container itself.
     pub fn for_bundle(bundle: &'a Bundle, run_directory: &Path) -> Option<Self> {
         let path = bundle.launch_options.runtime.as_deref()?;
         Some(Self { bundle, path, state_dir: run_directory.join(RUNTIME_DIR) })
@@ -104,7 +104,7 @@ impl<'a> OciRuntime<'a> {
                 Ok(StartedContainer { child, pty_master: terminal, kill_guard: Some(guard) })
             }
             Err(failure) => {
-                // Some runtimes mistake a zombie for a running process, and wait for it.
+                // Reap the process now, because some runtimes mistake a zombie for a running process and wait for it.
                 process::kill_and_reap(&child);
                 Err(failure)
             }
@@ -114,7 +114,7 @@ impl<'a> OciRuntime<'a> {
     /// Opens the console socket, over which the runtime sends the terminal's master side.
     fn listen(&self) -> Result<UnixListener> {
         let state_dir = sys::open(&self.state_dir, libc::O_PATH | libc::O_DIRECTORY)?;
-        // The path may be longer than a socket address allows.
+        // Bind through `/proc/self/fd`, because the real path may be too long for a socket address.
         let path = format!("/proc/self/fd/{}/{CONSOLE_SOCKET}", state_dir.as_raw_fd());
         UnixListener::bind(path).map_err(|error| StartFailure::from_io("bind the console socket", &error))
     }
@@ -217,11 +217,12 @@ impl<'a> OciRuntime<'a> {
             StartFailure::setup_error(format!("{} does not contain a valid PID: {text:?}", path.display()))
         };
         let pid: i32 = text.trim().parse().ok().filter(|pid| *pid > 1).ok_or_else(unusable)?;
-        // SAFETY: plain integers; a null pointer that the call allows; a descriptor just returned is ours.
+        // SAFETY: `waitpid` accepts a null status pointer, all other arguments are integers, and nothing else owns the
+        // new pidfd.
         unsafe {
             let pidfd = check(libc::syscall(libc::SYS_pidfd_open, pid, 0), "open the container's process")?;
             let pidfd = <OwnedFd as std::os::fd::FromRawFd>::from_raw_fd(pidfd as RawFd);
-            // A child's PID cannot be reused until it is reaped.
+            // Check that the process is a live child of the shim, which guarantees that its PID has not been reused.
             let wait_result = libc::waitpid(pid, ptr::null_mut(), libc::WNOHANG | libc::__WALL);
             match wait_result {
                 0 => Ok(Child { pid, pidfd }),
@@ -248,7 +249,8 @@ impl<'a> OciRuntime<'a> {
         }
         spec["process"]["env"] = self.bundle.spec.process.env.clone().into();
         spec["process"]["args"] = self.bundle.spec.process.args.clone().into();
-        // A runtime would follow symbolic links, so it gets mounts of the subpaths, in its private mount namespace.
+        // An external runtime would follow symlinks in subpaths, so mount each subpath safely in the runtime's private
+        // mount namespace and pass that mount as the source.
         for (index, mount) in self.bundle.spec.mounts.iter().enumerate() {
             let subpath =
                 launch.subpaths.get(&mount.destination).filter(|_| mount.kind.as_deref() == Some("bind"));
@@ -269,7 +271,7 @@ impl<'a> OciRuntime<'a> {
         };
         let path = self.state_dir.join(CONFIG_FILE);
         let bytes = serde_json::to_vec(&oci::adapt_spec(spec, &host_facts)).unwrap_or_default();
-        // The variables may contain secrets.
+        // Use mode 0600, because the spec's environment variables may contain secrets.
         let file = fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);
         file.and_then(|mut file| file.write_all(&bytes))
             .map_err(|error| StartFailure::from_io(format_args!("write {}", path.display()), &error))
@@ -289,8 +291,8 @@ fn exec_runtime(program: &CString, args: &[CString], stdio: [RawFd; 3]) -> Resul
     let env = [path.as_ptr(), ptr::null()];
     let argv: Vec<*const libc::c_char> =
         [program].into_iter().chain(args).map(|text| text.as_ptr()).chain([ptr::null()]).collect();
-    // SAFETY: calls on this process only; null-terminated arrays of C strings that outlive the call; the
-    // signal set is initialized before it is used.
+    // SAFETY: the calls affect only this process; `argv` and `env` are null-terminated arrays of C strings that outlive
+    // the call; the signal set is initialized before use.
     unsafe {
         check(libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL), "PR_SET_PDEATHSIG")?;
         process::redirect_stdio(stdio)?;
@@ -312,7 +314,7 @@ fn wait(child: &Child, deadline: Instant) -> Option<i32> {
         let mut entry = libc::pollfd { fd: child.pidfd.as_raw_fd(), events: libc::POLLIN, revents: 0 };
         let timeout_ms = i32::try_from(remaining.as_millis()).unwrap_or(i32::MAX);
         let mut status = 0;
-        // SAFETY: one entry that outlives the call; a status that is valid for writing.
+        // SAFETY: `entry` is a single `pollfd` that outlives the call, and `status` is valid for writing.
         unsafe {
             libc::poll(&raw mut entry, 1, timeout_ms);
             if libc::waitpid(child.pid, &raw mut status, libc::WNOHANG | libc::__WALL) == child.pid {
@@ -325,7 +327,8 @@ fn wait(child: &Child, deadline: Instant) -> Option<i32> {
     }
 }
 
-/// Takes the terminal that the runtime has sent. The runtime has exited, so there is nothing to wait for.
+/// Receives the PTY master from the console socket. It does not block, because the runtime that sent it has already
+/// exited.
 fn receive_terminal(listener: &UnixListener, size: WindowSize) -> Result<OwnedFd> {
     let failed = |error| StartFailure::from_io("receive the terminal", &error);
     listener.set_nonblocking(true).map_err(failed)?;
@@ -335,7 +338,7 @@ fn receive_terminal(listener: &UnixListener, size: WindowSize) -> Result<OwnedFd
     let terminal =
         descriptors.pop().ok_or_else(|| StartFailure::setup_error("the runtime did not send a terminal"))?;
     let window = libc::winsize { ws_row: size.rows, ws_col: size.columns, ws_xpixel: 0, ws_ypixel: 0 };
-    // SAFETY: an open descriptor and a size that outlives the call.
+    // SAFETY: `terminal` is an open descriptor, and `window` outlives the call.
     check(
         unsafe { libc::ioctl(terminal.as_raw_fd(), libc::TIOCSWINSZ, &raw const window) },
         "resize the terminal",

@@ -30,8 +30,8 @@ use crate::users::UserNamespace;
 /// How long the shim reads output after the container has exited. A process outside the container may keep the
 /// pipes open.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
-/// How many reads may follow that timeout, enough to empty a pipe of 1 MiB. On a busy machine, the timeout can pass
-/// before the shim has read what the container wrote.
+/// The maximum number of reads after [`DRAIN_TIMEOUT`], enough to empty a 1 MiB pipe. On a busy machine, the timeout
+/// can expire before the shim has read all of the container's output.
 const LATE_READS_MAX: usize = 32;
 /// How long a container with [`awaits_listener`](rswarm_shim::protocol::LaunchOptions::awaits_listener) waits for a
 /// client to attach.
@@ -64,7 +64,7 @@ pub struct Shim<'a> {
     attached_clients: Vec<AttachedClient>,
     /// The deadline for the first client to attach. No output is read while waiting for it.
     attach_deadline: Option<Instant>,
-    /// The wait status, and the time until which output is still read.
+    /// Set once the main process has exited: its wait status, and the deadline for draining its output.
     pending_exit: Option<(i32, Instant)>,
     clients: BTreeMap<RawFd, Client>,
     cgroup_queue: CgroupQueue,
@@ -199,7 +199,7 @@ impl<'a> Shim<'a> {
             || self.attached_clients.iter().any(|attachment| attachment.blocked_fds().next().is_some())
     }
 
-    /// Stops waiting for any client.
+    /// Resumes reading the container's output, without waiting any longer for clients to attach or catch up.
     fn stop_waiting(&mut self) {
         self.attach_deadline = None;
         self.attached_clients.iter_mut().for_each(AttachedClient::stop_waiting);
@@ -237,7 +237,7 @@ impl<'a> Shim<'a> {
                     log.push(*stream, &buffer[..count]);
                     true
                 }
-                // Reading from a terminal fails once all processes have closed it.
+                // Treat a non-transient error as EOF: reading from a terminal fails once all processes have closed it.
                 Err(_) => matches!(
                     io::Error::last_os_error().kind(),
                     io::ErrorKind::Interrupted | io::ErrorKind::WouldBlock
@@ -256,7 +256,7 @@ impl<'a> Shim<'a> {
         let mut info = [0_u8; mem::size_of::<libc::signalfd_siginfo>()];
         // SAFETY: the buffer has the given length; the descriptor does not block.
         while unsafe { libc::read(signals.as_raw_fd(), info.as_mut_ptr().cast(), info.len()) } > 0 {
-            // The structure begins with the number of the signal.
+            // The first field of `signalfd_siginfo` is the signal number.
             if info.starts_with(&libc::SIGTERM.to_ne_bytes()) {
                 self.stop_container();
             }
@@ -288,7 +288,7 @@ impl<'a> Shim<'a> {
         (self.received_sigterm, self.kill_at, self.attach_deadline) =
             (true, Instant::now().checked_add(stop.grace), None);
         if !self.stop_signal_sent {
-            // The container may have exited meanwhile.
+            // Ignore errors, because the container may have exited in the meantime.
             let _ = self.signal(stop.signal);
         }
     }
@@ -357,7 +357,7 @@ impl<'a> Shim<'a> {
         for fd in waiting {
             self.respond(fd, &Reply::Exited(exit.clone()));
         }
-        // Reply to waiting clients before the sync, which may be slow.
+        // Sync the exit record only after replying to waiting clients, because syncing may be slow.
         let _ = written.map(|file| file.sync_all());
     }
 
@@ -543,7 +543,7 @@ fn poll(to_read: &[RawFd], to_write: &[RawFd], deadline: Option<Instant>) -> Vec
         let remaining = deadline.saturating_duration_since(Instant::now());
         i32::try_from(remaining.as_millis()).unwrap_or(i32::MAX - 1) + 1
     });
-    // SAFETY: pointer and length of a live array.
+    // SAFETY: the pointer and length come from `entries`, which outlives the call.
     let count = unsafe { libc::poll(entries.as_mut_ptr(), entries.len() as libc::nfds_t, timeout_ms) };
     if count <= 0 {
         return Vec::new();

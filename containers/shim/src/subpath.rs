@@ -51,7 +51,7 @@ fn create_directory(parent: &OwnedFd, name: &str, root: &Metadata) -> io::Result
     }
     let (flags, resolve) = (libc::O_RDONLY | libc::O_DIRECTORY, RESOLVE_BENEATH | RESOLVE_NO_SYMLINKS);
     let directory = File::from(sys::open_beneath(parent.as_fd(), name, flags, resolve)?);
-    // A file server may not let root change owners.
+    // Ignore errors, because a network file system may not let root change ownership.
     let _ = fchown(&directory, Some(root.uid()), Some(root.gid()));
     directory.set_permissions(Permissions::from_mode(root.mode() & 0o7777))
 }

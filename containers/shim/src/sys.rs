@@ -91,7 +91,7 @@ pub fn pipe() -> Result<(OwnedFd, OwnedFd)> {
 
 /// Makes reading and writing non-blocking for all processes that share this open file.
 pub fn set_nonblocking(fd: &OwnedFd) -> io::Result<()> {
-    // SAFETY: an open descriptor and plain flags.
+    // SAFETY: `fd` is open, and the other arguments are integers.
     let set = unsafe {
         let flags = libc::fcntl(fd.as_raw_fd(), libc::F_GETFL);
         libc::fcntl(fd.as_raw_fd(), libc::F_SETFL, flags | libc::O_NONBLOCK)
@@ -162,7 +162,7 @@ pub fn clone_process(flags: c_int, cgroup: Option<BorrowedFd<'_>>) -> Result<For
 }
 
 pub fn pidfd_signal(pidfd: &OwnedFd, signal: c_int) -> io::Result<()> {
-    // SAFETY: plain integers and a null pointer the call allows.
+    // SAFETY: the call accepts a null `siginfo_t` pointer, and the other arguments are integers.
     let result = unsafe {
         libc::syscall(
             libc::SYS_pidfd_send_signal,
@@ -318,12 +318,12 @@ impl FileSystem {
     pub fn mount(self, attributes: u64) -> Result<OwnedFd> {
         const FSCONFIG_CMD_CREATE: u32 = 6;
         let null = ptr::null::<libc::c_char>();
-        // SAFETY: this command takes neither key nor value.
+        // SAFETY: `FSCONFIG_CMD_CREATE` takes neither a key nor a value, so both pointers are null.
         let result = unsafe {
             libc::syscall(libc::SYS_fsconfig, self.fd.as_raw_fd(), FSCONFIG_CMD_CREATE, null, null, 0)
         };
         check(result, format_args!("create {}", self.kind))?;
-        // SAFETY: plain integers; 1 is FSMOUNT_CLOEXEC.
+        // SAFETY: all arguments are integers; 1 is `FSMOUNT_CLOEXEC`.
         let fd = unsafe { libc::syscall(libc::SYS_fsmount, self.fd.as_raw_fd(), 1, attributes) };
         Ok(own_fd(check(fd, format_args!("mount {}", self.kind))?))
     }
@@ -393,15 +393,14 @@ pub fn receive_with_fds(socket: RawFd, buffer: &mut [u8]) -> io::Result<(usize, 
 
 /// For forked children: closes all descriptors except `files`, and has the child killed when its parent exits.
 pub fn tie_to_parent_and_close_all_but(files: &[RawFd]) {
-    // SAFETY: a call on this process only.
+    // SAFETY: the call takes only integers and affects only this process.
     unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) };
     close_all_but(files);
 }
 
 /// For forked children: closes all descriptors except `files`.
 pub fn close_all_but(files: &[RawFd]) {
-    // SAFETY: calls on this process only, which uses no other descriptors from here on. The given files keep
-    // their numbers, which lie between the closed ranges.
+    // SAFETY: from here on, this process uses only the descriptors in `files`, which lie outside the closed ranges.
     unsafe {
         let mut from: u32 = 0;
         let mut sorted: Vec<u32> = files.iter().map(|fd| *fd as u32).collect();

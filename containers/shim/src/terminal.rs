@@ -19,8 +19,8 @@ pub fn open(size: WindowSize) -> Result<(OwnedFd, OwnedFd)> {
     let flags = libc::O_RDWR | libc::O_NOCTTY;
     let resolve = RESOLVE_IN_ROOT | RESOLVE_NO_SYMLINKS;
     let master = sys::open_beneath(root.as_fd(), PTMX_PATH, flags, resolve).map_err(failed)?;
-    // SAFETY: all-zero buffers are valid, and outlive the calls; a descriptor just returned is ours; the rest
-    // are plain integers and calls on this process only.
+    // SAFETY: all-zero `stat` and `statfs` buffers are valid; every pointer outlives its call; nothing else owns the
+    // descriptor that `TIOCGPTPEER` returns; the calls affect only this process.
     unsafe {
         let (mut status, mut system): (libc::stat, libc::statfs) = (mem::zeroed(), mem::zeroed());
         check(libc::fstat(master.as_raw_fd(), &raw mut status), "fstat")?;

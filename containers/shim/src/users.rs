@@ -73,7 +73,7 @@ impl UserNamespace {
         Ok(Self { namespace: namespace?, first_host_id: first, count })
     }
 
-    /// Maps a container ID to a host ID.
+    /// Maps a UID or GID in the container to the corresponding ID on the host.
     pub fn host_id(&self, id: u32) -> Result<u32> {
         if id < self.count {
             return Ok(self.first_host_id + id);
@@ -91,11 +91,12 @@ impl UserNamespace {
         let header: [u32; 2] = [CAPABILITY_VERSION_3, 0];
         // The effective, permitted and inheritable sets: first their low 32 bits, then their high 32 bits.
         let mut data = [0_u32; 6];
-        // SAFETY: calls on this process only; header and data have the layout of the version they name, and
-        // outlive the calls.
+        // SAFETY: the calls affect only this process; `header` and `data` have the layout of capability ABI version 3,
+        // and outlive the calls.
         unsafe {
             libc::setfsgid(self.first_host_id);
-            // Changing the id removes the file capabilities from the effective set; they are restored below.
+            // Changing the file system UID clears the file-related capabilities from the effective set; `capset` below
+            // restores them.
             libc::setfsuid(self.first_host_id);
             check(libc::syscall(libc::SYS_capget, header.as_ptr(), data.as_mut_ptr()), "capget")?;
             (data[0], data[3]) = (data[1], data[4]);
@@ -125,7 +126,7 @@ impl UserNamespace {
 
     /// Moves this process into the user namespace. It has all capabilities there and none outside.
     pub fn enter(&self) -> Result<()> {
-        // SAFETY: an open descriptor and a flag, in a single-threaded process.
+        // SAFETY: `namespace` is an open descriptor, and the process is single-threaded.
         let result = unsafe { libc::setns(self.namespace.as_raw_fd(), libc::CLONE_NEWUSER) };
         check(result, "enter the user namespace").map(drop)
     }

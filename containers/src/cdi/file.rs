@@ -30,6 +30,8 @@ pub enum Format {
 }
 
 impl CdiFile {
+    /// Parses a CDI spec file.
+    ///
     /// # Errors
     /// If the text cannot be parsed in this format, or is not a valid CDI file.
     pub fn read(text: &[u8], format: Format) -> Result<Self> {
@@ -47,7 +49,8 @@ impl CdiFile {
     }
 }
 
-/// Converts the value of `key`. Only two fields are numbers, so that `name: 0` is still a name.
+/// Converts the YAML value of `key` to JSON. Only `additionalGids` and `timeout` become numbers, so that `name: 0`
+/// stays a string.
 fn yaml_to_json(node: &tree::Node, key: &str) -> Value {
     match &node.value {
         tree::Value::Null => Value::Null,
@@ -88,7 +91,7 @@ pub struct ContainerEdits {
 }
 
 impl ContainerEdits {
-    /// Merges the file's shared edits with a single device's `device_edits` edits.
+    /// Merges the file's shared edits with the edits of a single device.
     pub fn merged_with(mut self, device_edits: Self) -> Self {
         self.own_nodes = device_edits.device_nodes.iter().map(|node| (&node.path).into()).collect();
         self.env.extend(device_edits.env);
@@ -127,7 +130,7 @@ impl From<RawEdits> for ContainerEdits {
             device_nodes,
             mounts,
             hooks,
-            // A device must not add the root group.
+            // Drop GID 0, so that a device cannot add the container to the root group.
             groups: additional_gids.into_iter().filter(|gid| *gid != 0).collect(),
             unknown,
             own_nodes: Vec::new(),

@@ -1,5 +1,5 @@
-//! Devices by the Container Device Interface (CDI): vendors provide files that describe how a container gets
-//! access to a device. This module finds the files, and adds a device's edits to a container request.
+//! Container Device Interface (CDI) support. Vendors provide spec files that describe how to give a container access to
+//! a device. This module finds those files, and applies a device's edits to a container request.
 
 mod file;
 
@@ -38,7 +38,7 @@ pub struct DeviceRegistry {
 #[derive(Clone)]
 struct DeviceDefinition {
     path: PathBuf,
-    /// The index of the file's directory.
+    /// The position of the file's directory in the search path. Later directories take precedence.
     directory_index: usize,
     /// The path of a conflicting file, if another file in the same directory defines this device.
     duplicate_file: Option<PathBuf>,
@@ -125,7 +125,8 @@ impl DeviceRegistry {
     pub fn allocatable_resources(&self) -> GenericResources {
         let mut inventory: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         let mut claimed_nodes: BTreeSet<(&str, &Path)> = BTreeSet::new();
-        // Names with the fewest device nodes come first: `0` before `all`.
+        // Consider the names with the fewest device nodes first, so that a single device such as `gpu=0` wins over
+        // `gpu=all`.
         let own_nodes = |definition: &DeviceDefinition| definition.edits.own_nodes.len();
         let mut names: Vec<(&String, &DeviceDefinition)> = self.definitions.iter().collect();
         names.sort_by_key(|(name, definition)| (own_nodes(definition), name.len(), name.as_str()));
@@ -160,7 +161,7 @@ impl DeviceRegistry {
             .resource_claims
             .iter()
             .flat_map(|(kind, names)| names.iter().map(move |name| format!("{kind}={name}")));
-        // A claim without a CDI device is a generic resource from the configuration.
+        // Skip claims that name no CDI device: they are generic resources from the node's configuration.
         let claimed = claimed.filter(|name| self.definitions.contains_key(name));
         let device_names: BTreeSet<String> = requested.chain(claimed).collect();
         for name in device_names {
@@ -210,7 +211,7 @@ fn apply_edits(edits: &ContainerEdits, supports_hooks: bool, request: &mut Conta
             "hooks require an external runtime: start this node's daemon with `--runtime` and the path \
             of runc, or generate the file without hooks"
         );
-        // Edits shared by all devices of a file are applied once per container.
+        // Skip hooks that are already present, because all devices of a CDI file repeat its shared edits.
         let new = edits.hooks.iter().filter(|hook| !request.hooks.contains(hook)).cloned();
         let new: Vec<_> = new.collect();
         request.hooks.extend(new);

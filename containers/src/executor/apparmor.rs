@@ -36,7 +36,8 @@ impl AppArmor {
         this
     }
 
-    /// The profile for a container that requests `requested`; empty for none. A named profile is never silently dropped.
+    /// Resolves the `requested` AppArmor profile to the one to apply; an empty result means unconfined. Fails if a
+    /// named profile is unavailable.
     pub(super) fn select_profile(&self, requested: &str) -> Result<String, String> {
         match requested {
             RuntimeOptions::UNCONFINED => Ok(String::new()),
@@ -78,7 +79,8 @@ fn load(text: &str) -> Result<(), String> {
         let mut command = Command::new(parser);
         command.args(["--replace", "--skip-cache"]).stdin(Stdio::piped());
         let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
-        // The profile fits in the pipe buffer. If the parser exits early, its output has the error.
+        // The write cannot block, because the profile fits in the pipe buffer. Ignore write errors: if the parser exits
+        // early, its stderr says why.
         let _ = child.stdin.take().map(|mut input| input.write_all(text.as_bytes()));
         child.wait_with_output()
     };

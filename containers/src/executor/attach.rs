@@ -16,7 +16,7 @@ pub struct AttachHandle {
     input: Option<OwnedFd>,
 }
 
-/// The reason why the output has ended.
+/// Why an attach session ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AttachEnd {
     /// The container has exited.
@@ -56,7 +56,7 @@ impl AttachHandle {
         self.input.take()
     }
 
-    /// Waits until the output has ended.
+    /// Waits until the container exits, or this client is disconnected for reading too slowly.
     pub async fn wait(&mut self) -> Result<AttachEnd> {
         let failed = |message: String| Error::Shim { id: self.container.clone(), message };
         match self.client.receive().await {

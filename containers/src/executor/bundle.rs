@@ -170,7 +170,7 @@ fn hostname(request: &ContainerRequest) -> &str {
 
 fn render_hosts(request: &ContainerRequest, hostname: &str) -> String {
     let mut text = String::from("127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n");
-    // Resolvers treat the first name of an address as the FQDN.
+    // List the fully qualified name first, because resolvers treat the first name of an address as the FQDN.
     let names = match request.options.domainname.as_str() {
         "" => hostname.to_owned(),
         domain => format!("{hostname}.{domain} {hostname}"),
@@ -211,14 +211,15 @@ fn build_oci_spec(
     namespaces.extend((!host_pid).then(|| json!({"type": "pid"})));
     let ipc = meta.shared_sandbox().map(|sandbox| sandbox.ipc_path());
     namespaces.extend((!host_ipc).then(|| json!({"type": "ipc", "path": ipc})));
-    // A container without this entry stays in the daemon's network namespace.
+    // For host networking, omit the network namespace, so that the container stays in the daemon's.
     if !request.options.host_network {
         namespaces.push(match &request.netns {
             Some(path) => json!({"type": "network", "path": path}),
             None => json!({"type": "network"}),
         });
     }
-    // Even without a cgroup: exec joins this namespace, and a rootless daemon may not join the host's.
+    // Always create a cgroup namespace, even without a cgroup: exec joins it, and a rootless daemon is not allowed to
+    // join the host's.
     namespaces.push(json!({"type": "cgroup"}));
     if meta.users.is_some() {
         namespaces.push(json!({"type": "user"}));
@@ -512,7 +513,7 @@ fn oci_mounts(
     let targets: Vec<&str> = request.mounts.iter().map(Mount::target).collect();
     for name in ETC_FILES {
         let target = format!("/etc/{name}");
-        // A file that the user mounts there takes precedence.
+        // Skip the generated file if the user has a mount at the same path.
         if !targets.contains(&target.as_str()) {
             mounts.push(bind(&target, final_dir.join(name), &["bind", "nosuid", "nodev"]));
         }

@@ -28,7 +28,7 @@ use super::usage::StatFiles;
 use super::{Config, Container, Error, KILL_TIMEOUT, Result, State};
 use crate::files::IdRange;
 
-/// Appended to the name of a directory that is not complete yet, or is being removed.
+/// The name suffix of a container directory that is still being created, or is being removed.
 pub(super) const PARTIAL_SUFFIX: &str = ".partial";
 /// How long a live shim may take to reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -45,15 +45,15 @@ pub(super) struct ContainerEntry {
     pub(super) update_lock: Arc<tokio::sync::Mutex<()>>,
     /// When this daemon sent the container its stop signal.
     pub(super) stop_signal_sent: OnceLock<Instant>,
-    /// The end of the latest freeze for a backup.
+    /// When the container's most recent freeze for a volume backup ended, or is due to end.
     pub(super) frozen_until: Mutex<Option<Instant>>,
     pub(super) stat_files: StatFiles,
     /// Whether the container is stopped because the machine shuts down.
     pub(super) stopped_by_shutdown: AtomicBool,
-    /// Shared with the entries of the container's other runs.
+    /// Whether the container may be started again after it exits. The flag is shared across its restarts.
     pub(super) is_restartable: Arc<AtomicBool>,
     pub(super) pre_stop_run: OnceLock<PreStopRun>,
-    /// The CPU time of earlier runs, and the latest sample of this run.
+    /// The CPU time used before the container's latest restart. `sampled_cpu_ns` is the latest sample since then.
     pub(super) earlier_cpu_ns: u64,
     pub(super) sampled_cpu_ns: AtomicU64,
 }
@@ -83,7 +83,7 @@ pub(super) struct ContainerMeta {
 }
 
 impl ContainerMeta {
-    /// The sandbox that the container's request named.
+    /// The container's sandbox, if it is shared with other containers, as in a pod.
     pub(super) fn shared_sandbox(&self) -> Option<&Sandbox> {
         self.sandbox.as_deref().filter(|sandbox| sandbox.is_shared)
     }
@@ -224,7 +224,7 @@ impl ContainerEntry {
             && start_ticks(running.pid) == Some(running.start_ticks)
             && let Some(pid) = rustix::process::Pid::from_raw(running.pid)
         {
-            // The process may have exited meanwhile.
+            // Ignore errors, because the process may have exited in the meantime.
             let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
         }
     }

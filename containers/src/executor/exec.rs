@@ -17,7 +17,7 @@ pub struct ExecExit {
     pub timed_out: bool,
 }
 
-/// A running exec process. Dropping this leaves it running, unless it is `contained`.
+/// A running exec process. Dropping the handle leaves the process running, unless [`ExecOptions::contained`] was set.
 pub struct ExecHandle {
     client: ShimClient,
     container: String,
@@ -61,7 +61,7 @@ impl ExecHandle {
         self.pid
     }
 
-    /// The master side of the process's terminal, if it has one; closing it hangs up.
+    /// Takes the process's PTY master, if it has one. Closing it hangs up the terminal.
     pub fn take_terminal(&mut self) -> Option<OwnedFd> {
         self.pty_master.take()
     }

@@ -52,8 +52,8 @@ pub(super) fn is_mounted_read_only(directory: &Path, source: &Path) -> bool {
     mounts.peek().is_some() && mounts.all(|it| it.options().iter().flatten().any(|option| option == "ro"))
 }
 
-/// The root of a container with its bind mounts inside. It is not visible in any other mount namespace.
-/// Sources that no longer exist are left out.
+/// Opens the container's rootfs, including its bind mounts, as a detached mount that no other mount namespace can see.
+/// Mounts whose source no longer exists are skipped.
 pub(super) fn open_root_with_mounts(directory: &Path) -> io::Result<OwnedFd> {
     let LaunchOptions { upper, lower, subpaths, .. } =
         serde_json::from_slice(&fs::read(directory.join(LAUNCH_FILE))?)?;

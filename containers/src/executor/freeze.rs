@@ -15,7 +15,7 @@ use tokio::sync::{OwnedMutexGuard, OwnedRwLockReadGuard, OwnedRwLockWriteGuard, 
 
 /// The marker in the run directory of a container that is frozen for a backup.
 const FROZEN_FILE: &str = "frozen";
-/// How long a freeze waits for writers that are stopping, whose grace period it would otherwise use up.
+/// How long to wait for stopping containers to exit before a freeze, which would otherwise use up their grace period.
 const STOPPING_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The running containers that can write to a volume. No other container with the volume starts while this is held.
@@ -24,7 +24,7 @@ pub struct VolumeWriters {
     _start_lock: OwnedRwLockWriteGuard<()>,
 }
 
-/// Frozen writers, which are thawed when this is dropped.
+/// A guard that keeps the containers that write to a volume frozen, and thaws them when dropped.
 pub struct Freeze {
     frozen: Arc<Mutex<Option<FrozenWriters>>>,
     _watchdog: mpsc::Sender<()>,
@@ -32,7 +32,7 @@ pub struct Freeze {
 
 struct FrozenWriters {
     writers: VolumeWriters,
-    /// Excludes the writers that a user has paused.
+    /// The containers to thaw afterward, which excludes any that a user had already paused.
     to_thaw: Vec<Arc<ContainerEntry>>,
     since: Instant,
     _exclusive: OwnedMutexGuard<()>,
@@ -41,12 +41,13 @@ struct FrozenWriters {
 #[derive(Default)]
 pub(super) struct FreezeLocks {
     by_volume: Mutex<BTreeMap<String, Weak<RwLock<()>>>>,
-    /// Serializes freezes, because two volumes can have the same writer.
+    /// Serializes freezes, because one container can write to several volumes.
     exclusive: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Executor {
-    /// The writers of the volume whose files are in `data`, including those that are starting now.
+    /// Returns the running containers that can write to `volume`, including any that are just starting. `data` is the
+    /// volume's data directory.
     pub async fn volume_writers(&self, volume: &str, data: &Path) -> VolumeWriters {
         let starts = self.volume_lock(volume).write_owned().await;
         let (mut entries, data) = (self.running_with_volume(volume), data.to_owned());
@@ -57,7 +58,8 @@ impl Executor {
         .await
     }
 
-    /// Freezes the writers of a volume for at most `limit`. Returns `None` if they are not all frozen by then.
+    /// Freezes the containers that can write to a volume, for at most `limit`. Returns `None` if they are not all
+    /// frozen by then.
     pub async fn freeze_writers(&self, volume: &str, data: &Path, limit: Duration) -> Result<Option<Freeze>> {
         for entry in self.running_with_volume(volume) {
             if let Some(sent) = entry.stop_signal_sent.get() {
@@ -116,8 +118,8 @@ impl VolumeWriters {
 }
 
 impl Freeze {
-    /// Thaws the writers, and returns how long they were frozen. `None` means that one of them may have run meanwhile,
-    /// because the limit has passed or because it was stopped.
+    /// Thaws the containers, and returns how long they were frozen. Returns `None` if one may have run in the meantime,
+    /// because the time limit expired or the container was stopped.
     pub fn finish(self) -> Option<Duration> {
         let frozen = locked(&self.frozen).take().filter(|frozen| frozen.writers.are_frozen());
         frozen.map(|frozen| frozen.since.elapsed())
@@ -126,7 +128,7 @@ impl Freeze {
 
 impl Drop for Freeze {
     fn drop(&mut self) {
-        // The watchdog might not run again if the daemon is exiting.
+        // Thaw here instead of relying on the watchdog thread, which might not run again if the daemon is exiting.
         locked(&self.frozen).take();
     }
 }

@@ -22,7 +22,7 @@ pub struct ContainerLayers {
 }
 
 impl Executor {
-    /// The layers of a container in any state. Blocks.
+    /// Reads the layer directories of a container in any state. Performs blocking I/O.
     pub fn layers(&self, id: &str) -> Result<ContainerLayers> {
         read_layers(&self.entry(id)?.directory)
             .map_err(io_error(format!("cannot read the layers of container {id}")))
@@ -36,8 +36,8 @@ impl Executor {
         if entry.state() == State::Created {
             return Err(Error::NotRunning(id.into()));
         }
-        // The overlay is unmounted when the last process in its mount namespace exits. That is the shim only with an
-        // external runtime; otherwise there is no need to wait while the shim syncs the exit record.
+        // The overlay is unmounted when the last process in its mount namespace exits. Only with an external runtime is
+        // that the shim; otherwise, do not wait for the shim, which may still be syncing the exit record.
         entry.wait_for_exit().await;
         if entry.meta.runtime.is_some() {
             entry.wait_for_shim_exit().await?;

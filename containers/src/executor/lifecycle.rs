@@ -27,7 +27,8 @@ use std::time::Duration;
 use tokio::sync::broadcast;
 use tokio::time::timeout;
 
-/// The usable cgroups, or the reason why there are none.
+/// Detects the cgroup layout and its missing controllers, and creates the cgroup for shims. The error explains why
+/// cgroups cannot be used.
 pub(super) fn usable_cgroups(
     config: &Config,
 ) -> std::result::Result<(CgroupLayout, Vec<MissingController>), String> {
@@ -198,14 +199,14 @@ impl Executor {
         let (removed_entry, trash) = (entry.clone(), self.inner.trash.reserve_path().await);
         let (sender, erased) = tokio::sync::oneshot::channel();
         tokio::task::spawn_blocking(move || {
-            // The receiver is dropped only when the async runtime shuts down.
+            // Ignore send errors: the receiver is dropped only when the async runtime shuts down.
             let _ = sender.send(removed_entry.remove_container(&trash));
             trash.clear();
         });
         let erased = erased.await.expect("the task always sends a result");
         erased.map_err(io_error(format!("cannot remove container {}", entry.id)))?;
         let mut entries = self.lock_entries();
-        // Another removal may have been faster, and a new container may have the same id by now.
+        // Remove only this exact entry: after a concurrent removal, a new container may already have the same ID.
         if entries.get(&entry.id).is_some_and(|present| Arc::ptr_eq(present, entry)) {
             entries.remove(&entry.id);
         }
@@ -296,7 +297,8 @@ impl Executor {
                 remove_directory(&path).map_err(context())?;
                 continue;
             };
-            // If this disk is a clone and the original node runs on the same host, the cgroup belongs to that node.
+            // Ignore a cgroup outside our own parent cgroup: if this disk was cloned from a node on the same host, the
+            // cgroup belongs to that node.
             let config = &self.inner.config;
             if !config.run_dir.join(id).exists() {
                 meta.cgroup =
@@ -306,7 +308,7 @@ impl Executor {
             self.recover_state(&entry).await;
             self.lock_entries().insert(id.into(), entry);
         }
-        // Containers may have exited while no daemon was running.
+        // Remove the secrets and configs of containers that exited while no daemon was running.
         let needs_files = |id: &str| self.entry(id).is_ok_and(|entry| !entry.is_finished());
         let outcome = self.inner.memory_files.retain(needs_files);
         outcome.map_err(io_error("cannot remove the secrets and configs of former containers"))
@@ -326,7 +328,8 @@ impl Executor {
             entry.state.send_replace(State::Running(running));
             return self.watch(entry.clone(), Some(client));
         }
-        // The container may have exited normally between the two checks.
+        // Reread the exit record before declaring the shim lost, because the container may have exited normally since
+        // the first read.
         let lost = entry.clone();
         let exit =
             run_blocking(move || lost.read_exit_record().unwrap_or_else(|| record_lost_exit(&lost, None)))

@@ -10,18 +10,18 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
-/// How long the command or request of a post-start hook may take.
+/// The timeout for a post-start hook's command or network request.
 const POST_START_TIMEOUT: Duration = Duration::from_secs(600);
-/// How long the request of a post-start hook waits for the container to listen.
+/// How long an HTTP, gRPC or TCP post-start hook waits for the container's port to open.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The time between the stop signal and SIGKILL if the hooks have used up the grace period, as in Kubernetes.
 const GRACE_MIN: Duration = Duration::from_secs(2);
 
-/// The start and the completion of a container's pre-stop hooks.
+/// When a container's pre-stop hooks started, and a future that resolves when they finish.
 pub(super) type PreStopRun = (Instant, Shared<BoxFuture<'static, ()>>);
 
-/// Something that happens once in each run of a container.
+/// A lifecycle stage that a container completes once per start.
 #[derive(Clone, Copy, Debug)]
 #[allow(missing_docs, reason = "the names say it")]
 pub enum Stage {
@@ -78,7 +78,7 @@ impl Executor {
         Ok(())
     }
 
-    /// Whether the stage has been completed since the container started, also under another daemon.
+    /// Whether the container has completed `stage` since it started, even if that was before a daemon restart.
     pub async fn has_completed_stage(&self, id: &str, stage: Stage) -> bool {
         let Ok(entry) = self.entry(id) else { return false };
         run_blocking(move || entry.run_directory.join(format!("{stage:?}")).exists()).await
@@ -87,7 +87,7 @@ impl Executor {
     /// Records that a running container has completed a stage.
     pub async fn complete_stage(&self, id: &str, stage: Stage) {
         let Ok(entry) = self.running_entry(id) else { return };
-        // Without the marker, the stage is merely repeated after a daemon restart.
+        // Ignore write errors: without the marker file, the stage is merely repeated after a daemon restart.
         let _ =
             run_blocking(move || std::fs::write(entry.run_directory.join(format!("{stage:?}")), "")).await;
     }

@@ -24,7 +24,7 @@ use tokio::sync::mpsc;
 const LINE_MAX: u64 = 64 * 1024;
 /// The maximum number of entries to read ahead.
 const READ_AHEAD_MAX: usize = 256;
-/// The same for a search, whose entries are whole lines and can be much larger.
+/// The maximum number of entries to read ahead in a search, where entries are whole lines and can be much larger.
 const SEARCH_READ_AHEAD_MAX: usize = 16;
 /// How often a thread that follows a log checks whether its reader was dropped, in seconds.
 const FOLLOW_POLL_TIMEOUT_S: i64 = 1;
@@ -51,7 +51,7 @@ pub struct LogEntry {
     pub is_partial: bool,
 }
 
-/// A selection of log entries.
+/// Options that select which log entries to return.
 #[derive(Clone, Debug)]
 pub struct LogQuery {
     /// Continue with new entries until the container exits.
@@ -85,7 +85,7 @@ impl Default for LogQuery {
 }
 
 impl LogQuery {
-    /// How many entries a queue should hold.
+    /// How many entries to buffer ahead of the consumer for this query.
     pub fn read_ahead(&self) -> usize {
         if self.pattern.is_some() { SEARCH_READ_AHEAD_MAX } else { READ_AHEAD_MAX }
     }
@@ -113,13 +113,13 @@ impl LogReceiver {
         self.entries.recv().await
     }
 
-    /// After the last entry: why the log could not be read completely.
+    /// The error that ended the log early, if any. Check it after the last entry.
     pub fn error(&self) -> Option<&io::Error> {
         self.error.get()
     }
 }
 
-/// Adds a line of rswarm's own to a container's log. Like the container's output, it is lost if the disk is full.
+/// Appends a warning from rswarm to a container's log. Like the container's output, it is lost if the disk is full.
 pub(super) fn append_warning(directory: &Path, text: &str) {
     let now = jiff::Timestamp::now();
     let line = format!("{now:.9} stderr F rswarm: {}\n", text.replace(char::is_control, " "));
@@ -145,7 +145,7 @@ pub(super) fn open_until(directory: &Path, end_marker: &str, query: LogQuery) ->
             Some(pattern) => search::run(&reader, pattern, watch),
             None => reader.run(watch),
         };
-        // The reader still holds the sender, so the error is set before the entries end.
+        // `reader` still holds the sender, so the error is stored before the receiver sees the channel close.
         if let Err(cause) = result {
             let _ = error.set(cause);
         }
@@ -167,7 +167,7 @@ struct LogReader {
     sender: mpsc::Sender<LogEntry>,
 }
 
-/// Sends a file's unread entries.
+/// A callback that sends a log file's unread entries to the receiver.
 type ReadFile<'a> = dyn FnMut(&mut OpenLogFile) -> io::Result<()> + 'a;
 
 impl LogReader {
@@ -215,7 +215,8 @@ impl LogReader {
         read: &mut ReadFile<'_>,
     ) -> io::Result<()> {
         while !self.sender.is_closed() {
-            // The exit record is written after the last line, so a read that follows it is complete.
+            // Check for the end marker before reading: it is written after the last line, so the read below then misses
+            // nothing.
             let has_ended = self.end_marker_path.exists() || !self.path.parent().is_some_and(Path::exists);
             self.drain(&mut current, read)?;
             if has_ended {
@@ -245,7 +246,7 @@ impl LogReader {
         }
     }
 
-    /// Fails if the receiver was dropped.
+    /// Sends an entry, blocking while the channel is full. Fails if the receiver was dropped.
     fn send(&self, entry: LogEntry) -> io::Result<()> {
         self.sender.blocking_send(entry).map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
@@ -257,7 +258,7 @@ impl LogReader {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
             Err(error) => return Err(error.into()),
         }
-        // The kind of the events does not matter.
+        // Discard the inotify events, which serve only as a wakeup.
         let mut events = [0_u8; 4096];
         while rustix::io::read(watch, &mut events).is_ok_and(|count| count > 0) {}
         Ok(())
@@ -322,7 +323,7 @@ impl FileIdentity {
         Self { inode: data.ino(), mtime: (data.mtime(), data.mtime_nsec()) }
     }
 
-    /// Parses the comment that the shim wrote into the header.
+    /// Parses the inode and mtime from the gzip header comment that the shim wrote.
     fn parse(comment: &[u8]) -> Option<Self> {
         let mut tokens = str::from_utf8(comment).ok()?.split(' ');
         let inode = tokens.next()?.parse().ok()?;
@@ -348,7 +349,7 @@ impl OpenLogFile {
         let file = File::open(path)?;
         let file_identity = FileIdentity::from_metadata(&file.metadata()?);
         let mut decoder = GzDecoder::new(BufReader::new(file));
-        // The header is parsed with the first read.
+        // An empty read makes the decoder parse the gzip header.
         let _ = io::Read::read(&mut decoder, &mut [])?;
         let source_file = decoder.header().and_then(|header| header.comment()).and_then(FileIdentity::parse);
         let reader = FileReader::Compressed(Box::new(BufReader::new(decoder)));
@@ -384,7 +385,7 @@ impl OpenLogFile {
                 FileReader::Compressed(reader) => {
                     match io::Read::take(&mut **reader, LINE_MAX).read_until(b'\n', &mut line) {
                         Ok(count) => count,
-                        // A damaged file ends early, and the log continues with the next one.
+                        // Treat a corrupt gzip file as EOF, so that reading continues with the next log file.
                         Err(error) if error.kind() != io::ErrorKind::Interrupted => return Ok(None),
                         Err(error) => return Err(error),
                     }

@@ -25,9 +25,10 @@ use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 
-/// The prefix of the containers' directories. A directory named after the bare container ID is used for volume mounts.
+/// The name prefix of each container's directory of in-memory files. The bare container ID is already used for volume
+/// mounts.
 const DIRECTORY_PREFIX: &str = "of-";
-/// The name of a container's socket, in the same directory as its numbered files.
+/// The file name of a container's API socket, in the same directory as its secrets and configs.
 const SOCKET_NAME: &str = "api";
 
 /// A read-only file in a container, stored only in the host's memory.
@@ -41,17 +42,18 @@ pub struct MemoryFile {
     pub gid: u32,
     /// The permission bits.
     pub mode: u32,
-    /// The content.
+    /// The file's contents.
     pub bytes: RedactedBytes,
     /// The signal that notifies the container's main process of a [change](Executor::change_files).
     pub signal: Option<i32>,
 }
 
 impl MemoryFile {
-    /// No path can be this target.
+    /// The sentinel target of the process overrides file. The NUL byte keeps it from colliding with a real path.
     const OVERRIDES_TARGET: &str = "\0overrides";
 
-    /// A file that is not mounted, from which the container's process gets variables and arguments when it starts.
+    /// Creates the file from which the shim reads environment and argument overrides at startup. It is not mounted in
+    /// the container.
     pub fn with_overrides(overrides: &ProcessOverrides) -> Self {
         let bytes = RedactedBytes(serde_json::to_vec(overrides).expect("strings can be serialized").into());
         Self { target: Self::OVERRIDES_TARGET.into(), mode: 0o600, bytes, ..Self::default() }
@@ -137,7 +139,7 @@ impl MemoryFiles {
                 continue;
             }
             let new = staged_name(container, number);
-            // A previous daemon may have been interrupted during an update.
+            // Move aside any file left by an update that a daemon restart interrupted.
             self.set_aside(&new)?;
             self.put(&new, file, ids)?;
             changed.push(number);
@@ -231,7 +233,8 @@ impl Executor {
             };
             let update: Result<()> = update.await;
             if matches!(entry.state(), State::Exited(_)) {
-                // The container's files were removed when it exited, but this update may have written some since.
+                // Remove the files again: they were removed when the container exited, but this update may have written
+                // new ones since.
                 if entry.is_finished() {
                     executor.inner.memory_files.remove(&entry.id);
                 }
@@ -247,7 +250,7 @@ impl Executor {
     pub async fn listen(&self, id: &str, targets: Vec<String>) -> Result<UnixListener> {
         let (executor, entry) = (self.clone(), self.entry(id)?);
         run_to_completion(async move {
-            // The socket is removed when the container exits.
+            // Hold the lock to prevent a concurrent start or removal. The socket is deleted when the container exits.
             let _operation = entry.operation_lock.lock().await;
             let running = match entry.state() {
                 State::Created => None,
@@ -294,7 +297,7 @@ fn replace_mounts(container: &File, memory: &Path, mounts: &[(PathBuf, &str)]) -
     let none = None::<&str>;
     unshare(CloneFlags::CLONE_NEWNS)?;
     mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none)?;
-    // Copies of a read-only mount are read-only.
+    // Remount the directory read-only, so that the mounts cloned from it below are read-only too.
     let flags = MsFlags::MS_RDONLY | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     mount(none, memory, none, MsFlags::MS_REMOUNT | MsFlags::MS_BIND | flags, none)?;
     let clone = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;

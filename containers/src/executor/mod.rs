@@ -75,7 +75,7 @@ use tokio::time::timeout;
 pub use usage::{NetworkTraffic, UsageSample};
 pub use users::UserIds;
 
-/// The executor's own file in each container's directory.
+/// The file in each container's directory that holds the executor's metadata.
 const META_FILE: &str = "container.json";
 /// The maximum number of events buffered for a slow subscriber.
 const EVENTS_MAX: usize = 4096;
@@ -91,15 +91,15 @@ pub const NAME_LABEL: &str = "rswarm.task";
 /// The settings of an executor.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The containers' directories: specification, writable layer, log, exit record. Survives a restart of
-    /// the machine.
+    /// The directory for persistent container data: OCI specs, writable layers, logs and exit records. It survives a
+    /// reboot.
     pub root_dir: PathBuf,
     /// The directory for sockets and locks. It should not survive a reboot.
     pub run_dir: PathBuf,
     /// The parent cgroup of all containers, relative to the hierarchy root, for example `rswarm` or `rswarm/n1`. It
     /// must be unique per executor.
     pub cgroup_parent: String,
-    /// The mount point of the hierarchies, usually `/sys/fs/cgroup`.
+    /// The mount point of the cgroup hierarchies, usually `/sys/fs/cgroup`.
     pub cgroup_mount: PathBuf,
     /// The host ID range for containers with a user namespace.
     pub user_ids: UserIds,
@@ -192,9 +192,9 @@ pub fn pid_limit_warning(limit: u64) -> String {
 pub enum State {
     /// Created, but not started yet.
     Created,
-    /// Its main process is running.
+    /// The container's main process is running.
     Running(RunningRecord),
-    /// It has exited, or failed to start.
+    /// The container has exited, or failed to start.
     Exited(ExitRecord),
 }
 
@@ -203,7 +203,7 @@ pub enum State {
 pub struct Container {
     /// The container's id.
     pub id: String,
-    /// The labels of the request.
+    /// The labels that the container was created with.
     pub labels: BTreeMap<String, String>,
     /// The container's state.
     pub state: State,
@@ -221,7 +221,7 @@ pub enum Event {
     Missed,
 }
 
-/// The events since the subscription.
+/// A subscription to container state changes.
 pub struct EventReceiver(broadcast::Receiver<Event>);
 
 impl EventReceiver {
@@ -258,7 +258,7 @@ struct Inner {
     freeze_locks: freeze::FreezeLocks,
     trash: TrashDirectory,
     memory_files: MemoryFiles,
-    /// The lowest layer of all containers.
+    /// The bottom overlay layer, which all containers share.
     base_layer: PathBuf,
     events: broadcast::Sender<Event>,
 }
@@ -362,7 +362,7 @@ impl Executor {
         }
         let signal = entry.meta.stop_signal;
         if entry.stop_signal_sent.get().is_none() && entry.call(&Request::Kill { signal }).await.is_ok() {
-            // Of two concurrent calls, the first wins.
+            // If two `stop` calls race, keep the time of the first signal.
             let _ = entry.stop_signal_sent.set(Instant::now());
         }
         // If the shim does not reply, the container is killed below.
@@ -393,7 +393,8 @@ impl Executor {
         let executor = self.clone();
         run_to_completion(async move {
             let Some(sandbox) = &entry.meta.sandbox else { return executor.remove_entry(&entry).await };
-            // A reset replaces the entry.
+            // Look the entry up again under the creation lock, because resetting a container for a restart replaces its
+            // entry.
             let _creation = executor.inner.creation_lock(&entry.id).lock().await;
             if let Ok(entry) = executor.entry(&entry.id) {
                 executor.remove_entry(&entry).await?;
@@ -577,8 +578,8 @@ fn shims_cgroup_path(config: &Config) -> String {
     format!("{}/shims", config.cgroup_parent)
 }
 
-/// Completes the work even if the caller stops waiting. A container that was only partly started would not be
-/// watched.
+/// Runs `work` in its own task, so that it completes even if the caller is canceled. Otherwise a half-started container
+/// could be left unmonitored.
 async fn run_to_completion<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> T {
     // The future is boxed, so that the runtime's code is compiled once for each type of work.
     let work: BoxFuture<'static, T> = Box::pin(work);

@@ -1,4 +1,5 @@
-//! Prepares what a new container mounts: its content directories, and the group of its empty volumes.
+//! Prepares a new container's mount sources: creates the directories that hold its secrets and configs, and applies
+//! `fs_group` to its empty volumes.
 
 use super::{ContainerRequest, Mount, logs};
 use std::fs::{self, Permissions};
@@ -6,7 +7,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 
-/// The name, in the container's directory, of the source of the [`Mount::Empty`] with this index.
+/// The name of the directory that backs the [`Mount::Empty`] at `index`, relative to the container's directory.
 pub(super) fn empty_source_name(index: usize) -> String {
     format!("empty-{index}")
 }

@@ -48,7 +48,8 @@ impl Executor {
     pub async fn processes(&self, id: &str) -> Result<Vec<Process>> {
         let running = self.main_process(id)?;
         let context = || io_error(format!("cannot list the processes of container {id}"));
-        // Reading a command line takes the process's mmap lock, which a page fault on a hung mount can hold forever.
+        // This may hang: reading a command line takes the process's mmap lock, which a page fault on a hung mount can
+        // hold forever.
         crate::host_path::run(id, move || list_processes(&running)).await.flatten().map_err(context())
     }
 
@@ -68,7 +69,7 @@ impl Executor {
             State::Running(running) => {
                 let open = move || {
                     let root = files::open_directory(Path::new(&format!("/proc/{}/root", running.pid)))?;
-                    // The pid may belong to another process by now.
+                    // Compare start times, because the PID may have been reused by another process.
                     match start_ticks(running.pid) == Some(running.start_ticks) {
                         true => Ok(root),
                         false => Err(std::io::Error::new(ErrorKind::NotFound, "the container has exited")),
@@ -79,7 +80,8 @@ impl Executor {
             }
             State::Created | State::Exited(_) if to_write => Err(Error::NotRunning(id.into())),
             State::Created | State::Exited(_) => {
-                // Files on disk are owned by container IDs, not by the mapped host IDs.
+                // No ID mapping is needed here: files on disk have the container's UIDs and GIDs, not the mapped host
+                // IDs.
                 let directory = entry.directory.clone();
                 let open = move || exited_mounts::open_root_with_mounts(&directory);
                 crate::host_path::run(id, open).await.flatten().map(Root::from).map_err(context)
@@ -123,7 +125,7 @@ fn list_processes(running: &RunningRecord) -> std::io::Result<Vec<Process>> {
 /// Reads one process from `/proc`. Returns `None` if it has exited meanwhile.
 fn read_process(pid: i32, boot_ms: u64) -> Option<Process> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The command's name, in parentheses, may contain anything; fields 3, 4, ... follow it.
+    // Split at the last `)`, because the command name may contain any character. Fields 3 and up of proc(5) follow it.
     let (before, after) = stat.rsplit_once(')')?;
     let name = before.split_once('(')?.1;
     let fields: Vec<&str> = after.split_whitespace().collect();

@@ -1,4 +1,4 @@
-//! Health checks (exec, HTTP, gRPC and TCP probes), and the hooks of backups.
+//! Health checks (exec, HTTP, gRPC and TCP probes), and hooks that run in a container, such as those around a backup.
 
 use std::fs::File;
 use std::io;
@@ -18,7 +18,7 @@ use super::{ExecExit, Executor, dial, probe_protocols};
 
 /// How much of a probe's output is kept, in bytes.
 const OUTPUT_MAX: usize = 4096;
-/// How much of the end of a hook's output is kept, in bytes.
+/// How many trailing bytes of a hook's output are kept for the error message.
 const HOOK_OUTPUT_MAX: usize = 400;
 /// How long a killed process may take to exit. After that the container's shim is considered broken.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -129,7 +129,7 @@ impl Executor {
     /// is dropped.
     ///
     /// # Errors
-    /// What went wrong, such as `exited with code 1`, and the end of the command's output.
+    /// Returns a message with the failure, such as `exited with code 1`, and the tail of the command's output.
     pub async fn run_hook(&self, id: &str, args: &[String], limit: Duration) -> Result<(), String> {
         self.exec_hook(
             id,
@@ -220,7 +220,7 @@ async fn run_collecting_output<T>(read: impl Future<Output = ()>, run: impl Futu
     result
 }
 
-/// Reads to the end, and keeps only the beginning, so that the writer never blocks.
+/// Reads until EOF so that the writer never blocks, but keeps only the first `OUTPUT_MAX` bytes.
 async fn read_head(reader: &mut pipe::Receiver, output: &mut Vec<u8>) {
     let mut buffer = [0; 4096];
     while let Ok(count @ 1..) = reader.read(&mut buffer).await {
@@ -280,7 +280,7 @@ async fn probe_http(
     let mut check = std::pin::pin!(check);
     tokio::select! {
         reply = &mut check => reply,
-        // The server may have responded before it closed the connection; otherwise the request fails.
+        // The connection closed. Finish the check anyway, because the response may already have arrived.
         _ = connection => check.await,
     }
 }

@@ -38,7 +38,7 @@ pub(super) async fn check_grpc(stream: TcpStream, port: u16, service: &str) -> R
         .body(Full::new(encode_check_request(service)))?;
     let (head, body) = sender.send_request(request).await?.into_parts();
     let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(|error| anyhow!("{error}"))?;
-    // A response without a message has its status in the headers.
+    // `grpc-status` is in the trailers, or in the headers of a Trailers-Only response.
     match body.trailers().unwrap_or(&head.headers).get("grpc-status").and_then(|it| it.to_str().ok()) {
         Some("0") => {}
         Some("5") => bail!("the server does not know the service {service:?}"),
@@ -46,7 +46,7 @@ pub(super) async fn check_grpc(stream: TcpStream, port: u16, service: &str) -> R
         Some(code) => bail!("gRPC status {code}"),
         None => bail!("not a gRPC response (HTTP {})", head.status),
     }
-    // An uncompressed message whose field 1 is the status.
+    // Expect an uncompressed gRPC frame (5-byte prefix) whose Protobuf field 1 is the serving status.
     match body.to_bytes()[..] {
         [0, _, _, _, _, 0x08, 1, ..] => Ok(()),
         [0, _, _, _, _, 0x08, 2, ..] => bail!("NOT_SERVING"),
@@ -54,7 +54,7 @@ pub(super) async fn check_grpc(stream: TcpStream, port: u16, service: &str) -> R
     }
 }
 
-/// A length-prefixed Protobuf message whose field 1 is the service.
+/// Encodes a `HealthCheckRequest` for `service` as a length-prefixed gRPC message.
 fn encode_check_request(service: &str) -> Bytes {
     let (mut message, mut length) = (vec![0x0a], service.len());
     while length >= 0x80 {

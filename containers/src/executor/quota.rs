@@ -38,7 +38,7 @@ pub fn set_project_quota(directories: &[PathBuf], bytes: u64) -> io::Result<()> 
     let opened: Vec<File> = directories.iter().map(File::open).collect::<io::Result<_>>()?;
     let Some(first) = opened.first() else { return Ok(()) };
     let inode = first.metadata()?.ino();
-    // The project ID is derived from the inode number, which is unique but may have more bits.
+    // Derive the project ID by folding the unique 64-bit inode number to 32 bits, then skip IDs that are in use.
     let mut project = ((inode ^ (inode >> 32)) as u32).max(1);
     while is_project_in_use(first, project).map_err(explain_error)? {
         project = project.wrapping_add(1).max(1);
@@ -66,11 +66,11 @@ fn is_project_in_use(directory: &File, project: u32) -> io::Result<bool> {
 /// Assigns a directory to a project. Files created in it inherit the project.
 fn assign_project(directory: &File, project: u32) -> io::Result<()> {
     let mut attributes = FsXattr::default();
-    // SAFETY: the kernel writes this structure.
+    // SAFETY: `attributes` is a valid `struct fsxattr` for the kernel to write.
     unsafe { get_attributes(directory.as_raw_fd(), &raw mut attributes) }?;
     attributes.project = project;
     attributes.flags |= FS_XFLAG_PROJINHERIT;
-    // SAFETY: the kernel reads this structure.
+    // SAFETY: `attributes` is a valid `struct fsxattr`, which the kernel only reads.
     unsafe { set_attributes(directory.as_raw_fd(), &raw const attributes) }?;
     Ok(())
 }
@@ -92,7 +92,7 @@ fn empty_quota() -> libc::dqblk {
 fn quotactl(directory: &File, operation: c_int, project: u32, quota: &mut libc::dqblk) -> io::Result<()> {
     // `QCMD` of `linux/quota.h`.
     let command = (operation << 8) | PRJQUOTA;
-    // SAFETY: the kernel reads or writes this structure, and nothing else of this process.
+    // SAFETY: the kernel reads or writes only `quota`, which is a valid `dqblk`.
     let result = unsafe {
         libc::syscall(
             libc::SYS_quotactl_fd,
@@ -105,7 +105,7 @@ fn quotactl(directory: &File, operation: c_int, project: u32, quota: &mut libc::
     nix::errno::Errno::result(result).map(drop).map_err(Into::into)
 }
 
-/// Explains the various errors of file systems without project quotas.
+/// Replaces the various errnos that mean "project quotas are not supported" with one helpful message.
 fn explain_error(error: io::Error) -> io::Error {
     let unsupported =
         [libc::ESRCH, libc::ENOSYS, libc::EOPNOTSUPP, libc::EINVAL, libc::ENOTTY, libc::ENOTBLK];

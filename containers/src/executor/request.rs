@@ -1,4 +1,4 @@
-//! The request for a container, and the checks that it must pass.
+//! The parameters for creating a container, and their validation.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,7 +13,7 @@ use rswarm_shim::protocol::JOURNAL_SOCKET;
 use super::{Error, MemoryFile, bundle, seccomp};
 use rswarm_control::model::{Propagation, RuntimeOptions, ScratchMount, Seccomp, is_namespaced, is_subpath};
 
-/// The request for a container. Paths on this machine are absolute.
+/// The parameters for creating a container. All host paths must be absolute.
 #[derive(Clone, Debug, Default)]
 pub struct ContainerRequest {
     /// The container's id: letters, digits, `-`, `_` and `.`; at most 128 bytes; unique on this machine while
@@ -49,8 +49,8 @@ pub struct ContainerRequest {
     pub limits: Limits,
     /// The size limit of the container's writable layer, in bytes; `None` means unlimited.
     pub layer_bytes: Option<u64>,
-    /// The writable layer never refers to files of the lower layers, so it can become an image layer. The overlay is
-    /// mounted without `metacopy`, `redirect_dir` and `index`, whatever the kernel's defaults are.
+    /// If set, the writable layer never refers to files of the lower layers, so it can become an image layer. The
+    /// overlay is mounted without `metacopy`, `redirect_dir` and `index`, whatever the kernel's defaults are.
     pub self_contained_layer: bool,
     /// The number of the stop signal.
     pub stop_signal: i32,
@@ -62,7 +62,7 @@ pub struct ContainerRequest {
     pub annotations: BTreeMap<String, String>,
     /// Log settings. They take precedence over the log driver in `options`.
     pub log_options: LogOptions,
-    /// Fields of every journal entry, for a log that is kept in the journal.
+    /// Fields added to every entry when the container logs to journald.
     pub journal_fields: Vec<(String, String)>,
     /// The container's options. Devices are given by their paths on this machine.
     pub options: RuntimeOptions,
@@ -77,8 +77,9 @@ pub struct ContainerRequest {
     /// The container is killed this long after its start, unless [`extend_lease`](super::Executor::extend_lease) is
     /// called. This works even when the daemon is dead.
     pub lease_duration: Option<Duration>,
-    /// Containers with the same sandbox share IPC, `/dev/shm`, scratch volumes and their range of user IDs. They can be
-    /// [reset](super::Executor::reset) until it is [closed](super::Executor::close_sandbox). The syntax is that of `id`.
+    /// The ID of the sandbox (as in a Kubernetes pod), with the same syntax as `id`. Containers in one sandbox share
+    /// IPC, `/dev/shm`, scratch volumes and their range of user IDs. They can be [reset](super::Executor::reset) until
+    /// the sandbox is [closed](super::Executor::close_sandbox).
     pub sandbox: Option<String>,
     /// The names and paths of the volumes that the `fs_group` option applies to.
     pub local_volumes: Vec<(String, PathBuf)>,
@@ -127,7 +128,7 @@ pub struct Hook {
 }
 
 impl Hook {
-    /// The names of all events.
+    /// The lifecycle events to which an OCI hook can be attached.
     pub const EVENT_NAMES: [&str; 6] =
         ["prestart", "createRuntime", "createContainer", "startContainer", "poststart", "poststop"];
 }
@@ -152,16 +153,16 @@ pub fn device_numbers(path: &Path) -> std::io::Result<(bool, u32, u32)> {
 pub enum Mount {
     /// A file or directory of this machine.
     Bind {
-        /// An absolute path that exists.
+        /// The absolute path on the host, which must exist.
         source: PathBuf,
-        /// An absolute path; created if missing.
+        /// The absolute path in the container; created if missing.
         target: String,
         /// The mount is read-only.
         readonly: bool,
     },
     /// A file system in memory.
     Tmpfs {
-        /// An absolute path; created if missing.
+        /// The absolute path in the container; created if missing.
         target: String,
         /// The size in bytes; `None` means half of the machine's memory.
         size_bytes: Option<u64>,
@@ -169,14 +170,14 @@ pub enum Mount {
         mode: u32,
         /// Whether files in the tmpfs can be executed.
         exec: bool,
-        /// The user and the group of its root directory.
+        /// The UID and GID that own the root directory of the tmpfs.
         owner: (u32, u32),
     },
-    /// One of the scratch volumes in the container's options.
+    /// A scratch volume (like a Kubernetes `emptyDir`) declared in the container's options.
     Scratch(ScratchMount),
     /// A read-only directory that contains only the mounts below it.
     Empty {
-        /// An absolute path; created if missing.
+        /// The absolute path in the container; created if missing.
         target: String,
     },
 }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::{fs, io};
 
-/// The marker file in the directory of a container in a sandbox that will not be restarted.
+/// A marker file in a container's directory. It records that this sandbox container will not be restarted.
 pub(super) const FINISHED_FILE: &str = "finished";
 
 impl Executor {
@@ -48,8 +48,8 @@ impl Executor {
         .await
     }
 
-    /// Declares that a container of a sandbox will not be started again. Unless it is still running, this removes its
-    /// secrets and closes its followed logs.
+    /// Marks a sandbox container as never to be restarted. Unless it is still running, this removes its secrets and
+    /// closes the streams that follow its logs.
     pub async fn finish(&self, id: &str) {
         let (inner, Ok(entry)) = (self.inner.clone(), self.entry(id)) else { return };
         if !entry.is_restartable.swap(false, Ordering::SeqCst) {
@@ -67,7 +67,7 @@ impl Executor {
     }
 }
 
-/// Replaces the limits with which a container starts.
+/// Writes new resource limits to the container's OCI spec, so that they apply at its next start.
 pub(super) fn save_limits(directory: &Path, limits: Limits) -> io::Result<()> {
     let path = directory.join(CONFIG_FILE);
     let mut spec: Value = serde_json::from_slice(&fs::read(&path)?)?;
@@ -94,7 +94,7 @@ fn discard_last_run(entry: &ContainerEntry, trash: DeletionPath) -> io::Result<(
         quota::set_project_quota(&overlay, bytes)?;
     }
     record::preallocate(&entry.directory)?;
-    // The exit record goes last, so that an interrupted reset leaves an exited container.
+    // Remove the exit record last, so that the container is still in the exited state if the reset is interrupted.
     for name in [EVICTED_FILE, SHIM_LOG_FILE, record::EXIT_FILE] {
         match fs::remove_file(entry.directory.join(name)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

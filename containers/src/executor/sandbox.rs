@@ -1,5 +1,6 @@
-//! What the containers of a task share besides their network: an IPC namespace, `/dev/shm` and scratch volumes. Mounts
-//! keep them alive, so they need no process and survive restarts of containers and of the daemon.
+//! Sandboxes hold the resources, other than the network, that a task's containers share: an IPC namespace, `/dev/shm`
+//! and scratch volumes. Mounts keep these alive, so they need no pause process and survive container and daemon
+//! restarts.
 
 use super::entry::{ContainerEntry, remove_directory};
 use super::{Config, ContainerRequest, Executor, Result, io_error, run_blocking, run_to_completion};
@@ -13,7 +14,8 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The directory of all sandboxes, in the root directory and in the run directory. No container has this ID.
+/// The subdirectory that holds the sandboxes, under both the root directory and the run directory. The leading dot
+/// prevents a collision with a container ID.
 const SANDBOXES_DIR: &str = ".sandboxes";
 /// Held while the files and mounts of a sandbox are created.
 static SETUP_LOCK: Mutex<()> = Mutex::new(());
@@ -64,7 +66,7 @@ impl Sandbox {
         if in_memory { self.memory_dir.join(name) } else { self.disk_dir.join(name) }
     }
 
-    /// Creates whatever is missing.
+    /// Creates the sandbox's directories, IPC namespace, `/dev/shm` and scratch volumes, unless they already exist.
     fn set_up_mounts(&self, shm_bytes: u64) -> io::Result<()> {
         let _guard = SETUP_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         for directory in [&self.disk_dir, &self.memory_dir] {
@@ -75,7 +77,7 @@ impl Sandbox {
             mount_tmpfs(&self.shm_path(), shm_bytes)?;
         }
         for (name, &(in_memory, size_bytes)) in &self.scratch {
-            // Once it is initialized, containers may change a volume's owner and mode.
+            // Set a volume's owner and mode only once, because containers may change them afterwards.
             let path = self.scratch_path(name, in_memory);
             let initialized = path.with_extension("initialized");
             if in_memory {
@@ -102,7 +104,7 @@ impl Executor {
         if members.is_empty() { Ok(()) } else { self.delete_sandbox(sandbox).await }
     }
 
-    /// A message about a container's scratch volume on disk that exceeds its limit, if there is one.
+    /// Returns an error message if one of the container's on-disk scratch volumes exceeds its size limit.
     pub async fn scratch_overflow(&self, id: &str) -> Option<String> {
         let sandbox = self.entry(id).ok()?.meta.sandbox.clone()?;
         run_blocking(move || {
@@ -143,13 +145,14 @@ impl Executor {
             run_blocking(move || {
                 let _guard = SETUP_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
                 for dir_entry in fs::read_dir(&memory_dir).into_iter().flatten().flatten() {
-                    // Not every entry is a mount. One that stays mounted fails the removal below.
+                    // Ignore errors, since not every entry is a mount point. If a mount remains, the removal below
+                    // fails.
                     let _ = umount2(&dir_entry.path(), MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW);
                 }
                 remove_directory(&memory_dir)?;
                 trash.move_here(&disk_dir)?;
                 for parent in parent_directories(&inner.config) {
-                    // This fails while there are other sandboxes.
+                    // Ignore the error: the parent directory is not empty while other sandboxes exist.
                     let _ = fs::remove_dir(parent);
                 }
                 drop(tokio::task::spawn_blocking(move || trash.clear()));

@@ -37,7 +37,7 @@ impl ShimBinary {
 
     fn copy_to_sealed_memfd() -> io::Result<Self> {
         let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
-        // Before Linux 6.3, memfds were always executable, and the flag did not exist.
+        // Retry without `MFD_EXEC` for kernels before 6.3, which lack the flag and make every memfd executable.
         let memory = rustix::fs::memfd_create("rswarm-shim", flags | MemfdFlags::EXEC)
             .or_else(|_| rustix::fs::memfd_create("rswarm-shim", flags))?;
         let mut rest = SHIM_BINARY;
@@ -59,7 +59,7 @@ impl ShimBinary {
         };
         let shim_log = OpenOptions::new().create(true).append(true).open(directory.join(SHIM_LOG_FILE))?;
         let mut command = Command::new(format!("/proc/self/fd/{}", self.0.as_raw_fd()));
-        // `Command` uses `posix_spawn` instead of `fork` only if no working directory is set.
+        // Do not set a working directory, or `Command` would use `fork` instead of `posix_spawn`.
         command.arg(directory).arg(run_directory).env_clear();
         // The lock is passed as standard input, so it is held exactly as long as the shim lives.
         command.stdin(Stdio::from(lock)).stdout(Stdio::piped()).stderr(Stdio::from(shim_log));
@@ -116,7 +116,7 @@ pub(super) struct ShimClient {
 
 impl ShimClient {
     pub(super) async fn connect(run_directory: &Path) -> io::Result<Self> {
-        // The path may be longer than a socket address allows; a path through a descriptor is short.
+        // Connect through `/proc/self/fd`, because the real path may be too long for a Unix socket address.
         let directory = File::open(run_directory)?;
         let path = format!("/proc/self/fd/{}/{SOCKET_FILE}", directory.as_raw_fd());
         let stream = UnixStream::connect(path).await?;
@@ -148,7 +148,7 @@ impl ShimClient {
         self.stream.write_all(&line[sent..]).await
     }
 
-    /// The next reply. No bytes are lost if the future is dropped.
+    /// Receives the next reply. This is cancel safe: no bytes are lost if the future is dropped.
     pub(super) async fn receive(&mut self) -> io::Result<Reply> {
         loop {
             if let Some(end) = self.partial_line.iter().position(|byte| *byte == b'\n') {

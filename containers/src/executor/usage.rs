@@ -1,5 +1,5 @@
-//! Resource usage of running containers, read from the kernel without their shims. It is polled every few seconds, so
-//! the kernel's files stay open until a container exits.
+//! Resource usage of running containers, read directly from the kernel rather than through their shims. Usage is polled
+//! every few seconds, so the cgroup and `/proc` files stay open until a container exits.
 
 use rswarm_shim::protocol::{LAUNCH_FILE, LaunchOptions};
 use std::collections::BTreeMap;
@@ -15,8 +15,8 @@ use rustix::process::{Resource, getrlimit};
 use super::entry::ContainerEntry;
 use super::{Cgroup, Executor, Result, State, Usage, run_blocking};
 
-/// The maximum number of containers whose files stay open, since each file takes more than a page of kernel memory.
-/// For any further containers, the files are reopened for each measurement.
+/// The maximum number of containers whose statistics files stay open, since each file takes more than a page of kernel
+/// memory. For any further containers, the files are reopened for each measurement.
 const CACHED_CONTAINERS_MAX: usize = 250;
 /// The maximum number of open files per container.
 const FILES_PER_CONTAINER: usize = 16;
@@ -42,7 +42,7 @@ pub struct UsageSample {
     pub by_container: BTreeMap<String, Usage>,
 }
 
-/// The open files of a container.
+/// Cached handles to the cgroup and `/proc` files that report a container's resource usage.
 #[derive(Default)]
 pub(super) struct StatFiles(Mutex<UsageFiles>);
 
@@ -68,7 +68,8 @@ impl StatFiles {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Closes the files of an exited container. `end` records the exit under the lock, so that they are not reopened.
+    /// Closes the cached files, then calls `end` with the lock still held. Recording the container's exit in `end`
+    /// ensures that the files are not reopened.
     pub(super) fn close<T>(&self, end: impl FnOnce() -> T) -> T {
         let mut files = self.lock();
         *files = UsageFiles::default();
@@ -168,7 +169,7 @@ impl Executor {
         for entry in self.lock_entries().values() {
             let Some(sandbox) = entry.meta.shared_sandbox() else { continue };
             let (sum, is_running) = sandboxes.entry(sandbox.id.clone()).or_default();
-            // Exited containers keep counting, so that the CPU time never falls.
+            // Include exited containers, so that the sandbox's CPU time never decreases.
             sum.cpu_ns += entry.total_cpu_ns();
             if let Some(usage) = samples.remove(&entry.id) {
                 sum.memory_bytes += usage.memory_bytes;

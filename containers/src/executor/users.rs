@@ -4,7 +4,7 @@ use crate::files::IdRange;
 use std::collections::BTreeSet;
 use std::str::FromStr;
 
-/// The number of ids for each container.
+/// The number of host UIDs and GIDs mapped into each container's user namespace.
 const IDS_PER_CONTAINER: u32 = 1 << 16;
 
 /// The host IDs that can be allocated to containers, as `FIRST:COUNT`.

@@ -19,7 +19,7 @@ impl MountTable {
         Self(points.map(unescape).collect())
     }
 
-    /// The mount point of the file system that holds a path without symbolic links.
+    /// Returns the mount point of the file system that contains `path`, which must be free of symbolic links.
     pub(crate) fn mount_point_of<'a>(&self, path: &'a Path) -> &'a Path {
         path.ancestors().find(|ancestor| self.0.contains(*ancestor)).unwrap_or(Path::new("/"))
     }
@@ -41,7 +41,7 @@ fn parse_network_mounts(text: &[u8]) -> Vec<PathBuf> {
     let shared = text.split(|byte| *byte == b'\n').filter_map(|line| {
         let mut fields = line.split(|byte| *byte == b' ').skip(1);
         let (point, kind) = (fields.next()?, fields.next()?);
-        // The root of a network-booted host is not shared with other nodes.
+        // Skip `/`: the root file system of a network-booted host is not shared with other nodes.
         (NETWORK_FS_TYPES.contains(&kind) && point != b"/").then(|| unescape(point))
     });
     shared.collect()

@@ -23,7 +23,8 @@ pub struct PackedLayer {
     pub blob_bytes: u64,
 }
 
-/// Writes the parts of an image. No sweep removes them while this exists.
+/// Writes the layers, configuration and manifest of a new image. They are protected from garbage collection while the
+/// writer exists.
 pub struct ImageWriter {
     store: Store,
     _add_lock: AddLock,
@@ -35,7 +36,7 @@ impl Store {
         Ok(ImageWriter { store: self.clone(), _add_lock: self.acquire_add_lock()? })
     }
 
-    /// The image's configuration, with all of its keys.
+    /// Reads the image's complete configuration as untyped JSON.
     pub fn config_json(&self, image: &Image) -> Result<Value> {
         serde_json::from_slice(&self.read_verified_blob(&image.id)?)
             .io_context(|| format!("read {}", image.id))
@@ -57,7 +58,7 @@ impl ImageWriter {
         let manifest =
             Manifest::parse(image.digest.as_str(), &self.store.read_verified_blob(&image.digest)?)?;
         if manifest.layers.iter().any(|layer| !self.store.has_blob(&layer.digest)) {
-            // Only the built-in image has no blob.
+            // Only the built-in image stores its layer without a blob, so generate that blob now.
             let mut blob = self.store.begin_blob(self.store.inner.limits.blob_bytes)?;
             blob.write_all(&builtin::build_layer_tar()).io_context(|| "write a blob".into())?;
             blob.commit(None)?;

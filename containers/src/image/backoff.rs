@@ -11,7 +11,7 @@ const INITIAL_BACKOFF: Duration = Duration::from_millis(200);
 /// The longest `Retry-After` that is honored. If the server asks for a longer delay, the request is not retried.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 
-/// The attempts left for a request.
+/// The retry state of a request: the remaining attempts and the next delay.
 pub(super) struct Backoff {
     attempts_left: u32,
     delay: Duration,

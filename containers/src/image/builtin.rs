@@ -22,7 +22,7 @@ static LAYER_DIGEST_AND_SIZE: LazyLock<(Digest, u64)> = LazyLock::new(|| {
     (Digest::compute(&layer), layer.len() as u64)
 });
 const EPOCH: &str = "1970-01-01T00:00:00Z";
-/// Directories, most of them mount points.
+/// The built-in image's directories, with their modes. Most are mount points.
 const DIRECTORIES: [(&str, u32); 5] =
     [("dev", 0o755), ("etc", 0o755), ("proc", 0o755), ("sys", 0o755), ("tmp", 0o1777)];
 /// The image's files. The empty files are mount points for the executor, needed if the root file system is read-only.

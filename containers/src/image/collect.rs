@@ -20,7 +20,7 @@ pub struct SweepResult {
     pub layers: usize,
     /// The disk space freed, in bytes.
     pub bytes: u64,
-    /// A pull or load was in progress, so nothing was removed; the next sweep will do it.
+    /// The sweep was skipped because a pull or load was in progress. The next sweep removes the garbage.
     pub is_deferred: bool,
 }
 
@@ -31,7 +31,7 @@ pub struct PruneResult {
     pub images: Vec<Image>,
     /// Images that were retained only because services reference them, with those services.
     pub retained: Vec<(Image, Vec<String>)>,
-    /// The result of the sweep that followed.
+    /// The blobs and layers that were garbage collected after the images were removed.
     pub sweep_result: SweepResult,
 }
 
@@ -50,17 +50,18 @@ impl Store {
             true => Error::Shared(name.into()),
             false => Error::NotFound(name.into()),
         };
-        // Under the lock, finding the image, checking its leases and removing it are one step.
+        // Hold the index lock, so that finding the image, checking its leases and removing it are atomic.
         self.update(|index| {
             let digest = match reference.as_ref().and_then(|reference| index.find(reference)) {
                 Some(digest) => digest,
                 None => index.find_by_id(name)?.ok_or_else(not_found)?,
             };
-            // A namespace has its own record of a shared image that it uses, but the name would outlive that.
+            // A namespace cannot remove a shared image. Deleting its own record of the image would leave the name
+            // visible.
             if shared.as_ref().is_some_and(|shared| shared.digest == digest) {
                 return Err(Error::Shared(name.into()));
             }
-            // A service and a local user may both have given the image this name.
+            // Match both the plain tag, as a local user assigns it, and the `tag@digest` form that a service records.
             let matches_name = |stored: &Reference| match &reference {
                 Some(requested) => {
                     stored == requested || stored.is_tag_and_digest() && stored.without_digest() == *requested
@@ -112,7 +113,7 @@ impl Store {
             let free = |digest: &&Digest| !tagged.contains(digest) && !leased.contains(digest);
             let free: Vec<Image> =
                 index.images.keys().filter(free).map(|digest| index.image(digest)).collect();
-            // An image with a damaged configuration cannot be used.
+            // Prune an image with an unreadable configuration regardless of the filter, since it cannot be used.
             let gone = |image: &Image| self.config(image).map_or(true, |config| unwanted(image, &config));
             let gone = free.into_iter().filter(gone);
             let services = |image: Image| {
@@ -180,7 +181,7 @@ impl Store {
         let directory = self.inner.directory.join("leases");
         let mut leases = BTreeMap::new();
         for name in list_file_names(&directory)? {
-            // A lease that disappears meanwhile was released.
+            // Skip unreadable lease files: a lease may have been released since the directory was listed.
             if let Ok(text) = fs::read_to_string(directory.join(&name))
                 && let Ok(digest) = text.parse()
             {

@@ -58,7 +58,7 @@ pub struct Healthcheck {
     pub retries: Option<u32>,
 }
 
-/// Image builders write an empty list as `[]` or `null`, or omit it.
+/// Deserializes `null` as the default value, because some image builders write `null` for an empty list.
 fn null_as_default<'de, D: serde::Deserializer<'de>, T: DeserializeOwned + Default>(
     from: D,
 ) -> Result<T, D::Error> {
@@ -140,7 +140,7 @@ pub(super) fn parse(digest: &Digest, bytes: &[u8]) -> Result<(ImageConfig, Vec<D
         healthcheck,
         shell,
     } = document.config;
-    // Zero means "inherit" in this format.
+    // Map a zero duration to `None`: in an image's health check, zero means "inherit the default".
     let time = |nanos: Option<u64>| nanos.filter(|nanos| *nanos > 0).map(Duration::from_nanos);
     let config = ImageConfig {
         entrypoint,

@@ -50,7 +50,7 @@ impl Credentials {
         }
     }
 
-    /// The bytes that [`Credentials::from_json`] reads.
+    /// Serializes the credentials in the format that [`Credentials::from_json`] parses.
     pub fn to_json(&self) -> Vec<u8> {
         let entry = match self {
             Self::None => serde_json::json!({}),
@@ -212,7 +212,7 @@ impl DockerConfig {
         })
     }
 
-    /// The credentials in the file itself.
+    /// The credentials for `registry` in the file's `auths` section. Credential helpers are not consulted.
     fn stored_credentials(&self, registry: &str) -> Option<Credentials> {
         self.auths.iter().find(|(key, _)| is_same_registry(key, registry))?.1.credentials()
     }
@@ -233,7 +233,7 @@ fn is_same_registry(key: &str, registry: &str) -> bool {
     host == registry || is_hub(registry) && is_hub(host)
 }
 
-/// The registry's name as helpers expect it.
+/// The registry's name in the form that Docker credential helpers expect.
 fn helper_server_name(registry: &str) -> &str {
     if registry == "docker.io" { "https://index.docker.io/v1/" } else { registry }
 }
@@ -269,7 +269,7 @@ fn query_helper(name: &str, server: &str) -> Option<Credentials> {
     })
 }
 
-/// The helper's output; `None` if it has no credentials for this registry.
+/// Runs a credential helper's `get` command and returns its output; `None` if it has no credentials for `server`.
 fn run_helper(program: &str, server: &str) -> std::io::Result<Option<Vec<u8>>> {
     let mut child = Command::new(program)
         .arg("get")

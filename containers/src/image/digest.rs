@@ -117,7 +117,7 @@ impl Write for Hasher {
     }
 }
 
-/// A reader that hashes its bytes, and fails after `left` bytes.
+/// A reader that hashes the bytes it reads, and fails if they exceed a size limit.
 pub(super) struct LimitedHashReader<R> {
     inner: R,
     hasher: Hasher,

@@ -1,5 +1,5 @@
-//! Copies images to and from a directory of blobs, for cluster backups. Unlike an archive, this takes no disk space,
-//! and keeps the digest of a multi-platform index, by which services refer to the image.
+//! Copies images to and from a directory of blobs, for cluster backups. Unlike an archive, hard-linked blobs take no
+//! extra disk space, and the digest of a multi-platform index, by which services refer to the image, is preserved.
 
 use std::fs::{self, File};
 use std::io;
@@ -16,7 +16,7 @@ impl Store {
     /// # Errors
     /// [`Error::NotFound`] if this machine does not have the image.
     pub fn export_blobs(&self, reference: &Reference, directory: &Path) -> Result<Digest> {
-        // The image cannot be removed while it is read.
+        // Hold the add lock, so that the image's blobs are not garbage collected during the export.
         let _adding = self.acquire_add_lock()?;
         let index = self.load_index()?;
         let manifest = index.images.keys().find(|digest| resolves_to(&index, reference, digest));

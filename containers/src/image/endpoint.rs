@@ -9,7 +9,7 @@ use super::{Result, rejected_error};
 pub(super) struct Endpoint {
     /// The host, with its port if not standard.
     pub host: String,
-    /// Whether it uses TLS, if the user wrote a URL.
+    /// Whether the URL's scheme is `https`; `None` if the user gave no scheme.
     pub tls: Option<bool>,
 }
 

@@ -20,7 +20,7 @@ pub struct EvictableImage {
 }
 
 impl Store {
-    /// Takes the most recent image whose fetch failed on a full disk; `None` if there was none since the previous call.
+    /// Returns and clears the name of the last image whose download failed because the disk was full.
     pub fn take_disk_full_image(&self) -> Option<String> {
         self.inner.last_disk_full.swap(None).map(Arc::unwrap_or_clone)
     }
@@ -49,8 +49,8 @@ impl Store {
         Ok(candidates)
     }
 
-    /// Removes an image, unless it has been used, named or loaded since it was found. Returns whether it was removed,
-    /// and the space that was freed.
+    /// Removes an image, unless it has been used, tagged or loaded since it was listed as evictable. Returns whether it
+    /// was removed, and the space that was freed.
     pub fn evict(&self, image: &Image) -> Result<(bool, SweepResult)> {
         let is_removed = self.update(|index| {
             let is_unchanged =

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use super::{Digest, Store};
 
-/// The progress of a blob.
+/// The progress of a blob download.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BlobProgress {
     /// The bytes received so far.
@@ -25,7 +25,7 @@ pub struct BlobProgress {
 
 /// A blob that is being received.
 pub struct IncomingBlob {
-    /// The file with the bytes received so far. It stays readable whatever happens to the blob.
+    /// The file with the bytes received so far. It stays readable even if the blob is moved or deleted.
     pub file: File,
     /// The progress. If its sender is dropped before the blob is complete, the transfer has failed.
     pub progress: watch::Receiver<BlobProgress>,
@@ -88,7 +88,8 @@ impl Store {
     pub fn incoming_blob(&self, digest: &Digest) -> Option<IncomingBlob> {
         let downloads = self.inner.incoming_blobs.downloads.lock().unwrap_or_else(PoisonError::into_inner);
         let Download { path, progress } = downloads.get(digest)?;
-        // A blob that has just become complete has been moved, and the caller finds it in the store.
+        // Opening fails if the download has just finished and its file was moved. The caller then finds the blob in the
+        // store.
         Some(IncomingBlob { file: File::open(path).ok()?, progress: progress.clone() })
     }
 

@@ -11,7 +11,7 @@ pub(super) struct Index {
     pub format: u32,
     pub references: BTreeMap<Reference, Digest>,
     pub images: BTreeMap<Digest, ImageRecord>,
-    /// The private images of each namespace. Only the outermost index has any.
+    /// The private images of each namespace. This map is empty in the nested, per-namespace indexes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub namespaces: BTreeMap<String, Index>,
 }
@@ -34,7 +34,7 @@ pub(super) struct ImageRecord {
     /// The image was built on this machine.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_built: bool,
-    /// A tag has moved from this built image to another one, so it may be evicted once it has none left.
+    /// This locally built image has lost a tag to another image, so it may be evicted once it has no tags left.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_superseded: bool,
 }
@@ -47,7 +47,7 @@ pub(super) struct LayerRecord {
 }
 
 impl Index {
-    /// This index, and those of the namespaces.
+    /// Iterates over the top-level index and the nested index of each namespace.
     pub fn all_indexes(&self) -> impl Iterator<Item = &Self> {
         [self].into_iter().chain(self.namespaces.values())
     }
@@ -69,12 +69,12 @@ impl Index {
         }
     }
 
-    /// Finds the image that a service last used under this tag. It applies if no local user has assigned the tag.
-    /// Services reference images by tag and digest, and the index lists them under both.
+    /// Finds the image that a service last used under this tag, as a fallback when no local user has assigned the tag.
+    /// The index lists a service's image as `tag@digest`.
     fn find_by_service_tag(&self, name: &Reference) -> Option<&Digest> {
         let matches_tag = |pinned: &Reference| pinned.is_tag_and_digest() && pinned.without_digest() == *name;
         let images = self.references.iter().filter(|(pinned, _)| matches_tag(pinned)).map(|(_, image)| image);
-        // Earlier versions of rswarm stored several images per tag.
+        // Pick the newest image, because earlier versions of rswarm stored several images per tag.
         images.max_by_key(|image| (self.images.get(image).map(|record| &record.created), *image))
     }
 
@@ -96,7 +96,7 @@ impl Index {
             Some(_) if self.find(&reference.without_digest()).as_ref() == Some(image) => {
                 reference.without_digest()
             }
-            // The tag belongs to another image on this machine.
+            // Show only the digest, because on this machine the tag refers to another image.
             Some(digest) => reference.with_digest_only(digest.clone()),
             None => reference.clone(),
         }
@@ -129,6 +129,8 @@ impl Index {
         }
     }
 
+    /// Returns the image with this manifest digest.
+    ///
     /// # Panics
     /// If there is no such image. Callers must take the digest from this index.
     pub fn image(&self, digest: &Digest) -> Image {

@@ -66,7 +66,7 @@ impl Manifest {
 
     /// The index's entry for a platform.
     pub fn for_platform(&self, subject: &str, target_platform: &Platform) -> Result<&Descriptor> {
-        // Attestations and the like are listed as manifests for an unknown platform.
+        // Skip attestations and similar artifacts, which are listed as manifests whose OS is `unknown`.
         let is_image =
             |entry: &&Descriptor| entry.platform.as_ref().is_none_or(|platform| platform.os != "unknown");
         let offers: Vec<&Descriptor> = self.manifests.iter().filter(is_image).collect();
@@ -123,7 +123,7 @@ struct ArchiveContents {
 impl ArchiveContents {
     fn find(&self, path: &str) -> Option<&(Digest, u64)> {
         let path = normalize_path("", path)?;
-        // Links to links do not occur in archives.
+        // Follow at most one link, since image archives do not contain chains of links.
         self.files.get(&path).or_else(|| self.files.get(self.links.get(&path)?))
     }
 }
@@ -165,13 +165,14 @@ impl Store {
         let mut loaded = Vec::new();
         for (manifest, mut references) in images {
             if self.namespace.is_some() {
-                // Services trust these names to mean one image.
+                // A namespace may not assign digest references or the built-in image's name, because services trust
+                // each of those to identify one specific image.
                 references.retain(|name| name.digest().is_none() && !super::is_builtin(name));
             }
             let record = self.verify_and_unpack(&manifest, adding)?;
             loaded.push((manifest, record, references));
         }
-        // The images get their names only once all of them are complete.
+        // Register and tag the images only after all of them have been verified and unpacked.
         let register = |(manifest, record, references): (Digest, ImageRecord, Vec<Reference>)| {
             Ok(LoadedImage { image: self.register_image(&manifest, record, &references, None)?, references })
         };
@@ -339,7 +340,7 @@ impl Store {
             {
                 continue;
             }
-            // Signatures, SBOMs and other artifacts may accompany the image.
+            // Skip signatures, SBOMs and other artifacts that accompany the image.
             if has_multiple && !self.is_image(entry)? {
                 continue;
             }
@@ -362,12 +363,12 @@ impl Store {
             return Ok(false);
         }
         if !self.has_blob(&entry.digest) {
-            // The caller reports the missing blob.
+            // Treat the entry as an image, so that the caller reports its missing manifest blob.
             return Ok(true);
         }
         let manifest =
             Manifest::parse(&format!("manifest {}", entry.digest), &self.read_verified_blob(&entry.digest)?)?;
-        // Signatures differ from images only in the media types of their layers.
+        // Require tar layers, because a signature's manifest differs from an image's only in its layers' media types.
         Ok(manifest
             .layers
             .iter()

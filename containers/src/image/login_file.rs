@@ -5,14 +5,14 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The beginning of an encrypted file.
+/// The magic bytes at the start of an encrypted login file.
 const MAGIC: &[u8] = b"RSWLOCK1";
 
 /// Authenticated encryption for the login file.
 pub trait LoginCipher: Send + std::fmt::Debug {
     /// Encrypts the file's content.
     fn encrypt(&self, plain: &[u8]) -> Vec<u8>;
-    /// `None` if another key has encrypted the bytes.
+    /// Decrypts the file's content. Returns `None` if it was encrypted with a different key.
     fn decrypt(&self, bytes: &[u8]) -> Option<Vec<u8>>;
 }
 
@@ -23,7 +23,8 @@ type Cipher = Option<Box<dyn LoginCipher>>;
 pub struct LoginEncryption(Arc<Mutex<Cipher>>);
 
 impl LoginEncryption {
-    /// Switches to another cipher, and converts the file. Removes a file whose key is gone. Blocks.
+    /// Switches to another cipher and re-encrypts the login file, or deletes the file if it can no longer be decrypted.
+    /// Does blocking I/O.
     ///
     /// # Errors
     /// On an I/O error.

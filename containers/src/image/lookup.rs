@@ -17,7 +17,8 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(3);
 const MIRROR_RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout for listing the image's platforms. Without the list, each node checks the platform itself.
 const PLATFORMS_TIMEOUT: Duration = Duration::from_secs(2);
-/// A registry that fails within this time causes no delay, so it is never skipped.
+/// A registry is temporarily skipped only if a request took at least this long to fail, since fast failures delay
+/// nothing.
 const SLOW_FAILURE_THRESHOLD: Duration = Duration::from_millis(500);
 /// How long a registry that was slow to fail is skipped, and how many such registries are tracked.
 const SKIP_DURATION: Duration = Duration::from_secs(60);
@@ -61,7 +62,7 @@ impl UnresponsiveHosts {
         })
     }
 
-    /// Records a host's failure, if it took long.
+    /// Marks a host as unresponsive if its request took at least `SLOW_FAILURE_THRESHOLD` to fail.
     pub(super) fn record_failure(&self, host: &str, waited: Duration, error_message: &str) {
         let mut unresponsive = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if waited >= SLOW_FAILURE_THRESHOLD && unresponsive.len() < UNRESPONSIVE_MAX {
@@ -154,7 +155,7 @@ impl Store {
         };
         let (source, digest) = response?;
         registries.unresponsive_hosts.record_success(host);
-        // Without the platform list, each node checks whether it can run the image.
+        // Fetching the platform list is best effort: without it, each node checks whether it can run the image.
         let platforms = tokio::time::timeout(PLATFORMS_TIMEOUT, source.fetch_platforms(&digest)).await;
         let platforms = platforms.ok().and_then(Result::ok).unwrap_or_default();
         Ok(ResolvedImage { digest, platforms, host: host.to_owned() })

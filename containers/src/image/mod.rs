@@ -79,7 +79,7 @@ pub enum Error {
     InUse {
         /// The image, as the caller named it.
         image: String,
-        /// The containers that use it, comma separated.
+        /// The containers and services that use the image, comma separated.
         holders: String,
     },
     /// The data is corrupt, malicious or does not match its digest.
@@ -99,7 +99,7 @@ pub enum Error {
     Io { what: String, source: io::Error },
 }
 
-/// A result of this module.
+/// The result type of image operations.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// Adds the attempted operation to an I/O error.

@@ -8,8 +8,8 @@ use super::retained::resolves_to;
 use super::{Digest, Image, Reference, Result, Store};
 
 impl Store {
-    /// The store as a namespace sees it: it reads the namespace's images and the shared ones, and changes only the
-    /// former. With `None`, it reads and changes the shared images.
+    /// Returns a view of the store for a namespace. The view reads both private and shared images, but modifies only
+    /// private ones. With `None`, it reads and modifies the shared images.
     #[must_use]
     pub fn in_namespace(&self, namespace: Option<&str>) -> Self {
         Self { inner: self.inner.clone(), namespace: namespace.map(Into::into) }
@@ -20,7 +20,7 @@ impl Store {
         self.namespace.as_deref()
     }
 
-    /// The store of the shared images, followed by that of each namespace with private images.
+    /// Returns a view of the store for the shared images, followed by one for each namespace that has private images.
     pub fn partitions(&self) -> Result<Vec<Self>> {
         let index = self.load_whole_index()?;
         let private = index.namespaces.keys().map(|namespace| Some(namespace.as_str()));
@@ -42,13 +42,15 @@ impl Store {
         self.resolve_in(&self.visible_shared_index(self.load_whole_index()?), name)
     }
 
-    /// Whether the image is visible here. If the reference has a digest, its name is ignored.
+    /// Whether the image exists and is visible in this store's namespace. A reference with a digest is matched by
+    /// digest alone.
     pub fn has_image(&self, reference: &Reference) -> Result<bool> {
         let index = self.load_visible_index()?;
         Ok(index.images.keys().any(|digest| resolves_to(&index, reference, digest)))
     }
 
-    /// The part of the index that this store changes.
+    /// Loads the index that this view of the store may modify: the namespace's private index, or else the top-level
+    /// one.
     pub(super) fn load_index(&self) -> Result<Index> {
         let mut index = self.load_whole_index()?;
         Ok(match self.namespace() {
@@ -57,7 +59,7 @@ impl Store {
         })
     }
 
-    /// The part of the index that this store reads. Private names take precedence.
+    /// Loads the shared images merged with the namespace's private images. Private names take precedence.
     pub(super) fn load_visible_index(&self) -> Result<Index> {
         let mut whole_index = self.load_whole_index()?;
         let namespace_index = self
@@ -75,7 +77,7 @@ impl Store {
         Ok(visible)
     }
 
-    /// Whether this is a namespace's store, and another part of the index keeps the image's files too.
+    /// Whether the shared index or another namespace also holds the image. Always false if no namespace is selected.
     pub(super) fn is_held_outside_namespace(&self, digest: &Digest) -> Result<bool> {
         let Some(namespace) = self.namespace() else { return Ok(false) };
         let mut whole_index = self.load_whole_index()?;
@@ -83,8 +85,8 @@ impl Store {
         Ok(whole_index.all_indexes().any(|part| part.images.contains_key(digest)))
     }
 
-    /// Only tagged images are shared with all. The others were fetched for services in `default`, possibly with
-    /// credentials.
+    /// Filters `index` to the shared images that this namespace may see. Namespaces other than `default` see only
+    /// tagged images, because the rest were pulled for services in `default`, possibly with credentials.
     fn visible_shared_index(&self, mut index: Index) -> Index {
         if self.namespace().is_some_and(|namespace| namespace != DEFAULT_NAMESPACE) {
             index.references.retain(|name, _| name.digest().is_none());

@@ -23,12 +23,12 @@ use super::unpack::{DEPTH_MAX, OPAQUE_WHITEOUT, WHITEOUT_PREFIX, XattrNamespace}
 /// Extended attributes as names and values, sorted.
 pub type Xattrs = Vec<(String, Vec<u8>)>;
 
-/// How a directory becomes a layer.
+/// Options for packing a directory into an image layer.
 #[derive(Clone, Debug, Default)]
 pub struct PackOptions {
     /// Compress with gzip instead of zstd.
     pub gzip: bool,
-    /// Later modification times are set to this one, in seconds since the epoch.
+    /// Clamps file modification times to this maximum, in seconds since the epoch.
     pub modified_max: Option<i64>,
     /// Relative paths to leave out.
     pub omitted: BTreeSet<PathBuf>,
@@ -74,7 +74,7 @@ struct Packer<'a> {
     tar: tar::Builder<&'a mut dyn Write>,
     namespace: XattrNamespace,
     options: &'a PackOptions,
-    /// The first path of each inode that has several.
+    /// For each inode with several hard links, the first path under which it was archived.
     hard_links: HashMap<u64, PathBuf>,
 }
 
@@ -148,7 +148,8 @@ impl Packer<'_> {
         metadata: &Metadata,
         path: &Path,
     ) -> io::Result<()> {
-        // Hard links repeat the attributes, because Docker sets the owner again for each, which clears capabilities.
+        // Write the xattrs for hard links too, because Docker calls `chown` on each link, which clears file
+        // capabilities.
         self.add_xattrs(file)?;
         if metadata.nlink() > 1 {
             let first = self.hard_links.entry(metadata.ino()).or_insert_with(|| path.into()).clone();
@@ -157,7 +158,7 @@ impl Packer<'_> {
             }
         }
         header.set_size(metadata.len());
-        // The size is in the header, even if the file changes.
+        // Pad or truncate the data to the size in the tar header, in case the file changes while it is read.
         let data = File::open(descriptor_path(file))?.chain(io::repeat(0)).take(metadata.len());
         let buffer_bytes = metadata.len().min(1 << 17) as usize;
         self.tar.append_data(&mut header, path, io::BufReader::with_capacity(buffer_bytes, data))
@@ -182,14 +183,15 @@ impl Packer<'_> {
         target: &[u8],
     ) -> io::Result<()> {
         header.set_entry_type(kind);
-        // `append_link` would normalize a short target.
+        // Store the link target verbatim if it fits in the header, because `append_link` would normalize it.
         match header.set_link_name_literal(target) {
             Ok(()) => self.tar.append_data(&mut header, path, io::empty()),
             Err(_) => self.tar.append_link(&mut header, path, OsStr::from_bytes(target)),
         }
     }
 
-    /// Writes the attributes that belong in an image, and returns all.
+    /// Writes the extended attributes that belong in an image as PAX records. Returns all of the file's extended
+    /// attributes.
     fn add_xattrs(&mut self, file: &File) -> io::Result<Xattrs> {
         let xattrs = read_xattrs(&descriptor_path(file))?;
         let refers_to_lower =

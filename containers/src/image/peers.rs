@@ -19,7 +19,7 @@ use super::{Digest, IoContext, Result, Store};
 
 /// How long a peer that sent corrupt data is avoided.
 const BAD_PEER_BACKOFF: Duration = Duration::from_secs(600);
-/// The maximum number of avoided nodes that are tracked.
+/// The maximum number of peers remembered as having sent corrupt data.
 const BAD_PEERS_MAX: usize = 1000;
 /// The base timeout for acquiring a download permit while other nodes fetch a blob. The time to download the blob at
 /// [`DOWNLOAD_RATE_MIN`] is added to it.
@@ -30,7 +30,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of permit requests for a blob that none of the suggested peers can send.
 const MAX_PERMIT_ATTEMPTS: usize = 4;
 
-/// The connections to other nodes.
+/// The interface through which the store obtains download permits and fetches blobs from other nodes.
 pub trait BlobPeers: Send + Sync + 'static {
     /// Waits for a permit to download a blob. Returns `None` if no manager issues permits. The nodes in `except`
     /// failed to send the blob.
@@ -117,7 +117,7 @@ impl PeerFetcher {
         Self { peers: blob_peers, bad_peers: Mutex::default() }
     }
 
-    /// Copies a blob of `size` bytes, or a document of unknown size, into the store.
+    /// Copies a blob from a peer into the store. `size` is `None` for a manifest, whose size is not known in advance.
     pub async fn fetch_blob(
         &self,
         store: &Store,

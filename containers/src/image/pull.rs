@@ -49,7 +49,7 @@ pub enum PullProgress {
         /// The layers, lowest first, with their sizes in bytes as transferred.
         layers: Vec<(Digest, u64)>,
     },
-    /// The layer was in the store already.
+    /// The layer was already in the store.
     Exists(Digest),
     /// Bytes of a layer have arrived.
     Downloading {
@@ -89,7 +89,7 @@ impl Store {
         self.pull_for_platform(&Platform::host(), reference, registries, report).await
     }
 
-    /// Like [`Store::pull`], but for another platform, if the name has images for several.
+    /// Like [`Store::pull`], but selects `platform` from a multi-platform image.
     ///
     /// # Errors
     /// As for [`Store::pull`].
@@ -117,7 +117,8 @@ impl Store {
         self.fetch(platform, reference, registries, true, &report).await
     }
 
-    /// Boxed, so that the future is compiled once here instead of in every caller and for every type of `report`.
+    /// Pulls an image. The future is boxed, so that it is compiled once here instead of in every caller and for every
+    /// type of `report`.
     fn fetch<'a>(
         &'a self,
         platform: &'a Platform,
@@ -178,7 +179,7 @@ impl Store {
         result
     }
 
-    /// The lock that allows one pull of a name at a time.
+    /// Returns the lock that serializes pulls of the same image reference.
     fn pull_lock(&self, reference: &Reference) -> Arc<tokio::sync::Mutex<()>> {
         let mut pulls = self.inner.pull_locks.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         pulls.retain(|_, lock| lock.strong_count() > 0);
@@ -389,7 +390,7 @@ impl<'a> PullSource<'a> {
         workers: &'a BlockingWorkers,
     ) -> Result<Self> {
         let (settings, registry) = (registries.clone(), host.to_owned());
-        // A credential helper may take long.
+        // Look up the credentials on a blocking thread, because a credential helper can be slow.
         let credentials = workers.run(move || Ok(credentials::find_all(&settings, &registry))).await?;
         let remote = RepositoryClient::new(host, reference.repository(), "pull", registries, credentials)?;
         let (unresponsive, started, last_peer_blob) =
@@ -449,7 +450,7 @@ impl<'a> PullSource<'a> {
             Some(error) => matches!(error, RequestError::Denied { .. } | RequestError::Unreachable { .. }),
             None => self.unresponsive_hosts.error_message(self.host).is_some(),
         };
-        // When a mirror fails, the registry itself is tried next.
+        // Never wait for peers after a mirror fails, because the registry itself is tried next.
         is_local_failure && self.host == self.reference.registry() && self.peers_may_fetch()
     }
 
@@ -541,7 +542,8 @@ impl<'a> PullSource<'a> {
         Ok(outcome)
     }
 
-    /// The platforms of an image, in order, from its index or its only configuration.
+    /// Fetches the sorted list of an image's platforms from its index, or from the configuration of a single-platform
+    /// image.
     pub async fn fetch_platforms(&self, digest: &Digest) -> Result<Vec<model::Platform>> {
         let (_, manifest) = self.fetch_manifest(Some(digest)).await?;
         let listed: Vec<Platform> = match manifest.config {
@@ -619,7 +621,7 @@ impl<'a> PullSource<'a> {
                 Err(error) => error,
             };
             if ingest.size() > before {
-                // A slow transfer may continue as long as it makes progress.
+                // Reset the retry budget, so that a flaky transfer can continue as long as it makes progress.
                 attempts = Backoff::default();
             }
             tracing::info!("{} was interrupted at {} bytes: {error}", what(), ingest.size());

@@ -40,7 +40,7 @@ impl Store {
         self.push_boxed(reference, registries, Arc::new(report)).await
     }
 
-    /// Boxed, so that the future is compiled once here instead of in every crate that awaits it.
+    /// Pushes an image. The future is boxed, so that it is compiled once here instead of in every crate that awaits it.
     fn push_boxed<'a>(
         &'a self,
         reference: &'a Reference,
@@ -68,7 +68,7 @@ impl Store {
                 "the image is built into rswarm and available on every node",
             );
         }
-        // The image cannot be removed while it is being sent.
+        // Hold the add lock, so that the image's blobs are not garbage collected during the push.
         let workers = BlockingWorkers::with_add_lock(self).await?;
         let (store, name) = (self.clone(), reference.to_string());
         let (image, bytes) = workers
@@ -123,8 +123,7 @@ impl Pusher<'_> {
             digest: image.digest.clone(),
             layers: manifest.layers.iter().map(|layer| (layer.digest.clone(), layer.size)).collect(),
         });
-        // This request comes first because its error response has a body; responses to the HEAD requests that
-        // follow have none.
+        // Ping first to get a useful error message: the responses to the HEAD requests that follow have no body.
         self.with_retries(|| self.remote.ping().boxed()).await?;
         let mut seen = std::collections::BTreeSet::new();
         let layers = manifest.layers.iter().filter(|layer| seen.insert(&layer.digest));

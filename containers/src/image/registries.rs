@@ -30,7 +30,7 @@ pub struct RegistrySettings {
     pub ca_files: BTreeMap<String, PathBuf>,
     /// The file in which `rswarm login` stores credentials, if any.
     pub login_file: Option<PathBuf>,
-    /// The encryption of that file.
+    /// The encryption applied to `login_file`.
     pub login_encryption: super::login_file::LoginEncryption,
     /// Docker's `config.json` to read credentials from, if any.
     pub docker_config_file: Option<PathBuf>,
@@ -63,10 +63,10 @@ impl Default for RegistrySettings {
 }
 
 impl RegistrySettings {
-    /// No mirrors, and the credentials of `$DOCKER_CONFIG/config.json` or `~/.docker/config.json`.
+    /// Creates default settings that read credentials from `$DOCKER_CONFIG/config.json` or `~/.docker/config.json`.
     pub fn from_environment() -> Self {
         let directory = std::env::var_os("DOCKER_CONFIG").map(PathBuf::from);
-        // Service managers do not set `HOME` for services that run as root.
+        // Fall back to `/root`, because service managers do not set `HOME` for services that run as root.
         let root = || rustix::process::geteuid().is_root().then(|| PathBuf::from("/root"));
         let home = || std::env::var_os("HOME").map(PathBuf::from).or_else(root);
         let directory = directory.or_else(|| Some(home()?.join(".docker")));
@@ -148,7 +148,7 @@ impl RegistrySettings {
 
     /// Adds a registry that is accessed over plain HTTP: a host, a URL or a CIDR range.
     pub fn add_plain_http(&mut self, registry: &str) {
-        // A CIDR range contains a slash, so it does not parse as an endpoint.
+        // Keep the text unchanged if it does not parse as an endpoint, which is the case for a CIDR range.
         let host = Endpoint::parse(registry).map_or_else(|_| registry.to_owned(), |endpoint| endpoint.host);
         self.insecure_hosts.push(host);
     }
@@ -203,8 +203,8 @@ pub fn normalize_host(registry: &str) -> Result<String> {
     if matches!(host, "" | "docker.io" | "index.docker.io" | "registry-1.docker.io") {
         return Ok("docker.io".into());
     }
-    // Parse it as part of an image name, so that the stored credentials match the registry of image references. A bare
-    // `localhost` also counts as a host.
+    // Parse the host as part of an image name, so that the stored credentials match the registry of image references. A
+    // bare `localhost` also counts as a host.
     let reference: Reference = format!("{host}/x").parse()?;
     match reference.registry() == host {
         true => Ok(host.to_owned()),

@@ -28,7 +28,7 @@ pub struct ImageDetails {
     pub image: Image,
     /// The configuration: JSON as the image's author wrote it.
     pub config: Vec<u8>,
-    /// Its layers, lowest first.
+    /// The image's layers, lowest first.
     pub layers: Vec<LayerDetails>,
 }
 
@@ -59,7 +59,7 @@ impl Store {
     /// As for [`Store::resolve`]; [`Error::Refused`] if a blob is damaged, and then the archive is
     /// incomplete.
     pub fn save(&self, names: &[String], out: impl Write) -> Result<()> {
-        // The images cannot be removed while they are read.
+        // Hold the add lock, so that the images' blobs are not garbage collected while they are saved.
         let _adding = self.acquire_add_lock()?;
         let mut images: BTreeMap<Digest, (Image, BTreeSet<Reference>)> = BTreeMap::new();
         for name in names {
@@ -129,7 +129,7 @@ struct ArchiveWriter<W: Write> {
 }
 
 impl<W: Write> ArchiveWriter<W> {
-    /// Adds a file without a date, so that the same images give the same archive.
+    /// Appends a file with a zero modification time, so that the archive is reproducible.
     fn append(&mut self, path: &str, size: u64, data: impl Read) -> io::Result<()> {
         let mut header = tar::Header::new_gnu();
         header.set_size(size);

@@ -15,7 +15,7 @@ use super::{Digest, IoContext, Result, Store, rejected_error};
 /// The maximum number of files in a tree that are synced individually.
 const INDIVIDUAL_SYNC_FILES_MAX: usize = 64;
 
-/// Held while something is added to the store, which prevents a sweep.
+/// A shared lock that blocks garbage collection of the image store while blobs or layers are added or read.
 pub(super) type AddLock = FileLock;
 
 /// A held `flock`. It is unlocked explicitly rather than by closing, because a child process that is being spawned can
@@ -23,7 +23,7 @@ pub(super) type AddLock = FileLock;
 pub(super) struct FileLock(File);
 
 impl FileLock {
-    /// Takes the lock. Returns `None` if `operation` does not wait and the lock is taken.
+    /// Acquires the lock. Returns `None` if `operation` is non-blocking and the lock is held elsewhere.
     pub fn take(path: &Path, operation: FlockOperation) -> Result<Option<Self>> {
         let file = File::options().create(true).truncate(false).write(true).open(path);
         let file = file.io_context(|| format!("open {}", path.display()))?;
@@ -78,7 +78,7 @@ impl BlobWriter {
         self.size
     }
 
-    /// Makes the blob `digest` visible to others while it is being written.
+    /// Lets the unpacker and peer nodes read the blob, under `digest`, while it is still being written.
     pub fn publish(&mut self, digest: &Digest) {
         if self.publisher.is_none() {
             self.publisher =
@@ -176,7 +176,8 @@ pub(super) fn sync_directory(path: &Path) -> io::Result<()> {
 pub(super) fn sync_tree(root: &Path) -> io::Result<()> {
     match sync_small_tree(root) {
         Ok(true) => Ok(()),
-        // Without root privileges, some files of an image cannot be opened.
+        // On a permission error, fall back to `syncfs`: without root privileges, some files of an image cannot be
+        // opened.
         Err(error) if error.kind() != io::ErrorKind::PermissionDenied => Err(error),
         Ok(false) | Err(_) => Ok(syncfs(File::open(root)?)?),
     }

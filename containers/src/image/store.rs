@@ -39,7 +39,7 @@ pub struct SizeLimits {
     pub archive_bytes: u64,
 }
 
-/// The compression ratio that is always allowed. Binaries and text compress to a fifth at best.
+/// A layer may always unpack to this multiple of its compressed size. Binaries and text compress about 5:1 at best.
 const COMPRESSION_RATIO_MAX: u64 = 20;
 
 impl SizeLimits {
@@ -103,11 +103,12 @@ pub(super) struct Inner {
     pub(super) peer_fetcher: ArcSwapOption<PeerFetcher>,
     pub(super) services: ArcSwapOption<ServiceImageSource>,
     pub(super) incoming_blobs: Arc<IncomingBlobs>,
-    /// The last image that could not be fetched because the disk was full, as it may be shown to all users.
+    /// The name of the last image whose download failed on a full disk. Private images are redacted, since all users
+    /// may see it.
     pub(super) last_disk_full: ArcSwapOption<String>,
 }
 
-/// An image that this store has under a name.
+/// The digest and platform of a local image that was looked up by name or ID.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredImage {
     /// The digest under which all nodes find the image: the registry's, or else that of its manifest.
@@ -116,7 +117,7 @@ pub struct StoredImage {
     pub os: String,
     /// The architecture: `amd64`, `arm64`, …
     pub architecture: String,
-    /// The name comes from a service, and not from a user of this machine.
+    /// Whether the name resolved only through a service's reference, rather than a tag assigned by a local user.
     pub by_service: bool,
 }
 
@@ -189,7 +190,7 @@ impl Store {
         if let Ok(reference) = &parsed
             && let Some(digest) = index.find(reference)
         {
-            // The binary in the built-in image may change with an upgrade.
+            // Ignore a stale built-in image, so that it is rebuilt below after an upgrade has changed its binary.
             if !builtin::is_builtin(reference) || self.builtin_is_current(index, &digest) {
                 return Ok(index.image(&digest));
             }
@@ -217,7 +218,7 @@ impl Store {
         let pinned = image.repo_digests.iter().find(|pinned| pinned.name() == reference.name());
         let digest = pinned.and_then(|pinned| pinned.digest()).unwrap_or(&image.digest).clone();
         if digest != image.digest {
-            // The digest of an index, which may hold images for other platforms as well.
+            // Leave the platform empty, because the digest identifies an index that may cover several platforms.
             return Some(StoredImage { digest, os: String::new(), architecture: String::new(), by_service });
         }
         let config = self.config(&image).ok()?;
@@ -229,7 +230,7 @@ impl Store {
         self.inner.peer_fetcher.store(blob_peers.map(|at| Arc::new(PeerFetcher::new(at))));
     }
 
-    /// All images, by name.
+    /// Lists all visible images, sorted by name, with untagged images last.
     pub fn list(&self) -> Result<Vec<Image>> {
         let index = self.load_visible_index()?;
         let mut images: Vec<Image> = index.images.keys().map(|digest| index.image(digest)).collect();
@@ -250,7 +251,7 @@ impl Store {
                 let shared = shared.ok_or_else(|| Error::NotFound(image.digest.to_string()))?;
                 index.images.insert(image.digest.clone(), shared);
             }
-            // A name must never lead to a record that a sweep removes.
+            // Cancel any pending deletion, so that the new tag does not point to an image that is garbage collected.
             index.images.entry(image.digest.clone()).and_modify(|record| record.condemned = false);
             index.assign_name(reference.clone(), image.digest.clone());
             Ok(())
@@ -314,7 +315,7 @@ impl Store {
         File::open(self.blob_path(digest)).map_err(|_| Error::NotFound(digest.to_string()))
     }
 
-    /// Takes the lock for a sweep; `None` if something is being added.
+    /// Tries to take the exclusive lock for garbage collection. Returns `None` if the store's lock is already held.
     pub(super) fn try_lock_exclusive(&self) -> Result<Option<FileLock>> {
         self.lock("lock", FlockOperation::NonBlockingLockExclusive)
     }
@@ -356,7 +357,8 @@ impl Store {
         }
     }
 
-    /// Changes this store's part of the index durably. If `change` fails, the index stays as it is.
+    /// Applies `change` to the selected namespace's index (or the top-level one) and syncs it to disk. Writes nothing
+    /// if `change` fails.
     pub(super) fn update<T>(&self, change: impl FnOnce(&mut Index) -> Result<T>) -> Result<T> {
         let _lock = self.lock("index.lock", FlockOperation::LockExclusive)?;
         let mut index = self.load_whole_index()?;

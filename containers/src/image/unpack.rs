@@ -28,9 +28,9 @@ pub const OPAQUE_WHITEOUT: &[u8] = b".wh..wh..opq";
 const DIRECTORY_MTIMES_MAX: usize = 100_000;
 /// The buffer size for copying a file, in bytes.
 const COPY_BUFFER_BYTES: u64 = 1 << 17;
-/// The devices null, zero, full, random, urandom and tty.
+/// The major and minor numbers of `/dev/null`, `zero`, `full`, `random`, `urandom` and `tty`.
 const COMMON_DEVICES: [(u32, u32); 6] = [(1, 3), (1, 5), (1, 7), (1, 8), (1, 9), (5, 0)];
-/// The deepest path that is unpacked.
+/// The maximum number of components in a path within a layer.
 pub const DEPTH_MAX: usize = 512;
 
 /// The xattr namespace that overlayfs uses on this machine.
@@ -73,7 +73,7 @@ pub fn unpack_tar(
     limits: &SizeLimits,
 ) -> io::Result<Digest> {
     let mut unpacker = Unpacker::new(root, xattr_namespace, limits)?;
-    // Headers and padding may take more space than the data, but within a limit.
+    // Limit the tar stream to the maximum file data plus an allowance for each entry's header and padding.
     let max_bytes =
         limits.layer_bytes.saturating_add(limits.layer_entries.saturating_mul(2048)).saturating_add(1 << 20);
     let mut reader = Reader::new(LimitedHashReader::new(tar, max_bytes));
@@ -181,7 +181,7 @@ impl<'a> Unpacker<'a> {
         if parents.iter().any(|part| part.starts_with(WHITEOUT_PREFIX)) {
             return Err(invalid_layer_error("the path is inside a whiteout"));
         }
-        // Each container gets its own /dev over the image's, so devices there can never be opened.
+        // Skip device nodes under `/dev`: each container mounts its own `/dev` over them, so they can never be opened.
         if entry.kind == Kind::Device && parts[0] == b"dev" && !name.starts_with(WHITEOUT_PREFIX) {
             return Ok(());
         }
@@ -201,7 +201,7 @@ impl<'a> Unpacker<'a> {
         self.create(entry, &parent, name, data)
     }
 
-    /// Applies the entry of the root directory itself.
+    /// Applies the owner and mode from the tar entry for the layer's root directory.
     fn apply_root_entry(&self, entry: &Entry) -> io::Result<()> {
         self.chown(|uid, gid| fchown(&self.root, uid, gid), entry)?;
         Ok(fchmod(&self.root, Mode::from_raw_mode(entry.mode))?)
@@ -295,7 +295,7 @@ impl<'a> Unpacker<'a> {
     ) -> io::Result<()> {
         let existing = existing_kind(parent, name)?;
         if existing.is_some() && entry.kind != Kind::Directory {
-            // The replaced entry may have been an ancestor of the cached directory.
+            // Invalidate the cached directory, because the entry being replaced may be one of its ancestors.
             self.last_directory = None;
         }
         match (existing, entry.kind) {
@@ -350,7 +350,7 @@ impl<'a> Unpacker<'a> {
         let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let mode = Mode::from_raw_mode(0o600);
         let file = openat2(parent, name, flags, mode, ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS)?;
-        // The buffer also determines the size of `copy`'s reads.
+        // The `BufWriter`'s capacity also sets the read size that `io::copy` uses.
         let mut file = BufWriter::with_capacity(entry.size.min(COPY_BUFFER_BYTES) as usize, File::from(file));
         io::copy(data, &mut file)?;
         let file = file.into_inner()?;
@@ -417,7 +417,7 @@ impl<'a> Unpacker<'a> {
         let mode = Mode::from_raw_mode(0o600);
         match mknodat(parent, name, FileType::CharacterDevice, mode, makedev(major, minor)) {
             Ok(()) => self.set_owner_and_mode(entry, parent, name),
-            // Device nodes cannot be created in a user namespace.
+            // Skip the device, since `mknod` is not permitted in a user namespace.
             Err(Errno::PERM) => Ok(()),
             Err(error) => Err(error.into()),
         }

@@ -24,14 +24,15 @@ const BASE_FILE: &str = "base";
 const LAST_MERGE_FILE: &str = "last";
 const JOURNAL_FILE: &str = "journal";
 const STAGING_DIR: &str = "staging";
-/// The merge base among the files of a backup.
+/// The name of the file in a volume backup that holds the merge base (the manifest of the last merged upload).
 const BACKUP_BASE_FILE: &str = ".rswarm-merge-base";
 
-/// A directory that receives uploads.
+/// A volume directory into which uploaded bind mount files are merged.
 pub struct MergeTarget {
     /// The directory that holds the volume's files.
     pub data: PathBuf,
-    /// The directory of the records, on the same file system.
+    /// The directory for the merge state (base, journal and staged files). It must be on the same file system as
+    /// `data`.
     pub records_dir: PathBuf,
     /// Whether the files were restored from an archive. The first upload then only sets the merge base.
     pub is_restored: bool,
@@ -93,19 +94,21 @@ impl MergeTarget {
         File::open(copy)?.set_modified(modified)
     }
 
-    /// Moves an exported merge base from restored files into the records. The next merge keeps conflicting files.
+    /// After a restore, moves the backup's merge base from the volume's files into `records_dir`. The next merge keeps
+    /// conflicting files.
     pub(crate) fn import_base(&self) -> io::Result<()> {
         let path = self.data.join(BACKUP_BASE_FILE);
         if !path.symlink_metadata().is_ok_and(|it| it.is_file()) {
             return Ok(());
         }
-        // Anything else of that name is a container's file.
+        // If the file is not a valid manifest, a container wrote it, so leave it alone.
         let Some(Ok(base)) = read_record(&path)?.map(|bytes| parse_stored_manifest(&bytes)) else {
             return Ok(());
         };
         fs::create_dir_all(self.records_dir.join(STAGING_DIR))?;
         self.write(BASE_FILE, &base.encode())?;
-        // Every upload counts as a rollback of this merge, and so takes its conflict policy.
+        // With the maximum sequence number, the next upload counts as a rollback and inherits the policy of keeping
+        // conflicting files.
         let last = LastMerge { digest: String::new(), sequence: u64::MAX, keeps: true, replaces: false };
         self.write(LAST_MERGE_FILE, &serde_json::to_vec(&last)?)?;
         let (root, modified) = (File::open(&self.data)?, self.data.metadata()?.modified()?);
@@ -238,7 +241,7 @@ impl MergeTarget {
     }
 }
 
-/// Reads a record without following symlinks, since it may have come from another node with the volume.
+/// Reads a merge state file without following symlinks, since it may have come from another node with the volume.
 fn read_record(path: &Path) -> io::Result<Option<Vec<u8>>> {
     let flags = nix::libc::O_NOFOLLOW | nix::libc::O_NONBLOCK;
     let file = match File::options().read(true).custom_flags(flags).open(path) {
@@ -250,7 +253,8 @@ fn read_record(path: &Path) -> io::Result<Option<Vec<u8>>> {
     Ok(Some(bytes))
 }
 
-/// Reads a record. Unlike an upload, the result of a partial merge need not be a complete tree.
+/// Parses a stored merge base or journal, dropping unsafe paths. Unlike an upload's manifest, it need not be a complete
+/// tree, because a merge can be partial.
 fn parse_stored_manifest(bytes: &[u8]) -> io::Result<Manifest> {
     let mut manifest: Manifest = serde_json::from_slice(bytes)?;
     let is_inside =

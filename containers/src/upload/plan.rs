@@ -25,7 +25,7 @@ pub(super) struct MergePlan {
     pub(super) writes: Vec<(String, Entry)>,
     /// Files that are new in the upload but that the container had already created. A rollback must not delete them.
     pub(super) preexisting_files: Vec<String>,
-    /// The paths that both sides have changed differently.
+    /// The paths that both the upload and the container have changed, in different ways.
     pub(super) conflicts: Vec<String>,
 }
 
@@ -37,7 +37,7 @@ struct Planner<'a> {
     plan: MergePlan,
     /// The directories that the plan creates.
     created_dirs: BTreeSet<&'a str>,
-    /// The files that the plan removes before comparing them.
+    /// Conflicting SQLite files that the plan removes up front. Later comparisons treat them as absent.
     removed_files: BTreeSet<&'a str>,
     /// The conflicting paths that are left unchanged, including their subtrees.
     kept_conflicts: BTreeSet<&'a str>,
@@ -105,7 +105,7 @@ impl<'a> Planner<'a> {
         let mut has_journal = false;
         for journal in &files {
             let is_listed = self.base.entries.contains_key(journal) || self.new.entries.contains_key(journal);
-            // A name that is too long for a suffix has no journal.
+            // Treat a lookup error as "no journal", since adding the suffix can make the file name too long.
             has_journal |= is_listed || self.find(journal, &[]).is_ok_and(|found| found.is_some());
         }
         files.push(file.to_owned());
@@ -161,7 +161,7 @@ impl<'a> Planner<'a> {
             });
         }
         if entry_content(before) == entry_content(desired) {
-            // Only the mode or the owner is new, and the container has changed the file.
+            // The upload changes only the mode or owner, so update the metadata and keep the container's contents.
             let files =
                 [before, present].iter().all(|it| matches!(entry_content(*it), Some(Content::File { .. })));
             let file_pair = present.zip(desired).filter(|_| files);
@@ -197,7 +197,8 @@ impl<'a> Planner<'a> {
         present: &Entry,
         desired: &Entry,
     ) -> io::Result<()> {
-        // The root of a new volume, or a mount point.
+        // An empty directory absent from the merge base (a new volume's root, or a mount point) takes the upload's mode
+        // and owner.
         let is_unused = before.is_none() && present.is_directory() && self.tree.list_names(path)?.is_empty();
         let entry = if is_unused { desired.clone() } else { merge_metadata(before, Some(present), desired) };
         let metadata_differs = (entry.mode, entry.owner) != (present.mode, present.owner);
@@ -210,7 +211,8 @@ impl<'a> Planner<'a> {
         Ok(())
     }
 
-    /// Recreates the directories above a path that the container has removed. Returns false if a file is in the way.
+    /// Plans to recreate any parent directories of `path` that the container has removed. Returns false if a file is in
+    /// the way.
     fn make_parents(&mut self, path: &'a str) -> io::Result<bool> {
         for ancestor in ancestors(path).skip(1) {
             if self.created_dirs.contains(ancestor) {
@@ -246,7 +248,7 @@ impl<'a> Planner<'a> {
         ancestors(path).any(|ancestor| self.kept_conflicts.contains(ancestor))
     }
 
-    /// Whether the path is cleared, or lies in a directory that the plan creates or empties.
+    /// Whether the plan removes this path up front, or creates or empties one of its parent directories.
     fn is_cleared_by_plan(&self, path: &str) -> bool {
         self.removed_files.contains(path)
             || ancestors(path).any(|ancestor| self.created_dirs.contains(ancestor))
@@ -281,7 +283,7 @@ fn ancestors(path: &str) -> impl Iterator<Item = &str> {
     (!path.is_empty()).then_some("").into_iter().chain(path.match_indices('/').map(|(end, _)| &path[..end]))
 }
 
-/// An error with the path at which it occurred.
+/// Prefixes an error's message with the path at which it occurred.
 pub(super) fn error_with_path(path: &str, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("./{}: {error}", path.escape_debug()))
 }

@@ -26,10 +26,12 @@ const TREES_DIR: &str = "trees";
 const TMP_DIR: &str = "tmp";
 /// An upload must leave 5% of the disk free, or this many bytes if that is less.
 const RESERVE_BYTES: u64 = 1 << 30;
-/// Received blobs are stored after this many bytes, so that an interrupted transfer keeps most of its progress.
+/// Received blobs are committed to the store after this many bytes, so that an interrupted transfer keeps most of its
+/// progress.
 const COMMIT_BYTES: u64 = 128 << 20;
 
-/// Manifests, blobs and immutable trees.
+/// A content-addressed store for uploaded bind mount files: manifests, blobs, and the directory trees of read-only
+/// mounts.
 pub struct Store {
     directory: PathBuf,
     next_serial: AtomicU64,
@@ -85,7 +87,7 @@ impl Store {
         written.map(|()| digest).inspect_err(|_| drop(remove(&staged)))
     }
 
-    /// A manifest as it was stored.
+    /// Reads the raw bytes of a stored manifest.
     pub fn manifest_bytes(&self, digest: &str) -> io::Result<Vec<u8>> {
         fs::read(self.path(MANIFESTS_DIR, digest)?)
     }
@@ -133,7 +135,7 @@ impl Store {
         Ok(BlobReceiver { store: self.clone(), directory, open: None, received: BTreeSet::new(), bytes: 0 })
     }
 
-    /// The immutable tree of a stored upload. It is built on first use.
+    /// Returns the path of the immutable directory tree for a stored upload, building it on first use.
     pub fn ensure_tree(&self, digest: &str) -> io::Result<PathBuf> {
         let (path, _building) = (self.path(TREES_DIR, digest)?, lock(&self.build_lock));
         if !path.exists() {
@@ -259,7 +261,7 @@ impl BlobReceiver {
 
 impl Drop for BlobReceiver {
     fn drop(&mut self) {
-        // If this fails, the next start removes the files.
+        // Ignore errors, since leftover temporary files are removed at the next daemon start.
         let _ = fs::remove_dir_all(&self.directory);
     }
 }

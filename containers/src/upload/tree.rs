@@ -11,11 +11,11 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd as _, OwnedFd};
 use std::path::Path;
 
-/// The deepest directory that is searched.
+/// The maximum directory depth when searching for changed files.
 const DEPTH_MAX: usize = 400;
 const DIRECTORY_FLAGS: OFlags =
     OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
-/// Non-blocking, in case a file has been replaced by a FIFO.
+/// Flags for opening a file. `NONBLOCK` prevents a hang if the file has been replaced by a FIFO.
 const FILE_FLAGS: OFlags =
     OFlags::RDONLY.union(OFlags::NOFOLLOW).union(OFlags::NONBLOCK).union(OFlags::CLOEXEC);
 
@@ -77,7 +77,7 @@ impl Tree {
             Some(entry) if base_entry.is_none_or(|base_entry| base_entry.content != entry.content) => {
                 visit(path)
             }
-            // A non-UTF-8 name is listed lossily, so looking it up fails.
+            // Report a non-UTF-8 name as changed. It was listed lossily, which is why the lookup found nothing.
             None if path.contains(char::REPLACEMENT_CHARACTER) => visit(path),
             Some(_) | None => {}
         }
@@ -138,7 +138,7 @@ impl Tree {
 
 pub(super) fn set_metadata(file: impl AsFd, entry: &Entry) -> io::Result<()> {
     match fchown(&file, Some(Uid::from_raw(entry.owner.0)), Some(Gid::from_raw(entry.owner.1))) {
-        // In a user namespace, the ID may be unmapped.
+        // Ignore `EINVAL`, which means that the UID or GID is not mapped in this user namespace.
         Ok(()) | Err(Errno::INVAL) => Ok(fchmod(file, Mode::from_raw_mode(entry.mode))?),
         Err(error) => Err(error.into()),
     }

@@ -16,7 +16,8 @@ use super::{
 use crate::disk::write_atomically;
 use crate::image::Digest;
 
-/// The number of leading digits in a name that identify the container; the rest identify the target.
+/// The number of leading hex digits in an anonymous volume's name that identify the container. The rest identify the
+/// mount target.
 const CONTAINER_DIGITS: usize = 32;
 /// The maximum number of volumes that an image may declare.
 pub(super) const IMAGE_VOLUMES_MAX: usize = 100;
@@ -66,7 +67,8 @@ impl VolumeStore {
             let _changing = self.lock_changes();
             self.pin_volume(&name)
         };
-        // Container preparation may be retried. Files are copied without the lock, which would block other containers.
+        // The volume already exists if container preparation is being retried. Otherwise create it without holding the
+        // lock, so that copying files does not block other containers.
         if self.record(&name)?.is_none() {
             let staging = self.temp_path();
             let make = || {

@@ -20,7 +20,7 @@ const IMPORT_DIR: &str = ".import";
 const REMOVED_DIR: &str = ".removed";
 
 impl VolumeStore {
-    /// All copies, by volume name. `in_use` lists the volumes that containers use.
+    /// Lists all volume copies on this node, by volume name. `in_use` names the volumes that containers use.
     pub fn list_copies(&self, in_use: &BTreeSet<String>) -> Result<BTreeMap<String, Vec<VolumeCopy>>> {
         let _changing = self.lock_changes();
         let mut names = BTreeSet::new();
@@ -38,7 +38,7 @@ impl VolumeStore {
             for copy in
                 copies.iter_mut().filter(|copy| copy.location == CopyLocation::Active && copy.generation == 0)
             {
-                // A file system that an administrator has mounted inside the volume may hang.
+                // Do not read a volume that has a file system mounted inside it, because the read could hang.
                 let is_readable =
                     !copy.has_options && !in_use.contains(&name) && mounts.find_mount_below(&data).is_none();
                 copy.empty = is_readable && fs::read_dir(&data).is_ok_and(|mut files| files.next().is_none());
@@ -48,14 +48,14 @@ impl VolumeStore {
         Ok(found)
     }
 
-    /// The copies of one volume, including one that was made for a container that never started.
+    /// Lists this node's copies of a volume, including a copy created for a container that never started.
     pub fn copies_of(&self, name: &str) -> Result<Vec<VolumeCopy>> {
         validate_name(name)?;
         let _changing = self.lock_changes();
         self.read_copies(name, true)
     }
 
-    /// The directory of a copy, with its files, snapshots and record.
+    /// The directory of a volume copy, which holds its files, snapshots and metadata.
     pub fn copy_path(&self, name: &str, location: CopyLocation, generation: u64) -> PathBuf {
         match location {
             CopyLocation::Active => self.path(name),
@@ -71,7 +71,7 @@ impl VolumeStore {
         }
     }
 
-    /// The directory of the active copy, if all of it can be read as one tree.
+    /// Returns the directory of the volume's active copy. Fails if another file system is mounted inside it.
     pub fn movable_path(&self, name: &str) -> Result<PathBuf> {
         let path = io_context(name, "find it", self.path(name).canonicalize())?;
         match MountTable::read().find_mount_below(&path) {
@@ -84,7 +84,8 @@ impl VolumeStore {
         }
     }
 
-    /// Applies a step. Returns `false` if the step must wait because containers (`users`) still use the volume.
+    /// Applies a state change (such as seal, promote or delete) to a volume's local copies. Returns `false` if it must
+    /// wait because containers (`users`) still use the volume.
     pub fn apply(
         &self,
         name: &str,
@@ -115,8 +116,8 @@ impl VolumeStore {
                         Err(io::Error::other("the received copy is incomplete")),
                     );
                 }
-                // A record without files, or a directory without a record, is not an active copy.
-                // It would still block the rename.
+                // Move any existing directory aside. Even an invalid one, without files or metadata, would block the
+                // rename.
                 if self.path(name).exists() {
                     self.mark_active_stale(name, now_ms)?;
                 }
@@ -145,14 +146,16 @@ impl VolumeStore {
         }
         self.retained_changed.send_replace(());
         drop(changing);
-        // Deleting many files is slow. If it is interrupted, the next daemon start finishes it.
+        // Delete the files in the background, since that can be slow. If it is interrupted, the next daemon start
+        // finishes it.
         garbage
             .into_iter()
             .for_each(|trash| drop(std::thread::Builder::new().spawn(move || fs::remove_dir_all(trash))));
         Ok(true)
     }
 
-    /// The directory for an incoming copy. A new directory is seeded from the stale copy `base`, if that exists.
+    /// Returns the directory that receives a volume moved from another node. A new directory is seeded from the stale
+    /// copy with generation `base`, if that exists.
     pub fn begin_incoming(&self, name: &str, generation: u64, base: u64) -> Result<PathBuf> {
         validate_name(name)?;
         let _changing = self.lock_changes();
@@ -169,7 +172,7 @@ impl VolumeStore {
         io_context(name, "create a directory for its copy", result).map(|()| path)
     }
 
-    /// Marks an incoming copy, which is on disk, as complete.
+    /// Marks an incoming volume copy as complete. Its files must already be on disk.
     pub fn complete_incoming(&self, name: &str, generation: u64) -> Result<()> {
         let path = self.copy_path(name, CopyLocation::Incoming, generation);
         let is_real = |file: &str, has_type: fn(&fs::Metadata) -> bool| {
@@ -177,7 +180,8 @@ impl VolumeStore {
         };
         let completed =
             match is_real(DATA_DIR, fs::Metadata::is_dir) && is_real(RECORD_FILE, fs::Metadata::is_file) {
-                // Data received from another node must not link to files on this host.
+                // Remove symlinks at the volume's metadata paths, so that data from another node cannot point to files
+                // on this host.
                 true => read_record(&path).and_then(|record| {
                     let _ = fs::remove_file(path.join(RECORD_FILE).with_extension("tmp"));
                     for directory in [super::SNAPSHOTS_DIR, super::UPLOAD_DIR] {
@@ -212,7 +216,8 @@ impl VolumeStore {
         io_context(name, "create a directory for the import", fs::create_dir_all(&path)).map(|()| path)
     }
 
-    /// Promotes an import to the active copy, or to a stale one. Returns its generation.
+    /// Makes the imported files the volume's active copy, or a stale copy if `as_stale` is set. Returns the copy's
+    /// generation.
     pub fn finish_import(&self, name: &str, as_stale: bool, is_archive: bool, now_ms: u64) -> Result<u64> {
         self.store_import(
             name,
@@ -297,7 +302,8 @@ impl VolumeStore {
             ..VolumeCopy::default()
         };
         let mut copies = Vec::new();
-        // The directory's own entries are read, because a mount on `_data` may hang.
+        // List the parent directory instead of calling `stat` on `_data`, which could hang if something is mounted
+        // there.
         let has_data = || {
             list_file_names(&self.path(name))
                 .is_ok_and(|entries| entries.iter().any(|entry| entry == DATA_DIR))
@@ -314,7 +320,7 @@ impl VolumeStore {
                     ..copy(CopyLocation::Active, generation)
                 });
             }
-            // The volume has files, even if its record is damaged.
+            // Still report the volume if its metadata is unreadable, because it may hold data.
             Err(_) => copies.push(copy(CopyLocation::Active, 0)),
         }
         for (location, directory) in [

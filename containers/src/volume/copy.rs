@@ -99,7 +99,8 @@ fn copy_children(from: &OwnedFd, to: &OwnedFd, path: &Path, links: &mut HardLink
     copy_metadata(from, to)
 }
 
-/// Creates a hard link to the file at `first`. A container may have changed the tree below `root` meanwhile.
+/// Creates a hard link to the file at `first`. Symlinks are not followed, because a container may have changed the tree
+/// below `root`.
 fn create_hard_link(root: &OwnedFd, first: &Path, to: &OwnedFd, name: &std::ffi::CStr) -> Result<(), Errno> {
     let (parent, resolve_flags) = (
         Path::new(".").join(first.parent().ok_or(Errno::INVAL)?),

@@ -97,7 +97,7 @@ pub enum Error {
     Io { volume: String, what: String, source: io::Error },
 }
 
-/// A result of this module.
+/// The result type of volume operations.
 pub type Result<T> = std::result::Result<T, Error>;
 
 /// A volume.
@@ -121,8 +121,7 @@ struct VolumeRecord {
     labels: BTreeMap<String, String>,
     #[serde(default)]
     options: BTreeMap<String, String>,
-    /// The volume is empty and has never been in a container. The first container fills it with the files of
-    /// its image.
+    /// The volume is empty and has never been mounted. The first container to use it populates it from its image.
     fresh: bool,
     /// The volume was created for a container that has not started yet, so it holds no user data.
     #[serde(default)]
@@ -133,10 +132,10 @@ struct VolumeRecord {
     /// The generation that the managers assigned to this copy; 0 if none has been assigned.
     #[serde(default)]
     generation: u64,
-    /// The move for which the copy is sealed, so that no container can use it; 0 if it is not sealed.
+    /// The volume move for which this copy is sealed (closed to all containers); 0 if it is not sealed.
     #[serde(default)]
     sealed_for: u64,
-    /// The files came from `volume import` of a directory, at the time of creation.
+    /// The files came from a `volume import` of a directory. `created_at_ms` is the time of that import.
     #[serde(default)]
     imported: bool,
     /// The files came from an archive, such as a backup.
@@ -293,7 +292,8 @@ impl VolumeStore {
                 self.write(name, &record).map(|()| record)?
             }
             Some(record) => record,
-            // The managers must know of a slot's anonymous volume before its task can fail.
+            // Do not mark a slot's anonymous volume as `untried`, so that it is reported to the managers before its
+            // task can fail.
             None => {
                 self.create_on_disk(name, spec.clone(), now_ms, !is_generated_volume_name(name), generation)?
             }
@@ -338,7 +338,7 @@ impl VolumeStore {
     /// respond, the unmount continues in a background thread.
     pub fn unmount(&self, container: &str) {
         let (mount_dir, container) = (self.mounts.join(container), container.to_owned());
-        // Most containers have no such directory.
+        // Avoid spawning a thread in the common case that the container has no volumes on other file systems.
         if !mount_dir.exists() {
             return;
         }
@@ -377,7 +377,7 @@ impl VolumeStore {
             Ok(record) => {
                 record.is_some_and(|record| !record.untried && !record.spec().is_node_independent())
             }
-            // The volume has files, even if its record is damaged.
+            // Retain the volume if its metadata is unreadable, because it may hold data.
             Err(_) => true,
         };
         let entries = io_context("*", "list the volumes", list_volume_names(&self.directory))?;
@@ -403,7 +403,7 @@ impl VolumeStore {
         Ok(path)
     }
 
-    /// All volumes, by name.
+    /// Lists all volumes, sorted by name.
     pub fn list(&self) -> Result<Vec<Volume>> {
         let entries = io_context("*", "list the volumes", list_volume_names(&self.directory))?;
         let volumes = entries.iter().filter(|name| validate_name(name).is_ok());
@@ -573,7 +573,8 @@ impl VolumeStore {
         let write = bytes.and_then(|bytes| {
             write_atomically(&created.join(RECORD_FILE), &bytes).map_err(io::Error::other)?;
             fs::rename(&created, self.path(name))?;
-            // The managers treat a reported generation as a guarantee that the copy exists.
+            // Sync the rename if the volume has a generation, because the managers take a reported generation as proof
+            // that it exists.
             if generation == 0 { Ok(()) } else { fs::File::open(&self.directory)?.sync_all() }
         });
         io_context(name, "create it", write)?;
@@ -609,7 +610,7 @@ impl VolumeStore {
         };
         let copied = copy();
         if copied.is_err() {
-            // If this fails, the next start removes the copy.
+            // Ignore errors, since leftover temporary files are removed at the next daemon start.
             let _ = fs::remove_dir_all(&created);
         }
         io_context(name, "copy it", copied)
@@ -648,7 +649,7 @@ impl VolumeStore {
     }
 }
 
-/// The volume names that the entries of a directory stand for, sorted.
+/// Lists a directory and decodes its entries into volume names (`shop~data` becomes `shop/data`), sorted.
 fn list_volume_names(directory: &Path) -> io::Result<Vec<String>> {
     let mut names: Vec<String> =
         list_file_names(directory)?.iter().map(|file| name_from_file_name(file)).collect();

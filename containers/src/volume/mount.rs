@@ -7,7 +7,7 @@ use std::io;
 use std::net::{IpAddr, ToSocketAddrs as _};
 use std::path::Path;
 
-/// Mount options that the kernel handles, and not the file system.
+/// Mount options that map to `mount(2)` flags, instead of being passed to the file system as data.
 const KERNEL_FLAGS: [(&str, MsFlags); 9] = [
     ("ro", MsFlags::MS_RDONLY),
     ("nosuid", MsFlags::MS_NOSUID),
@@ -60,7 +60,8 @@ pub fn mount_file_system(files: &FileSystem<'_>, at: &Path) -> io::Result<()> {
 pub fn unmount_and_remove(at: &Path) -> io::Result<()> {
     loop {
         match umount2(at, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
-            // The directory may have two mounts: one from a killed daemon, and one from its successor.
+            // Repeat until nothing is mounted, because a killed daemon and its successor may each have left a mount
+            // here.
             Ok(()) => {}
             Err(nix::errno::Errno::EINVAL) => break,
             Err(error) => return Err(error.into()),

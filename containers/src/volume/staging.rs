@@ -10,35 +10,36 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-/// A copy leaves 2% of the disk free for running tasks, or this many bytes if that is less.
+/// A temporary volume copy must leave 2% of the disk free for running tasks, or this many bytes if that is less.
 const RESERVED_BYTES_MAX: u64 = 1 << 30;
 /// Free space is checked again after this many bytes, since others write to the disk too.
 const SPACE_CHECK_BYTES: u64 = 16 << 20;
 const REMOVAL_ATTEMPTS: u32 = 50;
 
-/// A directory beside the volumes. It is deleted when this is dropped, or else at the next daemon start.
+/// A temporary directory in the volume store. It is deleted on drop, or else at the next daemon start.
 pub struct TemporaryCopy(PathBuf);
 
-/// A copy that follows a volume in rounds. After an error it must not be used again.
+/// A temporary copy of a volume that is updated in incremental rounds. It must not be used after an error.
 pub struct StagedCopy {
     store: Arc<VolumeStore>,
     scanner: Scanner,
     writer: Writer,
     copy: TemporaryCopy,
     uploads: Option<MergeTarget>,
-    /// The size of the volume before the first round.
+    /// The size of the volume before copying began.
     pub total_bytes: u64,
 }
 
 impl VolumeStore {
-    /// Creates an empty copy.
+    /// Creates an empty temporary directory to hold a copy of a volume.
     pub fn create_temporary_copy(&self) -> io::Result<TemporaryCopy> {
         let copy = TemporaryCopy(self.temp_path());
         fs::DirBuilder::new().recursive(true).mode(0o700).create(copy.data())?;
         Ok(copy)
     }
 
-    /// Turns restored files, which are on disk, into a stale copy of a volume. Returns its generation.
+    /// Stores files restored from a backup as a stale (inactive) copy of a volume, and returns its generation. The
+    /// files must already be on disk.
     pub fn keep_as_stale(&self, name: &str, copy: TemporaryCopy, now_ms: u64) -> Result<u64> {
         validate_name(name)?;
         let target =
@@ -72,7 +73,7 @@ impl StagedCopy {
         is_live: bool,
         progress: &dyn Fn(u64) -> io::Result<()>,
     ) -> io::Result<()> {
-        // The daemon itself writes to a volume when it merges a project's files.
+        // Block upload merges during the final round, because they write to the volume even when no container does.
         let _merging =
             (!is_live).then(|| self.store.merge_lock.lock().unwrap_or_else(PoisonError::into_inner));
         let (mut copied, mut checked) = (0, 0);
@@ -89,14 +90,14 @@ impl StagedCopy {
         self.uploads.iter().filter(|_| !is_live).try_for_each(|it| it.export_base(&self.copy.data()))
     }
 
-    /// The copy as the last round has left it.
+    /// Ends staging, and returns the copy as of the last round.
     pub fn finish(self) -> TemporaryCopy {
         self.copy
     }
 }
 
 impl TemporaryCopy {
-    /// The directory of its files.
+    /// The directory that holds the copied files.
     pub fn data(&self) -> PathBuf {
         self.0.join(DATA_DIR)
     }
@@ -113,7 +114,7 @@ impl Drop for TemporaryCopy {
     fn drop(&mut self) {
         let path = std::mem::take(&mut self.0);
         let _ = std::thread::Builder::new().name("remove-copy".into()).spawn(move || {
-            // A canceled download may still be creating files.
+            // Retry the removal, because a canceled download may still be creating files.
             for _ in 0..REMOVAL_ATTEMPTS {
                 if fs::remove_dir_all(&path).is_ok() || !path.exists() {
                     return;

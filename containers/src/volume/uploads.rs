@@ -1,4 +1,4 @@
-//! Merges the files of a project into a volume.
+//! Merges uploaded project files (the sources of relative bind mounts) into a volume.
 
 use super::{DATA_DIR, Error, Result, UPLOAD_DIR, VolumeStore, io_context, validate_name};
 use crate::upload::{MergeTarget, Store};

@@ -5,12 +5,12 @@ use crate::model::AccessRole;
 macro_rules! actions {
     ($($variant:ident $name:literal $role:ident $($cluster:ident)? : $text:literal,)+) => {
         named_enum! {
-            /// Something that needs a permission.
+            /// An operation that is subject to role-based access control.
             Action { $(#[doc = $text] $variant = $name,)+ }
         }
 
         impl Action {
-            /// The least role that allows the action.
+            /// The least privileged role that allows the action.
             pub fn role(self) -> AccessRole {
                 match self { $(Self::$variant => AccessRole::$role,)+ }
             }
@@ -20,7 +20,7 @@ macro_rules! actions {
                 match self { $(Self::$variant => actions!(@flag $($cluster)?),)+ }
             }
 
-            /// What the action is, as a verb phrase.
+            /// Describes the action as a verb phrase, such as "scale services".
             pub fn description(self) -> &'static str {
                 match self { $(Self::$variant => $text,)+ }
             }

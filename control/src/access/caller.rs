@@ -8,14 +8,14 @@ use crate::rejection::Rejection;
 use crate::spelling::sanitize_for_display;
 use std::fmt;
 
-/// The client of one call.
+/// The authenticated client of an API call, with its grants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
     /// Who the client is.
     pub identity: Identity,
-    /// The namespace that the call selects. Without one, it covers all that the client can see.
+    /// The namespace that the call is limited to. If `None`, the call covers all namespaces that the client can see.
     pub scope: Option<String>,
-    /// Sorted by namespace.
+    /// The caller's role grants, sorted by namespace.
     grants: Vec<Grant>,
 }
 
@@ -47,7 +47,7 @@ impl fmt::Display for Identity {
 }
 
 impl Grant {
-    /// A grant that includes logs.
+    /// Creates a grant of `role` in `namespace`, including access to logs.
     pub fn new(role: AccessRole, namespace: &str) -> Self {
         Self { namespace: namespace.to_owned(), role, excludes_logs: false }
     }
@@ -60,13 +60,13 @@ impl Grant {
 }
 
 impl Caller {
-    /// A caller with these grants, which selects no namespace.
+    /// Creates a caller with these grants and no namespace selected.
     pub fn new(identity: Identity, mut grants: Vec<Grant>) -> Self {
         grants.sort();
         Self { identity, scope: None, grants }
     }
 
-    /// A client of a manager's socket, which is a cluster admin.
+    /// Creates the caller for a client of a manager's local socket. Such clients are cluster admins.
     pub fn root() -> Self {
         let grants = vec![Grant::new(AccessRole::Admin, ALL_NAMESPACES)];
         Self::new(Identity { grants: grants.clone(), ..Identity::new(IdentityKind::Socket, "") }, grants)
@@ -109,7 +109,7 @@ impl Caller {
         self.scope.as_deref().is_none_or(|scope| scope == namespace) && self.role_in(namespace).is_some()
     }
 
-    /// Whether this call's responses include the object with this stored name.
+    /// Whether this call's responses include the object with this namespace-qualified name.
     pub fn sees(&self, name: &str) -> bool {
         self.sees_namespace(namespace_of(name))
     }
@@ -134,10 +134,10 @@ impl Caller {
         }
     }
 
-    /// Whether an open call may continue with the grants of `current`. Only the grants that allow its action in the
-    /// selected namespace matter, or in any if it selects none.
+    /// Whether a long-running call may continue after the caller's grants have changed to those of `current`. Only
+    /// grants that allow `action` in the selected namespace (or in any, if none is selected) are compared.
     pub fn may_continue(&self, action: Action, current: &Self) -> bool {
-        // These calls can name a volume outside the selected namespace.
+        // Ignore the selected namespace for volume and backup writes, because they can name a volume outside it.
         let scope =
             self.scope.as_deref().filter(|_| !matches!(action, Action::WriteVolume | Action::WriteBackup));
         let is_kept = |grant: &Grant| {

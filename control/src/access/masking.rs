@@ -12,8 +12,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl Masking {
-    /// What is hidden from a caller in a namespace. Proxies and similar tools read variables such as `VIRTUAL_HOST`,
-    /// so services and workers see those that look harmless, unless the cluster has `strict_env`.
+    /// Chooses how values are masked for a caller in a namespace. Proxies and similar tools read variables such as
+    /// `VIRTUAL_HOST`, so services and workers see the variables that look harmless, unless the cluster has
+    /// `strict_env`.
     pub fn for_caller(caller: &Caller, namespace: &str, strict_env: bool) -> Self {
         match caller.identity.kind {
             _ if caller.can(Action::ReadEnvironment, namespace) => Self::None,
@@ -32,7 +33,7 @@ fn visible_variables(spec: &ServiceSpec) -> &str {
     spec.labels.get(VISIBLE_LABEL).map_or("", String::as_str)
 }
 
-/// Masked copies of the objects that have something to hide from the caller.
+/// Returns masked copies of the objects that may contain values which the caller must not read.
 pub(super) fn replacements(state: &State, caller: &Caller) -> Vec<Replacement> {
     let strict_env = state.cluster().is_some_and(|cluster| cluster.settings.access.strict_env);
     let masking = |name: &str| {
@@ -120,7 +121,8 @@ fn masked_release(release: &Release, masking: Masking) -> Replacement {
     Replacement::Release(Arc::new(release))
 }
 
-/// After their first line, errors may quote the repository's files or the output of a build.
+/// Strips a Git sync's secrets. If `is_masked`, also cuts its error messages to the first line, because the rest may
+/// quote repository files or build output.
 fn masked_git_sync(sync: &GitSync, is_masked: bool) -> Replacement {
     let mut sync = sync.without_secrets();
     let messages = sync.stacks.values_mut().map(|stack| &mut stack.message).chain(sync.rejected.values_mut());
@@ -130,7 +132,7 @@ fn masked_git_sync(sync: &GitSync, is_masked: bool) -> Replacement {
     Replacement::Sync(Arc::new(sync))
 }
 
-/// Hooks may contain a password, and errors may quote their output.
+/// Redacts a backup policy's hooks, which may contain a password, and its errors, which may quote hook output.
 fn masked_backup_policy(policy: &BackupPolicy) -> Replacement {
     let mut policy = policy.clone();
     mask_hooks(&mut policy.spec);
@@ -146,7 +148,8 @@ fn mask_hooks(spec: &mut BackupSpec) {
     hooks.filter(|hook| !hook.is_empty()).for_each(|hook| *hook = vec![REDACTED.to_owned()]);
 }
 
-/// Where the output of a health check or readiness probe begins in a message. It may quote the task's environment.
+/// Returns the offset in a message at which health check or readiness probe output begins. That output is masked
+/// because it may reveal the task's environment.
 fn probe_output_at(text: &str) -> Option<usize> {
     let starts =
         TaskReason::PROBE_FAILURES.into_iter().filter(|_| text.contains(": ")).filter_map(|reason| {

@@ -1,5 +1,5 @@
-//! Who may do what. A [`Caller`] has grants, each [`Action`] needs a role, and reads are served from a [`view`] of the
-//! state that contains only what the caller may see.
+//! Role-based access control. A [`Caller`] has grants, each [`Action`] needs a role, and reads are served from a
+//! [`view`] of the state that contains only what the caller may see.
 
 mod action;
 mod caller;

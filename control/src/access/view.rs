@@ -12,18 +12,18 @@ use std::sync::Arc;
 /// The node conditions whose messages never name a service, volume or network.
 const GENERAL_CONDITIONS: [Kind; 5] = [Kind::Disk, Kind::Overlay, Kind::Kernel, Kind::Cgroup, Kind::Clock];
 
-/// Callers with equal keys have equal views of a state.
+/// A cache key for filtered views of the cluster state: callers with equal keys see the same view.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ViewKey(IdentityKind, Option<String>, Vec<Grant>);
 
 impl ViewKey {
-    /// The key of a caller's views.
+    /// Builds the view cache key for a caller.
     pub fn new(caller: &Caller) -> Self {
         Self(caller.identity.kind, caller.scope.clone(), caller.grants().to_vec())
     }
 }
 
-/// The objects that a caller may see, with the values masked that it may not.
+/// Filters the cluster state to the objects that a caller may see, and masks the values that it may not read.
 pub fn view(state: &Arc<State>, caller: &Caller) -> Arc<State> {
     if caller.is_cluster_admin() && caller.sees_everything() {
         return state.clone();
@@ -50,7 +50,7 @@ pub fn unmasked_view(state: &State, caller: &Caller) -> State {
 
 fn select_visible_objects(state: &State, caller: &Caller) -> State {
     let is_global = caller.role_in(ALL_NAMESPACES).is_some();
-    // The cluster's backup policy has the empty name.
+    // The empty name belongs to the cluster's own backup policy, which requires a role in all namespaces.
     let can_see = |name: &str| if name.is_empty() { is_global } else { caller.sees(name) };
     let mut objects = state.filter_by_name(&can_see);
     objects.namespaces =
@@ -73,7 +73,7 @@ fn select_visible_objects(state: &State, caller: &Caller) -> State {
     view
 }
 
-/// A network of another namespace, if it is shared with one that the caller sees.
+/// Returns a redacted copy of another namespace's network, if it is shared with a namespace that the caller can see.
 fn shared_network(network: &Network, caller: &Caller) -> Option<Arc<Network>> {
     if caller.sees(&network.name) || !network.shared_with.iter().any(|it| caller.sees_namespace(it)) {
         return None;
@@ -86,7 +86,7 @@ fn shared_network(network: &Network, caller: &Caller) -> Option<Arc<Network>> {
 
 fn sees_event(event: &Event, is_global: bool, can_see: &dyn Fn(&str) -> bool) -> bool {
     match event.subject {
-        // Its attributes name the hosts of certificates.
+        // Cluster events require a role in all namespaces, because their attributes reveal certificate hostnames.
         Subject::Swarm => is_global,
         Subject::Node(_) => true,
         Subject::Backup => {
@@ -108,7 +108,7 @@ fn remove_object_names(node: &mut Arc<Node>) {
     }
     let node = Arc::make_mut(node);
     node.conditions.retain(|it| GENERAL_CONDITIONS.iter().any(|kind| kind.word() == it.kind));
-    // The scheduler needs this condition, but its message may name an image.
+    // Keep the disk condition, which the scheduler needs, but replace its message if it may name an image.
     let disks = node.conditions.iter_mut().filter(|it| it.kind == Kind::Disk.word());
     disks
         .filter(|it| it.message.contains("image"))

@@ -8,14 +8,14 @@ use crate::state::State;
 use crate::time::WallTime;
 use std::time::Duration;
 
-/// A request about accounts.
+/// A request that changes users, grants, API tokens, sessions or access settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AccountAction {
-    /// What to do.
+    /// The requested operation.
     pub operation: Box<AccountOperation>,
-    /// Who requests it.
+    /// The identity of the requester.
     pub actor: Box<Identity>,
-    /// The leader's time.
+    /// The current time, according to the Raft leader's clock.
     pub now: WallTime,
     /// Whether the cluster may lose its last admin.
     pub force: bool,
@@ -46,7 +46,7 @@ impl AccountAction {
         Self { operation: Box::new(operation), actor: Box::new(actor.clone()), now, force: false }
     }
 
-    /// The action, namespace, object and detail of the audit record.
+    /// Returns the fields of this request's audit log record: action, namespace, object and detail.
     pub fn describe(&self) -> (&'static str, String, String, String) {
         use AccountOperation as Op;
         let owner = |namespace: &str| if namespace == ALL_NAMESPACES { "" } else { namespace }.to_owned();
@@ -94,7 +94,7 @@ pub fn authorize(_: &State, caller: &Caller, action: &AccountAction) -> Result<(
         {
             Ok(())
         }
-        // The leader submits a login on its own behalf.
+        // Logins can require this permission because the leader submits them as itself, not as the user who logs in.
         Op::LogIn(_)
         | Op::LogInBrowser(_)
         | Op::CreateLink { .. }

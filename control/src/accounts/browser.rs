@@ -1,4 +1,4 @@
-//! The sessions of browsers in the web UI, and the one-time links that begin them.
+//! Browser sessions for the web UI, and the one-time login links that create them.
 
 use super::logins::{TTL_MAX, add_session, authenticate, check_roles, check_ttl};
 use super::records::{Changes, find, put, require};
@@ -17,11 +17,11 @@ pub const LINK_LIFETIME: Duration = Duration::from_secs(10 * 60);
 /// A session or link to be created.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewSession {
-    /// The key of the user or API token.
+    /// The account key (`kind:name`) of the user or API token that owns the session.
     pub account: String,
-    /// A random number.
+    /// The randomly generated session ID.
     pub id: u64,
-    /// The hash of the secret that the client has chosen. It also identifies a retry.
+    /// The hash of the client-generated session secret. It also serves as an idempotency key for retries.
     pub secret_hash: String,
 }
 
@@ -33,7 +33,7 @@ pub struct BrowserLogin {
     pub credential: BrowserCredential,
 }
 
-/// What a browser logs in with.
+/// The credential that a browser presents to log in.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names and types are self-explanatory")]
 pub enum BrowserCredential {
@@ -109,7 +109,8 @@ pub(super) fn create_link(
     {
         Some(own) => {
             let session = own.session(actor.generation);
-            // A stolen cookie must not outlast the logout.
+            // Browser sessions may not create login links, or a stolen cookie could be used to keep access after
+            // logout.
             require(!session.is_some_and(LoginSession::is_browser), || {
                 "a browser session cannot create its own links".into()
             })?;
@@ -141,7 +142,8 @@ pub(super) fn end_all_sessions(state: &State) -> Vec<Change> {
         .collect()
 }
 
-/// Whether the session already exists. Fails if it cannot exist.
+/// Whether the request is a retry of a session that already exists. Fails if the web UI is disabled or the secret is
+/// missing.
 fn is_retry(state: &State, new: &NewSession) -> Result<bool, Rejection> {
     if ui::host(state).is_none() {
         return Err(Rejection::FailedPrecondition(
@@ -171,7 +173,8 @@ fn find_session<'a>(account: &'a Account, secret_hash: &str) -> Option<&'a Login
     account.sessions.iter().find(|it| it.is_browser() && it.secret_hash == secret_hash)
 }
 
-/// A browser has no home namespace: it shows all that the account can see.
+/// Builds the identity for a browser session. It has no default namespace, so the web UI shows all that the account can
+/// see.
 fn identity_of(account: &Account, session: &LoginSession) -> Identity {
     let kind = if account.is(Token) { IdentityKind::Token } else { IdentityKind::User };
     Identity {

@@ -1,4 +1,4 @@
-//! Begins and ends users' sessions.
+//! User login and logout.
 
 use super::AccountAction;
 use super::records::{ACCOUNTS_MAX, Changes, delete, find, new_account, put, require};
@@ -15,15 +15,16 @@ use std::time::Duration;
 
 /// The default and maximum lifetime of a user's certificate.
 pub(super) const TTL_MAX: Duration = Duration::from_secs(12 * 3600);
-/// How long a local user can renew certificates.
+/// How long after logging in a local (non-OIDC) user can keep renewing the client certificate.
 const RENEWAL_PERIOD: Duration = Duration::from_secs(30 * 24 * 3600);
 const RETRY_PERIOD: Duration = Duration::from_secs(30);
-/// A further login ends the user's oldest session.
+/// The maximum number of sessions of each kind per account. Another login evicts the oldest session.
 const SESSIONS_MAX: usize = 8;
-/// The maximum number of groups in a session. Those with grants are kept first.
+/// The maximum number of OIDC groups stored in a session. Groups that have grants take priority.
 const GROUPS_MAX: usize = 64;
 pub(super) const GROUP_BYTES_MAX: usize = 255;
-/// A subject has at most 255 bytes (OpenID Connect Core, section 2), each of which may be percent-encoded.
+/// The maximum length of an encoded `sub` claim: 255 bytes (OpenID Connect Core, section 2), each of which may be
+/// percent-encoded.
 const SUBJECT_BYTES_MAX: usize = 3 * 255;
 const SERVER_IPS_MAX: usize = 64;
 
@@ -40,7 +41,7 @@ pub struct Login {
     pub server_ip: Option<IpAddr>,
 }
 
-/// What a user logs in with.
+/// The credential that a user presents to log in.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names and types are self-explanatory")]
 pub enum LoginCredential {
@@ -70,7 +71,8 @@ pub fn server_ips(state: &State, now: WallTime) -> BTreeSet<IpAddr> {
 pub(super) fn log_in(state: &State, action: &AccountAction, login: &Login) -> Changes {
     let (name, now, ttl) = (&login.user, action.now, check_ttl(login.ttl)?);
     let existing = find(state, User, name).ok();
-    // A retry gets another certificate for the same key and session, which is of no use to anyone else.
+    // Accept a retry without authenticating again: it yields a certificate for the same key and session, which is
+    // useless to anyone else.
     let mut sessions = existing.iter().flat_map(|user| &user.sessions);
     if sessions.any(|it| it.csr_hash == login.csr_hash && is_within_retry_period(it, &login.credential, now))
     {
@@ -124,7 +126,8 @@ pub(super) fn authenticate(
     Ok((user, groups))
 }
 
-/// Stores a session. Certificates, cookies and links have separate limits, so that no kind displaces another.
+/// Adds a session to an account, evicting the oldest if necessary. Certificate sessions, browser sessions and login
+/// links have separate limits, so that one kind cannot evict another.
 pub(super) fn add_session(
     state: &State,
     mut account: Account,
@@ -187,7 +190,8 @@ fn is_unreserved(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"._-@".contains(&byte)
 }
 
-/// An OIDC session cannot be renewed, because its groups would go stale.
+/// Returns how long a session lasts. An OIDC session expires with its first certificate, because its group claims would
+/// go stale.
 fn session_lifetime(credential: &LoginCredential, ttl: Duration) -> Duration {
     match credential {
         LoginCredential::OneTimeToken { .. } => RENEWAL_PERIOD,
@@ -195,7 +199,8 @@ fn session_lifetime(credential: &LoginCredential, ttl: Duration) -> Duration {
     }
 }
 
-/// Whether the login can still be retried. A late retry would replace a certificate that is no longer valid.
+/// Whether a session is new enough for its login to be retried. A late retry could otherwise replace a certificate that
+/// is no longer valid.
 fn is_within_retry_period(session: &LoginSession, credential: &LoginCredential, now: WallTime) -> bool {
     session_lifetime(credential, session.ttl).saturating_sub(session.expires_at.since(now))
         < session.ttl.min(RETRY_PERIOD)
@@ -228,7 +233,8 @@ fn select_groups(state: &State, claimed: &[String]) -> Vec<String> {
     ranked.into_iter().take(GROUPS_MAX).map(|(_, group)| group.clone()).collect()
 }
 
-/// Where a session's commands act. It is stored, because any namespace's admin can change the user's grants.
+/// Chooses the default namespace for a session's commands. The choice is stored at login, because any namespace's admin
+/// can later change the user's grants.
 fn choose_default_namespace(state: &State, user: &Account, session: &LoginSession) -> String {
     let grants = session_grants(state, user, session);
     let previous = user.sessions.iter().rfind(|it| !it.is_browser()).map(|it| &it.home_namespace);
@@ -241,7 +247,7 @@ fn choose_default_namespace(state: &State, user: &Account, session: &LoginSessio
 
 pub(super) fn check_roles(state: &State, user: &Account, session: &LoginSession) -> Result<(), Rejection> {
     let (name, home, grants) = (user.name(), &session.home_namespace, session_grants(state, user, session));
-    // Anyone can get an ID token from a public provider, and must not be able to fill the table.
+    // Reject OIDC users who have no role, or anyone with an ID token from a public provider could fill the user table.
     if grants.is_empty() && !user.issuer.is_empty() {
         let groups = if session.groups.is_empty() { "none".into() } else { session.groups.join(", ") };
         return Err(Rejection::Denied(format!(
@@ -255,7 +261,8 @@ pub(super) fn check_roles(state: &State, user: &Account, session: &LoginSession)
     })
 }
 
-/// Once the table is half full, each new OIDC user replaces one whose record has no effect.
+/// Once the user table is half full, makes room for a new OIDC user by deleting the longest-idle one that has no
+/// grants, tokens or live sessions and is not disabled.
 fn evict_idle_user(state: &State, now: WallTime) -> Option<Change> {
     state.accounts_of(User).nth(ACCOUNTS_MAX / 2)?;
     let parents: BTreeSet<_> = state.accounts_of(Token).map(|token| &token.parent).collect();

@@ -24,7 +24,8 @@ pub use users::ONE_TIME_TOKEN_LIFETIME;
 use crate::rejection::Rejection;
 use crate::state::{Change, RequestResult, State};
 
-/// The changes that an action leads to. Some rules span several accounts, so the leader admits one action at a time.
+/// Validates an account action and returns the resulting state changes. Some rules span several accounts, so the leader
+/// admits one action at a time.
 pub fn admit(state: &State, action: &AccountAction) -> Result<(Vec<Change>, RequestResult), Rejection> {
     use AccountOperation as Op;
     let changes = match &*action.operation {

@@ -1,4 +1,4 @@
-//! What all kinds of accounts have in common: lookup, names, limits and changes.
+//! Helpers shared by users, groups and API tokens: lookup, name validation, limits and state changes.
 
 use super::AccountAction;
 use crate::model::{ALL_NAMESPACES, AccessRole, Account, AccountKind, Grant, IdentityKind};
@@ -8,7 +8,7 @@ use crate::state::{Change, State};
 
 /// The maximum number of accounts of each kind.
 pub(super) const ACCOUNTS_MAX: usize = 10_000;
-/// The maximum number of grants in one namespace, so that its admins cannot fill the tables.
+/// The maximum number of grants in one namespace, so that its admins cannot exhaust the cluster-wide account limits.
 const NAMESPACE_GRANTS_MAX: usize = 2000;
 const NAME_BYTES_MAX: usize = 64;
 
@@ -23,7 +23,7 @@ pub(super) fn not_found(kind: AccountKind, name: &str) -> Rejection {
     Rejection::NotFound(format!("no such {}: {}", kind.word(), sanitize_for_display(name)))
 }
 
-/// An account without grants, if its name is free and the table has space.
+/// Creates an account without grants. Fails if the name is taken or the limit for this kind of account is reached.
 pub(super) fn new_account(
     state: &State,
     action: &AccountAction,
@@ -58,7 +58,8 @@ pub(super) fn delete(account: &Account) -> Change {
     Change::SetAccount { key: account.key.clone(), version: account.version, account: None }
 }
 
-/// Checks the name of a local user or a token. It has no slash, so a user's SPIFFE ID cannot be parsed as a node's.
+/// Validates the name of a local user or a token. Slashes are forbidden, so that a user's SPIFFE ID cannot be parsed as
+/// a node's.
 pub(super) fn check_name(kind: AccountKind, name: &str) -> Result<(), Rejection> {
     let is_valid = name.len() <= NAME_BYTES_MAX
         && name.starts_with(|c: char| c.is_ascii_alphanumeric())

@@ -1,4 +1,4 @@
-//! Looks up what a credential allows now. This runs for every call, so revocation needs no list.
+//! Resolves a credential to its current grants. This runs for every call, so no revocation list is needed.
 
 use super::tokens::ancestors;
 use crate::access::Caller;
@@ -59,7 +59,7 @@ pub fn token_identity(
     now: WallTime,
 ) -> Result<Identity, String> {
     let found = state.account(&Token.key(name)).and_then(|account| Some((account, account.token.as_ref()?)));
-    // The time that it takes to compare hashes reveals nothing about the secret.
+    // No constant-time comparison is needed, because the timing of a hash comparison reveals nothing about the secret.
     let (account, token) = found.filter(|(_, token)| token.secret_hash == secret_hash).ok_or(
         "the API token is invalid or was removed; an admin can create another with `rswarm token create`",
     )?;
@@ -120,7 +120,7 @@ pub(super) fn session_grants(state: &State, user: &Account, session: &LoginSessi
     user.grants.iter().chain(groups.flat_map(|group| &group.grants)).cloned().collect()
 }
 
-/// The namespace that all the grants are for; empty if there is none.
+/// Returns the single namespace that all the grants apply to, or an empty string if they do not name exactly one.
 pub(super) fn only_namespace(grants: &[Grant]) -> String {
     let first = grants.first().map(|grant| &grant.namespace).filter(|first| *first != ALL_NAMESPACES);
     first.filter(|first| grants.iter().all(|grant| grant.namespace == **first)).cloned().unwrap_or_default()

@@ -37,7 +37,7 @@ impl AccessUpdate {
             != Self::default()
     }
 
-    /// The new values, without secrets.
+    /// Formats the new values as `key=value` pairs, with secrets redacted.
     pub(super) fn summary(&self) -> String {
         let values = [
             ("api-addr", self.api_addr.clone()),
@@ -103,7 +103,7 @@ pub(super) fn update(state: &State, update: &AccessUpdate) -> Changes {
     let mut changes = Vec::new();
     if access.ui_host != before.ui_host {
         crate::http::ui::check_host(state, &access.ui_host)?;
-        // Browsers would send their cookies to whatever serves the former host next.
+        // End all web UI sessions, because browsers would send their cookies to whatever serves the old hostname next.
         changes = super::browser::end_all_sessions(state);
     }
     let settings = Settings { access, ..cluster.settings.clone() };
@@ -123,7 +123,7 @@ fn updated_oidc(
         groups_claim: String::new(),
         scopes: Vec::new(),
     };
-    // One provider's client secret must not be sent to another.
+    // Discard the old settings if the issuer changes, so that one provider's client secret is not sent to another.
     let before = before.filter(|before| update.issuer.as_ref().is_none_or(|issuer| *issuer == before.issuer));
     let before = before.unwrap_or(&empty).clone();
     let oidc = OidcSettings {

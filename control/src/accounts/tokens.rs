@@ -7,10 +7,12 @@ use crate::model::AccountKind::{Token, User};
 use crate::model::{ALL_NAMESPACES, Account, DEFAULT_NAMESPACE, Grant, HashedToken, IdentityKind, qualify};
 use crate::state::State;
 
-/// The maximum number of accounts that a token depends on.
+/// The maximum length of a token's chain of creators: the user or token that created it, that token's creator, and so
+/// on.
 const ANCESTORS_MAX: usize = 4;
 
-/// The stored name of a token whose grant is for this namespace.
+/// Returns the namespace-qualified name under which a token is stored. Tokens for all namespaces are stored in
+/// `default`.
 pub fn token_name(namespace: &str, name: &str) -> String {
     qualify(if namespace == ALL_NAMESPACES { DEFAULT_NAMESPACE } else { namespace }, name)
 }

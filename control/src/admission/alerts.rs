@@ -99,7 +99,7 @@ fn no_such_silence() -> Rejection {
     Rejection::NotFound("no such silence\nhelp: `rswarm alert silences` lists their IDs".into())
 }
 
-/// A URL that was passed as the name by mistake is not repeated in the error.
+/// Validates an alert receiver's name. The error does not echo a URL that was passed as the name by mistake.
 fn check_name(name: &str) -> Result<(), Rejection> {
     if name.contains('/') {
         return invalid("a receiver's name cannot contain `/`: use a name such as `ops`");
@@ -186,7 +186,7 @@ fn check_kind(silence: &AlertSilence) -> Result<(), Rejection> {
     }
 }
 
-/// Rejects a name that would match nothing, such as a typo, or a node in a namespace.
+/// Rejects a silence whose object name matches nothing, such as a typo, or a node name in a namespaced silence.
 fn check_object(state: &State, silence: &AlertSilence) -> Result<(), Rejection> {
     let (name, namespace) = (&silence.object, &silence.namespace);
     let is_namespaced = state.service_by_name(name).is_some()

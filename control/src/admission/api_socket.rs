@@ -12,7 +12,7 @@ use crate::state::State;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Maximum number of namespaces that a socket lists.
+/// Maximum number of namespaces that a label can list for a container's API socket.
 const NAMESPACES_MAX: usize = 64;
 
 /// Chooses the API socket for each of a service's containers. `before` is the service's previous spec.
@@ -38,7 +38,7 @@ pub(super) fn assign_api_sockets(
             ApiSocket::Node => Vec::new(),
             _ => select_namespaces(spec, container, before)?,
         };
-        // Clients cannot set this either. It is decided again when the mounts change.
+        // Ignore the client's value of `restricts_volumes`. Keep the previous value, unless the mounts have changed.
         let previous = before.and_then(|before| before.task.matching_container(index, &container.name));
         options.restricts_volumes =
             previous.is_some_and(|it| it.options.restricts_volumes && it.mounts == container.mounts);
@@ -49,8 +49,8 @@ pub(super) fn assign_api_sockets(
     Ok(())
 }
 
-/// The namespaces that a dedicated socket covers. A new socket in `default` covers all of them, unless
-/// [`admit_as`](super::admit_as) confines it.
+/// Returns the namespaces that a container's API socket can access. Without a label, a new socket in `default` can
+/// access all namespaces, unless [`admit_as`](super::admit_as) restricts it.
 fn select_namespaces(
     spec: &ServiceSpec,
     container: &ContainerSpec,

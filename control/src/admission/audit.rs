@@ -1,4 +1,4 @@
-//! Describes the requests that change the state. A description has names, but no values that may be secret.
+//! Builds audit records for write requests. Records contain object names, but no values that may be secret.
 
 use crate::access::Caller;
 use crate::admission::{BackupAction, CronAction, NodeUpdate, Request, VolumeAction};
@@ -9,7 +9,7 @@ use crate::model::{
 };
 use crate::state::{Change, State};
 
-/// The change that records a request, which admission has turned into `changes`.
+/// Returns the change that adds a request to the audit log. `changes` are the request's admitted changes.
 pub fn record_write(state: &State, caller: &Caller, request: &Request, changes: &[Change]) -> Option<Change> {
     if changes.is_empty() || state.feature_level() < crate::audit::LEVEL {
         return None;
@@ -25,7 +25,8 @@ struct AuditRecordBuilder<'a> {
 }
 
 impl AuditRecordBuilder<'_> {
-    /// `None` for the steps that the cluster takes by itself, and for the upload that precedes a new secret.
+    /// Builds the audit record for a request. Returns `None` for the cluster's internal requests, and for the upload
+    /// that precedes a new secret.
     fn describe(&self, request: &Request) -> Option<AuditRecord> {
         Some(match request {
             Request::By { author, request } if self.caller.identity.kind == IdentityKind::Socket => {
@@ -69,7 +70,7 @@ impl AuditRecordBuilder<'_> {
                 [service] => self.service_record("service.rebalance", service, ""),
                 _ => self.cluster_record("service.rebalance", &services.join(","), ""),
             },
-            // Its steps have their own records.
+            // Each request in a batch gets its own audit record.
             Request::Batch(_) => return None,
             Request::WriteManifests { namespace, put, remove } => {
                 let names = join(put.iter().chain(remove).map(|it| Some(format!("{}/{}", it.kind, it.name))));
@@ -194,7 +195,8 @@ impl AuditRecordBuilder<'_> {
         )
     }
 
-    /// The main differences of an updated service. Its history has the rest.
+    /// Summarizes a service update: a new image, a new replica count or a forced restart. The revision history has the
+    /// details.
     fn update_summary(&self) -> String {
         let description = self.changes.iter().find_map(|change| {
             let Change::UpdateService { service, spec, .. } = change else { return None };

@@ -13,13 +13,13 @@ pub fn is_verified_author(author: &str) -> bool {
     author.ends_with(VERIFIED_SUFFIX)
 }
 
-/// The stored form of a name that a client claims.
+/// Sanitizes a client-supplied author name, so that it cannot pass for a verified one.
 pub(super) fn sanitize_claimed_name(name: &str) -> String {
     let clean: String = name.chars().filter(|c| !c.is_control()).take(CLAIMED_CHARS_MAX).collect();
     clean.replace(VERIFIED_SUFFIX, "(unverified)")
 }
 
-/// The stored form of a caller's name, unless the caller may claim any.
+/// Returns the verified author name to store for a caller, or `None` if the caller may supply any name.
 pub(super) fn verified_name(caller: &Caller) -> Option<String> {
     let identity = &caller.identity;
     match identity.kind {

@@ -9,7 +9,7 @@ use crate::support;
 use crate::time::Timestamp;
 use std::collections::BTreeSet;
 
-/// Sets a policy, or removes it and copies the current count into the spec.
+/// Sets a service's autoscaling policy, or removes it and copies the current replica count into the spec.
 pub(super) fn set_policy(
     state: &State,
     text: &str,
@@ -31,14 +31,16 @@ pub(super) fn set_policy(
     Ok((changes, RequestResult::Service(service.id)))
 }
 
-/// Sets the count of an autoscaled service for a user. `earlier_changes` precedes the change in its proposal.
+/// Returns the change that manually scales an autoscaled service. `earlier_changes` are the changes before it in the
+/// same proposal.
 pub(super) fn manual_scale_change(service: &Service, earlier_changes: &[Change], replicas: u32) -> Change {
     let version = earlier_changes.is_empty().then_some(service.meta.version);
     let (reason, author) = ("scaled manually".into(), Some(String::new()));
     Change::SetReplicas { service: service.id, version, replicas, reason, author }
 }
 
-/// Updates a service. If it is autoscaled, only a count that is neither the current one nor the spec's scales it.
+/// Updates a service. An autoscaled service is scaled only if the requested replica count differs from both the current
+/// count and the count in its stored spec.
 pub(super) fn update(
     state: &State,
     text: &str,
@@ -61,7 +63,8 @@ pub(super) fn update(
     Ok((changes, response))
 }
 
-/// Keeps the current count of a service whose stack removes its policy and declares no count.
+/// Preserves a service's current replica count if its stack removes the autoscaling policy without declaring
+/// `replicas`.
 pub(super) fn keep_replica_count(
     set: &DeclaredSet,
     fields: &BTreeSet<String>,
@@ -74,7 +77,8 @@ pub(super) fn keep_replica_count(
     }
 }
 
-/// Adds a set's policies to its other `changes`, which lead from `before` to `after`. Returns the resulting state.
+/// Appends the changes for an apply set's autoscaling policies to `changes`, which so far turn `before` into `after`.
+/// Returns the resulting state.
 pub(super) fn apply_declared_policies(
     before: &State,
     after: State,
@@ -104,7 +108,7 @@ pub(super) fn apply_declared_policies(
     Ok(transaction.state)
 }
 
-/// Rejects changes after which a policy does not suit its service.
+/// Rejects changes that would make a service conflict with its autoscaling policy.
 pub(super) fn check_policy_conflicts(
     state: &State,
     changes: &[Change],
@@ -144,8 +148,8 @@ pub(super) fn check_policy_conflicts(
     Ok(())
 }
 
-/// The change to a service's policy, unless it is the same. `is_first` says that no earlier change in the proposal
-/// modifies the service.
+/// Returns the change that sets a service's autoscaling policy, or `None` if the policy is unchanged. `is_first` means
+/// that no earlier change in the proposal modifies the service.
 fn policy_change(
     state: &State,
     service: &Service,
@@ -169,7 +173,8 @@ fn policy_change(
     Ok(Some(Change::SetAutoscale { service: service.id, version, policy, is_declared }))
 }
 
-/// An idle service gets one replica, because no request would wake it any more.
+/// Copies the autoscaler's current replica count into `spec`. A service that is scaled to zero gets one replica,
+/// because requests no longer wake it once autoscaling is off.
 fn copy_replica_count(service: &Service, spec: &mut ServiceSpec) {
     spec.mode.resize(service.effective_mode().replicas().unwrap_or(0).max(service.is_idle().into()));
 }

@@ -16,9 +16,9 @@ use std::time::Duration;
 
 /// Maximum number of destinations of a policy.
 const DESTINATIONS_MAX: usize = 8;
-/// Maximum size of both hooks, which each run writes to the log again.
+/// Maximum combined size of a backup policy's `before` and `after` hooks. Each run rewrites them to the Raft log.
 const HOOK_BYTES_MAX: usize = 16 << 10;
-/// Maximum of the freeze limit and the hook timeout.
+/// Upper bound for a backup policy's freeze limit and for its hook timeout.
 const TIME_LIMIT_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// An operation on a backup policy.
@@ -28,22 +28,22 @@ pub enum BackupAction {
     Set(Box<BackupSpec>),
     /// Remove the policy, which cancels its run and keeps its snapshots.
     Remove,
-    /// Ignore scheduled times.
+    /// Pause scheduled backups.
     Suspend,
-    /// Continue with the next scheduled time.
+    /// Resume scheduled backups at the next scheduled time.
     Resume,
-    /// Start a run now. [`Rejection::Conflict`] means that it has to wait for its turn.
+    /// Start a backup now. [`Rejection::Conflict`] means that another operation has to finish first.
     Run,
-    /// Fail the run in progress.
+    /// Cancel the running backup and record it as failed.
     Cancel,
-    /// Stop or release the volume's tasks. Ignored if the run has ended.
+    /// Stop the tasks that write to the volume, or let them start again. Ignored if the backup run has finished.
     StopWriters {
         /// The run's ID.
         run: u64,
-        /// Whether the tasks are stopped.
+        /// `true` stops the tasks, and `false` lets them start again.
         stop: bool,
     },
-    /// Record the result of the run that it names. Ignored if that run has ended.
+    /// Record the result of a backup run. Ignored if that run has already finished.
     Finish(BackupResult),
     /// Record the result of a verification. Ignored if there is no policy.
     RecordVerification(BackupVerification),
@@ -104,10 +104,11 @@ pub(super) fn apply_action(
         }
         Cancel => {
             runs::finish(&mut policy, BackupResult::failed("it was canceled"), now);
-            // A time that passed during the run would start another one at once.
+            // Reschedule from now. Otherwise a scheduled time that passed during the canceled run would start a new
+            // backup immediately.
             policy.next = runs::next_time(&policy, now);
         }
-        // The node repeats its request until the cron job's run has ended.
+        // Do not stop writers while the backup waits for a cron job. The node retries until the job's run has finished.
         StopWriters { stop: true, .. }
             if runs::awaited_cron_job(state, &VolumeIndex::new(state), &policy, now).is_some() => {}
         StopWriters { run, stop } => {
@@ -128,7 +129,8 @@ pub(super) fn apply_action(
     store(state, policy)
 }
 
-/// Sets a policy without a wall time; the control loop schedules it. A declared volume need not exist yet.
+/// Creates or updates a backup policy, leaving it to the control loop to schedule the next run. A volume that a stack
+/// declares need not exist yet.
 pub(super) fn set(
     state: &State,
     volume: &str,
@@ -161,7 +163,7 @@ fn find(state: &State, volume: &str) -> Result<BackupPolicy, Rejection> {
     })
 }
 
-/// Validates a spec, and returns the policy with it.
+/// Validates `spec` and returns the volume's new or updated backup policy.
 fn policy_with_spec(
     state: &State,
     volume: &str,
@@ -181,7 +183,7 @@ fn policy_with_spec(
     }
     check_options(volume.is_empty(), spec).map_err(|reason| Rejection::Invalid(reason.into()))?;
     if !spec.schedule.expressions.is_empty() || !spec.schedule.timezone.is_empty() {
-        // Retention uses the time zone even without scheduled times.
+        // Retention uses the time zone even without a schedule, so validate the zone with a placeholder expression.
         let daily = Schedule { expressions: vec!["0 12 * * *".into()], ..spec.schedule.clone() };
         let checked = if spec.schedule.expressions.is_empty() { &daily } else { &spec.schedule };
         schedule::validate(checked, now).map_err(|error| Rejection::Invalid(error.to_string()))?;
@@ -265,7 +267,8 @@ fn check_volume(state: &State, name: &str, spec: &BackupSpec, is_declared: bool)
     }
     let checks_hook_service = match spec.service.as_str() {
         "" => spec.has_hooks(),
-        // The service may be in an inactive profile, or its new spec may be waiting for dependencies.
+        // Skip the check for a stack's hook service if it does not exist (it may be in an inactive Compose profile) or
+        // its new spec is waiting for dependencies.
         service => !is_declared || state.service_by_name(service).is_some_and(|it| it.pending.is_none()),
     };
     if checks_hook_service
@@ -308,7 +311,8 @@ fn check_destinations(
         if seen.contains(&destination) {
             return Err(Rejection::Invalid(format!("destination {text} is listed twice")));
         }
-        // A destination that has left the cluster fails its runs, but does not block deployments.
+        // Check only newly added destination nodes, so that a node that has left the cluster fails backups but does not
+        // block deployments.
         if let Destination::Node(name) = &destination
             && !before.destinations.contains(text)
         {

@@ -1,5 +1,5 @@
-//! Several requests in one log entry. Each is authorized, admitted and audited on its own, against the state that the
-//! earlier ones leave.
+//! Batches several requests into one Raft log entry. Each is authorized, admitted and audited separately, against the
+//! state that results from the earlier requests.
 
 use super::{AdmissionResult, Rejection, Request, RequestResult, admit_as, audit};
 use crate::access::Caller;
@@ -18,7 +18,7 @@ pub struct BatchStep {
     pub request: Request,
     /// If set, a cluster admin acts only as an editor of this namespace, because someone else wrote the request's specs.
     pub as_editor_of: Option<String>,
-    /// Whether the batch succeeds without this step.
+    /// Whether the batch still succeeds if this step fails.
     pub is_optional: bool,
 }
 
@@ -29,7 +29,7 @@ impl From<Request> for BatchStep {
 }
 
 impl BatchStep {
-    /// The permissions with which `caller` takes this step.
+    /// Returns `caller` with the permissions that apply to this step of the batch.
     pub fn caller(&self, caller: &Caller) -> Caller {
         let editor = self.as_editor_of.as_ref().filter(|_| caller.is_cluster_admin());
         let grants =
@@ -38,7 +38,7 @@ impl BatchStep {
     }
 }
 
-/// The state after a batch, with the applied index unchanged.
+/// Returns the state that a batch would produce, without advancing the applied Raft index.
 pub fn preview_batch(
     state: &State,
     caller: &Caller,
@@ -66,7 +66,8 @@ pub(super) fn admit(
     Ok((changes, answer))
 }
 
-/// A step may need what a later one creates or releases, so failed steps are retried after the others.
+/// Admits a batch's steps against a copy of the state. Failed steps are retried after the others, because a step may
+/// need an object that a later step creates or frees.
 fn admit_steps(
     state: &State,
     caller: &Caller,
@@ -102,7 +103,8 @@ fn admit_steps(
             changes.extend(audit::record_write(&transaction.state, caller, &step.request, &changes));
             for change in changes {
                 transaction.apply(&change).map_err(|stale| Rejection::Conflict(stale.to_string()))?;
-                // The entry may get a later index than the one assumed here.
+                // Replace the assumed Raft index with a placeholder, because the log entry may be committed at a later
+                // index.
                 all_changes.push(change.with_expected_version(index, Change::THIS_ENTRY).unwrap_or(change));
             }
         }

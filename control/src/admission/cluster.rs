@@ -27,7 +27,7 @@ const TRUSTED_PROXIES_MAX: usize = 256;
 pub struct ClusterInit {
     /// The cluster's display name.
     pub name: String,
-    /// The seed of all ids.
+    /// The seed from which all object IDs are derived.
     pub id_seed: u64,
     /// The root certificate.
     pub ca_cert_pem: String,
@@ -119,7 +119,7 @@ fn default_network_subnet(init: &ClusterInit) -> Result<Subnet, Rejection> {
     })
 }
 
-/// Rejects pools that a user has chosen if routes cover all of them.
+/// Rejects user-specified address pools if every subnet in them overlaps a host route.
 fn check_routes(settings: &Settings, routes: &[Subnet]) -> Result<(), Rejection> {
     let pools = &settings.address_pools;
     let covering = routes.iter().find(|route| pools.iter().any(|pool| pool.overlaps(**route)));

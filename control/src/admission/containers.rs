@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 const NAME_LEN_MAX: usize = 63;
 
-/// Returns the reason why the containers cannot form a task.
+/// Checks that a task's containers are compatible with each other. The error is the reason for the rejection.
 pub(super) fn check_compatible(task: &TaskSpec) -> Result<(), String> {
     let [first, others @ ..] = &task.containers[..] else {
         return Err("a service needs a container image".into());

@@ -25,7 +25,7 @@ pub(super) fn add_payload(state: &State, bytes: &RedactedBytes, now: Timestamp) 
     add_payload_for_uploader(state, String::new(), bytes, now)
 }
 
-/// Adds a payload, unless the same uploader has added an identical one.
+/// Stores uploaded secret or config data as a payload, or reuses an identical payload from the same uploader.
 pub(super) fn add_payload_for_uploader(
     state: &State,
     uploader: String,
@@ -80,8 +80,8 @@ pub(super) fn create(state: &State, spec: &ContentSpec, now: Timestamp) -> Admis
     Ok((vec![Change::CreateContent(Box::new(content))], RequestResult::Content(id)))
 }
 
-/// Updates the labels, the data or both. New data updates every service that uses the object, except those that
-/// [keep their versions](pins_content_versions).
+/// Updates the labels or data of a secret, config or credential. New data updates every service that uses the object,
+/// except services that [pin their versions](pins_content_versions).
 pub(super) fn update(
     state: &State,
     kind: ContentKind,
@@ -97,8 +97,8 @@ pub(super) fn update(
     let labels = labels.unwrap_or(&content.labels);
     validate::labels(labels.keys())?;
     let (number, current) = content.current_version();
-    // Workloads without a canary may still have the data that another service's canary has rejected, and stable tasks
-    // may lack the data that arrived during a failed canary.
+    // Roll out even unchanged data if a failed canary left workloads out of date: some may still use the data that
+    // another service's canary rejected, and stable tasks may lack data that arrived during the canary.
     let is_behind =
         |it: &Arc<Service>| state.files_outdated_by_canary_rollback(it).any(|it| it.content == content.id);
     let restores =
@@ -152,8 +152,8 @@ fn has_users_of_rejected_data(state: &State, content: &Content) -> bool {
     })
 }
 
-/// Keeps the versions that a service's current or stable tasks have, where `spec` has the same data under another
-/// number. Restoring data then restarts no task that still has it.
+/// Makes `spec` reuse the secret and config versions of the service's current or stable revision wherever the data is
+/// identical, so that restoring old data does not restart tasks that still have it.
 pub(super) fn reuse_versions(state: &State, service: &Service, spec: &mut ServiceSpec) {
     if spec.task.payload_ids().next().is_none() {
         return;
@@ -221,7 +221,8 @@ fn resolve_file(
 ) -> Result<(), Rejection> {
     let existing = state.content(file.content).filter(|content| content.kind == kind).cloned();
     let has_version = existing.as_ref().is_some_and(|content| content.versions.contains_key(&file.version));
-    // An earlier spec may reference a version that nothing else retains, or a secret or config that was removed.
+    // Keep the reference as long as its payload is retained: an older spec may refer to a pruned version, or to a
+    // removed secret or config.
     if file.version != 0 && !has_version && state.needs_payload(file.payload) {
         return Ok(());
     }
@@ -245,7 +246,8 @@ fn resolve_file(
     Ok(())
 }
 
-/// Sets the version of all files that reference `id`. Returns whether there are any.
+/// Points every reference to the secret or config `id` in `spec` at a new version. Returns whether `spec` has any such
+/// reference.
 fn set_version(spec: &mut ServiceSpec, id: ContentId, version: u64, payload: PayloadId) -> bool {
     if !spec.uses_content(id) {
         return false;
@@ -287,7 +289,8 @@ fn check_payload(state: &State, kind: ContentKind, name: &str, payload: PayloadI
         Rejection::Conflict(format!("the uploaded data of {kind} {name} has expired; upload it again"))
     })?;
     let (size, max) = (existing.bytes.0.len(), kind.max_bytes());
-    // An older leader would never send an empty payload to the nodes.
+    // Reject empty data until all managers are upgraded, because an older leader would never send it to the nodes.
+    // Credentials can never be empty.
     if size == 0 && (kind == ContentKind::Credential || state.feature_level() < crate::level::EMPTY_CONTENTS)
     {
         return validate::invalid(format!("{kind} {name}: the data is empty"));

@@ -16,29 +16,29 @@ use crate::{level, schedule};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Leaves enough of a service name for the date, the time and a letter.
+/// Maximum length of a cron job's name. It leaves room for the date, time and letter suffix in each run's service name.
 const NAME_CHARS_MAX: usize = 48;
 const SERVICE_NAME_CHARS_MAX: usize = 63;
 const RETAINED_RUNS_MAX: u32 = 100;
-/// Bounds the runs that pile up with `--overlap allow` while none of them ends.
+/// Maximum number of concurrent runs of a cron job with `--overlap allow`.
 const ACTIVE_RUNS_MAX: usize = 100;
 const SPREAD_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// What a user does to a cron job.
+/// An operation on a cron job.
 #[derive(Clone, Debug, PartialEq)]
 #[allow(missing_docs, reason = "the names and types are self-explanatory")]
 pub enum CronAction {
-    /// Create it, with `job` as the template of its runs.
+    /// Create the cron job, with `job` as the template for its runs.
     Create { spec: CronSpec, job: Box<ServiceSpec>, networks: Vec<String> },
-    /// Change it. Runs that have started are not affected.
+    /// Update the cron job. Runs that have already started are not affected.
     Update { version: Option<u64>, spec: CronSpec, job: Box<ServiceSpec>, networks: Vec<String> },
-    /// Ignore its scheduled times.
+    /// Stop starting scheduled runs.
     Suspend,
-    /// Follow its schedule again, from now on.
+    /// Resume scheduled runs, starting from the current time.
     Resume,
     /// Start a run now.
     Run,
-    /// Remove it with its runs.
+    /// Remove the cron job and its runs.
     Remove,
 }
 
@@ -60,7 +60,8 @@ pub fn apply_cron_defaults(spec: &mut ServiceSpec) {
 pub(super) fn apply_action(state: &State, name: &str, action: &CronAction, now: WallTime) -> AdmissionResult {
     let name = QualifiedName::normalize(name);
     let existing = find_cron_job(state, name);
-    // The control loop would schedule it too, but only after the client has its response.
+    // Compute the next run time here. The control loop would do so too, but only after the client has received its
+    // response.
     let schedule_from_now = |job: CronJob| {
         let anchor = job.interval_start(now);
         let next = schedule::next_after(&job.spec.schedule, anchor, now);
@@ -111,7 +112,8 @@ pub(super) fn apply_action(state: &State, name: &str, action: &CronAction, now: 
     Ok((changes, RequestResult::Done))
 }
 
-/// Creates or updates the cron job that `job` names. The control loop computes the next time of a new schedule.
+/// Creates or updates the cron job named `job.name`. If the schedule is new, the control loop computes the next run
+/// time.
 pub(super) fn put(
     state: &State,
     spec: &CronSpec,
@@ -169,7 +171,8 @@ pub(crate) fn queue_run(
         }
         _ => {}
     }
-    // `RSWARM_RUN` has whole seconds, and must differ between runs.
+    // Shift a manual run's timestamp to an unused second, because `RSWARM_RUN` has one-second resolution and must be
+    // unique per run.
     let mut at = at;
     while manual
         && job.history.iter().map(|run| run.scheduled_at).chain(job.next).any(|it| it.0 / 1000 == at.0 / 1000)
@@ -201,7 +204,8 @@ pub(super) fn name_taken(name: &str) -> Rejection {
     Rejection::AlreadyExists(format!("a cron job named {name} already exists"))
 }
 
-/// `backup-20261223-0230`, with seconds if the schedule needs them and they fit, and a letter on collision.
+/// Generates a unique run name such as `backup-20261223-0230`. Adds seconds if they are needed and fit, and a letter on
+/// collision.
 fn run_name(state: &State, job: &CronJob, at: WallTime, manual: bool) -> Option<String> {
     let schedule = &job.spec.schedule;
     let format_name = |format| format!("{}-{}", job.name, schedule::format_in_zone(schedule, at, format));

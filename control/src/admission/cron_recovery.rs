@@ -1,4 +1,5 @@
-//! Cron jobs in a cluster that continues from an older state, and so does not know what has run since.
+//! Handles cron jobs after a restore or quorum loss, when the cluster resumes from an older state and cannot know which
+//! jobs have run since.
 
 use crate::model::{CronJob, CronRun, CronRunState};
 use crate::schedule::format_in_zone;
@@ -7,7 +8,8 @@ use crate::time::WallTime;
 use crate::volume_use::has_run;
 use std::sync::Arc;
 
-/// Ends the runs that were active in a backup, which would otherwise execute again, and records the times since then.
+/// Fails the cron runs that were active when the backup was taken, so that they do not execute again, and records the
+/// runs missed since then.
 pub(super) fn after_restore(state: &State, now: WallTime) -> Vec<Change> {
     let reason = "the cluster was restored from a backup; this run may have completed after that backup";
     let mut changes = Vec::new();
@@ -35,7 +37,7 @@ pub fn after_quorum_loss(state: &State, now: WallTime) -> Vec<Change> {
     changes
 }
 
-/// One sentence for each cron job of a backup that has been due since the backup was made.
+/// Returns a message for each cron job in a cluster backup that has become due since the backup was taken.
 pub fn missed_since_backup(backup: &State, now: WallTime) -> Vec<String> {
     let describe = |job: &Arc<CronJob>| {
         let (due, first) = (job.due(now)?, job.next?);
@@ -59,7 +61,7 @@ fn should_catch_up(job: &CronJob, at: WallTime, now: WallTime) -> bool {
     !job.spec.at_most_once && job.may_start(at, now)
 }
 
-/// Records the due times as missed, except one that the control loop may still start.
+/// Records a cron job's overdue runs as missed, except the latest if the control loop may still start it.
 fn record_missed_runs(job: &CronJob, now: WallTime) -> Vec<Change> {
     let Some((due, first)) = job.due(now).zip(job.next) else { return Vec::new() };
     let (count, next) = match should_catch_up(job, due.latest, now) {

@@ -159,8 +159,9 @@ fn check_services(
     Ok(abandoned.into_values().collect())
 }
 
-/// Why a slot from a Kubernetes manifest would move a volume away from another service. In Kubernetes, a pod follows
-/// its claims, so its author does not expect it to interrupt their other users.
+/// Returns an error message if a workload from a Kubernetes manifest would move a volume away from another service.
+/// Kubernetes schedules a pod where its claims are, so the author does not expect to interrupt other users of the
+/// volume.
 fn volume_claim_conflict(state: &State, index: &VolumeIndex, unit: &VolumeSlot) -> Option<String> {
     unit.service.declaration.as_ref().filter(|it| it.origin.starts_with(Manifest::ORIGIN_PREFIX))?;
     let homes = unit.volume_uses.iter().filter(|used| used.in_placement_group && used.kind.is_managed());
@@ -190,7 +191,7 @@ fn volume_claim_conflict(state: &State, index: &VolumeIndex, unit: &VolumeSlot) 
     })
 }
 
-/// Why the services that share a volume cannot run together.
+/// Returns the reason, if any, why the services that share a volume cannot run on the same node.
 fn placement_conflict(state: &State, index: &VolumeIndex, used: &VolumeUse) -> Option<String> {
     let is_shared = |name: &str| {
         index.users(name).any(|(_, it)| it.is_writable) && !index.users(name).any(|(_, it)| it.per_node)
@@ -207,7 +208,8 @@ fn is_per_node(state: &State, used: &VolumeUse) -> bool {
     state.volume(&used.name).is_some_and(|volume| volume.scope == VolumeScope::Node)
 }
 
-/// The volume that a slot's new constraints would leave behind, with the message for the user.
+/// Finds a volume that is stuck on a node that the slot's new placement constraints exclude, and returns it with an
+/// error message.
 fn find_stranded_volume<'a>(
     state: &'a State,
     unit: &VolumeSlot,
@@ -235,7 +237,8 @@ fn find_stranded_volume<'a>(
     {
         return None;
     }
-    // By default, the task waits until its node is back and the volume can move.
+    // Abandon a movable volume on a lost node only on request. By default, the task waits until the node is back and
+    // the volume can move.
     let is_abandoned = policy == DataPolicy::Abandon && home.status.is_lost();
     let why = moves::immovable_reason(state, volume).or_else(|| is_abandoned.then(String::new))?;
     let name = &unit.service.spec.name;

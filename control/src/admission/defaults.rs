@@ -1,4 +1,4 @@
-//! The defaults of a service that depend on what its author omitted.
+//! Client-side defaults for service settings that the user omitted.
 //!
 //! A spec cannot express an omitted restart condition, and leaders at feature level 6 reject an empty name, so front
 //! ends call these functions before they send a request.

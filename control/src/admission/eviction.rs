@@ -19,7 +19,7 @@ pub(super) fn evict(
     else {
         return Ok(Vec::new());
     };
-    // The next attempt, or the job's expiry, records this failure too.
+    // A job's failed task can be removed once a retry or the job's expiry also records the failure.
     let is_recorded = service.expired_at.is_some()
         || state.tasks_of(service.id).any(|it| it.slot == task.slot && it.meta.number > task.meta.number);
     if service.spec.mode.is_job()

@@ -66,7 +66,7 @@ pub(super) fn check_service_routes(
     }
 }
 
-/// Checks the bytes of a secret or config that routes use.
+/// Validates a secret that HTTP routes use as an htpasswd file, or a config that they use as a maintenance page.
 pub(super) fn check_file(
     state: &State,
     kind: ContentKind,
@@ -83,7 +83,7 @@ pub(super) fn check_file(
     problem.map_or(Ok(()), |problem| invalid(format!("a route uses {kind} {name} as {role}, but {problem}")))
 }
 
-/// Checks new settings for routes.
+/// Validates changes to the cluster-wide HTTP settings.
 pub(super) fn check_settings(state: &State, settings: &Settings, before: &Settings) -> Result<(), Rejection> {
     if settings.http == before.http {
         return Ok(());
@@ -95,7 +95,7 @@ pub(super) fn check_settings(state: &State, settings: &Settings, before: &Settin
     }
     let Some(new) = &settings.http.labels else { return Ok(()) };
     check_label_settings(new)?;
-    // A default middleware that cannot be used would block every router.
+    // Validate newly added default middlewares, because an unusable one would block every router.
     let previous_middlewares =
         before.http.labels.as_ref().map(|it| &it.default_middlewares[..]).unwrap_or_default();
     let service_labels: Vec<_> = state

@@ -47,7 +47,7 @@ pub(super) fn removal(it: &Manifest) -> Change {
 
 /// Checks that a caller may store, replace or remove an object.
 pub(super) fn authorize(state: &State, caller: &Caller, manifest: &Manifest) -> Result<(), Rejection> {
-    // Whoever may create a claim may bind a free PersistentVolume to it.
+    // Binding an unbound PersistentVolume to a claim requires only the permission to create that claim.
     let is_unbound_form = |old: &Manifest| *old == Manifest { claim: String::new(), ..manifest.clone() };
     if !manifest.claim.is_empty() && stored_manifest(state, manifest).is_some_and(is_unbound_form) {
         return caller.require(Action::WriteStack, namespace_of(&manifest.claim));
@@ -60,7 +60,7 @@ pub(super) fn authorize(state: &State, caller: &Caller, manifest: &Manifest) -> 
     })
 }
 
-/// Whether a stack's objects differ from those of its last release.
+/// Whether a stack's Kubernetes objects have changed since its last release.
 pub(super) fn has_unreleased_changes(state: &State, set: &DeclaredSet) -> bool {
     let released = state.releases_of(&set.owner).pop().into_iter().flat_map(|it| &it.manifests);
     released
@@ -68,7 +68,7 @@ pub(super) fn has_unreleased_changes(state: &State, set: &DeclaredSet) -> bool {
         .ne(state.manifests_of(&set.owner).map(|it| (&it.json, &it.values)))
 }
 
-/// The changes that give a stack the objects of one of its releases.
+/// Returns the changes that restore a stack's Kubernetes objects to those of an earlier release.
 pub(super) fn restore(state: &State, owner: &str, released: &[Manifest]) -> Result<Vec<Change>, Rejection> {
     let is_released =
         |it: &Manifest| released.iter().any(|other| other.kind == it.kind && other.name == it.name);

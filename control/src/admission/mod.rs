@@ -121,7 +121,7 @@ pub enum Request {
     PauseUpdate { service: String, pause: bool },
     /// Promote a service's canary.
     PromoteCanary { service: String },
-    /// A request with the name of its author as the client sent it, for the service's history.
+    /// Wraps a request with the client-supplied author name, which is recorded in the service's history.
     By { author: String, request: Box<Request> },
     /// A request with a policy for volume data that services would lose access to.
     WithData { policy: DataPolicy, request: Box<Request> },
@@ -133,11 +133,11 @@ pub enum Request {
     ChangeNamespace { name: String, action: crate::namespaces::NamespaceAction },
     /// Manage the receivers and silences of alerts.
     ChangeAlerts(AlertAction),
-    /// Manage a sync.
+    /// Manage a GitOps sync.
     ChangeSync { name: String, action: SyncAction },
     /// Manage a cron job.
     ChangeCronJob { name: String, action: CronAction, now: WallTime },
-    /// Move the tasks of these services, or of all, to the nodes on which they would be placed now.
+    /// Move the tasks of these services (all services if empty) to the nodes where the scheduler would place them now.
     Rebalance { services: Vec<String> },
     /// Stops a task, which its service then replaces.
     EvictTask { service: String, task: crate::ids::TaskId, respects_budget: bool },
@@ -149,11 +149,11 @@ pub enum Request {
     ApplySet(DeclaredSet),
     /// Roll an apply set back to an earlier release; by default the previous one.
     RollbackSet { owner: String, to: Option<u64> },
-    /// Remove all objects of an owner, with their releases. Volumes stay.
+    /// Remove all objects and releases of an apply set, such as a stack. Volumes are kept.
     RemoveSet { owner: String },
-    /// Take several steps atomically. A batch cannot be wrapped in another request.
+    /// Apply several requests atomically. A batch cannot be wrapped in another request.
     Batch(Vec<BatchStep>),
-    /// Store and remove Kubernetes objects of one namespace, each if it still has its version.
+    /// Store and remove Kubernetes objects in one namespace. Each write requires the stored version to be unchanged.
     WriteManifests {
         namespace: String,
         put: Vec<crate::model::Manifest>,
@@ -171,7 +171,7 @@ pub enum Request {
     ShareNetwork { network: String, namespace: String, action: ShareAction },
     /// Manage users, grants and API tokens.
     ChangeAccounts(crate::accounts::AccountAction),
-    /// Add a payload that a secret, config or credential can reference.
+    /// Upload data that a secret, config or credential can then reference as its payload.
     AddPayload(RedactedBytes),
     /// Create a secret, config or credential.
     CreateContent(ContentSpec),
@@ -196,7 +196,7 @@ pub enum Request {
     ChangeAutolock(crate::autolock::AutolockAction),
     /// Replace the root certificate.
     RotateRoot(NextRoot),
-    /// Finish a root rotation without waiting for nodes that have not moved to the next root.
+    /// Finish a root CA rotation without waiting for nodes that have not switched to the new CA.
     EndRotation,
     /// Obtain new certificates for these hosts now.
     RenewCertificates { hosts: Vec<String> },

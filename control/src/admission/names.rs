@@ -15,7 +15,8 @@ const LABEL_MAX: usize = 63;
 
 /// Maximum number of named endpoints of a service.
 const ENDPOINTS_MAX: usize = 16;
-/// Maximum number of ports that they map in total. Each is a load balancing rule on every node of the network.
+/// Maximum total number of ports that a service's named endpoints map. Each port adds a load balancing rule on every
+/// node of the network.
 const MAPPED_PORTS_MAX: usize = 64;
 
 /// A name by which containers find a service on one network.
@@ -25,7 +26,8 @@ struct DiscoveryName<'a> {
     is_alias: bool,
 }
 
-/// Checks the names that a service claims with `spec`, which replaces `before`.
+/// Checks that the DNS names that `spec` adds to the previous spec, `before`, are valid and do not conflict with other
+/// services.
 pub(super) fn check_dns_names(
     state: &State,
     spec: &ServiceSpec,
@@ -120,7 +122,8 @@ fn check_named_endpoints(spec: &ServiceSpec) -> Result<(), Rejection> {
     }
 }
 
-/// Named endpoints can be shared like aliases, even one that replaces the service's own name.
+/// Returns a service's DNS names on a network. Named endpoints count as aliases, which services can share, even if an
+/// endpoint has the service's own name.
 fn discovery_names(spec: &ServiceSpec, network: NetworkId) -> impl Iterator<Item = DiscoveryName<'_>> {
     let joins = spec.task.networks.contains(&network);
     let service_name = joins.then_some(DiscoveryName { text: local_name(&spec.name), is_alias: false });

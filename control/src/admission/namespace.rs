@@ -21,7 +21,7 @@ use std::collections::BTreeSet;
 const NAMESPACES_MAX: usize = 1_000;
 const HOSTS_MAX: usize = 1_000;
 const PRIORITY_MAX: u32 = 1_000;
-/// The number of objects that an error names.
+/// Maximum number of objects listed in the error for a namespace that is not empty.
 const LISTED_OBJECTS_MAX: usize = 5;
 
 pub(super) fn apply_action(
@@ -66,7 +66,7 @@ fn check_new_name(state: &State, name: &str) -> Result<(), Rejection> {
     if state.namespaces().count() >= NAMESPACES_MAX {
         return invalid(format!("too many namespaces (maximum {NAMESPACES_MAX})"));
     }
-    // A node can join with the volumes of a namespace that was removed.
+    // Even a new name may have leftover objects, because a node can join with volumes from a removed namespace.
     check_empty(state, name, "would inherit")
 }
 

@@ -1,6 +1,6 @@
-//! The networks of namespaces: the default network of each, and networks that one shares with another.
+//! Manages each namespace's default network, and network sharing between namespaces.
 //!
-//! Sharing needs the consent of both. The network's namespace offers it, and the other namespace accepts the offer.
+//! Both namespaces must agree to share: the owner offers the network, and the other namespace accepts.
 
 use super::references::no_such_namespace;
 use super::validate::invalid;
@@ -19,22 +19,22 @@ use crate::time::Timestamp;
 named_enum! {
     /// A step in sharing a network with another namespace.
     ShareAction {
-        /// The network's namespace consents.
+        /// The namespace that owns the network offers it to another namespace.
         Offer = "offer",
-        /// The other namespace consents to an offer.
+        /// The receiving namespace accepts an offered network.
         Accept = "accept",
-        /// Both consent at once.
+        /// Offer and accept the network in one step.
         Share = "share",
-        /// Either withdraws its consent.
+        /// Either namespace stops sharing the network, or cancels the offer.
         Unshare = "unshare",
     }
 }
 
 impl ShareAction {
-    /// The step that gives all the consent that this caller can give.
+    /// Chooses `Offer`, `Accept` or `Share`, depending on which of the two namespaces the caller administers.
     ///
     /// # Errors
-    /// If the caller knows no such network.
+    /// If the network does not exist or is not visible to the caller.
     pub fn permitted_for(
         state: &State,
         caller: &Caller,
@@ -49,7 +49,8 @@ impl ShareAction {
         })
     }
 
-    /// Checks that the caller is an admin of the namespaces that this step speaks for.
+    /// Checks that the caller is an admin of the owning namespace, the receiving namespace or both, as the action
+    /// requires.
     pub fn authorize(
         self,
         state: &State,
@@ -147,7 +148,7 @@ fn find_owner(state: &State, caller: &Caller, text: &str, guest: &str) -> Result
             || is_offered_or_shared(network, guest) && caller.role_in(guest).is_some()
     };
     let id = find_network_id(&Vec::from_iter(state.networks().map(AsRef::as_ref).filter(is_known)), text)?;
-    // The request applies to the network that `text` names among all.
+    // Admission resolves `text` among all networks, including hidden ones, so check that it finds the same network.
     match find_network(state, text) {
         Ok(network) if network.id == id => Ok(namespace_of(&network.name).to_owned()),
         _ => invalid("the network ID is ambiguous; use the network's name"),

@@ -1,4 +1,4 @@
-//! Requests about nodes, and from nodes.
+//! Admits node requests: join, open a session, update, leave and remove.
 
 use super::{
     AdmissionResult, Rejection, RequestResult, find_node, network, no_cluster_error, out_of_sequence,
@@ -18,7 +18,7 @@ use std::net::SocketAddr;
 /// An update to a node. Fields that are `None` are left unchanged.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct NodeUpdate {
-    /// The node.
+    /// The hostname, ID or ID prefix of the node to update.
     pub node: String,
     /// The version that the update is based on; `None` overwrites any version.
     pub version: Option<u64>,

@@ -88,7 +88,7 @@ impl EmptyCluster {
             .for_each(|spec| *spec = NetworkSpec::new(&spec.name));
         for joined in set.services.iter_mut().flat_map(|service| &mut service.networks) {
             if local_name(&joined.network) != joined.network {
-                // A network of this cluster stands in for one that another namespace shares.
+                // Replace a network that another namespace shares with a local placeholder network.
                 joined.network = format!("shared-{}", set.networks.len());
             }
             let declared = set.networks.iter().find(|network| network.name == joined.network);
@@ -97,7 +97,8 @@ impl EmptyCluster {
                 set.networks.push(NetworkSpec::new(&joined.network));
             }
         }
-        // The nodes of a real cluster and the values of its secrets are unknown too.
+        // The real cluster's nodes and secrets are unknown, so drop the backup destinations and credentials that depend
+        // on them.
         for backup in set.backups.values_mut() {
             if !set.contents.iter().any(|it| it.kind == ContentKind::Secret && it.name == backup.credentials)
             {

@@ -1,5 +1,6 @@
-//! Keeps uploaded payloads private. Their IDs can be guessed, and reusing another client's payload would confirm a
-//! guess of its bytes. So a client that is not a cluster admin can reference only what it has uploaded.
+//! Keeps uploaded secret and config data (payloads) private. Payload IDs are guessable, and deduplication across
+//! clients would reveal whether another client uploaded the same bytes. Clients other than cluster admins can therefore
+//! reference only their own uploads.
 
 use super::{AdmissionResult, Rejection, Request, content};
 use crate::access::Caller;
@@ -8,12 +9,13 @@ use crate::model::RedactedBytes;
 use crate::state::State;
 use crate::time::Timestamp;
 
-/// Adds a payload for a caller that is not a cluster admin. Repeating this adds nothing.
+/// Stores secret or config data uploaded by a caller who is not a cluster admin. Idempotent.
 pub(super) fn add(state: &State, caller: &Caller, bytes: &RedactedBytes, now: Timestamp) -> AdmissionResult {
     content::add_payload_for_uploader(state, uploader(caller), bytes, now)
 }
 
-/// Checks the payloads that a request stores in secrets, configs and credentials.
+/// Checks that the caller uploaded all secret, config and credential data that a request references. Cluster admins are
+/// exempt.
 pub(super) fn check_uploaded_by_caller(
     state: &State,
     caller: &Caller,

@@ -43,7 +43,8 @@ pub(super) fn update_pending_specs(
     if let Some(Change::UpdateService { service, spec, .. }) = changes.first()
         && let Some(old) = state.service(*service)
     {
-        // Cancel dependents that wait for this service (a migration) if it is stopped, or replaced after a rollback.
+        // Cancel the pending specs that wait for this service (such as a migration job) if it is scaled to zero, or if
+        // its task spec changes after a rollback.
         let is_stopped = spec.mode.replicas() == Some(0);
         let should_cancel =
             |waiting: &Service| is_stopped || was_rolled_back(old, waiting) && spec.task != old.spec.task;

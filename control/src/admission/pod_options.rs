@@ -35,7 +35,7 @@ pub(super) fn check_task_options(task: &TaskSpec) -> Result<(), Rejection> {
 }
 
 pub(super) fn check_headers(what: &str, headers: &[String]) -> Result<(), Rejection> {
-    // RFC 9110, section 5.6.2.
+    // The characters allowed in an HTTP header name (RFC 9110, section 5.6.2).
     let is_token = |c: char| c.is_ascii_alphanumeric() || "!#$%&'*+-.^_`|~".contains(c);
     let is_valid = |header: &String| {
         header.len() <= HEADER_BYTES_MAX

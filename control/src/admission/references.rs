@@ -1,4 +1,4 @@
-//! Turns the names in a request into stored names, and keeps each object's references within its namespace.
+//! Converts the names in a request to their stored, namespace-qualified form, and rejects references across namespaces.
 
 use super::Rejection;
 use super::validate::invalid;
@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::sync::Arc;
 
-/// The stored name of an object, whose namespace must exist.
+/// Normalizes an object name to the form in which it is stored. Fails if its namespace does not exist.
 pub(super) fn stored_name(state: &State, name: &str) -> Result<String, Rejection> {
     match namespace_of(name) {
         namespace if state.has_namespace(namespace) => Ok(QualifiedName::normalize(name).to_owned()),
@@ -27,21 +27,23 @@ pub(super) fn no_such_namespace(namespace: &str) -> Rejection {
     ))
 }
 
-/// Prefixes a name or ID even in `default`, so that a lookup does not match the IDs of other namespaces.
+/// Prefixes a name or ID with its namespace, even if that is `default`, so that a lookup cannot match IDs in other
+/// namespaces.
 pub(super) fn with_namespace_prefix(namespace: &str, reference: &str) -> String {
     let QualifiedName { namespace, local } = QualifiedName::resolve(namespace, reference);
     format!("{namespace}/{local}")
 }
 
-/// Qualifies a spec's name and references. Its networks have [their own check](check_networks).
+/// Qualifies a spec's name and references with its namespace. Networks are checked separately by [`check_networks`].
 pub(super) fn qualify_spec(state: &State, spec: &mut ServiceSpec) -> Result<(), Rejection> {
     spec.name = stored_name(state, &spec.name)?;
     let namespace = namespace_of(&spec.name);
     spec.depends_on = resolve_map_keys(namespace, "service", take(&mut spec.depends_on))?;
     spec.optional_dependencies = resolve_service_names(namespace, &spec.optional_dependencies)?;
-    // An allow list may name the clients on a shared network.
+    // Allow list entries may refer to other namespaces, because their services can be clients on a shared network.
     for entry in spec.endpoint.allow_lists_mut().flatten() {
-        // Elsewhere, `default/web` keeps its prefix, or qualifying it again would name another service.
+        // Outside the default namespace, keep the prefix of `default/web`. A bare `web` would resolve to a different
+        // service when it is qualified again.
         entry.from = match namespace {
             DEFAULT_NAMESPACE => resolve(namespace, &entry.from),
             _ => with_namespace_prefix(namespace, &entry.from),
@@ -58,7 +60,7 @@ pub(super) fn qualify_spec(state: &State, spec: &mut ServiceSpec) -> Result<(), 
                 *source = resolve_in_namespace(namespace, "volume", source)?;
             }
         }
-        // IDs can be guessed. Those of other namespaces are treated like those of removed objects.
+        // Secret and config IDs are guessable, so treat an ID from another namespace as if the object had been removed.
         for (kind, file) in container.options.content_files_mut() {
             file.name = resolve_in_namespace(namespace, kind.word(), &file.name)?;
             if state.content(file.content).is_some_and(|content| namespace_of(&content.name) != namespace) {
@@ -88,7 +90,7 @@ pub(super) fn check_networks(state: &State, spec: &ServiceSpec) -> Result<(), Re
         .map_or(Ok(()), |id| Err(Rejection::NotFound(format!("no such network: {id}"))))
 }
 
-/// Qualifies the references of a volume's backup policy.
+/// Qualifies the secret and service names in a backup policy with the volume's namespace.
 pub(super) fn qualify_backup(volume: &str, spec: &BackupSpec) -> Result<BackupSpec, Rejection> {
     let namespace = namespace_of(volume);
     let credentials = resolve_in_namespace(namespace, "secret", &spec.credentials)?;
@@ -99,7 +101,7 @@ pub(super) fn qualify_backup(volume: &str, spec: &BackupSpec) -> Result<BackupSp
     })
 }
 
-/// Puts all objects of a set into the namespace of its owner.
+/// Qualifies all object names in an apply set with the namespace of the stack that owns it.
 pub(super) fn qualify_set(state: &State, set: &DeclaredSet) -> Result<DeclaredSet, Rejection> {
     let namespace = namespace_of(&set.owner);
     let mut set = DeclaredSet { owner: stored_name(state, &set.owner)?, ..set.clone() };
@@ -125,7 +127,8 @@ pub(super) fn qualify_set(state: &State, set: &DeclaredSet) -> Result<DeclaredSe
     Ok(set)
 }
 
-/// The stored name that a reference means. An empty reference stays empty.
+/// Resolves a reference, relative to `namespace`, to the name under which the object is stored. An empty reference
+/// stays empty.
 fn resolve(namespace: &str, reference: &str) -> String {
     match reference.is_empty() || namespace == DEFAULT_NAMESPACE {
         true => QualifiedName::normalize(reference).to_owned(),
@@ -155,7 +158,7 @@ fn resolve_map_keys<T>(
     map.into_iter().map(|(name, value)| Ok((resolve_in_namespace(namespace, kind, &name)?, value))).collect()
 }
 
-/// The payloads that a namespace's workloads mount, or would after a rollback.
+/// Returns the IDs of the secret and config data that a namespace's workloads mount, or would mount after a rollback.
 fn mounted_payloads(state: &State, namespace: &str) -> BTreeSet<PayloadId> {
     let service_specs = state.services().flat_map(|service| {
         service.previous.iter().map(|revision| &revision.spec).chain([&service.spec, service.desired_spec()])

@@ -27,18 +27,18 @@ pub fn restore_number_offset(backup: &State, now: Timestamp) -> u64 {
 pub struct BootstrapNode {
     /// The machine's hostname.
     pub hostname: String,
-    /// The address at which other nodes reach it, `ip:port`.
+    /// The address at which other nodes reach the machine, `ip:port`.
     pub addr: String,
-    /// Whether it accepts tasks.
+    /// Whether the node accepts tasks.
     pub availability: Availability,
-    /// Its description of itself.
+    /// The node's self-reported description.
     pub description: Description,
 }
 
 /// The initial state of a restored cluster.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RestoredCluster {
-    /// The complete state. Its index is that of the log's last entry.
+    /// The complete cluster state. Its applied index is the index of the last Raft log entry.
     pub state: State,
     /// The bootstrap node. It is a new node, since the former machines may come back.
     pub node: NodeId,

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const CANARY_DURATION_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
-/// The number of slots that one request can add with empty volumes.
+/// Maximum number of replicas that one request can add with empty volumes (`--fresh`).
 const FRESH_SLOTS_MAX: usize = 100;
 /// The default hostname in an ordered service.
 const SLOT_HOSTNAME: &str = "{{.Service.Name}}-{{.Task.Slot}}";
@@ -66,7 +66,8 @@ pub(super) fn validate_with_defaults(
     Ok(())
 }
 
-/// Checks the service updates among `changes`. Returns the changes that their options add.
+/// Checks the service updates in `changes` against their rollout strategies. Returns the volume resets that `--fresh`
+/// requires.
 pub(super) fn check_updates(
     state: &State,
     changes: &[Change],
@@ -93,7 +94,7 @@ pub(super) fn check_updates(
     Ok(added)
 }
 
-/// Keeps the updates among `changes` from starting a canary, except those of some services.
+/// Prevents the service updates in `changes` from starting a canary, except for the services in `except`.
 pub(super) fn skip_canaries(state: &State, changes: &mut [Change], except: &BTreeSet<ServiceId>) {
     for change in changes {
         if let Change::UpdateService { service, spec, .. } = change
@@ -115,7 +116,7 @@ pub(super) fn check_no_canary(service: &Service, spec: &ServiceSpec) -> Result<(
     }
 }
 
-/// Continues as ordinary updates the canaries that a set no longer declares.
+/// Promotes each running canary that the apply set no longer declares, so that it continues as a normal rolling update.
 pub(super) fn end_undeclared_canaries(
     before: &State,
     after: &State,
@@ -161,7 +162,8 @@ pub(super) fn check_rollback(service: &Service) -> Result<(), Rejection> {
         ));
     }
     let canary = service.canary().filter(|_| changes_tasks || service.traffic_split().is_some());
-    // After the update, the stable revision is only known as the last good one.
+    // Use the last good revision, because the canary's stable revision is no longer recorded once the update has
+    // finished.
     match canary.and(service.last_good_revision()).map(|it| it.number) {
         Some(stable) if stable + 1 != service.revision => reject(format!(
             "the previous revision of service {0} is not the stable revision of its canary\nhelp: \
@@ -177,7 +179,7 @@ pub(super) fn check_rollback(service: &Service) -> Result<(), Rejection> {
     }
 }
 
-/// The rejection of a request that must wait until the service's canary is decided.
+/// Rejects a request that must wait until the service's canary is promoted or rolled back.
 pub(super) fn reject_during_canary<T>(service: &Service) -> Result<T, Rejection> {
     reject(format!(
         "service {0} has a canary\nhelp: end it with `rswarm service promote {0}` or `rswarm service rollback {0}`",
@@ -197,7 +199,8 @@ fn check_config(config: CanaryConfig) -> Result<(), Rejection> {
     }
 }
 
-/// Checks that two tasks with this spec can share a slot, and that their traffic can be weighted.
+/// Checks that a service can have a canary: two of its tasks must be able to share a slot, and its traffic must support
+/// weighting.
 fn check_canary_eligible(spec: &ServiceSpec) -> Result<(), Rejection> {
     let (task, endpoint) = (&spec.task, &spec.endpoint);
     let obstacles = [

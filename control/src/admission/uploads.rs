@@ -1,4 +1,5 @@
-//! Tracks the [uploads](Upload) in requests: which ones are new, and which one is merged into each volume.
+//! Tracks the [uploaded project files](Upload) in requests: which uploads are new, and which upload is merged into each
+//! volume.
 
 use super::{Request, find_release, find_service};
 use crate::model::{DeclaredSet, Mount, ServiceSpec, Upload};
@@ -26,7 +27,7 @@ pub(super) fn assign_uploads(state: &State, set: &DeclaredSet, spec: &mut Servic
     }
 }
 
-/// The spec for a rollback, with the conflict policy of the deployment that it undoes.
+/// Prepares a spec for a rollback: its file uploads inherit the conflict policy of the deployment that is being undone.
 fn spec_for_rollback(state: &State, mut spec: ServiceSpec) -> ServiceSpec {
     for (volume, upload) in uploads_mut(&mut spec) {
         let undone = newest_upload(state, volume)
@@ -36,7 +37,7 @@ fn spec_for_rollback(state: &State, mut spec: ServiceSpec) -> ServiceSpec {
     spec
 }
 
-/// Lets a rollback that nobody attends keep the files that containers have changed, instead of failing on them.
+/// Makes an unattended rollback keep uploaded files that containers have modified, instead of failing with a conflict.
 pub(super) fn keep_container_files(state: &State, spec: &mut ServiceSpec) {
     for (volume, upload) in uploads_mut(spec) {
         let is_restored =
@@ -47,7 +48,8 @@ pub(super) fn keep_container_files(state: &State, spec: &mut ServiceSpec) {
     }
 }
 
-/// The apply set for a rollback.
+/// Prepares an apply set for a rollback: sets the conflict policies of its uploads, and keeps nested volume mounts that
+/// were added since.
 pub(super) fn rollback_set(state: &State, mut set: DeclaredSet) -> DeclaredSet {
     for service in &mut set.services {
         service.spec = spec_for_rollback(state, service.spec.clone());

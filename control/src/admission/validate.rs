@@ -24,7 +24,7 @@ const NANO_CPUS_MIN: u64 = 1_000_000;
 const MEMORY_BYTES_MIN: u64 = 4 << 20;
 /// Maximum number of rules of one kind in a placement: constraints, preferences, …
 const RULES_MAX: usize = 32;
-/// Maximum number of entries in an allow list.
+/// Maximum number of subsets into which selectors can divide a service's tasks.
 const SUBSETS_MAX: usize = 128;
 const ALLOW_ENTRIES_MAX: usize = Allow::LIST_MAX;
 /// Maximum number of aliases of a service on one network.
@@ -120,7 +120,8 @@ fn check_aliases(spec: &ServiceSpec) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// Names of services and nodes become hostnames in the cluster's DNS, so they must be DNS labels.
+/// Checks that an object name is a valid DNS label, because service and node names become hostnames in the cluster's
+/// DNS.
 pub(super) fn name(kind: &str, name: &str) -> Result<(), Rejection> {
     let inner = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
     let edge = |c: char| c.is_ascii_alphanumeric();
@@ -289,7 +290,7 @@ fn check_container(spec: &ContainerSpec) -> Result<(), Rejection> {
 
 /// Whether this is a valid Docker volume name, or a template, which the node validates after expanding it.
 fn is_volume(name: &str) -> bool {
-    // With a slash, a template could expand to a name in another namespace.
+    // Reject templates that contain a slash, because they could expand to a volume in another namespace.
     is_volume_name(name) || name.contains("{{") && name.len() <= 1024 && !local_name(name).contains('/')
 }
 
@@ -503,7 +504,7 @@ pub(super) fn is_path(path: &str) -> bool {
     path.starts_with('/') && path.len() < 4096 && !path.contains('\0') && !has_parent_component
 }
 
-/// A hostname with placeholders is only checked in full on the task's node.
+/// Whether `text` is a valid hostname or a template. The task's node validates a template after expanding it.
 fn is_hostname(text: &str) -> bool {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     text.contains("{{") || (1..=64).contains(&text.len()) && text.chars().all(is_allowed)

@@ -17,20 +17,21 @@ use std::time::Duration;
 /// An operation on a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum VolumeAction {
-    /// Move the volume, together with its placement group.
+    /// Move the volume to another node, together with the volumes that must stay on the same node (its placement
+    /// group).
     Move {
-        /// The target; by default the node with the fewest tasks that can run the group.
+        /// The target node. Defaults to the node with the fewest tasks among those that can run the volumes' services.
         to: Option<String>,
         /// Maximum expected duration of the final copy round; zero for no limit.
         downtime_max: Duration,
     },
     /// Abort the volume's move.
     CancelMove,
-    /// Make a node's copy the current one.
+    /// Make a node's copy of the volume the authoritative copy.
     Adopt {
-        /// The node.
+        /// The node that holds the volume copy to adopt.
         node: String,
-        /// The copy's generation, if the node has several.
+        /// The generation of the volume copy to adopt, if the node has several copies.
         generation: Option<u64>,
     },
     /// Let the next task start with an empty copy of the volume.
@@ -41,7 +42,7 @@ pub enum VolumeAction {
     RemoveStale,
     /// Delete an unused volume. A later volume with its name starts empty.
     Delete {
-        /// How long the nodes keep its copies, so that one can be adopted.
+        /// How long nodes keep the deleted volume's data, so that it can still be recovered with `Adopt`.
         retention: Duration,
     },
 }
@@ -178,7 +179,8 @@ fn adopt_copy(
         }
     };
     volume.stale.retain(|stale| (stale.node, stale.generation) != (node.id, copy.generation));
-    // A node below feature level 7 has one copy, and never confirms it.
+    // A node below feature level 7 holds only one copy of a volume and never confirms an adoption, so use its existing
+    // copy as is.
     let is_old = level::reported_by_node(&node.description) < level::VOLUME_OBJECTS;
     let origin = if is_old { VolumeOrigin::Existing } else { VolumeOrigin::Copy };
     let volume = Volume { origin, source_generation: copy.generation, ..volume };

@@ -12,24 +12,26 @@ use std::time::Duration;
 
 /// How long a problem must last before its alert starts.
 const START_DELAY: Duration = Duration::from_secs(5);
-/// The same for the problems that ordinary deployments and drains cause for a while.
+/// How long a problem must last before its alert fires, for problems that normal deployments and drains cause
+/// temporarily.
 const TRANSIENT_START_DELAY: Duration = Duration::from_secs(30);
 /// How long a problem must be absent before its alert resolves.
 const RESOLVE_DELAY: Duration = Duration::from_secs(10);
-/// An event that is due takes along those that will be due within this time.
+/// When an alert event is due, other events that are due within this window are batched with it.
 const GROUP_WINDOW: Duration = Duration::from_secs(3);
-/// Slack accepts one message per second.
+/// Minimum interval between requests to a webhook. Slack accepts one message per second.
 const SEND_INTERVAL: Duration = Duration::from_secs(1);
-/// Beyond these numbers of firing alerts, the remaining problems of each kind share one alert.
+/// Limits on firing alerts, per kind and in total. Further problems are summarized in one alert per kind.
 const FIRING_PER_KIND_MAX: usize = 100;
 const FIRING_MAX: usize = 400;
-/// No alert starts while this many events are queued. These limits keep a receiver within one log entry.
+/// No new alert fires while this many events are queued. Together with the limits on firing alerts, this keeps a
+/// receiver's state small enough for one Raft log entry.
 pub(super) const QUEUE_MAX: usize = 500;
 
-/// The timers of one receiver.
+/// The in-memory state of one alert receiver: debounce timers, delivered events and retry backoff.
 #[derive(Clone, Debug, Default)]
 pub struct Notifier {
-    /// Since when each problem has differed from its alert, by key and by whether the problem is present.
+    /// When each alert started waiting to fire or resolve, keyed by alert key and by whether the problem is present.
     pending: BTreeMap<(String, bool), Timestamp>,
     has_observed: bool,
     /// The IDs of the events that were delivered, but may still be in the stored queue.
@@ -38,7 +40,8 @@ pub struct Notifier {
 }
 
 impl Notifier {
-    /// Updates the outbox in a copy of the stored receiver. The caller stores it, and may fail to.
+    /// Fires and resolves alerts in the outbox of `receiver`, which is a copy of the stored receiver. The caller
+    /// persists the copy; it is safe for that to fail.
     pub fn update(
         &mut self,
         state: &State,
@@ -62,7 +65,8 @@ impl Notifier {
         let mut timed = Vec::new();
         for (key, event) in changes {
             let timer = (key.clone(), event.is_some());
-            // A new leader does not wait again for a problem whose start is known.
+            // On the first observation, count the delay from the problem's start, so that a leader change does not
+            // restart it.
             let start = event.as_ref().filter(|_| !self.has_observed).map_or(now, |it| it.started_at);
             let since = before.get(&timer).map_or(start, |since| now.min(*since));
             self.pending.insert(timer, since);
@@ -83,7 +87,7 @@ impl Notifier {
         }
     }
 
-    /// Whether an alert is about to start or resolve, so that the problems must be observed closely.
+    /// Whether an alert is waiting to fire or resolve, in which case the caller should poll for problems more often.
     pub fn is_pending(&self) -> bool {
         !self.pending.is_empty()
     }
@@ -113,7 +117,7 @@ fn delay(event: Option<&AlertEvent>) -> Duration {
     }
 }
 
-/// The alerts to start or escalate, worst first, followed by those to resolve, which have no event.
+/// Returns the alerts to fire or escalate, most severe first, followed by the alerts to resolve, whose event is `None`.
 fn alert_transitions(
     state: &State,
     receiver: &AlertReceiver,

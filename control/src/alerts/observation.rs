@@ -9,10 +9,11 @@ use std::collections::BTreeMap;
 const MESSAGE_BYTES_MAX: usize = 600;
 const NAME_BYTES_MAX: usize = 320;
 
-/// The problems at one moment.
+/// A snapshot of the cluster's current problems, as alert candidates.
 #[derive(Clone, Debug, Default)]
 pub struct Observation {
-    /// One event without an ID for each kind and object, by a key that does not depend on messages.
+    /// One alert event per problem kind and object, not yet assigned an ID. The keys stay the same when messages
+    /// change.
     pub(super) candidates: BTreeMap<String, AlertEvent>,
 }
 
@@ -55,12 +56,14 @@ fn one_line(text: &str, bytes_max: usize) -> String {
     truncate(text, bytes_max).replace(char::is_control, " ")
 }
 
-/// An unresponsive node that is marked down escalates its alert, instead of resolving it and starting another.
+/// Returns the kind under which alerts are grouped. Unresponsive and lost nodes share one, so that marking a node as
+/// down escalates its alert instead of starting another.
 pub(super) fn grouping_kind(kind: &str) -> &str {
     if kind == Kind::NodeSilent.word() { Kind::NodeLost.word() } else { kind }
 }
 
-/// Whether a firing alert stays although its problem is absent, because the service's tasks may be about to fail again.
+/// Whether an alert should keep firing after its problem has cleared, because the service's tasks may be about to fail
+/// again.
 pub(super) fn may_recur(state: &State, key: &str, event: &AlertEvent, now: Timestamp) -> bool {
     matches!(Kind::of(&event.kind), Some(Kind::CrashLoop | Kind::Unhealthy))
         && state.service_by_name(&event.object).is_some_and(|service| {
@@ -68,7 +71,7 @@ pub(super) fn may_recur(state: &State, key: &str, event: &AlertEvent, now: Times
         })
 }
 
-/// Whether an alert may start or escalate.
+/// Whether the receiver should get this alert: it is severe enough, not silenced, and not about the receiver itself.
 pub(super) fn should_notify(
     state: &State,
     receiver: &AlertReceiver,

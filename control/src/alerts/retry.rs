@@ -1,4 +1,4 @@
-//! When to send the next request to a URL.
+//! Retry backoff for alert webhooks, and heartbeat scheduling.
 
 use crate::model::{AlertReceiver, SecretString};
 use crate::time::Timestamp;
@@ -6,14 +6,14 @@ use std::time::Duration;
 
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(600);
-/// A failure is reported once the delay before the next attempt is this long, so that brief ones write nothing.
+/// A delivery failure is stored only once the retry delay reaches this value, so that brief failures cause no writes.
 const REPORTED_DELAY_MIN: Duration = Duration::from_secs(4);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Why a request failed.
+/// Why a webhook or heartbeat request failed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeliveryError {
-    /// The description, which contains no part of the URL.
+    /// The error message. It contains no part of the URL, which is secret.
     pub message: String,
     /// The delay that the server has asked for.
     pub retry_after: Duration,
@@ -27,7 +27,8 @@ pub(super) struct Backoff {
     failures: u32,
     finished_at: Timestamp,
     delay: Duration,
-    /// The error to store, which is empty after a success; `None` keeps the stored one.
+    /// The delivery error to store in the receiver: empty after a success, or `None` to leave the stored error
+    /// unchanged.
     error: Option<String>,
 }
 
@@ -40,7 +41,7 @@ impl Backoff {
         if self.url.as_ref() != url {
             *self = Self { url: url.cloned(), ..Self::default() };
         }
-        // The clock may have been set back.
+        // Clamp the timestamp, so that a backward clock step does not postpone the next request.
         self.finished_at = self.finished_at.min(now);
         self.is_in_flight = url.is_some() && now.since(self.finished_at) >= self.delay;
         self.is_in_flight
@@ -61,7 +62,7 @@ impl Backoff {
         }
     }
 
-    /// Updates the stored error of a URL.
+    /// Copies the latest delivery error into `stored`, unless the URL has changed since that attempt.
     pub(super) fn report(&self, url: Option<&SecretString>, stored: &mut String) {
         if let Some(error) = self.error.as_ref().filter(|_| self.url.as_ref() == url) {
             stored.clone_from(error);
@@ -74,7 +75,8 @@ impl Backoff {
 pub struct Heartbeat(Backoff);
 
 impl Heartbeat {
-    /// Whether to send a heartbeat now. None is sent while the webhook fails, so that this failure reaches someone.
+    /// Whether to send a heartbeat now. Heartbeats stop while the webhook is failing, so that the dead man's switch
+    /// reports the failure.
     pub fn try_start(&mut self, receiver: &AlertReceiver, now: Timestamp) -> bool {
         receiver.outbox.error.is_empty() && self.0.try_start(receiver.spec.heartbeat.as_ref(), now)
     }
@@ -84,7 +86,7 @@ impl Heartbeat {
         self.0.finish(result, HEARTBEAT_INTERVAL, now);
     }
 
-    /// Updates the receiver's error.
+    /// Stores the latest heartbeat error in the receiver, or clears it after a success.
     pub fn update(&self, receiver: &mut AlertReceiver) {
         self.0.report(receiver.spec.heartbeat.as_ref(), &mut receiver.heartbeat_error);
     }

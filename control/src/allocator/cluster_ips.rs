@@ -1,5 +1,5 @@
-//! The cluster IP of a Kubernetes Service is the virtual IP of a named endpoint. Clients cache it, so it follows the
-//! name when a write moves that to another service.
+//! Keeps the cluster IPs of Kubernetes Services stable, because clients cache them. A cluster IP is the virtual IP of a
+//! named endpoint, so it must move along when a write moves that endpoint to another service.
 
 use super::{free_address, reserved_addresses};
 use crate::diff::before_and_after;
@@ -34,7 +34,7 @@ pub fn cluster_ip_holder<'a>(state: &'a State, namespace: &str, name: &str) -> O
     })
 }
 
-/// Completes a transaction on `before` so that it changes no cluster IP, and returns the additional changes.
+/// Restores any cluster IPs that `transaction` has changed since `before`, and returns the changes that this adds.
 pub(crate) fn preserve(before: &State, transaction: &mut Transaction) -> Result<Vec<Change>, Rejection> {
     let (index, mut all_changes) = (before.applied_index() + 1, Vec::new());
     for cluster_ip in affected_cluster_ips(before, &transaction.state) {
@@ -64,7 +64,7 @@ fn apply(transaction: &mut Transaction, change: &Change) -> Result<(), Rejection
     transaction.apply(change).map_err(|stale| Rejection::Conflict(stale.to_string()))
 }
 
-/// The cluster IPs in `before` whose names belong to a service that has changed since.
+/// Returns the cluster IPs in `before` of the named endpoints whose services differ in `after`.
 fn affected_cluster_ips<'a>(before: &'a State, after: &State) -> Vec<ClusterIp<'a>> {
     let changed = before.service_map().diff(after.service_map()).map(before_and_after);
     let names =
@@ -89,7 +89,8 @@ fn affected_cluster_ips<'a>(before: &'a State, after: &State) -> Vec<ClusterIp<'
 }
 
 impl ClusterIp<'_> {
-    /// The changes that give the address to the name's current holder, if that has another one.
+    /// Returns the changes that reassign this cluster IP to the service that now has its named endpoint, if that
+    /// service was given a different address.
     fn restore(&self, state: &State) -> Option<Vec<Change>> {
         let holder = cluster_ip_holder(state, self.namespace, self.name)?;
         let current_vip = *holder
@@ -111,7 +112,7 @@ impl ClusterIp<'_> {
         Some(released.into_iter().chain([self.swap(holder, current_vip)]).collect())
     }
 
-    /// Exchanges the address with `other` among the virtual IPs of a service.
+    /// Returns the change that swaps this cluster IP with `other` in a service's virtual IPs.
     fn swap(&self, service: &Service, other: Ipv4Addr) -> Change {
         let mut endpoint = service.endpoint.clone();
         let Endpoint { vips, named_vips, .. } = &mut endpoint;

@@ -1,5 +1,5 @@
-//! The addresses of the slots of ordered services. A slot's latest allocated task records them, so the reaper keeps
-//! that task. Scaling down removes the slot's tasks, which releases the addresses.
+//! Stable IP addresses for the slots of ordered services. They are stored in each slot's latest allocated task, so the
+//! reaper keeps that task. Scaling down removes the slot's tasks, which releases the addresses.
 
 use crate::ids::{NetworkId, ServiceId};
 use crate::model::{Slot, Task};
@@ -26,7 +26,8 @@ impl SlotAddresses {
         self.0.values().flat_map(|task| &task.addresses).map(|(_, address)| *address)
     }
 
-    /// The addresses that `task` inherits, except those that went to others before the service was ordered.
+    /// The addresses that `task` inherits from the previous task in its slot, except any that were reassigned before
+    /// the service became ordered.
     pub(super) fn inherited_by(&self, state: &State, task: &Task) -> BTreeMap<NetworkId, Ipv4Addr> {
         let Some(previous) = self.0.get(&(task.service, task.slot)) else { return BTreeMap::new() };
         let is_kept = |(network, address): &(NetworkId, Ipv4Addr)| {

@@ -1,5 +1,5 @@
-//! The audit log. A change is recorded in its own log entry, so neither exists without the other. Other requests pass
-//! through a [`Queue`] on the manager that serves them.
+//! The audit log. A change and its audit record share one Raft log entry, so neither exists without the other. Records
+//! of other requests pass through a [`Queue`] on the manager that serves them.
 
 mod queue;
 
@@ -19,8 +19,8 @@ pub fn record(identity: &Identity, action: &str, namespace: &str, object: &str) 
     AuditRecord::new(identity, action, namespace, object)
 }
 
-/// The records after a sequence number that a caller may read, oldest first. The admins of a namespace do not see
-/// those of an earlier namespace with the same name.
+/// The records after sequence number `after` that `caller` may read, oldest first. Namespace admins cannot see the
+/// records of a deleted namespace that had the same name.
 pub fn readable<'a>(state: &'a State, caller: &Caller, after: u64) -> Vec<&'a Arc<AuditRecord>> {
     let mut created = BTreeSet::new();
     let mut records = state.audit_records_after(after);

@@ -6,16 +6,17 @@ use crate::time::WallTime;
 use std::collections::BTreeMap;
 
 const WINDOW_MS: u64 = 60_000;
-/// How many allowed requests of a client, and how many denied ones, get records of their own in one window.
+/// The number of a client's requests per window that are recorded individually; the rest are aggregated. Allowed and
+/// denied requests are counted separately.
 const SINGLE_RECORDS_MAX: u32 = 10;
 /// How many combinations of action and namespace are aggregated separately for a client.
 const AGGREGATES_MAX: usize = 16;
-/// The most clients in a window, and the most records that wait.
+/// The maximum number of clients tracked per window, and of queued records.
 const ENTRIES_MAX: usize = 4096;
 /// Replaces a value that differs among aggregated records.
 const VARIOUS: &str = "(various)";
 
-/// The records of requests that change nothing in the state.
+/// Buffers the audit records of requests that do not change the cluster state.
 #[derive(Debug, Default)]
 pub struct Queue {
     ready: Vec<AuditRecord>,
@@ -35,7 +36,7 @@ impl Queue {
     pub fn push(&mut self, record: AuditRecord, now: WallTime) {
         self.advance(now);
         let record = AuditRecord { at: now, ..record.sanitized() };
-        // Anonymous clients choose their names, so they count as one.
+        // An anonymous client can claim any name, so treat all of them as a single client.
         let name = if record.kind == IdentityKind::Anonymous { "" } else { &record.name };
         let key = (record.kind, name.to_owned(), record.denied);
         if self.ready.len() >= ENTRIES_MAX

@@ -1,12 +1,13 @@
-//! The count that each metric recommends. The arithmetic uses integers, so that a load at the tolerance is exact.
+//! Computes the replica count that each metric recommends. Uses integer arithmetic, so that comparisons at the
+//! tolerance boundary are exact.
 
 use crate::load::{GatewayReports, LoadReports, RequestLoad};
 use crate::model::{Autoscale, Task};
 use crate::time::Timestamp;
 
-/// Loads are in millionths of a percent, or of a request per second.
+/// The fixed-point scale: loads are in millionths of a CPU percent, or millionths of a request per second.
 const UNIT: u128 = 1_000_000;
-/// Fewer requests give no meaningful error rate.
+/// The minimum number of requests for a meaningful error rate.
 const ERROR_SAMPLE_MIN: u128 = 20;
 
 /// A replica count, with the reason for it.
@@ -16,7 +17,7 @@ pub(super) struct Recommendation {
     pub(super) reason: String,
 }
 
-/// The count for a CPU target. `tasks` are the active tasks of all revisions.
+/// Recommends a replica count for a CPU target. `tasks` are the active tasks of all revisions.
 pub(super) fn for_cpu(
     autoscale: &Autoscale,
     percent: u32,
@@ -55,17 +56,18 @@ pub(super) fn for_cpu(
     Recommendation { replicas: replicas_for(autoscale.replicas, total, Some(at_most), target), reason }
 }
 
-/// The count for the policy's request rate target, which must be set.
+/// Recommends a replica count for the policy's request rate target, which must be set.
 pub(super) fn for_requests(
     autoscale: &Autoscale,
     ready: usize,
     gateways: &GatewayReports<'_, RequestLoad>,
 ) -> Recommendation {
-    // A few requests in a very short window are no evidence of a high rate.
+    // Treat the window as at least one second long, so that a few requests in a very short window do not look like a
+    // high rate.
     let rate =
         |load: &RequestLoad| u128::from(load.started) * 1000 * UNIT / load.window.as_millis().max(1000);
     let total: u128 = gateways.current.iter().map(|(_, load)| rate(load)).sum();
-    // The extra tasks of a rollout add no capacity.
+    // Cap the task count at the replica count, so that a rollout's surge tasks do not count as capacity.
     let tenths = total * 10 / UNIT / ready.min(autoscale.replicas as usize).max(1) as u128;
     let (per_replica, rps) = (tenths as f64 / 10.0, autoscale.policy.rps);
     let at_most = is_complete(gateways).then_some(total);
@@ -90,7 +92,8 @@ pub(super) fn error_percent(gateways: &GatewayReports<'_, RequestLoad>) -> Optio
     (started >= ERROR_SAMPLE_MIN).then(|| (sum(|it| it.errors) * 100 / started).min(100) as u32)
 }
 
-/// The count for a total load between two bounds. It changes only if both are over 10% off the current capacity.
+/// The replica count for a total load between `at_least` and `at_most`. Returns `current` unless the whole range is
+/// more than 10% above or below the current capacity.
 fn replicas_for(current: u32, at_least: u128, at_most: Option<u128>, target: u128) -> u32 {
     let capacity = u128::from(current) * target;
     let load = if at_least * 10 > capacity * 11 {

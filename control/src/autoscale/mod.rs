@@ -22,19 +22,20 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tracker::{Inputs, Tracker};
 
-/// The time after which a wake that has not been committed is proposed again.
+/// How long to wait for a wake-up (a scale from zero) to commit before proposing it again.
 const WAKE_RETRY: Duration = Duration::from_millis(500);
 
-/// The leader's memory of the autoscaled services.
+/// The leader's in-memory state for all autoscaled services.
 #[derive(Clone, Debug, Default)]
 pub struct Autoscaler {
     trackers: BTreeMap<ServiceId, Tracker>,
-    /// When wakes were last proposed.
+    /// When a wake-up was last proposed for each idle service.
     wakes: BTreeMap<ServiceId, Timestamp>,
 }
 
 impl Autoscaler {
-    /// The counts to change now. The changes are independent, and each is stale if its service has changed.
+    /// Returns the replica count changes to propose now. They are independent, and each is rejected as stale if its
+    /// service has changed in the meantime.
     pub fn evaluate(
         &mut self,
         state: &State,
@@ -60,7 +61,8 @@ impl Autoscaler {
                 wall,
                 gateways: OnceCell::new(),
             });
-            // The first task is always requested. If the quota is full, it waits and `status` reports that.
+            // The first replica skips the quota check. If the quota is exhausted, its task waits and `status` reports
+            // that.
             let granted = autoscale.replicas.max(1);
             if recommendation.replicas > granted
                 && state.namespace(namespace_of(&service.spec.name)).is_some_and(|it| !it.quota.is_empty())
@@ -93,7 +95,7 @@ impl Autoscaler {
         Some(scale(service, tracker::wake_recommendation(client)))
     }
 
-    /// A service's latest load, and what limits its count.
+    /// Describes a service's latest load, and anything that limits its replica count.
     pub fn describe(&self, service: ServiceId) -> Option<String> {
         self.trackers.get(&service).map(|it| it.reason.clone())
     }
@@ -109,7 +111,8 @@ fn scale(service: &Service, Recommendation { replicas, reason }: Recommendation)
     }
 }
 
-/// Lowers `recommendation` to the highest count that admission would accept, and adds it to the growth of this evaluation.
+/// Lowers `recommendation` to the highest replica count that the namespace quota allows, and applies it to
+/// `projection`, so that later services see the reduced quota.
 fn limit_to_quota(
     projection: &mut Transaction,
     service: &Service,
@@ -119,13 +122,14 @@ fn limit_to_quota(
     let change = |replicas| scale(service, Recommendation { replicas, reason: String::new() });
     let fits_quota = |replicas: &u32| namespaces::check(&projection.state, &[change(*replicas)]).is_ok();
     let counts = Vec::from_iter(granted + 1..=recommendation.replicas);
-    // A full quota is the case that recurs, so it costs only one check.
+    // Try one extra replica before the binary search: an exhausted quota recurs on every evaluation, and then costs
+    // only one check.
     let allowed =
         granted + if fits_quota(&(granted + 1)) { counts.partition_point(fits_quota) as u32 } else { 0 };
     if allowed < recommendation.replicas {
         recommendation.replicas = allowed;
         recommendation.reason += &format!("; the namespace's quota allows only {allowed}");
     }
-    // This cannot be stale: each service is visited once.
+    // The version check cannot fail, because each service is visited only once.
     let _ = projection.apply(&change(allowed));
 }

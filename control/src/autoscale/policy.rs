@@ -1,4 +1,4 @@
-//! The rules for a policy, on its own and together with a service.
+//! Validates an autoscaling policy, both on its own and against its service.
 
 use crate::model::{AutoscalePolicy, Mode, Service, ServiceSpec};
 use crate::schedule::window::WeeklyWindow;
@@ -44,13 +44,13 @@ pub fn check_policy(policy: &AutoscalePolicy) -> Result<(), String> {
 /// Parses a CPU target such as `70%`.
 ///
 /// # Errors
-/// Unless it is a whole percentage or 0. A bare number could mean cores.
+/// If the text is neither a whole percentage nor `0`. A bare number is rejected because it could mean cores.
 pub fn parse_cpu_target(text: &str) -> Result<u32, &'static str> {
     let digits = text.strip_suffix('%').or((text == "0").then_some(text));
     digits.and_then(|it| it.parse().ok()).ok_or("expected a whole percentage, such as 70%")
 }
 
-/// Parses a schedule into its period and its minimum.
+/// Parses a schedule into its weekly time window and its minimum replica count.
 pub(super) fn parse_schedule(text: &str) -> Result<(WeeklyWindow, u32), String> {
     if text.len() > SCHEDULE_BYTES_MAX || !text.bytes().all(|it| it == b' ' || it.is_ascii_graphic()) {
         return Err(format!("expected at most {SCHEDULE_BYTES_MAX} printable ASCII characters"));
@@ -66,7 +66,7 @@ pub(crate) fn conflict(state: &State, service: &Service) -> Option<String> {
     replica_conflict(policy, &service.spec).or_else(|| route_conflict(state, policy, &service.spec))
 }
 
-/// Why a spec cannot have the counts of a policy.
+/// The reason, if any, why a service with this spec cannot be scaled within the policy's replica range.
 pub(crate) fn replica_conflict(policy: &AutoscalePolicy, spec: &ServiceSpec) -> Option<String> {
     if !matches!(spec.mode, Mode::Replicated { .. }) {
         return Some(format!(
@@ -90,7 +90,8 @@ pub(crate) fn replica_conflict(policy: &AutoscalePolicy, spec: &ServiceSpec) -> 
     })
 }
 
-/// Why gateways do not see the traffic that a policy depends on.
+/// Returns an error message if the policy (scale to zero, or a request rate target) depends on traffic that would
+/// bypass the gateways.
 pub(crate) fn route_conflict(state: &State, policy: &AutoscalePolicy, spec: &ServiceSpec) -> Option<String> {
     let has_labels = || {
         state.cluster().is_some_and(|it| {
@@ -120,7 +121,7 @@ pub(crate) fn suspension(service: &Service) -> Option<String> {
     ))
 }
 
-/// What a user who changes an autoscaled service may not expect.
+/// The warning for a user who changes a service whose autoscaling is suspended or can scale to zero.
 pub(crate) fn warning(service: &Service) -> Option<String> {
     const IDLE: &str = "only HTTP requests through its routes wake it; while it is idle, connections to its virtual IP are rejected";
     let text = suspension(service).or_else(|| service.wake_timeout().map(|_| IDLE.into()))?;

@@ -1,4 +1,5 @@
-//! Decides the count of one service: applies stabilization, growth limits, schedules and idleness to its metrics.
+//! Decides the replica count of one service from its metrics, applying stabilization, growth limits, schedules and the
+//! idle timeout.
 
 use super::metrics::{self, Recommendation};
 use super::policy::{conflict, parse_schedule};
@@ -12,17 +13,18 @@ use std::cell::OnceCell;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Within this period, the count grows by [`STEP_REPLICAS`] or doubles.
+/// Within this period, the replica count may at most double or grow by [`STEP_REPLICAS`], whichever is more.
 const STEP_PERIOD: Duration = Duration::from_secs(15);
 const STEP_REPLICAS: u32 = 4;
-/// The rise of the error rate, in percentage points, that counts against a step.
+/// A scale-up step is considered harmful if the error rate then rises by at least this many percentage points.
 const ERROR_RISE: u32 = 2;
-/// How long a step's error rate is remembered. Growth then resumes, in case overload is the cause of the errors.
+/// How long the error rate of a scale-up step is remembered. Paused scale-ups then resume, in case overload is the
+/// cause of the errors.
 const ERROR_HISTORY_TTL: Duration = Duration::from_secs(300);
-/// After a longer time without an evaluation, the history is incomplete.
+/// The maximum time between evaluations. After a longer gap, the tracker discards its history as incomplete.
 const EVALUATION_GAP_MAX: Duration = Duration::from_secs(30);
 
-/// What a decision is based on.
+/// The inputs to one service's scaling decision.
 pub(super) struct Inputs<'a> {
     pub(super) state: &'a State,
     pub(super) service: &'a Service,
@@ -48,23 +50,24 @@ impl<'a> Inputs<'a> {
     }
 }
 
-/// The leader's memory of one service.
+/// The leader's in-memory autoscaling history for one service.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tracker {
     since: Timestamp,
     evaluated_at: Timestamp,
-    /// The recommendations in the stabilization window that no later one reaches, so the first is the highest.
+    /// A monotonic queue of the recommendations in the stabilization window: each is higher than all later ones, so the
+    /// first is the maximum.
     peaks: VecDeque<(Timestamp, u32)>,
-    /// The error rates before the latest steps up.
+    /// The error rate measured before each recent scale-up step.
     steps: Vec<(Timestamp, u32)>,
     /// When a gateway last announced a request, which its reports may not include yet.
     pub(super) requested_at: Timestamp,
-    /// The reason for the latest result.
+    /// The reason for the latest recommendation.
     pub(super) reason: String,
 }
 
 impl Tracker {
-    /// The count that the service should have now.
+    /// Returns the replica count that the service should have now.
     pub(super) fn decide(&mut self, inputs: &Inputs<'_>) -> Recommendation {
         let Inputs { state, service, autoscale, now, .. } = *inputs;
         let current = autoscale.replicas;
@@ -108,7 +111,8 @@ impl Tracker {
             policy.scale_down_delay,
             now,
         );
-        // Waking creates a new slot, which would skip the restart delay of a crashing task.
+        // Do not scale to zero during a restart delay: waking creates a new slot, which would let a crashing task skip
+        // the delay.
         let is_restarting = tasks.iter().any(|it| it.start_at > now);
         if policy.min == 0 && !is_rolling_out && !is_restarting && self.has_become_idle(inputs) {
             return Recommendation {
@@ -159,8 +163,8 @@ impl Tracker {
             })
     }
 
-    /// Whether the last two steps have each raised the error rate, as when tasks overload their database. If not,
-    /// records the rate for the step that follows.
+    /// Whether each of the last two scale-up steps raised the error rate, as when tasks overload their database. If
+    /// not, records the current rate as the baseline for the next step.
     fn growth_raises_errors(&mut self, inputs: &Inputs<'_>, ready: usize) -> bool {
         self.steps.retain(|(at, _)| inputs.now.since(*at) < ERROR_HISTORY_TTL);
         let Some(errors) = metrics::error_percent(inputs.gateways()) else { return false };
@@ -186,7 +190,8 @@ pub(super) fn wake_recommendation(client: &str) -> Recommendation {
     Recommendation { replicas: 1, reason: format!("woken by a request from {client}") }
 }
 
-/// Reports of open requests also wake a service, in case a gateway's call is lost.
+/// The recommendation for a service with zero replicas. Wakes it if a gateway reports open requests, in case the
+/// gateway's wake-up call was lost.
 fn recommend_while_idle(inputs: &Inputs<'_>) -> Recommendation {
     match inputs.gateways().current.iter().find(|(_, load)| load.open > 0) {
         Some((_, load)) => wake_recommendation(&load.last_client),
@@ -194,7 +199,7 @@ fn recommend_while_idle(inputs: &Inputs<'_>) -> Recommendation {
     }
 }
 
-/// What keeps a service awake, as a suffix for a reason.
+/// Describes why a service has not scaled to zero. The text is appended to the recommendation's reason.
 fn describe_activity(gateways: &GatewayReports<'_, RequestLoad>) -> Option<String> {
     if !metrics::is_complete(gateways) {
         return Some("; it stays awake until every gateway reports".into());
@@ -208,7 +213,8 @@ fn describe_activity(gateways: &GatewayReports<'_, RequestLoad>) -> Option<Strin
     ))
 }
 
-/// Based on the stored decisions, so that it also holds across a change of leader.
+/// The highest replica count that the scale-up rate limit allows now. It is derived from the stored decisions, so it
+/// also holds across a leader change.
 fn growth_limit(autoscale: &Autoscale, now: Timestamp) -> u32 {
     let first = autoscale.decisions.iter().find(|it| now.since(it.at) < STEP_PERIOD);
     let base = first.map_or(autoscale.replicas, |it| it.from);

@@ -74,7 +74,8 @@ impl Credentials {
         })
     }
 
-    /// Checks that the credentials are complete for the repository of a volume, or without a name of the cluster.
+    /// Checks that the credentials set every variable needed to back up `volume` (the cluster, if empty) to
+    /// `destination`.
     ///
     /// # Errors
     /// Names the missing variables.
@@ -99,7 +100,7 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// The current data of the secret with this name; empty without a name.
+/// The current data of the named secret, or an empty slice if the name is empty.
 ///
 /// # Errors
 /// If there is no such secret.
@@ -111,7 +112,7 @@ pub fn credentials_file<'a>(state: &'a State, secret: &str) -> Result<&'a [u8], 
     let payload = content.and_then(|content| state.payload(content.current_version().1.payload));
     payload.map(|payload| &payload.bytes.0[..]).ok_or_else(|| {
         let hint = name_hint(secret, state.contents_by_kind(ContentKind::Secret).map(|it| it.name.as_str()));
-        // The contents of the file may have been passed in place of the name.
+        // Cut the name at `=`, so that the error leaks no key if the user passed the file's contents instead of a name.
         let name = sanitize_for_display(secret.split('=').next().unwrap_or_default());
         Rejection::NotFound(format!(
             "no such secret: {name}{hint}\nhelp: store the credentials file with `rswarm secret create NAME FILE`"

@@ -39,7 +39,7 @@ impl FromStr for Destination {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        // Such a URL may contain a key, so the error does not repeat it.
+        // A URL with `@` or `?` may contain an access key, so the error does not quote it.
         if text.contains(['@', '?']) {
             return Err(ParseError(
                 "a destination cannot contain `@` or `?`; put keys into the credentials file".into(),
@@ -82,7 +82,7 @@ pub fn destination_node(state: &State, name: &str) -> Result<Arc<Node>, Rejectio
     let live: Vec<_> = state.nodes().filter(|node| node.hostname == name && !node.status.is_lost()).collect();
     let node = match live[..] {
         [only] => only.clone(),
-        // A node with a similar name does not have this node's backups.
+        // Omit the suggestion of a similar name, because that node would not have these backups.
         _ => find_node(state, name).map_err(|error| match error {
             Rejection::NotFound(_) => {
                 Rejection::NotFound(format!("no such node: {}", sanitize_for_display(name)))
@@ -94,7 +94,7 @@ pub fn destination_node(state: &State, name: &str) -> Result<Arc<Node>, Rejectio
     Ok(node)
 }
 
-/// The ways in which a valid policy protects less than its author may expect.
+/// Returns warnings for a backup policy that is valid but gives less protection than the user may expect.
 pub fn warnings(state: &State, volume: &str, spec: &BackupSpec) -> Vec<String> {
     let mut warnings = Vec::new();
     for text in &spec.destinations {
@@ -121,10 +121,10 @@ pub fn warnings(state: &State, volume: &str, spec: &BackupSpec) -> Vec<String> {
     warnings
 }
 
-/// Checks that a backup on `destination` would outlive what it protects.
+/// Checks that a backup on `destination` would survive the loss of the node that has the data.
 ///
 /// # Errors
-/// If that node has the volume, or for the cluster, if it is the only manager.
+/// If `destination` holds the volume or, for a cluster backup, is the only manager.
 pub fn check_backup_is_off_node(state: &State, volume: &str, destination: &Node) -> Result<(), String> {
     let host = &destination.hostname;
     let reason = match volume {

@@ -75,7 +75,7 @@ pub fn missing_volumes(backup: &State) -> Vec<String> {
         };
         format!("{subject}, which was on {}: {backups}", list(nodes))
     };
-    // Each stack or service that mounts a host path has its own record of it.
+    // Remove duplicates, because each stack or service that mounts a host path has its own record of it.
     let mut seen = BTreeSet::new();
     holders.into_iter().map(describe).filter(|line| seen.insert(line.clone())).collect()
 }

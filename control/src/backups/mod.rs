@@ -24,7 +24,7 @@ pub use source::{hook_service, unprotected_volumes};
 #[error("{0}")]
 pub struct ParseError(String);
 
-/// The prefix of a snapshot ID that restic also displays.
+/// The first eight characters of a snapshot ID, as restic displays it.
 pub fn short_id(id: &str) -> &str {
     id.get(..8).unwrap_or(id)
 }

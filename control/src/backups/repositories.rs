@@ -1,4 +1,5 @@
-//! Tracks what runs, restores and verifications find out about each repository of a policy.
+//! Tracks the health of each repository of a backup policy, based on the results of backups, restores and
+//! verifications.
 
 use super::{Destination, destination_node};
 use crate::ids::NodeId;
@@ -44,7 +45,8 @@ pub(super) fn record_snapshot(
     has_vanished.then(|| format!("{}: {SNAPSHOTS_MISSING_MESSAGE}", stored.destination))
 }
 
-/// A pass leaves the repository suspected, because another snapshot may use other packs.
+/// Records a verification result. Success does not clear suspected corruption, because other snapshots may use other
+/// pack files.
 pub(crate) fn record_verification(policy: &mut BackupPolicy, mut result: BackupVerification) {
     let has_failed = !result.error.is_empty();
     if has_failed {
@@ -89,7 +91,8 @@ pub(super) fn record_removed_nodes(state: &State, policy: &mut BackupPolicy) {
     }
 }
 
-/// A destination that the policy does not name may be another name for any of them.
+/// Marks the repository at `destination` as possibly corrupt. If the policy does not list that destination, marks all
+/// its repositories, because it may be an alias for any of them.
 fn mark_possibly_corrupt(policy: &mut BackupPolicy, destination: &str, now: WallTime) {
     let names = match entry(policy, destination) {
         Some(_) => vec![destination.to_owned()],
@@ -102,7 +105,8 @@ fn mark_possibly_corrupt(policy: &mut BackupPolicy, destination: &str, now: Wall
     }
 }
 
-/// `None` unless the policy has this destination.
+/// Gets or creates the repository record for `destination`. Returns `None` if the policy does not list that
+/// destination.
 fn entry<'a>(policy: &'a mut BackupPolicy, destination: &str) -> Option<&'a mut BackupRepository> {
     let target = destination.parse::<Destination>().ok()?;
     let name =

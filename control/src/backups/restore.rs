@@ -19,10 +19,10 @@ use crate::volume_use::{VolumeIndex, VolumeSlot, is_outdated, list};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Checks a name before it becomes part of a path.
+/// Validates a volume name before it becomes part of a path.
 ///
 /// # Errors
-/// If no volume of a user can have it.
+/// If the name is invalid or reserved for scratch volumes.
 pub fn check_name(name: &str) -> Result<(), Rejection> {
     match is_volume_name(name) && scratch_owner(name).is_none() {
         true => Ok(()),
@@ -30,10 +30,10 @@ pub fn check_name(name: &str) -> Result<(), Rejection> {
     }
 }
 
-/// Checks that a snapshot may become the current copy of a volume.
+/// Checks that a snapshot may be restored into the named volume.
 ///
 /// # Errors
-/// If the volume cannot have one, or has one that only `replace` may displace.
+/// If the volume is backed by a device or server, is per-node, is being moved, or has data and `replace` is false.
 pub fn check_target(state: &State, name: &str, replace: bool) -> Result<(), Rejection> {
     check_name(name)?;
     let index = VolumeIndex::new(state);
@@ -126,7 +126,7 @@ pub fn choose_node(state: &State, names: &[String], to: &str) -> Result<(Arc<Nod
             !node.accepts_tasks(),
             home.is_none_or(|home| home.id != node.id),
             previous_hostname != Some(&node.hostname),
-            // A volume that shares a disk with its backups is unprotected.
+            // Avoid the backup destination, because one disk failure would destroy both the volume and its backups.
             state.backup_policy(name).is_some_and(|policy| policy.spec.destinations.contains(&destination)),
             state.tasks_on(node.id).filter(|task| task.is_live()).count(),
         )
@@ -179,7 +179,8 @@ pub(super) fn capable_nodes(state: &State) -> impl Iterator<Item = &Arc<Node>> {
     state.nodes().filter(|node| restore_blocker(node).is_none())
 }
 
-/// The node that `text` names, which must be able to download a snapshot. A lost node may have the same hostname.
+/// Finds the node that `text` names, which must be able to download a snapshot. Prefers a ready node, because a lost
+/// node may have the same hostname.
 pub(super) fn find_target(state: &State, text: &str) -> Result<Arc<Node>, Rejection> {
     let matching_nodes: Vec<_> =
         state.nodes().filter(|node| node.hostname == text && node.status == NodeStatus::Ready).collect();
@@ -209,7 +210,8 @@ fn is_lost(state: &State, index: &VolumeIndex, volume: &Volume) -> bool {
         && node_with_data(state, index, &volume.name).is_none()
 }
 
-/// A reachable node whose copy is or may be current. The empty replacement of abandoned data does not count.
+/// A reachable node whose copy of the volume is or may be current. An empty copy that replaced abandoned data is
+/// ignored.
 fn node_with_data<'a>(state: &'a State, index: &VolumeIndex, name: &str) -> Option<&'a Arc<Node>> {
     let reachable = |id| state.node(id).filter(|node| is_up(node));
     let active =

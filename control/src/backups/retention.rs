@@ -9,7 +9,8 @@ use std::time::Duration;
 
 /// How many earlier generations of a volume keep their newest snapshot.
 const GENERATIONS_MAX: usize = 3;
-/// The minimum time for which they keep it, which matters for policies with only a few recent snapshots.
+/// The minimum time for which the newest snapshot of an earlier volume generation is kept, even if the policy retains
+/// only a few recent snapshots.
 const GENERATION_HOURS_MIN: u64 = 7 * 24;
 
 /// A snapshot in a repository.
@@ -17,22 +18,22 @@ const GENERATION_HOURS_MIN: u64 = 7 * 24;
 pub struct SnapshotInfo {
     /// The full ID.
     pub id: String,
-    /// When its run started.
+    /// When the backup run that made the snapshot started.
     pub time: WallTime,
-    /// The ID of the cluster that made it; empty if rswarm did not.
+    /// The ID of the cluster that made the snapshot; empty if another tool made it.
     pub cluster: String,
     /// The generation of the volume.
     pub generation: u64,
-    /// The node that made it.
+    /// The hostname of the node that made the snapshot.
     pub hostname: String,
-    /// The size of its files.
+    /// The total size of the files in the snapshot.
     pub total_bytes: u64,
-    /// The bytes that it added to the repository.
+    /// The number of bytes that the snapshot added to the repository.
     pub added_bytes: u64,
 }
 
-/// The IDs of the snapshots to remove after the one of the time `now` has been stored. Snapshots of other clusters, and
-/// those that a wrong clock has dated later, are neither removed nor counted.
+/// The IDs of the snapshots to prune after storing a snapshot dated `now`. Snapshots of other clusters, and snapshots
+/// dated in the future by a wrong clock, are neither removed nor counted.
 pub fn expired(spec: &BackupSpec, cluster: &str, snapshots: &[SnapshotInfo], now: WallTime) -> Vec<String> {
     let mut own: Vec<_> = snapshots.iter().filter(|it| it.cluster == cluster && it.time <= now).collect();
     own.sort_by_key(|snapshot| Reverse((snapshot.time, &snapshot.id)));
@@ -49,7 +50,7 @@ pub fn expired(spec: &BackupSpec, cluster: &str, snapshots: &[SnapshotInfo], now
     let mut retention_hours = GENERATION_HOURS_MIN;
     for (count, format, hours) in periods {
         let mut seen = BTreeSet::new();
-        // Like restic, keep the oldest snapshot while a rule has periods to spare.
+        // Like restic, also keep the oldest snapshot if a rule has not reached its count.
         let newest = (0..own.len()).filter(|at| {
             seen.insert(schedule::format_in_zone(&spec.schedule, own[*at].time, format))
                 || at + 1 == own.len()
@@ -57,7 +58,8 @@ pub fn expired(spec: &BackupSpec, cluster: &str, snapshots: &[SnapshotInfo], now
         retained.extend(newest.take(count as usize));
         retention_hours = retention_hours.max(u64::from(count) * hours);
     }
-    // A volume that was emptied has a new generation, whose snapshots must not displace the last one with the data.
+    // Also keep the newest snapshot of recent generations. An emptied volume starts a new generation, whose snapshots
+    // must not displace the last snapshot that has the data.
     let (oldest, reach) = (retained.last().copied(), Duration::from_secs(retention_hours * 3600));
     let mut seen = BTreeSet::new();
     let newest = (0..own.len()).filter(|at| seen.insert(own[*at].generation)).take(1 + GENERATIONS_MAX);

@@ -1,5 +1,5 @@
-//! Starts the runs that are due, and fails those that cannot finish. A run that has to wait leaves its scheduled time
-//! in the past, so any number of missed times lead to one run.
+//! Starts backup runs that are due, and fails runs that cannot finish. A delayed run keeps its past due time, so any
+//! number of missed times result in a single run.
 
 use super::repositories::{record_removed_nodes, record_snapshot};
 use super::source::{StartError, current_copy, readable_copy};
@@ -12,18 +12,20 @@ use crate::volume_use::VolumeIndex;
 use std::cell::OnceCell;
 use std::time::Duration;
 
-/// The stored reason of a suspension that also forbids manual runs.
+/// The suspension reason stored in backup policies after a cluster restore. This suspension also forbids manual runs.
 pub(crate) const SUSPENDED_BY_RESTORE: &str = "the cluster was restored from a backup";
-/// A scheduled run waits while its node has this many runs.
+/// The number of concurrent backup runs on a node at which further scheduled runs wait.
 const RUNS_PER_NODE_MAX: usize = 2;
-/// The longest that a scheduled run waits for cron jobs, unless it would stop them.
+/// The longest that a scheduled backup waits for running cron jobs. A backup with consistency `stop` waits
+/// indefinitely.
 const CRON_WAIT_MAX: Duration = Duration::from_secs(3600);
-/// A clock that is set back by less than this repeats no scheduled time.
+/// Setting the clock back by less than this does not repeat a scheduled backup.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(600);
 /// Maximum length of a stored error, in characters.
 const ERROR_CHARS_MAX: usize = 2000;
 
-/// The second scheduled time without a backup in any destination, if it has passed.
+/// When the policy became overdue, if it has: the second scheduled time that passed without a backup in any
+/// destination.
 pub fn overdue_since(policy: &BackupPolicy, now: WallTime) -> Option<WallTime> {
     policy.next?;
     let stored = policy.last_stored.as_ref().map(|result| result.started_at).unwrap_or_default();
@@ -73,7 +75,7 @@ pub(crate) fn update_schedule(policy: &mut BackupPolicy, now: WallTime) {
     }
 }
 
-/// The run that would start now.
+/// Builds a backup run that starts now, or returns why it cannot start.
 pub(crate) fn new_run(
     state: &State,
     index: &VolumeIndex,
@@ -88,7 +90,8 @@ pub(crate) fn new_run(
     if let Some(job) = awaited_cron_job(state, index, policy, now) {
         return Err(StartError::Busy(format!("a run of cron job {job} uses volume {name}")));
     }
-    // One run would freeze or stop the container in which the other runs its hooks.
+    // Back up a service's volumes one at a time: one backup could freeze or stop the container in which another runs
+    // its hooks.
     for (unit, _) in index.users(name) {
         if let Some(other) = unit.volume_uses.iter().find(|used| state.backup_run(&used.name).is_some()) {
             return Err(StartError::Busy(format!(
@@ -100,7 +103,7 @@ pub(crate) fn new_run(
     Ok(BackupRun { node: Some(node.id), generation, ..run })
 }
 
-/// A cron job whose run the backup would stop, and therefore waits for.
+/// The name of an active cron job that a backup with consistency `stop` would interrupt, and must therefore wait for.
 pub(crate) fn awaited_cron_job(
     state: &State,
     index: &VolumeIndex,
@@ -110,14 +113,15 @@ pub(crate) fn awaited_cron_job(
     active_cron_job(state, index, policy, now).filter(|_| policy.spec.consistency == Consistency::Stop)
 }
 
-/// When a due backup no longer waits for cron jobs: at most halfway to its next time, so that it is not overdue.
+/// When a due backup stops waiting for cron jobs: at most halfway to its next scheduled time, so that it does not
+/// become overdue.
 fn cron_wait_end(policy: &BackupPolicy) -> Option<WallTime> {
     let due = policy.next?;
     Some(due.after((next_time(policy, due)?.since(due) / 2).min(CRON_WAIT_MAX)))
 }
 
-/// A cron job with a run that writes to the volume, or that the backup would stop. A run that is due counts, and one
-/// that cannot be placed does not.
+/// The name of a cron job whose run writes to the volume or would be stopped by the backup. Includes runs that are due,
+/// but not unschedulable runs.
 fn active_cron_job(
     state: &State,
     index: &VolumeIndex,
@@ -155,13 +159,15 @@ pub(crate) fn finish(policy: &mut BackupPolicy, result: BackupResult, now: WallT
 pub(crate) fn suspend_after_restore(state: &State) -> impl Iterator<Item = Change> {
     state.backup_policies().map(|policy| {
         let suspended = SUSPENDED_BY_RESTORE.to_owned();
-        // A failure may have been followed by backups that this state does not know about.
+        // Reset the last result to the last stored backup: a recorded failure may have been followed by backups that
+        // the restored state does not know about.
         let last = policy.last_stored.clone();
         BackupPolicy { suspended, last, next: None, run: None, ..BackupPolicy::clone(policy) }.into_change()
     })
 }
 
-/// Makes an error, which may quote a hook or a server, one bounded line that is safe to print.
+/// Converts an error message, which may quote a hook or a server, to a single line of bounded length that is safe to
+/// print.
 pub(crate) fn sanitize_error(error: &str) -> String {
     error.chars().map(|c| if c.is_control() { ' ' } else { c }).take(ERROR_CHARS_MAX).collect()
 }
@@ -186,14 +192,16 @@ fn start_scheduled_run(state: &State, index: &VolumeIndex, policy: &mut BackupPo
     policy.next = next_time(policy, now);
 }
 
-/// The ID derives from the time, so that a restored cluster or a recreated policy reuses none that a node remembers.
+/// Creates a backup run that has no node yet. Its ID derives from the time, so that a restored cluster or a recreated
+/// policy never reuses an ID that a node remembers.
 fn unassigned_run(policy: &BackupPolicy, now: WallTime) -> BackupRun {
     let id = policy.last.as_ref().map_or(0, |last| last.run).saturating_add(1).max(now.0);
     BackupRun { id, started_at: now, ..BackupRun::default() }
 }
 
 fn fail_interrupted_runs(builder: &mut PlanBuilder) {
-    // Stopped tasks do not wait for a new leader to learn the time.
+    // Fall back to cluster time, so that tasks stopped for the backup need not wait until a new leader knows the
+    // wall-clock time.
     let now = builder.wall_now.unwrap_or(WallTime(builder.now.0));
     let running: Vec<_> = builder.state().backup_policies().filter(|it| it.run.is_some()).cloned().collect();
     for policy in running {

@@ -13,10 +13,10 @@ use std::sync::Arc;
 /// Why a run cannot start.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StartError {
-    /// The cause passes without a user's help, so a run waits.
+    /// A temporary condition that clears by itself, so the backup waits.
     #[error("{0}")]
     Busy(String),
-    /// A scheduled run fails.
+    /// A condition that makes a scheduled backup fail instead of wait.
     #[error("{0}")]
     Failed(String),
 }
@@ -39,7 +39,7 @@ pub fn hook_service(state: &State, volume: &str, spec: &BackupSpec) -> Result<Op
     let writers = index.users(volume).filter(|(_, used)| used.is_writable).map(|(unit, _)| &unit.service);
     let writers = writers.filter(|service| service.run_of.is_none());
     let mut writers: BTreeMap<_, _> = writers.map(|service| (&service.spec.name, service)).collect();
-    // A migration job or a debugging shell does not make the choice ambiguous.
+    // Prefer long-running services, so that a migration job or a debugging shell does not make the choice ambiguous.
     let rank = |service: &Service| (service.spec.mode.is_job(), is_standalone(service));
     let best = writers.values().map(|service| rank(service)).min();
     writers.retain(|_, service| Some(rank(service)) == best);
@@ -120,7 +120,8 @@ pub(super) fn readable_copy<'a>(
     use StartError::{Busy, Failed};
     check_supported(state, index, name).map_err(Failed)?;
     let volume = state.volume(name);
-    // Otherwise `latest` would name an empty snapshot just when the data is needed.
+    // Do not back up a volume that was restarted empty, or `latest` would be an empty snapshot just when the data is
+    // needed.
     if let Some(notice) = volume.map(|volume| &volume.notice).filter(|notice| !notice.is_empty()) {
         return Err(Failed(format!(
             "volume {name} {notice}; `rswarm volume dismiss {name}` allows backups of its new contents{}",

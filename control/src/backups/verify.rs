@@ -23,12 +23,12 @@ use std::time::Duration;
 /// How long the objects of a verification outlive the last [renewal](renew_lease).
 pub const LEASE: Duration = Duration::from_secs(90);
 
-/// The objects of one verification.
+/// The plan for one backup verification: its temporary service, network and scratch volumes.
 #[derive(Clone, Debug)]
 pub struct Verification {
-    /// The name of its network and of its service.
+    /// The name of both the temporary network and the temporary service.
     pub name: String,
-    /// The node that runs it.
+    /// The node that runs the verification.
     pub node: Arc<Node>,
     /// The volumes to restore, each with its scratch volume.
     pub restores: BTreeMap<String, String>,
@@ -187,7 +187,8 @@ fn discard_if_orphaned(state: &State, name: &str) -> Option<Change> {
     }
 }
 
-/// Prefers the volume's node, which has the image. A named node overrides the constraints.
+/// Chooses the node for the verification, preferring the volume's home node, which has the image. An explicitly
+/// requested node overrides the placement constraints.
 fn choose_node(
     state: &State,
     volume: &str,
@@ -203,7 +204,7 @@ fn choose_node(
     }
     let home = state.volume(volume).and_then(|volume| volume.home);
     nodes.sort_by_key(|node| Some(node.id) != home);
-    // No task has slot 0, so the writer's own reservations are counted too.
+    // Use slot 0, which no task has, so that the capacity check also counts the real service's reservations.
     let service = Arc::new(Service { spec, endpoint: Default::default(), ..writer.clone() });
     let unit = VolumeSlot {
         service,

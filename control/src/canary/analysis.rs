@@ -5,19 +5,20 @@ use crate::load::{Comparison, Histogram, LATENCY_BOUNDS_MS, LoadReports, Outcome
 use crate::state::State;
 use crate::time::Timestamp;
 
-/// The number of requests that a canary needs to pass.
+/// The minimum number of requests that a canary must serve before it can pass.
 pub const REQUESTS_MIN: u64 = 100;
-/// The tolerated share of errors, unless the stable revision has at least half as many.
+/// The tolerated canary error rate. Twice the stable revision's rate is tolerated instead, if that is higher.
 const ERROR_RATE_MAX: f64 = 0.01;
-/// The share of errors above which a canary never passes, however many the stable revision has.
+/// The error rate above which a canary never passes, regardless of the stable revision's error rate.
 const ERROR_RATE_CEILING: f64 = 0.5;
 /// The tolerated share of requests beyond the latency threshold.
 const SLOW_RATE_MAX: f64 = 0.05;
 /// The lowest latency threshold.
 const THRESHOLD_MIN_MS: u32 = 100;
-/// The p-value below which a difference counts.
+/// The p-value below which a difference between the canary and the stable revision is significant.
 const SIGNIFICANCE: f64 = 1e-3;
-/// The same for the last minute. Each minute is another chance of a false alarm, so it is lower.
+/// The significance level for the last minute of traffic. It is stricter than [`SIGNIFICANCE`], because each minute is
+/// another chance of a false alarm.
 const RECENT_SIGNIFICANCE: f64 = 1e-5;
 
 /// The result of an analysis.
@@ -89,7 +90,7 @@ impl Evidence {
         }
     }
 
-    /// The numbers of the stable revision and of the canary, one line each.
+    /// Formats the request statistics of the stable revision and of the canary, one line each.
     pub fn describe(&self) -> Vec<String> {
         let line = |name: &str, outcomes: &Outcomes| {
             let latency = match percentile_95_ms(&outcomes.responses) {
@@ -107,7 +108,7 @@ impl Evidence {
     }
 }
 
-/// How many of a revision's requests went wrong.
+/// The number of a revision's failed or slow requests, out of a total.
 #[derive(Clone, Copy)]
 struct Share {
     count: u64,
@@ -132,7 +133,7 @@ fn most_significant_regression(Comparison { stable, canary }: &Comparison) -> Op
         (canary.rate() > limit.max(2.0 * stable.rate())).then(|| {
             let p = match stable.total {
                 0 => binomial_tail(canary.count, canary.total, limit),
-                // Between equal revisions, the bad requests would be split like all requests.
+                // Null hypothesis: bad requests are split between the revisions in the same proportion as all requests.
                 _ => binomial_tail(
                     canary.count,
                     canary.count.saturating_add(stable.count),
@@ -166,7 +167,8 @@ fn errors(outcomes: &Outcomes) -> Share {
     Share { count: outcomes.server_errors.saturating_add(outcomes.failed_attempts).min(total), total }
 }
 
-/// The requests beyond a bucket. An earlier abort says nothing about the task.
+/// The share of requests slower than the upper bound of `bucket`. Requests aborted sooner are excluded, because they
+/// say nothing about the task's latency.
 fn slow_share(outcomes: &Outcomes, bucket: usize) -> Share {
     let late_aborts = sum(&outcomes.aborts[bucket + 1..]);
     Share {
@@ -199,7 +201,7 @@ fn binomial_tail(successes: u64, trials: u64, probability: f64) -> f64 {
     (successes..=trials).take(TERMS_MAX).map(term).sum()
 }
 
-/// Stirling's series.
+/// Approximates `ln(number!)` with Stirling's series.
 fn ln_factorial(number: u64) -> f64 {
     if number < 2 {
         return 0.0;

@@ -15,15 +15,16 @@ use std::time::Duration;
 
 /// How long after its duration a canary waits for the reports that cover the last requests.
 const REPORT_GRACE: Duration = Duration::from_secs(6);
-/// The same if gateways have not reported at all, as after a leader change.
+/// Replaces [`REPORT_GRACE`] if some gateways have not reported at all, as after a leader change.
 const MISSING_REPORT_GRACE: Duration = Duration::from_secs(30);
 
-/// The decisions that are due, at most one for each service. Each is stale if its canary has changed meanwhile.
+/// Returns the canary decisions that are due, at most one per service. Each is rejected as stale if its canary has
+/// changed in the meantime.
 pub fn evaluate(state: &State, reports: &LoadReports, now: Timestamp) -> Vec<Change> {
     state.services().filter_map(|service| decide(state, reports, service, now)).collect()
 }
 
-/// Describes a service's undecided canary for `why`, with the numbers of both revisions.
+/// Describes a service's undecided canary for `rswarm why`, with the request statistics of both revisions.
 pub fn describe(
     state: &State,
     reports: &LoadReports,

@@ -18,7 +18,7 @@ pub const SERVER_LABEL: &str = "rswarm.dns.server";
 pub enum DnsSolver {
     /// A command that runs in a task of a service.
     Command {
-        /// The service.
+        /// The service in whose task the command runs.
         service: ServiceId,
         /// The executable and its first arguments.
         words: Vec<String>,

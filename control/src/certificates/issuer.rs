@@ -88,7 +88,7 @@ impl Issuer<'_> {
     pub fn id(self, state: &State) -> String {
         match self {
             Self::Acme(acme) => acme.server.clone(),
-            // A new version of the secret is another root.
+            // Include the version, because each version of the secret is a different root certificate.
             Self::Internal => match internal_ca(state).map(|root| (root.id, root.current_version().0)) {
                 None => "internal:".into(),
                 Some((id, 1)) => format!("internal:{id}"),

@@ -45,7 +45,7 @@ const ORDER_LIMIT_WINDOW: Duration = Duration::from_secs(3 * 3600);
 /// The prefix of a wildcard name.
 const WILDCARD_PREFIX: &str = "*.";
 
-/// Maximum number of host characters that fit in a secret's name.
+/// Maximum number of hostname characters that fit in a secret's name.
 const MAX_HOST_CHARS: usize = 50;
 
 /// The certificate orders and deletions that are due.
@@ -163,7 +163,8 @@ pub fn certificate_name(route: &Route) -> Option<String> {
     }
 }
 
-/// Certificate Transparency makes hostnames public, so a router held back after an upgrade gets no certificate.
+/// Whether a route accepts TLS and is active. A router held back after an upgrade gets no certificate, because
+/// Certificate Transparency would make its hostname public.
 fn is_published_with_tls(route: &Route) -> bool {
     route.entry_points.accept(true) && route.router.as_ref().is_none_or(|router| !router.is_held)
 }
@@ -396,7 +397,7 @@ pub(crate) fn check_acme_settings(state: &State, acme: &Acme) -> Result<(), Reje
 pub fn is_secure_url(text: &str) -> bool {
     let Some((scheme, rest)) = text.split_once("://") else { return false };
     let authority = rest.split('/').next().unwrap_or_default();
-    // The userinfo (name and password) may precede the host, and look like one.
+    // Strip the userinfo (name and password), which precedes the host and could be mistaken for it.
     let authority = authority.rsplit('@').next().unwrap_or_default();
     let host = authority.split_once(':').map_or(authority, |(host, _)| host);
     let is_loopback =

@@ -24,7 +24,8 @@ const COOLDOWN_MIN: Duration = Duration::from_secs(600);
 const COOLDOWN_MAX: Duration = Duration::from_secs(34 * 3600);
 /// Maximum length of a failure message, in characters.
 const MESSAGE_CHARS_MAX: usize = 1_000;
-/// Certificates with a shorter lifetime are renewed at half of it, as Let's Encrypt recommends.
+/// Certificates with a shorter lifetime than this are renewed halfway through their lifetime, as Let's Encrypt
+/// recommends.
 const SHORT_LIFETIME: Duration = Duration::from_secs(10 * 24 * 3600);
 
 /// A failure of an order.

@@ -20,24 +20,24 @@ use std::sync::Arc;
 /// Maximum number of runs that start in one reconcile pass.
 pub(crate) const STARTS_PER_PASS_MAX: usize = 50;
 
-/// When the next run starts, including the spread; `None` while the cron job is suspended.
+/// When the next run starts, including the job's spread (jitter) offset; `None` while the cron job is suspended.
 pub fn next_start(job: &CronJob) -> Option<WallTime> {
     upcoming_starts(job).next()
 }
 
-/// The start times of the next runs, including the spread.
+/// The start times of the upcoming runs, including the job's spread (jitter) offset.
 pub fn upcoming_starts(job: &CronJob) -> impl Iterator<Item = WallTime> {
     let following = |at: &WallTime| schedule::next_after(&job.spec.schedule, job.created_at, *at);
     std::iter::successors(job.next, following).map(|at| at.after(job.offset()))
 }
 
-/// Formats a time in the cron job's zone, for messages.
+/// Formats a time in the cron job's time zone, for messages.
 pub(crate) fn format_time(job: &CronJob, at: WallTime) -> String {
     schedule::format_in_zone(&job.spec.schedule, at, "%Y-%m-%d %H:%M:%S %Z")
 }
 
-/// Brings all cron jobs up to date, and returns the runs that were started or stopped. Runs beyond `starts_left` wait
-/// for the pass that this one's changes cause.
+/// Reconciles all cron jobs, and returns the services of the runs that were started or stopped. At most `starts_left`
+/// runs start; the rest wait for the next pass, which these changes trigger.
 pub(crate) fn reconcile(builder: &mut PlanBuilder, starts_left: &mut usize) -> Vec<ServiceId> {
     let mut jobs: Vec<Arc<CronJob>> = builder.state().cron_jobs().cloned().collect();
     jobs.iter().for_each(|job| runs::update_blocked_runs(builder, job));
@@ -52,7 +52,7 @@ pub(crate) fn reconcile(builder: &mut PlanBuilder, starts_left: &mut usize) -> V
             }
         };
         step(&mut |builder, job| runs::record_results(builder, job, now));
-        // A run that has waited starts first, so that it does not block a time that is due now.
+        // Start already queued runs first, so that they do not block a run that is due now.
         step(&mut |builder, job| runs::start_queued(builder, job, now, starts_left));
         step(&mut |builder, job| times::correct_next_run_time(builder, job, now));
         if *starts_left > 0 {

@@ -33,7 +33,7 @@ pub(super) fn outcome(state: &State, service: &Service, now: Timestamp) -> Optio
         .filter_map(|tasks| tasks.last())
         .collect();
     let is_working = |task: &Arc<Task>| task.is_live() && task.is_wanted() && !state.is_lost(task);
-    // A global job does not count the nodes that can no longer take part.
+    // This can exceed a global job's total task count, which excludes nodes that are no longer eligible.
     let finished_count = slots.len() - unfinished.len() + failed.len();
     if !slots.is_empty()
         && finished_count >= total_task_count(state, service) as usize

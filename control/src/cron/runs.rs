@@ -1,4 +1,4 @@
-//! The life of a run: it is queued, gets a service, ends, and is eventually removed.
+//! The lifecycle of a cron run: it is queued, gets a service, finishes, and is eventually removed.
 
 use super::outcome::{describe_omitted_nodes, outcome};
 use crate::admission::check_run;
@@ -8,11 +8,11 @@ use crate::state::{Change, State};
 use crate::time::WallTime;
 use std::time::Duration;
 
-/// How long a manual run is kept in any case, so that `cron run` can read its logs.
+/// The minimum time for which a finished manual run is kept, so that `cron run` can read its logs.
 const MANUAL_RETENTION: Duration = Duration::from_secs(10);
 
-/// Gives the current template to runs that still wait for their dependencies. Otherwise, the dependencies of one
-/// release would start the job of another.
+/// Updates runs that are still blocked on dependencies to the current job template. Otherwise, a new release's
+/// dependencies would unblock the previous release's job.
 pub(super) fn update_blocked_runs(builder: &mut PlanBuilder, job: &CronJob) {
     for run in job.active_runs() {
         let service = run.service.and_then(|id| builder.state().service(id));
@@ -86,7 +86,8 @@ pub(super) fn start_queued(builder: &mut PlanBuilder, job: &CronJob, now: WallTi
     }
 }
 
-/// Removes the services of finished runs beyond the limits, and forgets those that were removed otherwise.
+/// Removes the services of finished runs that exceed the history limits, and clears references to services that no
+/// longer exist.
 pub(super) fn prune(builder: &mut PlanBuilder, job: &CronJob, now: WallTime) {
     let (mut successful, mut failed) = (job.spec.keep_successful, job.spec.keep_failed);
     for run in job.history.iter().rev().filter(|run| !run.is_active()) {
@@ -99,7 +100,7 @@ pub(super) fn prune(builder: &mut PlanBuilder, job: &CronJob, now: WallTime) {
         }
         let retained_until =
             run.finished_at.filter(|_| run.manual && service.is_some()).map(|at| at.after(MANUAL_RETENTION));
-        // An end that is further away was recorded by a clock that was ahead.
+        // Ignore a retention deadline that is too far in the future: it was recorded by a clock that ran ahead.
         if let Some(until) =
             retained_until.filter(|until| *until > now && until.since(now) < 2 * MANUAL_RETENTION)
         {

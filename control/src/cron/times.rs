@@ -1,4 +1,4 @@
-//! Follows a cron job's schedule: queues a run when a time is due, and records the times that get none.
+//! Follows a cron job's schedule: queues a run when one is due, and records missed and skipped runs.
 
 use super::format_time;
 use crate::admission::queue_run;
@@ -9,11 +9,11 @@ use crate::time::WallTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How much earlier new zone data may move the next time without that time being lost.
+/// How much earlier a time zone database update may move the next run without that run being missed.
 const ZONE_SHIFT_MAX: Duration = Duration::from_secs(2 * 3600);
 
-/// By cron job: the schedule, anchor and next time that were found consistent, and when. They stay so unless the clock
-/// goes back, so most passes parse no expressions.
+/// Caches, for each cron job, the schedule, creation time and next run time that were last validated, and when. An
+/// entry stays valid unless the clock goes back, so most passes parse no cron expressions.
 #[derive(Default)]
 struct CheckedSchedules(BTreeMap<String, (Schedule, [WallTime; 2], WallTime)>);
 
@@ -22,7 +22,7 @@ pub(super) fn forget_removed(builder: &mut PlanBuilder) {
     checked.0.retain(|name, _| state.cron_job(name).is_some());
 }
 
-/// Computes the next time if there is none, if this leader's zone data disagrees with it, or if it comes from a clock
+/// Recomputes the next run time if it is unset, disagrees with this leader's time zone database, or came from a clock
 /// that was far ahead.
 pub(super) fn correct_next_run_time(builder: &mut PlanBuilder, job: &CronJob, now: WallTime) {
     let (schedule, times) = (&job.spec.schedule, [job.created_at, job.next.unwrap_or_default()]);
@@ -54,12 +54,12 @@ pub(super) fn correct_next_run_time(builder: &mut PlanBuilder, job: &CronJob, no
     }
 }
 
-/// Handles the times that are due, and requests a pass for the next one.
+/// Queues the run that is due, records missed runs, and schedules a wake-up for the next run.
 pub(super) fn queue_due_run(builder: &mut PlanBuilder, job: &CronJob, now: WallTime) {
     let Some(first) = job.next else { return };
     let Some(due) = job.due(now) else { return builder.wake_at_wall(first.after(job.offset())) };
     due.next.into_iter().for_each(|next| builder.wake_at_wall(next.after(job.offset())));
-    // After the clock was corrected, a time can come again.
+    // Skip a scheduled time that already has a run. It can come due again after the clock is set back.
     if job.history.iter().any(|run| !run.manual && !run.name.is_empty() && run.scheduled_at == due.latest) {
         return builder.propose(job.advance(job.created_at, due.next, 0));
     }

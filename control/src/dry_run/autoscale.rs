@@ -1,4 +1,4 @@
-//! Differences in autoscaling policies and counts.
+//! Differences in autoscaling policies and replica counts.
 
 use super::compose_keys::SettingEntry;
 use super::difference::{Difference, diff_values};
@@ -27,7 +27,7 @@ pub(super) fn differences(before: &State, requested: &State) -> Vec<Difference> 
     differences
 }
 
-/// Adds a service's count, and the values of its policy that are not defaults, to the entries of its spec.
+/// Appends an autoscaled service's replica count and non-default policy values to the setting entries of its spec.
 pub(super) fn with_autoscale_entries(mut entries: Vec<SettingEntry>, service: &Service) -> Vec<SettingEntry> {
     let Some(autoscale) = &service.autoscale else { return entries };
     let defaults = policy_entries(&AutoscalePolicy { min: u32::MAX, max: 0, ..AutoscalePolicy::default() });

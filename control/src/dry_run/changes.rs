@@ -118,7 +118,7 @@ fn cron_job_changes(before: &State, after: &State, name: &str) -> (ChangeKind, O
 }
 
 fn backup_changes(before: &State, after: &State, volume: &str) -> (ChangeKind, Option<Vec<ValueChange>>) {
-    // A hook may repeat a password from the environment of its service.
+    // Collect the secret values to redact, because a backup hook may contain a password from its service's environment.
     let specs = before.services().chain(after.services()).map(|service| service.desired_spec());
     let secrets =
         compose_keys::secret_values(specs.filter(|spec| spec.task.volumes().any(|it| it == volume)));

@@ -12,12 +12,12 @@ use std::time::Duration;
 /// The minimum length of a secret to redact. Shorter secrets are too likely to appear in other strings by chance.
 const SECRET_CHARS_MIN: usize = 4;
 
-/// One value, or one item of a list.
+/// One setting as a plan displays it: a scalar value, or one item of a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct SettingEntry {
     pub(super) key: String,
     pub(super) text: String,
-    /// The part that is compared but not shown.
+    /// Extra detail that is compared to detect a change, but never displayed.
     hidden_detail: String,
     is_item: bool,
 }
@@ -50,7 +50,7 @@ pub(super) fn labels(labels: &Labels) -> impl Iterator<Item = (&String, &String)
     labels.iter().filter(|(name, _)| !name.starts_with("com.docker.stack."))
 }
 
-/// All settings of a service of the set `owner`.
+/// All settings of a service in the stack (apply set) named `owner`.
 pub(super) fn service_entries(
     state: &State,
     spec: &ServiceSpec,
@@ -183,7 +183,7 @@ pub(super) fn cron_entries(spec: &CronSpec) -> Vec<SettingEntry> {
 
 /// The settings of `x-backup`.
 pub(super) fn backup_entries(spec: &BackupSpec, secrets: &[&str]) -> Vec<SettingEntry> {
-    // Only the cluster's policy has images.
+    // Skip `images`, which only the cluster's backup policy uses.
     let BackupSpec {
         schedule,
         destinations,
@@ -329,7 +329,7 @@ impl EntryBuilder<'_> {
     }
 
     fn add_placement(&mut self, placement: &Placement) {
-        // The platforms are a part of the image.
+        // Skip `platforms`, which is compared as part of the `image` entry.
         let Placement {
             constraints,
             preferences,
@@ -425,7 +425,7 @@ impl EntryBuilder<'_> {
     }
 
     fn add_runtime_options(&mut self, profile: &RuntimeOptions) {
-        // The API socket role is shown as the label that requests it.
+        // Skip `api`: the API socket role already appears as the label that requests it.
         let RuntimeOptions {
             replaces_any_socket: _,
             groups,
@@ -550,7 +550,7 @@ impl EntryBuilder<'_> {
     }
 }
 
-/// `[HOST_IP:][PUBLISHED:]TARGET[/udp]`
+/// Formats a port as `[HOST_IP:][PUBLISHED:]TARGET[/udp]`.
 fn port(PortSpec { protocol, target, published, mode, proxy_protocol, host_ip }: &PortSpec) -> String {
     let published = published.map(|port| format!("{port}:")).unwrap_or_default();
     let from = match host_ip {

@@ -12,7 +12,7 @@ use std::sync::Arc;
 struct ContentSummary<'a> {
     version: u64,
     labels: &'a Labels,
-    /// `None` if the content is not a template.
+    /// `Some(true)` if the secret or config is a template, and otherwise `None`.
     template: Option<bool>,
 }
 

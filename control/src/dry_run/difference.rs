@@ -59,8 +59,8 @@ pub fn diff_values<T: fmt::Debug>(of: &str, before: Option<&T>, after: Option<&T
     differences
 }
 
-/// The name that a field had in release b9d63a4a. Paths appear in JSON output and in saved plans, so they must not
-/// change when a field is renamed.
+/// The name that a field had in release 0.1.0. Paths appear in JSON output and in saved plans, so they must not change
+/// when a field is renamed.
 fn released_name<'a>(parent_path: &str, field: &'a str) -> &'a str {
     let parent = parent_path.trim_end_matches(|c: char| c.is_ascii_digit() || c == '[' || c == ']');
     match (parent, field) {

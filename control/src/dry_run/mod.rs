@@ -50,9 +50,9 @@ pub struct DryRunOutcome {
 pub struct SlotPlacement {
     /// The slot's name: `web.1`, or `web.1 (canary)` for the canary task beside it.
     pub name: String,
-    /// The node before; empty if there was none.
+    /// The hostname of the slot's node before the request; empty if it had none.
     pub node_before: String,
-    /// The node after; empty if there is none.
+    /// The hostname of the slot's node after the request; empty if it has none.
     pub node_after: String,
     /// What happens to the slot's task.
     pub change: SlotChange,
@@ -96,7 +96,8 @@ pub fn simulate(
     simulate_as(state, &Caller::root(), request, now)
 }
 
-/// Simulates a caller's request on the whole state. The outcome omits the tasks of namespaces in which it has no role.
+/// Simulates a caller's request on the whole state. The outcome omits the tasks of namespaces in which the caller has
+/// no role.
 pub fn simulate_as(
     state: &State,
     caller: &Caller,
@@ -178,7 +179,8 @@ impl DryRunOutcome {
                     on(&planned.node_before)
                 ));
             }
-            // The plans of earlier versions list a task that is updated in place as one that stays.
+            // Treat `Stays` and `Updated` as equal, because plans saved by older versions list in-place updates as
+            // `Stays`.
             let is_same_task =
                 [*planned, placement].map(|it| matches!(it.change, SlotChange::Stays | SlotChange::Updated));
             if planned.change != placement.change && is_same_task != [true; 2] {
@@ -201,8 +203,8 @@ fn describe_mismatch(planned: &[Difference], now: &[Difference]) -> Option<Strin
     fresh.or_else(|| planned.iter().find(|difference| !now.contains(difference))).map(ToString::to_string)
 }
 
-/// Whether a difference is only the default of a field that the plan's version did not have. A plan lists every field
-/// of an object that it creates or removes.
+/// Whether a difference is only the default value of a field unknown to the rswarm version that saved the plan. This is
+/// detectable because a plan lists every field of an object that it creates or removes.
 fn is_new_field(plan: &[Difference], difference: &Difference) -> bool {
     let mut planned = plan.iter().filter(|planned| planned.of == difference.of);
     let is_whole_object =
@@ -210,7 +212,7 @@ fn is_new_field(plan: &[Difference], difference: &Difference) -> bool {
     let ((value, "") | ("", value)) = (difference.before.as_str(), difference.after.as_str()) else {
         return false;
     };
-    // Enum variants are capitalized, and strings are quoted.
+    // A capitalized value is an enum variant (strings start with a quote), and is assumed to be the default.
     let is_default = matches!(value, "false" | "0" | "0ns" | "\"\"") || value.starts_with(char::is_uppercase);
     is_whole_object && is_default && planned.all(|it| it.path != difference.path)
 }
@@ -238,7 +240,7 @@ fn comparable_spec(state: &State, id: ServiceId) -> Option<ServiceSpec> {
     state.service(id).map(|service| ServiceSpec { spelling: None, ..service.desired_spec().clone() })
 }
 
-/// Plans omit the runs of cron jobs, which come and go before a plan is applied.
+/// Whether a service is a cron job's run. Plans omit these, because they come and go before a plan is applied.
 fn is_cron_run(state: &State, id: ServiceId) -> bool {
     state.service(id).is_some_and(|service| service.run_of.is_some())
 }
@@ -288,7 +290,7 @@ fn spec_differences(before: &State, requested: &State) -> Vec<Difference> {
         let network_in = |state: &State| state.network(id).cloned();
         let (old, new) = (network_in(before), network_in(requested));
         let name = new.as_ref().or(old.as_ref()).map_or(String::new(), |network| network.name.clone());
-        // The metadata and the owner are not part of the request.
+        // Ignore the metadata and the owner, which are not part of the request.
         let normalize = |network: Arc<Network>| Network {
             meta: Meta::default(),
             declaration: None,
@@ -310,7 +312,7 @@ fn spec_differences(before: &State, requested: &State) -> Vec<Difference> {
         let Some(old) = before.node(new.id) else { continue };
         let desired = |node: &Node| (node.role, node.availability, node.labels.clone(), node.taints.clone());
         if desired(old) != desired(new) {
-            // The machine's description of itself is not part of the request.
+            // Ignore the node's metadata and Raft membership, which are not part of the request.
             let new = Node { meta: old.meta, raft: old.raft, ..Node::clone(new) };
             differences.extend(difference::diff_values(
                 &format!("node {}", new.hostname),

@@ -42,7 +42,7 @@ pub(super) struct Simulation {
 
 impl Simulation {
     pub(super) fn new(state: &State, now: Timestamp) -> Self {
-        // Available nodes stay available: their last heartbeat is in the far future.
+        // Record a heartbeat in the far future for each available node, so that none times out during the simulation.
         let mut heartbeats = Heartbeats::new(now);
         for node in
             state.nodes().filter(|node| matches!(node.status, NodeStatus::Ready | NodeStatus::Suspect))

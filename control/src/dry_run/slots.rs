@@ -7,14 +7,14 @@ use crate::model::{Slot, Task};
 use crate::state::State;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The states of a dry run.
+/// The cluster states that a dry run compares.
 pub(super) struct States<'a> {
     pub(super) before: &'a State,
-    /// Right after the request.
+    /// The state immediately after the request is applied.
     pub(super) requested: &'a State,
-    /// Once the cluster has converged.
+    /// The state after the cluster has converged.
     pub(super) end: &'a State,
-    /// Once it would have converged without the request.
+    /// The baseline: the state to which the cluster would have converged without the request.
     pub(super) baseline: &'a State,
 }
 
@@ -30,7 +30,7 @@ impl States<'_> {
             let [old_task, new_task, would_be] = [&old, &new, &baseline].map(|tasks| tasks.get(key).copied());
             let (slot, is_canary) = *key;
             let change = classify(old_task, new_task);
-            // A promoted canary task is listed as the successor of the stable one.
+            // Skip a promoted canary task here, because it is listed as the replacement of the slot's stable task.
             let is_promoted =
                 is_canary && old_task.zip(new.get(&(slot, false))).is_some_and(|(a, b)| a.id == b.id);
             let happens_anyway = change != SlotChange::Stays
@@ -51,8 +51,8 @@ impl States<'_> {
         slots.into_iter().filter_map(placement).collect()
     }
 
-    /// Whether a slot ends the same with and without the request. Any request can tip the scheduler's choice between two
-    /// nodes, so another node counts only if the request has changed the first.
+    /// Whether a slot ends up the same with and without the request. Any request can tip the scheduler's choice between
+    /// two nodes, so a different node matters only if the request modified the baseline's node.
     fn is_equivalent(&self, with_change: Option<&Task>, without_change: Option<&Task>) -> bool {
         let Some((with_change, without_change)) = with_change.zip(without_change) else {
             return with_change.is_none() && without_change.is_none();

@@ -34,8 +34,8 @@ pub fn request_warnings(state: &State, request: &Request, now: Timestamp) -> Vec
         .collect()
 }
 
-/// Names the tasks that disruption budgets keep on a node that the request drains, and the runs of cron jobs that it
-/// interrupts, which plans do not list.
+/// Warnings for a request that drains a node: tasks that disruption budgets keep on the node, and cron runs that are
+/// interrupted. Plans do not otherwise list these.
 fn drain_warnings(before: &State, requested: &State, now: Timestamp) -> Vec<String> {
     let mut drained = requested.nodes().filter(|it| it.availability == Availability::Drain);
     let node =

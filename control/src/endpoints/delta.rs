@@ -19,16 +19,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-/// The delta of one part.
+/// The changes to one part of the endpoint directory.
 #[derive(Clone, Debug, PartialEq)]
 pub enum PartDelta {
     /// The delta of [`DirectoryPart::Nodes`].
     Nodes(NodesDelta),
-    /// The delta of any other part.
+    /// The changes to the directory part for a network or for published ports.
     Section(DirectoryPart, SectionDelta),
 }
 
-/// The delta of the nodes.
+/// The changes to the endpoint directory's node list.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct NodesDelta {
     /// Whether this is a full snapshot that replaces all previous entries.
@@ -39,7 +39,7 @@ pub struct NodesDelta {
     pub removed: Vec<u64>,
 }
 
-/// The delta of a part that holds services and tasks.
+/// The changes to an endpoint directory part that holds services and tasks.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SectionDelta {
     /// Whether this is a full snapshot that replaces all previous entries.
@@ -168,7 +168,7 @@ pub(crate) fn is_routed(state: &State, service: &Service) -> bool {
     state.cluster().is_some_and(|cluster| http::is_routed(state, &cluster.settings, service))
 }
 
-/// A full snapshot of one part.
+/// A full snapshot of one part of the endpoint directory.
 pub fn full_snapshot(state: &State, part: DirectoryPart) -> PartDelta {
     let id = match part {
         DirectoryPart::Nodes => {
@@ -272,7 +272,7 @@ pub fn deltas_between(before: &State, after: &State) -> BTreeMap<DirectoryPart, 
     }
     addresses.extend(changed_gateway_addresses(before, after));
     for (id, address) in addresses {
-        // A network exists as long as any task has an address on it.
+        // This lookup should always succeed, because a network exists as long as any task has an address on it.
         let Some(network) = after.network(id).or_else(|| before.network(id)) else { continue };
         let (previous, current) = (address_owner(before, id, address), address_owner(after, id, address));
         let key = (network.vni, address);
@@ -521,7 +521,8 @@ fn service_access(state: &State, service: &Service, part: DirectoryPart) -> Opti
         DirectoryPart::Published => is_externally_reachable(state, service).then(|| {
             let http_source =
                 state.cluster().and_then(|it| HttpSource::from_service(state, &it.settings, service));
-            // Older nodes would let all namespaces share their middlewares.
+            // Send legacy routing labels only for the default namespace, because older nodes would share middlewares
+            // across namespaces.
             let is_safe = |it: &&HttpSource| {
                 it.labels.is_empty() || namespace_of(&service.spec.name) == DEFAULT_NAMESPACE
             };
@@ -544,7 +545,7 @@ fn service_access(state: &State, service: &Service, part: DirectoryPart) -> Opti
         DirectoryPart::Network(network) => {
             service.discoverable_networks().contains(&network).then(|| ServiceAccess {
                 aliases: spec.aliases.get(&network).cloned().unwrap_or_default(),
-                // If a service has a static address, its name resolves to that address.
+                // Omit the virtual IP if the service has a static address, so that its name resolves to that address.
                 vip: endpoint
                     .vips
                     .get(&network)

@@ -47,17 +47,17 @@ pub struct EndpointDirectory {
 pub struct NodeEntry {
     /// The node's id.
     pub id: NodeId,
-    /// The address of its overlay, `ip:port`.
+    /// The node's overlay endpoint, as `ip:port`.
     pub addr: String,
-    /// Its status, as the leader sees it.
+    /// The node's status, as the leader sees it.
     pub status: NodeStatus,
-    /// Whether it is excluded from serving HTTP routes.
+    /// Whether the node is excluded from serving HTTP routes.
     pub without_http: bool,
     /// The node's hostname, for container hostname templates.
     pub hostname: String,
 }
 
-/// The services and tasks of one part.
+/// The services and tasks of one directory part: a network, or the published ports.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Section {
     /// The network that the part describes; `None` for published ports.
@@ -76,39 +76,43 @@ pub struct Section {
 pub struct ServiceAccess {
     /// The service's name.
     pub name: String,
-    /// Its aliases; only in a network's part.
+    /// The service's DNS aliases; set only in [`DirectoryPart::Network`].
     pub aliases: BTreeSet<String>,
-    /// Its virtual IP, if it has one; only in a network's part.
+    /// The service's virtual IP, if any; set only in [`DirectoryPart::Network`].
     pub vip: Option<Ipv4Addr>,
     /// Whether all connections of a client go to the same task.
     pub client_affinity: bool,
-    /// Its published ports; only in [`DirectoryPart::Published`].
+    /// The service's published ports; set only in [`DirectoryPart::Published`].
     pub ports: Vec<model::PublishedPort>,
-    /// Its ports that are bound to one host IP. Older nodes must not see them, since they would bind to all addresses.
+    /// The published ports that are bound to one host IP. They are separate from `ports`, because older nodes would
+    /// bind them to all addresses.
     pub bound_ports: Vec<model::PublishedPort>,
     /// Whether unhealthy tasks receive connections when no healthy task is available.
     pub fails_open: bool,
-    /// The settings that determine the DNS names of its tasks; only in a network's part.
+    /// The settings that determine the DNS names of the service's tasks; set only in [`DirectoryPart::Network`].
     pub discovery: DiscoverySettings,
-    /// The allow list: services whose tasks may connect to it; only in a network's part.
+    /// The services whose tasks may connect to this service; set only in [`DirectoryPart::Network`].
     pub allow_list: Vec<Allow>,
-    /// Its HTTP routes, in the form for nodes below feature level 7; only in [`DirectoryPart::Published`].
+    /// The service's HTTP routes, in the format for nodes below feature level 7; set only in
+    /// [`DirectoryPart::Published`].
     pub legacy_http_routes: Vec<HttpRoute>,
-    /// Its routing labels, in the form for nodes below feature level 7.
+    /// The service's routing labels, in the format for nodes below feature level 7.
     pub http_labels: Labels,
-    /// The source of its routes. Supersedes `legacy_http_routes` and `http_labels`. Leaders below level 7 omit it.
+    /// The input from which the service's HTTP routes are compiled. Supersedes `legacy_http_routes` and `http_labels`.
+    /// Leaders below feature level 7 omit it.
     pub http_source: Option<HttpSource>,
     /// How new connections are divided between a canary and the other tasks.
     pub split: Option<TrafficSplit>,
-    /// Whether gateways report its load for autoscaling.
+    /// Whether gateways report the service's request load for autoscaling.
     pub is_autoscaled: bool,
     /// How long a request that finds no task waits for one, if the service scales from zero.
     pub wake_timeout: Option<Duration>,
-    /// The name of the cron job, if it is one of its runs.
+    /// The cron job's name, if this service is a run of a cron job.
     pub run_of: Option<String>,
-    /// Its named endpoints; in [`DirectoryPart::Published`], only those in pools.
+    /// The service's named endpoints. [`DirectoryPart::Published`] lists only endpoints that belong to a backend pool.
     pub named: Vec<NamedEntry>,
-    /// The exceptions for some of its tasks. Their port targets follow `ports`, then `bound_ports`.
+    /// Endpoint overrides for subsets of the service's tasks. Their port targets are in the order of `ports`, then
+    /// `bound_ports`.
     pub subsets: Vec<TaskSubset>,
 }
 
@@ -133,7 +137,7 @@ struct ExposedService<'a> {
     backends: Vec<Backend>,
     /// The exposed port of each backend's image; present only where routing needs it.
     exposed_ports: BTreeMap<Ipv4Addr, u16>,
-    /// The subset of each task that has one.
+    /// The endpoint overrides of each task that belongs to a subset, by task address.
     subsets: BTreeMap<Ipv4Addr, Cow<'a, TaskSubset>>,
 }
 
@@ -147,7 +151,7 @@ pub struct TaskEntry {
     pub service: ServiceId,
     /// The slot that the task fills.
     pub slot: Slot,
-    /// The number of the task's node.
+    /// The task's node, as a key of [`EndpointDirectory::nodes`].
     pub node: u64,
     /// The traffic that the task may get.
     pub traffic_state: TrafficState,
@@ -155,11 +159,13 @@ pub struct TaskEntry {
     pub spec_version: u64,
     /// Whether the task is wanted and its container runs, but it is not healthy or not ready.
     pub fails_startup_probe: bool,
-    /// The task's ID, which determines its default hostname; only in a network's part, and [may be zero](names::id).
+    /// The task's ID, which determines its default hostname. It is set only in [`DirectoryPart::Network`], and [may be
+    /// zero](names::id).
     pub task: TaskId,
-    /// The lowest port that its image exposes; only in the part for published ports, and for services with labels.
+    /// The lowest port that the task's image exposes; set only in [`DirectoryPart::Published`], for services with
+    /// Traefik labels.
     pub exposed_port: u16,
-    /// The hash of its pod template; 0 without one.
+    /// The hash of the task's pod template; 0 if it has none.
     pub template: u64,
 }
 
@@ -286,8 +292,8 @@ impl EndpointDirectory {
         services
     }
 
-    /// The usable backends of a service. A canary at 0% is no substitute for suspect or unhealthy stable tasks, so
-    /// the two sides are then judged separately.
+    /// The usable backends of a service. If a canary's weight is 0%, stable and canary tasks are filtered separately,
+    /// so that canary tasks never stand in for suspect or unhealthy stable tasks.
     fn listed_backends(
         &self,
         rows: &[(NetworkAddress, TaskEntry)],
@@ -363,7 +369,7 @@ impl EndpointDirectory {
             let usable = self.listed_backends(&rows, access, local_node);
             let exposing = rows.iter().filter(|(_, row)| row.exposed_port != 0);
             let exposed_ports = exposing.map(|((_, address), row)| (*address, row.exposed_port)).collect();
-            // All backends are on one network.
+            // The entry has a single VNI, so keep only the backends on the first backend's network.
             let vni = usable.first().map_or(0, |(vni, _)| *vni);
             let backends = usable.into_iter().filter(|(on, _)| *on == vni).map(|(_, backend)| backend);
             ExposedService {
@@ -434,7 +440,8 @@ fn routed_services(reached: &[ExposedService<'_>]) -> Vec<RoutedService> {
     let service = |exposed: &ExposedService<'_>| {
         let port_of =
             |backend: &Backend| exposed.exposed_ports.get(&backend.address).copied().unwrap_or_default();
-        // A canary whose image exposes another port must not take all requests.
+        // Prefer the exposed port of the stable tasks, so that a canary whose image exposes a different port does not
+        // take all requests.
         let canary = exposed.access.split.filter(|split| split.percent < 100).map(|split| split.spec_version);
         let newest = exposed
             .backends
@@ -444,7 +451,8 @@ fn routed_services(reached: &[ExposedService<'_>]) -> Vec<RoutedService> {
         let exposed_port = newest.map_or(0, |(.., port)| port);
         let source = exposed.access.http_source.clone();
         let names_port = |label: &String| label.to_ascii_lowercase().ends_with(".server.port");
-        // While an update changes the image's port, requests for that port go to the new tasks.
+        // Unless a label sets the port, use only backends that expose the chosen port. During an update that changes
+        // the image's port, these are the new tasks.
         let is_explicit = source.as_ref().is_none_or(|source| source.labels.keys().any(names_port));
         let backends =
             exposed.backends.iter().filter(|it| is_explicit || [0, exposed_port].contains(&port_of(it)));

@@ -87,11 +87,11 @@ pub struct Route {
 pub struct ServiceEntry {
     /// The service's id.
     pub service: ServiceId,
-    /// Its name.
+    /// The service's name.
     pub name: String,
-    /// Its aliases on this network.
+    /// The service's DNS aliases on this network.
     pub aliases: BTreeSet<String>,
-    /// Its virtual IP, which accepts new connections for any backend.
+    /// The service's virtual IP, which balances new connections across the backends.
     pub vip: Option<Ipv4Addr>,
     /// Whether all connections of a client to the virtual IP go to the same backend.
     pub client_affinity: bool,
@@ -100,21 +100,21 @@ pub struct ServiceEntry {
     /// Addresses of tasks that are being stopped as planned, or are not ready: they get no new connections,
     /// but keep their existing ones.
     pub draining: Vec<Ipv4Addr>,
-    /// The allow list: services whose tasks may connect to it.
+    /// The services whose tasks may connect to this service.
     pub allow_list: Vec<Allow>,
-    /// Its stack; may be empty.
+    /// The name of the service's stack; empty if it has none.
     pub stack: String,
     /// How new connections are divided between a canary and the other tasks.
     pub split: Option<TrafficSplit>,
-    /// The name of the cron job, if it is one of its runs.
+    /// The cron job's name, if this service is a run of a cron job.
     pub run_of: Option<String>,
-    /// Its named endpoints.
+    /// The service's named endpoints.
     pub named: Vec<NamedEntry>,
     /// Addresses of live tasks that are not ready; only if a named endpoint includes them.
     pub unready: Vec<Ipv4Addr>,
-    /// The exceptions for some of its tasks.
+    /// Endpoint overrides for subsets of the service's tasks.
     pub subsets: Vec<TaskSubset>,
-    /// Its tasks for the selectors of `subsets`, and for those of the network's allow lists.
+    /// The service's tasks that match each selector used by `subsets` or by the network's allow lists.
     pub selections: Vec<Selection>,
 }
 
@@ -153,7 +153,7 @@ pub struct PublishedPort {
     pub backends: Vec<Backend>,
     /// The only address on which the node listens; `None` means all.
     pub host_ip: Option<IpAddr>,
-    /// The backends with another container port than `target`.
+    /// The backends whose container port differs from `target`.
     pub overrides: Vec<PortOverride>,
     /// How new connections are divided between a canary and the other tasks.
     pub split: Option<TrafficSplit>,
@@ -164,15 +164,15 @@ pub struct PublishedPort {
 pub struct RoutedService {
     /// The service's id.
     pub service: ServiceId,
-    /// Its name.
+    /// The service's name.
     pub name: String,
-    /// Its routes, in the legacy format that release b9d63a4a uses.
+    /// The service's HTTP routes, in the legacy format of release 0.1.0.
     pub legacy_http_routes: Vec<HttpRoute>,
-    /// Its routing labels, in the legacy format that release b9d63a4a uses.
+    /// The service's routing labels, in the legacy format of release 0.1.0.
     pub labels: Labels,
-    /// The source of its routes, which supersedes `legacy_http_routes` and `labels`.
+    /// The input from which the service's HTTP routes are compiled. Supersedes `legacy_http_routes` and `labels`.
     pub source: Option<HttpSource>,
-    /// The lowest port that the image of its newest backend exposes; 0 without one.
+    /// The lowest port exposed by the image of the service's newest backend; 0 if there is none.
     pub exposed_port: u16,
     /// The number (VNI) of the network on which the tasks are reached; 0 if there is none.
     pub vni: u32,
@@ -180,11 +180,11 @@ pub struct RoutedService {
     pub backends: Vec<Backend>,
     /// How new connections are divided between a canary and the other tasks.
     pub split: Option<TrafficSplit>,
-    /// Whether gateways report its load for autoscaling.
+    /// Whether gateways report the service's request load for autoscaling.
     pub is_autoscaled: bool,
     /// How long a request that finds no task waits for one, if the service scales from zero.
     pub wake_timeout: Option<Duration>,
-    /// The backends with another container port than a route's.
+    /// The backends whose container port differs from the port in the route.
     pub overrides: Vec<PortOverride>,
 }
 

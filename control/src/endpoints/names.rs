@@ -18,13 +18,13 @@ const DEFAULT_HOSTNAME_CHARS: usize = 12;
 /// The service settings that determine the DNS names of its tasks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DiscoverySettings {
-    /// Its stack; may be empty. Its tasks resolve names within this stack first.
+    /// The service's stack, in which its tasks resolve names first; empty if it has none.
     pub stack: String,
-    /// The hostname of its containers, with placeholders; empty for the default.
+    /// The hostname template of the service's containers; empty for the default hostname.
     pub hostname: String,
-    /// The domain name of its containers; may be empty.
+    /// The domain name of the service's containers; may be empty.
     pub domainname: String,
-    /// Whether it is an ordered service, whose slots have the names of StatefulSet pods.
+    /// Whether the service is ordered, so that its slots get DNS names like StatefulSet pods.
     pub is_ordered: bool,
 }
 
@@ -33,7 +33,7 @@ pub struct DiscoverySettings {
 pub struct NamedEntry {
     /// The endpoint.
     pub endpoint: NamedEndpoint,
-    /// Its virtual IP, if it maps ports.
+    /// The endpoint's virtual IP; set only if the endpoint maps ports.
     pub vip: Option<Ipv4Addr>,
 }
 
@@ -94,7 +94,7 @@ pub(super) fn add_dns_names(
             continue;
         };
         let Some(route) = routes.get_mut(address) else { continue };
-        // The slot of an ordered service has one address, whatever the state of its task.
+        // A slot of an ordered service has a single address, so its names resolve regardless of the task's state.
         let is_ordered = service.discovery.is_ordered;
         if is_ordered {
             route.dns_names = ordered_dns_names(service, row.slot);
@@ -111,7 +111,8 @@ pub(super) fn add_dns_names(
         let qualified =
             hostname.as_ref().filter(|_| !domain.is_empty()).map(|name| format!("{name}.{domain}"));
         route.dns_names.extend(hostname.into_iter().chain(qualified));
-        // Under Compose, a process can bind to its service's name. Other tasks still resolve that name to the service.
+        // Add the service's names to local tasks, because under Compose a process can bind to its service's name. Other
+        // tasks still resolve that name to the service.
         if service.fails_open && node.id == local_node {
             let is_plain =
                 |name: &&str| !service.named.iter().any(|it| it.endpoint.name().eq_ignore_ascii_case(name));
@@ -124,7 +125,8 @@ fn service_dns_names(service: &ServiceAccess) -> impl Iterator<Item = &str> {
     std::iter::once(local_name(&service.name)).chain(service.aliases.iter().map(String::as_str))
 }
 
-/// `web.1` and `1.web` for the service's name and each alias, and Compose's container name `shop-web-1`.
+/// A slot's DNS names: `web.1` and `1.web` for the service's name and each alias, and Compose's container name
+/// `shop-web-1`.
 fn slot_dns_names(service: &ServiceAccess, slot: Slot) -> Vec<String> {
     let service_names = service_dns_names(service);
     let stack = &service.discovery.stack;
@@ -135,7 +137,8 @@ fn slot_dns_names(service: &ServiceAccess, slot: Slot) -> Vec<String> {
         .collect()
 }
 
-/// `db-0.db`, and `db-0.NAME` for each headless endpoint, with and without the namespace.
+/// A slot's StatefulSet-style DNS names: `db-0.db`, and `db-0.NAME` for each headless endpoint, with and without the
+/// namespace.
 fn ordered_dns_names(service: &ServiceAccess, slot: Slot) -> Vec<String> {
     let endpoints = service.named.iter().map(|it| &it.endpoint);
     let headless =
@@ -153,7 +156,7 @@ fn ordered_dns_names(service: &ServiceAccess, slot: Slot) -> Vec<String> {
     names
 }
 
-/// `web` for the service `shop_web` of the stack `shop`.
+/// The service's name without its stack prefix: `web` for `shop_web` in the stack `shop`.
 fn name_in_stack(service: &ServiceAccess) -> Option<&str> {
     local_name(&service.name).strip_prefix(&service.discovery.stack)?.strip_prefix('_')
 }

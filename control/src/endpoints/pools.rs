@@ -15,7 +15,8 @@ pub fn find_frontend(entries: &[NamedEntry]) -> Option<&NamedEntry> {
     entries.iter().find(|it| it.endpoint.role() == Some(PoolRole::Frontend))
 }
 
-/// Gives backends the virtual IP of their frontend. They keep their own on a network that it has not joined.
+/// Assigns the virtual IP of a pool's frontend to its backends. Backends keep their own virtual IP on networks that the
+/// frontend has not joined.
 pub(super) fn share_virtual_ips(services: &mut [ServiceEntry]) {
     let key = |service: &str, entry: &NamedEntry| {
         (namespace_of(service).to_owned(), entry.endpoint.name().to_owned())
@@ -31,8 +32,8 @@ pub(super) fn share_virtual_ips(services: &mut [ServiceEntry]) {
     }
 }
 
-/// The tasks behind the published ports and routes of a frontend, each with its container ports for them. `None` if the
-/// service is no frontend.
+/// The tasks that serve a pool frontend's published ports and routes, with each task's container ports. `None` if the
+/// service is not a frontend.
 pub(super) fn backend_tasks<'a>(
     section: &Section,
     rows: &BTreeMap<ServiceId, TaskEntries>,

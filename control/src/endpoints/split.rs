@@ -1,7 +1,7 @@
-//! The side of a traffic split that gets no new connections.
+//! Identifies standby tasks: the side of a traffic split that gets no new connections.
 //!
-//! Published ports and routes still list that side's tasks. Nodes learn of a blue/green switch at different times, and
-//! a node accepts forwarded connections only for tasks that it lists.
+//! Published ports and routes still list these tasks, because nodes learn of a blue/green switch at different times,
+//! and a node accepts forwarded connections only for tasks that it lists.
 
 use super::Backend;
 use crate::model::TrafficSplit;

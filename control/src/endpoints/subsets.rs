@@ -16,14 +16,14 @@ pub struct Selection {
     pub addresses: Vec<Ipv4Addr>,
 }
 
-/// A task that has another container port than the rest of its service.
+/// A task whose container port differs from that of the service's other tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PortOverride {
     /// The task's address.
     pub address: Ipv4Addr,
-    /// The container port of the other tasks.
+    /// The container port that the service's other tasks use.
     pub port: u16,
-    /// The task's own; 0 if it gets none of these connections.
+    /// The container port that this task uses instead of `port`; 0 if it receives no connections for that port.
     pub target: u16,
 }
 
@@ -39,7 +39,7 @@ impl ServiceEntry {
     }
 }
 
-/// The selectors that a network's allow lists apply to each client, by its name.
+/// The task selectors in a network's allow lists, keyed by the name of the client service.
 pub(super) fn client_selectors(section: &Section) -> BTreeMap<&str, BTreeSet<&TaskSelector>> {
     let mut selectors = BTreeMap::<_, BTreeSet<_>>::new();
     for service in section.services.values() {
@@ -66,7 +66,7 @@ pub(super) fn select<'a>(
     BTreeSet::from_iter(selectors).into_iter().map(selection).collect()
 }
 
-/// The subset of each task that has one.
+/// Maps each task's address to the first subset that matches the task, if any.
 pub(super) fn by_address<'a>(
     subsets: &'a [TaskSubset],
     rows: &[(NetworkAddress, TaskEntry)],
@@ -77,7 +77,8 @@ pub(super) fn by_address<'a>(
     rows.iter().filter_map(find).collect()
 }
 
-/// A service's subsets for the part of the published ports, which lists the ports with a host IP last.
+/// A service's task subsets for the directory's published-ports part. Port targets are reordered to match that part,
+/// which lists ports with a host IP last.
 pub(super) fn subsets_for_published_ports(service: &Service) -> Vec<TaskSubset> {
     let reorder = |subset: &TaskSubset| {
         let mut targets = Vec::from_iter(service.endpoint.ports.iter().zip(&subset.port_targets));
@@ -93,8 +94,8 @@ pub(super) fn subsets_for_published_ports(service: &Service) -> Vec<TaskSubset> 
     service.spec.endpoint.subsets.iter().map(reorder).collect()
 }
 
-/// The exceptions to `ports`, which are the container ports of a service's routes. Gateways tell routes apart by that
-/// port, so a task serves all routes with a port if it serves one.
+/// Per-task overrides of `ports`, the container ports of a service's routes. Gateways identify a route's backends by
+/// that port, so a task that serves one route serves all routes with the same port.
 pub(super) fn route_overrides(
     ports: &[u16],
     backends: &[Backend],

@@ -31,7 +31,7 @@ pub struct Explanation {
     pub id: String,
     /// The object's name.
     pub name: String,
-    /// Its state, as a sentence without a subject: `is waiting for a node`.
+    /// The object's state, as a sentence without a subject: `is waiting for a node`.
     pub summary: String,
     /// Further facts, each with a heading.
     pub facts: Vec<(&'static str, String)>,
@@ -43,16 +43,16 @@ pub struct Explanation {
     pub closest_node: String,
     /// Why the task is on its node.
     pub placement: Option<PlacementRank>,
-    /// Its history, oldest first.
+    /// The object's history, oldest first.
     pub history: Vec<HistoryEntry>,
 }
 
-/// Something that is not done yet, and what it waits for.
+/// A blocked object or operation, and the condition that it is waiting for.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Wait {
     /// The name of the waiting object.
     pub subject: String,
-    /// The condition for which it waits.
+    /// The condition that the object is waiting for.
     pub condition: String,
     /// When the wait began, if known.
     pub since: Option<Timestamp>,
@@ -63,13 +63,13 @@ pub struct Wait {
 /// A past event of an object.
 #[derive(Clone, Debug, PartialEq)]
 pub struct HistoryEntry {
-    /// The time.
+    /// When the event happened.
     pub at: Timestamp,
-    /// The index of the log entry that caused it; 0 if no longer known.
+    /// The index of the Raft log entry that caused the event; 0 if no longer known.
     pub index: u64,
     /// The object: a task's id, or a service's name.
     pub subject: String,
-    /// The event.
+    /// What happened: `scaled from 2 to 4`.
     pub event: String,
     /// Who made or observed the change.
     pub author: String,

@@ -93,7 +93,7 @@ impl Explainer<'_> {
         if node.availability != Availability::Drain && !node.status.is_lost() {
             return waits;
         }
-        // Tasks that are still there although the node should be empty.
+        // Explain each task that remains on the drained or lost node.
         let mut live = live.to_vec();
         live.sort_by_key(|task| self.lost_node_advice(task).is_none());
         for task in live {

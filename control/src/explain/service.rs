@@ -117,7 +117,7 @@ impl Explainer<'_> {
             });
         }
         let mut slots: Vec<_> = open_slots(self.state, service.id).into_iter().collect();
-        // Slots that need a decision come first.
+        // List slots held by a task on a lost node first, because they need the user's decision.
         slots.sort_by_key(|(_, tasks)| {
             !tasks.iter().any(|task| task.is_live() && self.state.keeps_slot(task))
         });

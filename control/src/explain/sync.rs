@@ -1,4 +1,4 @@
-//! Explains a sync: what each stack runs, and why it does not run the newest commit.
+//! Explains a Git sync: which commit each stack runs, and why that is not the newest commit.
 
 use super::{Explanation, HistoryEntry, Wait};
 use crate::model::{GitSync, Service, SyncState, short_commit};
@@ -10,7 +10,7 @@ use crate::time::Timestamp;
 
 const HISTORY_MAX: usize = 20;
 
-/// Like [`explain`](super::explain), for a sync.
+/// Like [`explain`](super::explain), for a Git sync.
 pub fn explain_sync(state: &State, sync: &GitSync, now: Timestamp) -> Explanation {
     let (name, stacks) = (&sync.name, || sync.stacks.values());
     let mut facts: Vec<_> =
@@ -67,7 +67,7 @@ fn history(state: &State, name: &str) -> Vec<HistoryEntry> {
     entries.collect()
 }
 
-/// Adds a service's sync to its explanation.
+/// Adds the status of the Git sync that manages a service to the service's explanation.
 pub(super) fn with_sync_status(
     state: &State,
     service: &Service,

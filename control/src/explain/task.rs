@@ -232,7 +232,7 @@ impl Explainer<'_> {
             waits.extend(self.start_delay(task));
         }
         for recorded in self.waits_for_subject(WaitSubject::Slot(task.service, task.slot)) {
-            // The task's own restart delay is already listed.
+            // Skip the task's own restart delay, which was added above.
             if task.desired != Desired::Ready || recorded.until != Some(task.start_at) {
                 let update =
                     self.state.service(task.service).and_then(|service| service.update_status.as_ref());

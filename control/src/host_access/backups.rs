@@ -1,4 +1,5 @@
-//! Backups, which read a volume, run hooks in its services, and make daemons connect to their destinations.
+//! Authorization checks for backups, which read a volume, run hooks in its services, and make daemons connect to their
+//! destinations.
 
 use super::settings::Setting;
 use super::{Guard, HostAccess};
@@ -9,8 +10,8 @@ use crate::rejection::Rejection;
 use crate::state::State;
 use crate::time::WallTime;
 
-/// The time of the oldest snapshot of a volume that a caller may use. Backups on nodes have no password, so only this
-/// keeps a namespace from those of an earlier one with the same name.
+/// The earliest snapshot time that a caller may access for a volume. Backups on nodes have no password, so only this
+/// cutoff stops a namespace from reading the backups of a deleted namespace with the same name.
 pub fn snapshots_visible_since(state: &State, caller: &Caller, volume: &str, destination: &str) -> WallTime {
     if caller.is_cluster_admin() || matches!(destination.parse(), Ok(Destination::S3(_))) {
         return WallTime(0);
@@ -66,7 +67,8 @@ impl Guard<'_> {
         spec.destinations.iter().try_for_each(check)
     }
 
-    /// Checks every service in which a volume's hooks could run, including what its other volumes lead to.
+    /// Checks that the caller may control every service in which a volume's backup hooks could run, and every service
+    /// that shares a volume with such a service.
     fn check_volume_services(&self, volume: &str) -> Result<(), Rejection> {
         let specs = self.state.services().flat_map(|service| [&service.spec, service.desired_spec()]);
         specs

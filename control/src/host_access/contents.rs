@@ -1,4 +1,5 @@
-//! The labels and secrets that belong to the whole cluster, and the files of services with host access.
+//! Authorization checks for cluster-wide labels and secrets, and for the secrets and configs that services with host
+//! access use.
 
 use super::Guard;
 use crate::certificates::INTERNAL_CA_SECRET;
@@ -25,7 +26,7 @@ impl Guard<'_> {
         })
     }
 
-    /// Checks the labels of a service or secret.
+    /// Requires a cluster admin if a service or secret has a label that affects the whole cluster (DNS solver or ACME).
     pub(crate) fn check_labels(&self, labels: &Labels) -> Result<(), Rejection> {
         cluster_label(labels).map_or(Ok(()), |key| {
             self.require_cluster_admin(&format!("the label {}", sanitize_for_display(key)))

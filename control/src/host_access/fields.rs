@@ -1,4 +1,5 @@
-//! Classifies every field of a spec. A new field does not compile until it is listed here, and a test finds new types.
+//! Classifies every spec field as checked for host access or harmless. A new field does not compile until it is listed
+//! here, and a test detects unlisted types.
 
 /// Each entry lists the fields that are `checked` during authorization or have an entry of their own, and the `harmless` ones.
 macro_rules! classify {
@@ -18,7 +19,8 @@ classify! {
         harmless: name image image_digest command args hostname env user init stop_signal tty read_only stop_grace
             keeps_unhealthy role awaits_healthy resources uses_private_images;
     }
-    // Validation accepts only namespaced sysctls. The host's user namespace is the default, and `hosts` only adds names.
+    // `sysctls` is harmless because validation accepts only namespaced sysctls, `userns` because the host's user
+    // namespace is already the default, and `hosts` because it only adds names.
     RuntimeOptions {
         checked: dns cap_add ulimits devices oom_score_adj seccomp new_privileges apparmor privileged host_pid host_ipc
             secrets configs log host_network api replaces_any_socket api_namespaces restricts_volumes
@@ -41,7 +43,7 @@ classify! {
     ScratchMount { checked: target; harmless: name read_only in_memory size_bytes; }
     FieldFile { checked: target; harmless: text field mode; }
     LifecycleHook { checked: action workdir; harmless: sleep user env; }
-    // Consumption is a matter of quotas. Nodes choose the devices that they offer as generic resources.
+    // Harmless: quotas limit resource usage, and each node chooses which devices it offers as generic resources.
     TaskResources { checked: ; harmless: limits reservations generic bounds; }
     ContainerResources { checked: ; harmless: limits reservations default_limits default_reservations; }
     TaskDefaults { checked: ; harmless: limits reservations constraints timezone; }
@@ -68,9 +70,10 @@ classify! {
     TaskSubset { checked: ; harmless: tasks allow named port_targets route_targets; }
     PortSpec { checked: published; harmless: protocol target mode proxy_protocol host_ip; }
     Allow { checked: ; harmless: from port tasks; }
-    // Gateways connect only to tasks, also for forward authentication. Hostnames are a matter of quotas.
+    // The address and port are harmless: gateways connect only to tasks, even for forward auth, and quotas restrict
+    // hostnames.
     HttpRoute { checked: options; harmless: address port; }
-    // Differences are shown only where they are equivalent to the spec.
+    // `differences` is harmless: it is shown to clients only where it is equivalent to the stored spec.
     Spelling {
         checked: ;
         harmless: omits_networks omits_digest omits_platforms omits_versions has_legacy_networks updates differences;
@@ -81,18 +84,18 @@ classify! {
     }
     DeclaredService { checked: spec; harmless: fields networks; }
     Joined { checked: ; harmless: network aliases address; }
-    // Paths are created only for bind mounts.
+    // `create_paths` is harmless: it applies only to bind mounts, which are checked separately.
     ComposeProject { checked: ; harmless: node create_paths anonymous_generation; }
     NetworkSpec { checked: ; harmless: name labels subnet prefix gateway mtu attachable internal isolated ip_range; }
     ContentSpec { checked: name labels payload; harmless: kind template; }
     CronSpec { checked: ; harmless: schedule overlap catch_up spread keep_successful keep_failed at_most_once; }
-    // The maximum counts toward the priority check.
+    // `max` is checked because the priority check takes the maximum replica count into account.
     AutoscalePolicy {
         checked: max;
         harmless: min cpu_percent rps warmup scale_down_delay idle_timeout wake_timeout schedules;
     }
     Schedule { checked: ; harmless: expressions timezone; }
-    // Hooks run in a service that uses the volume.
+    // The hook fields are checked because hooks run commands in a service that uses the volume.
     BackupSpec {
         checked: destinations credentials before after service;
         harmless: schedule consistency freeze_max hook_timeout retention images;

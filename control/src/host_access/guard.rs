@@ -1,4 +1,4 @@
-//! Compares what a service can do with what a caller may do.
+//! Prevents privilege escalation by comparing a service's privileges with the caller's permissions.
 
 use super::settings::{self, Setting};
 use super::{HostAccess, volumes};
@@ -14,14 +14,14 @@ use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The checks of one request.
+/// Runs the host access checks for one caller's request.
 pub(crate) struct Guard<'a> {
     pub(crate) state: &'a State,
     pub(crate) caller: &'a Caller,
     privileged_specs: OnceCell<Vec<PrivilegedSpec<'a>>>,
 }
 
-/// A current, pending or still running spec that can do more than the caller may.
+/// A current, pending or still running spec with privileges that the caller lacks.
 struct PrivilegedSpec<'a> {
     name: &'a str,
     task: &'a TaskSpec,
@@ -33,7 +33,8 @@ impl<'a> Guard<'a> {
         Self { state, caller, privileged_specs: OnceCell::new() }
     }
 
-    /// Limits the fields that depend on the deployer, in a spec that replaces `before`.
+    /// Restricts the API socket's namespaces and the use of volumes in a spec that the caller deploys in place of
+    /// `before`.
     pub(crate) fn confine(&self, spec: &mut ServiceSpec, before: Option<&ServiceSpec>) {
         if before.is_some_and(|before| before.task.can_update_in_place_to(&spec.task)) {
             return;
@@ -84,7 +85,7 @@ impl<'a> Guard<'a> {
             .map_err(|denial| with_service_context(&spec.name, denial))
     }
 
-    /// Checks that the caller gains nothing by running code in a service's containers.
+    /// Checks that the caller would gain no privileges by running code in a service's containers.
     pub(crate) fn check_no_escalation(
         &self,
         name: &str,
@@ -99,14 +100,15 @@ impl<'a> Guard<'a> {
     }
 
     pub(super) fn check_volume_users(&self, volume: &str) -> Result<(), Rejection> {
-        // The state does not say whose anonymous volume it is.
+        // The state does not record an anonymous volume's owner, so assume that any service may use it.
         let is_anonymous = is_generated_volume_name(local_name(volume));
         self.check_users("volume", volume, |task| {
             is_anonymous || volumes::names(task).any(|name| volumes::may_be_equal(name, volume))
         })
     }
 
-    /// Checks that no service that `is_user` an object can do more than the caller may.
+    /// Checks that no service that uses an object has privileges that the caller lacks. `is_user` decides whether a
+    /// task spec uses the object.
     pub(super) fn check_users(
         &self,
         kind: &str,

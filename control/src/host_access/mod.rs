@@ -1,5 +1,5 @@
-//! Keeps editors from becoming root. Settings that reach a node need a cluster admin or an exception on the namespace,
-//! and so does control over a service that has them. See `docs/host-access.md`.
+//! Prevents users with the editor role from becoming root on a node. Settings that give host access require a cluster
+//! admin or a namespace exception, and so does controlling a service that has them. See `docs/host-access.md`.
 
 mod backups;
 mod contents;
@@ -44,15 +44,15 @@ named_enum! {
         HostIpc = "host-ipc",
         /// The socket of the node's Docker daemon.
         NodeSocket = "node-socket",
-        /// Ports of the node's or the cluster's own servers.
+        /// Published ports that are reserved for host or cluster services, such as SSH and the API.
         HostPort = "host-port",
-        /// Addresses that the daemon connects to.
+        /// User-supplied addresses that the daemon connects to, such as node-local DNS servers and custom S3 endpoints.
         HostAddress = "host-address",
         /// Precedence over the node's processes, in the scheduler or the OOM killer.
         ProcessPriority = "process-priority",
-        /// The node's journal.
+        /// Logging to the node's systemd journal.
         Journal = "journal",
-        /// Tainted nodes.
+        /// Tolerations, which let tasks run on tainted nodes.
         Toleration = "toleration",
     }
 }

@@ -1,4 +1,4 @@
-//! Finds the settings of a spec that reach the node.
+//! Finds the settings in a spec that give access to the host.
 
 use super::{HostAccess, volumes};
 use crate::model::{
@@ -49,7 +49,7 @@ const EMBEDDED_DNS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Setting {
     pub(super) kind: HostAccess,
-    /// What the value is, such as `the capability`.
+    /// How error messages introduce the value, such as `the capability`.
     pub(super) noun: &'static str,
     pub(super) value: String,
 }
@@ -162,7 +162,7 @@ fn container_host_access(container: &ContainerSpec) -> impl Iterator<Item = Sett
 
 fn probe_host_access(probe: &Probe) -> Option<Setting> {
     match probe {
-        // These run in the container, or connect to its loopback device.
+        // Probes need no host access: they run in the container, or connect to its loopback interface.
         Probe::Command(_) | Probe::Shell(_) | Probe::Http(_) | Probe::Tcp(_) | Probe::Grpc(_) => None,
     }
 }

@@ -1,4 +1,4 @@
-//! Volumes that lead to the node's files, by their options or by their names.
+//! Detects volumes that expose host files, through their driver options or by naming an existing volume.
 
 use super::HostAccess;
 use super::settings::Setting;
@@ -24,11 +24,12 @@ pub fn check_mounted_volume(name: &str, declared: &VolumeSpec, has_options: bool
     Err(format!("volume {name} {problem}; use another volume, or ask a cluster admin to add the mount"))
 }
 
-/// The host access that a volume's options amount to. They may contain passwords, so the result does not quote them.
+/// The kind of host access that a volume's driver options give, if any. The result omits the options, because they may
+/// contain passwords.
 pub(super) fn classify(name: &str, spec: &VolumeSpec) -> Option<Setting> {
     let kind = match spec.file_system() {
         Ok(None) => return None,
-        // A placeholder can expand to `bind`.
+        // Treat templated options as a host volume, because a placeholder could expand to `bind`.
         Ok(Some(files)) if files.is_directory() || files.options.iter().any(|it| it.contains("{{")) => {
             HostAccess::HostVolume
         }

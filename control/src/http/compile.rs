@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A service that may have routes.
 #[derive(Clone, Copy, Debug)]
 pub struct RouteCandidate<'a> {
-    /// Its name.
+    /// The service's name.
     pub name: &'a str,
     /// The inputs from which the service's routes are derived.
     pub source: &'a HttpSource,
@@ -145,7 +145,8 @@ fn resolve_forward_auth<'a>(
     }
     let path = address::path(path.split('?').next().unwrap_or(path)).map_err(|_| unresolved())?;
     let route = [is_tls, true].into_iter().find_map(|tls| public.find(&Request::get(tls, &host, &path)));
-    // A catch-all route must not authorize requests in place of a service that is missing.
+    // Require a route for exactly this host, so that a catch-all route never authorizes requests in place of a missing
+    // auth service.
     let is_named =
         |name: &str| candidates.iter().any(|it| it.name == name && has_route_for_host(it.source, &host));
     route.copied().filter(|(name, _)| port == default.0 && is_named(name)).ok_or_else(unresolved)

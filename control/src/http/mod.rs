@@ -18,7 +18,7 @@ use crate::state::State;
 use rswarm_routes::labels::{LabelRoutes, Warning};
 use rswarm_routes::{Route, Router};
 
-/// The port of HTTPS.
+/// The HTTPS port.
 pub const TLS_PORT: u16 = 443;
 /// The ports on which gateways listen, without and with TLS. A service that publishes one of them takes precedence.
 pub const GATEWAY_PORTS: [u16; 2] = [80, TLS_PORT];
@@ -28,7 +28,7 @@ pub const GATEWAY_PORTS: [u16; 2] = [80, TLS_PORT];
 pub struct ServiceRoutes<'a> {
     /// The service.
     pub service: &'a Service,
-    /// Its routes.
+    /// The service's compiled routes.
     pub routes: Vec<Route>,
     /// Warnings about the service's labels that have no effect.
     pub warnings: Vec<Warning>,

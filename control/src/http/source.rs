@@ -13,9 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Everything about one service that its routes depend on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HttpSource {
-    /// Its native routes.
+    /// The service's native routes, as opposed to routes from Traefik labels.
     pub routes: Vec<HttpRoute>,
-    /// Its labels for Traefik, if they apply.
+    /// The service's Traefik labels; empty unless the cluster's settings enable them for this service.
     pub labels: Labels,
     /// The cluster's HTTP settings. Sent with each service, so that a node never combines old settings with new labels.
     pub settings: HttpSettings,
@@ -50,13 +50,13 @@ impl HttpSource {
         })
     }
 
-    /// Builds the source from the routes and labels that a leader running release b9d63a4a sends.
+    /// Builds the source from the routes and labels that a leader running release 0.1.0 sends.
     pub fn from_legacy(routes: &[HttpRoute], labels: &Labels) -> Self {
         Self { routes: routes.to_vec(), labels: labels.clone(), ..Self::default() }
     }
 
-    /// The routes and labels that are safe to send to a node running release b9d63a4a. The rest are omitted, because
-    /// such a node would serve them without their protection.
+    /// The routes and labels that are safe to send to a node running release 0.1.0. The rest are omitted, because such
+    /// a node would serve them without their access restrictions.
     pub fn to_legacy(&self) -> (Vec<HttpRoute>, Labels) {
         match self.routes.iter().all(|route| route.options.is_empty()) {
             true if self.settings.labels.is_none() => (self.routes.clone(), self.labels.clone()),
@@ -104,8 +104,8 @@ pub fn exposed_labels(settings: &Settings, spec: &ServiceSpec) -> Labels {
     }
 }
 
-/// The routes that no other service can claim. Traefik routers are exclusive only if release b9d63a4a served them, so
-/// that deployments valid in that release stay valid. `status` reports conflicts between other routers.
+/// The routes that no other service can claim. Traefik routers are exclusive only if release 0.1.0 served them, so that
+/// deployments valid in that release stay valid. `status` reports conflicts between other routers.
 pub(crate) fn exclusive_routes(settings: &Settings, spec: &ServiceSpec) -> Vec<Route> {
     let mut routes: Vec<Route> =
         spec.endpoint.http.iter().filter_map(|route| route.to_gateway_route().ok()).collect();

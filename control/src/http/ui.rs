@@ -24,7 +24,7 @@ pub fn is_callback(state: &State, url: &str) -> bool {
     })
 }
 
-/// Checks a new value of the setting.
+/// Checks that a new `--ui-host` value is a full hostname, and that no service uses that host or the gateway's ports.
 pub(crate) fn check_host(state: &State, host: &str) -> Result<(), Rejection> {
     if host.is_empty() {
         return Ok(());
@@ -43,7 +43,7 @@ pub(crate) fn check_host(state: &State, host: &str) -> Result<(), Rejection> {
     })
 }
 
-/// Checks that `spec`, which replaces `before`, takes nothing from the web UI.
+/// Checks that `spec`, which replaces `before`, does not newly claim the web UI's hostname or ports.
 pub(crate) fn check_service(
     state: &State,
     spec: &ServiceSpec,
@@ -63,7 +63,8 @@ pub(crate) fn is_for_host(route: &Route, host: &str) -> bool {
     matches!(&route.rule.host, HostRule::Name(name) if name == host)
 }
 
-/// What both a service and the web UI need. A published port replaces the gateway's.
+/// Describes the ports and the hostname that both a service and the web UI need. A service that publishes port 80 or
+/// 443 displaces the gateway from it.
 fn conflicts(state: &State, spec: &ServiceSpec, host: &str) -> Vec<String> {
     let ports =
         spec.endpoint.ports.iter().filter(|it| it.protocol == Protocol::Tcp).filter_map(|it| it.published);

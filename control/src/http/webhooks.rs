@@ -1,4 +1,5 @@
-//! The routes of sync webhooks. Each is one exact path on one host, and takes precedence over broader routes.
+//! The HTTP routes of the webhooks that trigger git syncs. Each is one exact path on one host, and takes precedence
+//! over broader routes.
 
 use super::exclusive_routes;
 use crate::model::describe_for;
@@ -42,7 +43,7 @@ pub fn check_host(state: &State, sync: &str, host: &str) -> Result<(), Rejection
     })
 }
 
-/// Checks that the new routes of a service leave the webhooks alone.
+/// Checks that a service's new routes do not collide with the webhook of a git sync.
 pub(crate) fn check_routes(state: &State, service: &str, routes: &[Route]) -> Result<(), Rejection> {
     hosts(state).find(|(sync, host)| collides(routes, sync, host)).map_or(Ok(()), |(sync, host)| {
         Err(Rejection::FailedPrecondition(format!(

@@ -4,17 +4,18 @@ use crate::ids::NodeId;
 use crate::time::{Timestamp, WallTime};
 use std::collections::BTreeMap;
 
-/// Older readings are ignored. This also discards those from before a jump of cluster time.
+/// Maximum age of a usable clock reading. This also discards readings from before a jump of cluster time.
 const READING_AGE_MAX_MS: u64 = 2_500;
-/// The leader's clock counts as unchanged while it is this close to the remembered time.
+/// The leader's clock is considered to have jumped if it differs by at least this much from
+/// [`LeaderClock::remembered`].
 const CLOCK_JUMP_MIN_MS: u64 = 1_000;
 
-/// What the leader knows about the time without the other managers.
+/// The leader's local time sources, which are available without the other managers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaderClock {
     /// The leader's node.
     pub node: NodeId,
-    /// Its wall clock.
+    /// The leader's wall clock.
     pub wall: WallTime,
     /// The wall time that this or an earlier leader last sent to the node, plus the time elapsed since.
     pub remembered: Option<WallTime>,
@@ -47,8 +48,8 @@ impl ManagerClocks {
             return (error(&leader_time)? < CLOCK_JUMP_MIN_MS).then_some(leader_time);
         }
         times.sort();
-        // An even number of clocks has two medians. With nothing remembered the earlier one is used, because a late
-        // run can be made up, and an early one cannot be undone.
+        // An even number of clocks has two medians; pick the one closer to `leader.remembered`. Without that, pick the
+        // earlier, because a late scheduled run can be made up, but an early one cannot be undone.
         [times[(times.len() - 1) / 2], times[times.len() / 2]].into_iter().min_by_key(error)
     }
 }

@@ -1,17 +1,18 @@
-//! Tells an overloaded leader or network from failed nodes. A failed node stays silent, whereas congestion makes many
-//! heartbeats arrive late.
+//! Distinguishes an overloaded leader or network from failed nodes. A failed node sends no heartbeats, whereas
+//! congestion makes many heartbeats arrive late.
 
 use crate::time::Timestamp;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Smaller clusters cannot overload their leader, and a few slow nodes would be mistaken for congestion.
+/// Minimum cluster size for congestion detection. Smaller clusters cannot overload their leader, and a few slow nodes
+/// would be mistaken for congestion.
 pub(super) const NODES_MIN: usize = 100;
-/// This many late heartbeats within [`WINDOW`] are congestion.
+/// The number of late heartbeats within [`WINDOW`] that indicates congestion.
 const LATE_HEARTBEATS_MIN: usize = 16;
 const WINDOW: Duration = Duration::from_secs(10);
 
-/// The latest late heartbeats of any node: when each arrived, and the gap before it.
+/// Detects congestion from the most recent late heartbeats of all nodes: when each arrived, and the gap before it.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Congestion {
     late: VecDeque<(Timestamp, Duration)>,
@@ -34,7 +35,7 @@ impl Congestion {
         }
     }
 
-    /// The gap between heartbeats that any node may currently have; zero without congestion.
+    /// The average gap before the recent late heartbeats, which is tolerated from every node; zero without congestion.
     pub(super) fn gap(&self) -> Duration {
         self.gap
     }

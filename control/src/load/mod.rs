@@ -52,7 +52,7 @@ impl LoadReports {
         Some((*at, find(&report.cpu, task, |sample| sample.task)?))
     }
 
-    /// The requests for an autoscaled service.
+    /// The request load that each gateway reports for an autoscaled service.
     pub fn requests(
         &self,
         state: &State,

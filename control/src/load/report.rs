@@ -12,11 +12,11 @@ pub type Histogram = [u64; LATENCY_BOUNDS_MS.len() + 1];
 /// A node's report, which replaces its previous one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LoadReport {
-    /// The node's tasks of autoscaled services.
+    /// The CPU usage of the node's tasks that belong to autoscaled services.
     pub cpu: Vec<CpuSample>,
-    /// Every autoscaled service in the table of the node's gateway.
+    /// The request load of every autoscaled service in the routing table of the node's gateway.
     pub requests: Vec<RequestLoad>,
-    /// Every service with a canary in that table.
+    /// The traffic of every service with a canary in the routing table of the node's gateway.
     pub canaries: Vec<CanaryTraffic>,
     /// Whether the node runs no gateway and therefore receives no requests.
     pub has_no_gateway: bool,
@@ -65,7 +65,7 @@ pub struct CanaryTraffic {
     pub recent: Comparison,
 }
 
-/// The outcomes of both revisions during the same period.
+/// The request outcomes of the stable and canary revisions during the same period.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Comparison {
     /// The stable tasks' outcomes.
@@ -74,15 +74,15 @@ pub struct Comparison {
     pub canary: Outcomes,
 }
 
-/// How the attempts to forward a request to a revision's tasks ended.
+/// Statistics on the attempts to forward requests to a revision's tasks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Outcomes {
-    /// The responses, by the time until their headers.
+    /// A latency histogram of the responses, measured until their headers arrived.
     pub responses: Histogram,
     /// How many of the responses had a 5xx status.
     pub server_errors: u64,
     /// The attempts without a response that were the task's fault, even if a retry succeeded.
     pub failed_attempts: u64,
-    /// The requests that clients abandoned, by how long they had waited after sending everything.
+    /// A histogram of the requests that clients abandoned, by how long they had waited after sending the full request.
     pub aborts: Histogram,
 }

@@ -13,7 +13,7 @@ declare! {
         pub from: String,
         /// The only port of the containers that is allowed; `None` allows all ports and protocols.
         pub port: Option<(u16, Protocol)> [wire protocol, port],
-        /// The only tasks of that service that may connect, as in `db[slot=0]:5432`; `None` allows all.
+        /// Restricts which tasks of the client service may connect, as in `db[slot=0]:5432`; `None` allows all.
         pub tasks: Option<super::TaskSelector> [level 7],
     }
 }
@@ -28,17 +28,17 @@ impl Allow {
     pub const NAMESPACE: &str = "*";
     /// The client name for all services of all namespaces.
     pub const EVERYONE: &str = "**";
-    /// The client name that matches nothing, for a list that is closed to all.
+    /// The client name that matches no service, for an allow list that denies everything.
     pub const NOBODY: &str = "(none)";
     /// Maximum number of entries in an allow list.
     pub const LIST_MAX: usize = 128;
 
-    /// Whether the entry has one of the special client names.
+    /// Whether the entry's client is `*`, `**` or `(none)` rather than a service name.
     pub fn is_pattern(&self) -> bool {
         [Self::NAMESPACE, Self::EVERYONE, Self::NOBODY].contains(&local_name(&self.from))
     }
 
-    /// The stored name of the client, or one of its [groups](Self::patterns_matching).
+    /// The normalized name of the client service, or a [wildcard pattern](Self::patterns_matching).
     pub fn client(&self) -> &str {
         if local_name(&self.from) == Self::EVERYONE {
             Self::EVERYONE

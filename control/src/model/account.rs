@@ -4,15 +4,15 @@ use super::{Grant, SecretString};
 use crate::time::WallTime;
 use std::time::Duration;
 
-/// Begins the names of the OIDC provider's users. No local user's name has a colon.
+/// The name prefix of OIDC users. Local user names never contain a colon.
 pub const OIDC_USER_PREFIX: &str = "oidc:";
 
 named_enum! {
-    /// What an account stands for.
+    /// The kind of principal that an account represents.
     AccountKind {
         /// A person, who logs in.
         User = "user",
-        /// A group of the OIDC provider. It has an account while it has grants.
+        /// An OIDC group. Its account exists only while the group has grants.
         Group = "group",
         /// An API token.
         Token = "token",
@@ -38,9 +38,10 @@ declare! {
         pub grants: Vec<Grant>,
         /// When the account was created.
         pub created_at: WallTime [wire created_at_ms],
-        /// Who created it, for display.
+        /// Who created the account, for display.
         pub created_by: String,
-        /// The key of the user or token that created this API token, if any. The token works only while that one does.
+        /// The account key of the user or token that created this API token, if any. The token is valid only while its
+        /// creator is.
         pub parent: String,
         /// Whether the user is disabled.
         pub disabled: bool,
@@ -48,17 +49,17 @@ declare! {
         pub token: Option<HashedToken>,
         /// The user's OIDC issuer; empty for a local user.
         pub issuer: String,
-        /// The name that the OIDC provider shows for the user. It identifies nobody.
+        /// The user's display name from the OIDC provider. It is never used for identification.
         pub display_name: String,
         /// When the user last logged in.
         pub last_login_at: Option<WallTime> [wire last_login_at_ms],
-        /// The logins, oldest first. A certificate or cookie works only while its session is here.
+        /// The login sessions, oldest first. A certificate or cookie is valid only while its session is in this list.
         pub sessions: Vec<LoginSession>,
     }
 }
 
 impl Account {
-    /// The key without its kind.
+    /// The account's name: its key without the `user:`, `group:` or `token:` prefix.
     pub fn name(&self) -> &str {
         self.key.split_once(':').map_or("", |(_, name)| name)
     }
@@ -75,7 +76,7 @@ impl Account {
 }
 
 declare! {
-    /// What the cluster stores of a token.
+    /// The stored form of a token, which holds only a hash of the secret.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct HashedToken [level 7] [wire HashedToken] {
         /// A random number, which becomes [`Identity::generation`](super::Identity::generation).

@@ -1,4 +1,4 @@
-//! The receivers of alerts, what they have been sent, and silences.
+//! Alert receivers, their delivery state, and alert silences.
 
 use super::SecretString;
 use crate::time::Timestamp;
@@ -26,13 +26,13 @@ declare! {
         pub name: String,
         /// Index of the log entry that last changed the receiver.
         pub version: u64,
-        /// Distinguishes the receiver from earlier ones with its name.
+        /// Distinguishes the receiver from deleted receivers that had the same name.
         pub id: u64,
         /// The settings.
         pub spec: ReceiverSpec,
         /// The receiver's alerts.
         pub outbox: AlertOutbox,
-        /// Why heartbeats fail; empty if they do not.
+        /// The error from requesting the heartbeat URL; empty if the requests succeed.
         pub heartbeat_error: String,
     }
 }
@@ -45,7 +45,7 @@ declare! {
         pub webhook: Option<SecretString>,
         /// The format that the webhook expects.
         pub format: WebhookFormat,
-        /// Less severe problems are not sent.
+        /// The lowest severity for which alerts are sent.
         pub min_severity: Severity,
         /// The URL that the leader requests periodically.
         pub heartbeat: Option<SecretString>,
@@ -76,7 +76,7 @@ declare! {
         pub firing: BTreeMap<String, AlertEvent>,
         /// The events that have yet to be delivered, oldest first.
         pub queue: Vec<AlertEvent>,
-        /// Why deliveries fail; empty if they do not.
+        /// The error from delivering alerts; empty if deliveries succeed.
         pub error: String,
     }
 }
@@ -85,19 +85,19 @@ declare! {
     /// The start, escalation or resolution of an alert. An alert covers one object's problems of one kind.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct AlertEvent [level 7] [wire AlertEvent] {
-        /// The alert's ID. A problem that returns gets a new one.
+        /// The alert's ID. A problem that recurs after being resolved gets a new ID.
         pub alert: u64,
         /// The event's number within its alert, from 1.
         pub sequence: u32,
-        /// The name of the problems' kind.
+        /// The kind of problem that the alert covers.
         pub kind: String,
         /// The worst severity so far.
         pub severity: Severity,
-        /// The greatest number of problems so far.
+        /// The peak number of problems that the alert has covered.
         pub count: u32,
         /// The type of the object, such as `service`.
         pub object_type: String,
-        /// The object's stored name; empty for the cluster.
+        /// The affected object's namespace-qualified name; empty for the cluster.
         pub object: String,
         /// The object's namespace, if it has one.
         pub namespace: String,
@@ -113,16 +113,16 @@ declare! {
 }
 
 declare! {
-    /// Keeps alerts from starting for a while. A matcher that is empty matches everything.
+    /// Suppresses new alerts until it expires. An empty matcher field matches everything.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct AlertSilence [level 7] [wire AlertSilence] {
         /// The ID.
         pub id: String,
         /// Matches the objects of this namespace.
         pub namespace: String,
-        /// Matches the objects with this stored name.
+        /// Matches the objects with this namespace-qualified name.
         pub object: String,
-        /// Matches the problems of the kind with this name.
+        /// Matches problems of this kind.
         pub kind: String,
         /// When the silence expires.
         pub until: Timestamp [wire until_ms],
@@ -132,7 +132,7 @@ declare! {
 }
 
 impl AlertReceiver {
-    /// Only the name and the errors, which `status` needs.
+    /// Returns a copy with only the name and the errors, which `rswarm status` needs.
     pub(crate) fn redacted(&self) -> Self {
         let outbox = AlertOutbox { error: self.outbox.error.clone(), ..AlertOutbox::default() };
         Self {

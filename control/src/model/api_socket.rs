@@ -37,7 +37,7 @@ impl ApiSocket {
     /// All kinds.
     pub const ALL: [Self; 5] = [Self::Viewer, Self::Operator, Self::Editor, Self::Admin, Self::Node];
 
-    /// The name in the label.
+    /// The name that selects this socket kind in the `rswarm.api` label.
     pub fn name(self) -> &'static str {
         self.role().map_or("node", AccessRole::word)
     }
@@ -102,7 +102,7 @@ impl Mount {
         self.host_path_components().is_some_and(|path| path.last() == Some(&SOCKET_NAME))
     }
 
-    /// Whether this mounts the daemon's gRPC socket or a directory that contains it. No role can restrict that.
+    /// Whether this mounts the daemon's gRPC socket or a directory that contains it, which bypasses role restrictions.
     pub fn exposes_daemon(&self) -> bool {
         self.host_path_components()
             .is_some_and(|path| ["run", "rswarm"].starts_with(&path) || path.last() == Some(&"rswarm.sock"))

@@ -31,7 +31,7 @@ declare! {
         pub detail: String,
         /// Whether the request was denied.
         pub denied: bool,
-        /// The number of requests that the record stands for.
+        /// The number of requests aggregated into this record.
         pub count: u32,
     }
 }
@@ -59,7 +59,7 @@ impl AuditRecord {
         }
     }
 
-    /// Cuts each text down to one short line, because clients choose parts of them.
+    /// Truncates each string field and replaces its control characters, because the fields contain client input.
     #[must_use]
     pub fn sanitized(mut self) -> Self {
         let Self { name, claimed_name, front_end, address, action, namespace, object, detail, .. } =

@@ -10,13 +10,13 @@ declare! {
     /// How a service's replica count follows its load.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct AutoscalePolicy [level 7] [wire AutoscalePolicy] [json "AutoscalePolicy"] {
-        /// The lowest count. With 0, an idle service stops until its next request.
+        /// The minimum replica count. With 0, an idle service stops until its next request.
         pub min: u32 [json always "Min"],
-        /// The highest count.
+        /// The maximum replica count.
         pub max: u32 [json always "Max"],
         /// The CPU target as specified, or 0; see [`Self::cpu_target`].
         pub cpu_percent: u32 [json "CPUPercent"],
-        /// The target of gateway requests per second and task; 0 for none.
+        /// The target rate of gateway requests per second for each task; 0 for none.
         pub rps: u32 [json "RPS"],
         /// The time after readiness during which a task's CPU usage is ignored.
         pub warmup: Duration [wire warmup_ns] [json always "Warmup"],
@@ -56,7 +56,7 @@ impl AutoscalePolicy {
         }
     }
 
-    /// Whether autoscaling continues after a user has set this count.
+    /// Whether autoscaling stays active after a user manually scales the service to `replicas`.
     pub fn accepts(&self, replicas: u32) -> bool {
         (self.min.max(1)..=self.max).contains(&replicas)
     }
@@ -76,16 +76,18 @@ impl fmt::Display for AutoscalePolicy {
 }
 
 declare! {
-    /// A service's autoscaling policy and its current count.
+    /// A service's autoscaling policy and its current replica count.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct Autoscale [level 7] [wire Autoscale] [json "Autoscale"] {
         /// The policy.
         pub policy: AutoscalePolicy [json flat],
-        /// The count, which overrides that of the spec.
+        /// The current replica count, which overrides the count in the service's spec.
         pub replicas: u32 [json always "Replicas"],
-        /// Whether a user has set a count that the policy does not [accept](AutoscalePolicy::accepts).
+        /// Whether autoscaling is suspended because a user set a replica count outside the policy's
+        /// [range](AutoscalePolicy::accepts).
         pub is_suspended: bool [json always "Suspended"],
-        /// Whether the service's stack declares a policy, so that a deployment without one removes it.
+        /// Whether the policy comes from the service's stack, in which case redeploying the stack without it removes
+        /// it.
         pub is_declared: bool [json elsewhere],
         /// The last [`Self::DECISIONS_MAX`] decisions, oldest first.
         pub decisions: Vec<ScaleDecision> [json elsewhere],
@@ -98,14 +100,14 @@ impl Autoscale {
 }
 
 declare! {
-    /// A change of an autoscaled service's count.
+    /// A change of an autoscaled service's replica count.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct ScaleDecision [level 7] [wire ScaleDecision] {
         /// When the count changed.
         pub at: Timestamp [wire at_ms],
-        /// The earlier count.
+        /// The previous replica count.
         pub from: u32,
-        /// The new count.
+        /// The new replica count.
         pub to: u32,
         /// The human-readable reason.
         pub reason: String,
@@ -120,7 +122,7 @@ impl Service {
         self.mode_with_replicas(|it| it.replicas)
     }
 
-    /// The mode with the highest count that the service can reach without a user's action.
+    /// The service mode with the highest replica count that the service can reach without a user's action.
     pub fn peak_mode(&self) -> Mode {
         self.mode_with_replicas(|it| if it.is_suspended { it.replicas } else { it.policy.max })
     }
@@ -141,7 +143,8 @@ impl Service {
         self.autoscale.as_ref()?.decisions.last()
     }
 
-    /// Whether an update with this count leaves the autoscaler's count alone, because it repeats that or the spec's.
+    /// Whether an update to `replicas` is ignored for an autoscaled service, because it equals the autoscaler's current
+    /// count or the spec's count.
     pub fn ignores_replicas(&self, replicas: u32) -> bool {
         self.autoscale
             .as_ref()

@@ -13,13 +13,13 @@ declare! {
         pub volume: String,
         /// The index of the log entry that last changed the policy.
         pub version: u64,
-        /// When it was created. `@every` counts from here.
+        /// When the policy was created. `@every` intervals are measured from this time.
         pub created_at: WallTime [wire created_at_ms],
         /// The user's settings.
         pub spec: BackupSpec,
-        /// The apply set that it belongs to, if any.
+        /// The apply set (such as a stack) that the policy belongs to, if any.
         pub declaration: Option<Declaration>,
-        /// Why scheduled times are ignored; empty if they are not.
+        /// Why scheduled backups are suspended; empty if they are not.
         pub suspended: String,
         /// When the schedule was last changed or resumed. Earlier times do not make a backup overdue.
         pub scheduled_since: WallTime [wire scheduled_since_ms],
@@ -33,18 +33,18 @@ declare! {
         pub last_stored: Option<BackupResult>,
         /// The result of the latest `volume backup verify`.
         pub verified: Option<BackupVerification>,
-        /// What is known about the repositories in its destinations.
+        /// The last known status of the backup repository in each destination.
         pub repositories: Vec<BackupRepository>,
     }
 }
 
 impl BackupPolicy {
-    /// What is known about the repository in a destination.
+    /// The last known status of the backup repository in `destination`.
     pub fn repository(&self, destination: &str) -> Option<&BackupRepository> {
         self.repositories.iter().find(|it| it.destination == destination)
     }
 
-    /// The failed verifications that no later one of the same destination has superseded.
+    /// The failed verifications, except those superseded by a later verification of the same destination.
     pub fn failed_verifications(&self) -> impl Iterator<Item = &BackupVerification> {
         let other_failures = self
             .verified
@@ -82,7 +82,7 @@ declare! {
         pub destinations: Vec<String>,
         /// The name of the secret with the password and the S3 keys; empty if none is needed.
         pub credentials: String,
-        /// How writes are kept out of a snapshot.
+        /// How the snapshot is kept consistent despite concurrent writes.
         pub consistency: Consistency,
         /// How long writers may be frozen; zero for the default.
         pub freeze_max: Duration [wire freeze_max_ns],
@@ -131,7 +131,7 @@ impl BackupSpec {
 }
 
 declare! {
-    /// How writes are kept out of a snapshot.
+    /// How a snapshot is kept consistent despite concurrent writes.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub enum Consistency [level 7] [wire Consistency, or default] {
         /// The writers are frozen while the last changes are copied.
@@ -139,13 +139,14 @@ declare! {
         Freeze = "freeze",
         /// The writers are stopped while the last changes are copied.
         Stop = "stop",
-        /// The files are read as they are between the hooks.
+        /// Writers keep running; consistency is left to the `before` and `after` hooks.
         Hook = "hook",
     }
 }
 
 declare! {
-    /// Which snapshots are kept: the latest ones, and the latest of each of so many periods that have one.
+    /// Which snapshots are kept: the `last` most recent ones, and the newest snapshot of each of the last N hours,
+    /// days, weeks, months and years that have a snapshot.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     #[allow(missing_docs, reason = "the names and types are self-explanatory")]
     pub struct Retention [level 7] [wire Retention] {
@@ -162,7 +163,7 @@ declare! {
     /// A backup in progress.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct BackupRun [level 7] [wire BackupRun] {
-        /// Identifies the run among those of its volume, also after a restore.
+        /// The run's ID, unique among the volume's backup runs even after a restore.
         pub id: u64,
         /// The node that has the volume; `None` for the cluster, which the leader backs up.
         pub node: Option<NodeId>,
@@ -185,7 +186,7 @@ declare! {
         pub started_at: WallTime [wire started_at_ms],
         /// When the run ended.
         pub finished_at: WallTime [wire finished_at_ms],
-        /// Why the run failed, at one destination or at all; empty if it succeeded.
+        /// Why the run failed, entirely or for one destination; empty if it succeeded.
         pub error: String,
         /// The snapshots that were stored.
         pub stored: Vec<StoredSnapshot>,
@@ -209,13 +210,13 @@ declare! {
         pub destination: String,
         /// The snapshot's ID in that destination.
         pub id: String,
-        /// The size of its files.
+        /// The total size of the snapshot's files.
         pub total_bytes: u64,
         /// The bytes that were sent to the destination.
         pub sent_bytes: u64,
         /// Whether the repository had no other snapshot.
         pub is_first: bool,
-        /// The number of corrupt packs that were removed beforehand.
+        /// The number of corrupt pack files that were removed from the repository before the snapshot.
         pub corrupt_packs: u64,
     }
 }
@@ -226,28 +227,29 @@ declare! {
     pub struct BackupVerification [level 7] [wire BackupVerification] {
         /// The snapshot's ID.
         pub snapshot: String,
-        /// The destination that it was read from.
+        /// The destination that the snapshot was read from.
         pub destination: String,
         /// When the verification ended.
         pub at: WallTime [wire at_ms],
-        /// Why it failed; empty if it passed.
+        /// Why the verification failed; empty if it passed.
         pub error: String,
     }
 }
 
 declare! {
-    /// What is known about the repository in one destination of a policy.
+    /// The last known status of the backup repository in one of a policy's destinations.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct BackupRepository [level 7] [wire BackupRepository] {
         /// The destination, as the policy names it.
         pub destination: String,
-        /// Whether a run has stored a snapshot in it.
+        /// Whether a backup run has stored a snapshot in the repository.
         pub has_snapshots: bool,
-        /// Whether its snapshots or its node have been found missing since then.
+        /// Whether the repository's snapshots or its node have gone missing since a snapshot was stored.
         pub is_lost: bool,
-        /// When a verification or a restore failed, unless a run has checked the packs since.
+        /// When a failed verification or restore suggested corruption. Cleared once a backup run has checked the pack
+        /// files.
         pub suspected_at: Option<WallTime> [wire suspected_at_ms],
-        /// Its latest verification, if that failed.
+        /// The repository's latest verification, if it failed.
         pub failure: Option<BackupVerification>,
         /// The damage found since a verification last passed; empty if there is none.
         pub damage: String,

@@ -55,9 +55,9 @@ declare! {
     pub struct Rotation [level 5] [wire store::Rotation] {
         /// When the rotation was requested.
         pub began_at: Timestamp [wire began_at_ms],
-        /// The next root.
+        /// The new root certificate.
         pub cert_pem: String,
-        /// The next root's key. Only on managers.
+        /// The new root certificate's private key, stored only on managers.
         pub key_pem: SecretString,
         /// The digest of the next root's certificate, by which nodes identify it.
         pub digest: String,

@@ -1,4 +1,4 @@
-//! Volumes as objects of the cluster: which node has the current copy, and which copies the nodes report.
+//! Volumes as cluster objects: which node has the current copy of a volume's data, and which copies the nodes report.
 
 use crate::ids::NodeId;
 use crate::time::Timestamp;
@@ -18,7 +18,8 @@ declare! {
         pub scope: VolumeScope,
         /// Whether the volume has a home node, and if not, why.
         pub state: VolumeState,
-        /// The home node, which has the current copy. For scopes other than `single`, the node that tasks prefer.
+        /// The home node, which holds the current copy of the data. For scopes other than `single`, the node that tasks
+        /// prefer.
         pub home: Option<NodeId>,
         /// Identifies the current copy. Derived from the time, so that a restored cluster does not reuse a generation.
         pub generation: u64,
@@ -36,7 +37,8 @@ declare! {
         pub has_group: bool,
         /// The move in progress.
         pub transfer: Option<VolumeMove>,
-        /// The generation of the last aborted move. The home node unseals its copy only once it sees this value.
+        /// The generation of the last aborted move. The home node lets containers use its copy again only once it sees
+        /// this value.
         pub aborted: u64,
         /// Why the last move failed; empty if it did not.
         pub failure: String,
@@ -75,7 +77,7 @@ impl Volume {
         }
     }
 
-    /// The node with the only current copy.
+    /// The home node, if the volume's scope is `single`, so that no other node has current data.
     pub fn single_scope_home_node(&self) -> Option<NodeId> {
         self.home.filter(|_| self.scope == VolumeScope::Single)
     }
@@ -187,7 +189,7 @@ declare! {
 }
 
 declare! {
-    /// A copy that is not current, and what happens to it.
+    /// An outdated copy of a volume on a node, and when it is deleted.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct StaleCopy [level 7] [wire StaleCopy] {
         /// The node that has the copy.
@@ -196,18 +198,18 @@ declare! {
         pub generation: u64,
         /// When the copy is deleted, if it was left behind by a move or by the volume's deletion.
         pub expires_at: Option<Timestamp> [wire expires_at_ms],
-        /// Whether the node should delete it now.
+        /// Whether the node should delete the volume copy now.
         pub discard: bool,
     }
 }
 
 declare! {
-    /// The copies that a node has reported.
+    /// The volume copies that a node has reported.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct VolumeReport [level 7] [wire store::VolumeReport] {
         /// The node.
         pub node: NodeId,
-        /// Its copies, by name.
+        /// The node's volume copies, by name.
         pub copies: Vec<VolumeCopy>,
     }
 }
@@ -222,17 +224,17 @@ declare! {
         pub location: CopyLocation,
         /// The copy's generation; 0 if it has never had one.
         pub generation: u64,
-        /// Whether a copy without a generation has no files and no container.
+        /// For a volume copy without a generation: whether it has no files and no container uses it.
         pub empty: bool,
         /// Whether the volume has driver options that put its files on a device, in a host directory or on a server.
         pub has_options: bool,
         /// The generation of the move for which the copy was sealed (closed to containers); 0 if it is not sealed.
         pub sealed_for: u64,
-        /// The progress of an incoming copy.
+        /// The transfer progress, if a volume move is writing this copy.
         pub stage: MoveStage,
-        /// The duration of the copy round in which an incoming copy caught up.
+        /// The duration of the transfer round in which a volume move caught up with its source.
         pub last_round: Duration [wire last_round_ns],
-        /// Why an incoming copy has failed.
+        /// Why the transfer of this copy failed during a volume move.
         pub error: String,
         /// When `volume import` made the active copy; 0 if it did not.
         pub imported_at_ms: u64,
@@ -256,7 +258,7 @@ declare! {
 }
 
 declare! {
-    /// The progress of an incoming copy.
+    /// The progress of a volume move on the target node.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
     pub enum MoveStage [level 7] [wire MoveStage, or default] {
         /// The initial copy rounds are in progress.
@@ -264,7 +266,7 @@ declare! {
         Copying,
         /// The copy has caught up: more rounds would not shorten the final round.
         CaughtUp,
-        /// The source is sealed, and the copy is identical to it and synced to disk.
+        /// The source is sealed (closed to containers), and the copy is identical to it and synced to disk.
         Complete,
         /// The transfer failed.
         Failed,

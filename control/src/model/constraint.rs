@@ -83,7 +83,8 @@ impl FromStr for ConstraintKey {
     }
 }
 
-/// The operator syntax. The leftmost operator in a string wins; on a tie, the longer one does.
+/// Each operator's text, its comparison, and whether it takes a list. The leftmost operator in a string wins; on a tie,
+/// the longer one does.
 const OPERATORS: [(&str, ConstraintOp, bool); 4] = [
     ("==", ConstraintOp::Equal, false),
     ("!=", ConstraintOp::NotEqual, false),

@@ -13,7 +13,7 @@ declare! {
         /// The containers. The first is a main container; see [`TaskSpec::start_stages`] for their order.
         pub containers: Vec<ContainerSpec>
             [json always "ContainerSpec" by main_container, "Sidecars" by render_sidecars],
-        /// The resources of the first container. The bounds apply to each container separately.
+        /// The resources of the first container. The limits in `bounds` apply to each container separately.
         pub resources: TaskResources [json "Resources"],
         /// Whether and when a task that has exited is replaced.
         pub restart: RestartPolicy [json always "RestartPolicy"],
@@ -256,7 +256,7 @@ declare! {
             size_bytes: Option<u64>,
             /// Permission bits of the root directory; 0o1777 by default.
             mode: Option<u32>,
-            /// Whether binaries in it can be executed.
+            /// Whether binaries on the tmpfs can be executed.
             exec: bool [level 6],
             /// The owner of the root directory.
             uid: u32 [level 7],
@@ -321,7 +321,8 @@ impl Mount {
         (!spec.is_node_independent()).then_some(name.as_str())
     }
 
-    /// The mount's uploaded project files, with the name of their volume. The name is empty for an immutable copy.
+    /// The mount's uploaded project files, with the name of their volume. The name is empty if the mount is an
+    /// immutable copy of the files.
     pub fn upload(&self) -> Option<(&str, &super::Upload)> {
         let Self::Volume { source, upload, .. } = self else { return None };
         Some((source, upload.as_ref()?))

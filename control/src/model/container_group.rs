@@ -63,14 +63,14 @@ declare! {
     /// The state of one container of a task.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub enum ContainerState [level 7] [wire ContainerState] {
-        /// It has not been started.
+        /// The container has not been started.
         #[default]
         Waiting = "waiting",
-        /// Its process is running.
+        /// The container's process is running.
         Running = "running",
-        /// It has exited, and starts again after a delay.
+        /// The container has exited, and starts again after a delay.
         Restarting = "restarting",
-        /// It has exited for good.
+        /// The container has exited and will not be restarted.
         Exited = "exited",
     }
 }
@@ -81,15 +81,15 @@ declare! {
     pub struct ContainerStatus [level 7] [wire ContainerStatus] {
         /// The container's state.
         pub state: ContainerState,
-        /// The result of its health check.
+        /// The result of the container's health check.
         pub health: Health,
-        /// Whether it is running and passes its checks.
+        /// Whether the container is running and passes its checks.
         pub ready: bool,
         /// The number of restarts in place, including a pending one.
         pub restarts: u32,
-        /// The code of its last exit.
+        /// The container's last exit code.
         pub exit_code: Option<i32>,
-        /// A description of its last exit; empty if there was none.
+        /// A description of the container's last exit; empty if there was none.
         pub last_exit: String,
     }
 }
@@ -100,7 +100,8 @@ impl TaskSpec {
         self.containers.len() > 1 || self.restart.in_place
     }
 
-    /// The container that corresponds to one of another revision. First containers always do; others match by name.
+    /// Finds the counterpart of the container that has this `index` and `name` in another revision. The first container
+    /// matches by position, the others by name.
     pub fn matching_container(&self, index: usize, name: &str) -> Option<&ContainerSpec> {
         match index {
             0 => self.containers.first(),
@@ -108,10 +109,10 @@ impl TaskSpec {
         }
     }
 
-    /// The index of the container with this name, or of the first.
+    /// The index of the container with this name, or 0 if `name` is `None`.
     ///
     /// # Errors
-    /// If there is no such container. The message lists the names.
+    /// If there is no such container. The message lists the valid names.
     pub fn find_container(&self, name: Option<&str>) -> Result<usize, String> {
         let Some(name) = name else { return Ok(0) };
         self.containers.iter().position(|it| it.name == name).ok_or_else(|| {
@@ -170,14 +171,15 @@ impl TaskSpec {
         others.chunks(1).chain(main).map(<[usize]>::to_vec).collect()
     }
 
-    /// Older daemons can decode several containers, but cannot run them.
+    /// The feature level that the number of containers requires. Older daemons can decode several containers, but
+    /// cannot run them.
     pub(super) fn feature_level_for_containers(&self) -> u32 {
         if self.containers.len() > 1 { 7 } else { 0 }
     }
 }
 
 impl ServiceSpec {
-    /// The default limits and reservations that the containers after the first have from the namespace.
+    /// The default limits and reservations that all containers except the first inherit from the namespace.
     pub(crate) fn container_defaults(&self) -> (Resources, Resources) {
         let second = self.task.containers.get(1).map(|it| it.resources).unwrap_or_default();
         (second.default_limits, second.default_reservations)
@@ -198,7 +200,7 @@ pub fn split_container_name(text: &str) -> (&str, Option<&str>) {
 }
 
 impl Task {
-    /// The containers with their statuses. Empty unless the task is a group that has been started.
+    /// The containers with their statuses. Empty unless the task is a container group that has been started.
     pub fn container_statuses(&self) -> impl Iterator<Item = (&ContainerSpec, &ContainerStatus)> {
         self.spec.containers.iter().zip(&self.status.containers)
     }

@@ -42,7 +42,7 @@ declare! {
     #[derive(Clone, Debug, PartialEq, Eq)]
     #[allow(missing_docs, reason = "the names and types are self-explanatory")]
     pub struct Content [level 6] [wire Content] {
-        /// The content's id; never reused.
+        /// The ID of the secret, config or credential; never reused.
         pub id: ContentId,
         /// Version and timestamps.
         pub meta: Meta,
@@ -53,13 +53,13 @@ declare! {
         pub template: bool,
         /// The retained versions, numbered from 1. The last one that is not rejected is the current.
         pub versions: BTreeMap<u64, ContentVersion>,
-        /// The apply set that the content belongs to, if any.
+        /// The apply set (such as a stack) that this object belongs to, if any.
         pub declaration: Option<Declaration>,
     }
 }
 
 impl Content {
-    /// Whether gateways use the content as a certificate.
+    /// Whether this is a secret that gateways serve as a TLS certificate.
     pub fn is_certificate(&self) -> bool {
         self.kind == ContentKind::Secret && self.labels.contains_key(CERTIFICATE_LABEL)
     }
@@ -70,12 +70,12 @@ impl Content {
         last.map_or_else(Default::default, |(number, version)| (*number, *version))
     }
 
-    /// The number that new data gets.
+    /// The version number for the next update of the data.
     pub(crate) fn next_version(&self) -> u64 {
         self.versions.last_key_value().map_or(0, |(number, _)| *number) + 1
     }
 
-    /// The payloads that canaries have rejected since the current version was created.
+    /// The payloads of versions newer than the current one, which were rejected because their canary was rolled back.
     pub(crate) fn rejected_payloads(&self) -> impl Iterator<Item = PayloadId> {
         self.versions.values().rev().take_while(|it| it.rejected).map(|it| it.payload)
     }
@@ -108,7 +108,7 @@ declare! {
         pub added_at: Timestamp [wire added_at_ms],
         /// The bytes.
         pub bytes: RedactedBytes,
-        /// The client that added it; empty for the cluster and its admins.
+        /// The client that uploaded the payload; empty for the cluster and its admins.
         pub uploader: String [level 7],
     }
 }
@@ -132,14 +132,14 @@ declare! {
     pub struct ContentFile [level 6] [wire ContentFile] {
         /// The secret or config. In a request, zero means that it is looked up by name.
         pub content: ContentId,
-        /// The content's name.
+        /// The name of the secret or config.
         pub name: String,
         /// The version number. In a request, zero means the current version.
         pub version: u64,
         /// The ID of the payload that holds this version's data. Zero in a request.
         pub payload: PayloadId,
         /// The path in the container: absolute, or relative to the kind's [default directory](ContentFile::path). If
-        /// empty, the content's name is used.
+        /// empty, the name of the secret or config is used.
         pub target: String,
         pub uid: u32,
         pub gid: u32,
@@ -148,7 +148,7 @@ declare! {
         pub template: bool,
         /// The effect of a new version on a running task.
         pub on_change: OnChange [wire signal_on_change],
-        /// Whether the data is the value of the variable that `target` names, instead of a file.
+        /// Whether the data is exposed as the environment variable named `target`, instead of as a file.
         pub as_env: bool [level 7],
     }
 }
@@ -171,7 +171,7 @@ impl ContentFile {
     /// The default file mode: world-readable.
     pub const DEFAULT_MODE: u32 = 0o444;
 
-    /// The target as a user would write it. Defaults to the content's name.
+    /// The target as a user would write it. Defaults to the name of the secret or config.
     pub fn display_target(&self) -> &str {
         if self.target.is_empty() { local_name(&self.name) } else { &self.target }
     }

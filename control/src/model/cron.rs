@@ -13,19 +13,19 @@ declare! {
         pub name: String,
         /// The index of the log entry that last changed `spec` or `job`.
         pub version: u64,
-        /// When it was created. `@every` counts from here.
+        /// When the cron job was created. `@every` intervals are measured from this time.
         pub created_at: WallTime [wire created_at_ms],
         /// When `spec` or `job` last changed.
         pub updated_at: Timestamp [wire updated_at_ms],
         /// When and how runs start.
         pub spec: CronSpec,
-        /// The template of its runs.
+        /// The service spec from which each run is created.
         pub job: ServiceSpec,
-        /// The apply set that it belongs to, if any.
+        /// The apply set (such as a stack) that the cron job belongs to, if any.
         pub declaration: Option<Declaration>,
         /// Whether scheduled times are ignored.
         pub suspended: bool,
-        /// The next scheduled time, without the spread; `None` while it is suspended.
+        /// The next scheduled time, before the `spread` delay is added; `None` while the cron job is suspended.
         pub next: Option<WallTime> [wire next_ms],
         /// The active runs and the latest results, oldest first.
         pub history: Vec<CronRun>,
@@ -33,9 +33,9 @@ declare! {
         pub succeeded: u64,
         /// The number of runs that have failed.
         pub failed: u64,
-        /// The number of times that passed while there was no leader.
+        /// The number of scheduled runs that were missed because there was no leader.
         pub missed: u64,
-        /// The number of times that were skipped because a run was active.
+        /// The number of scheduled runs that were skipped because an earlier run was still active.
         pub skipped: u64,
         /// When a run last succeeded.
         pub last_success: Option<WallTime> [wire last_success_ms],
@@ -43,11 +43,12 @@ declare! {
 }
 
 impl CronJob {
-    /// The number of latest results in the history.
+    /// The number of recent runs kept in the history.
     pub const HISTORY_MAX: usize = 30;
     /// A run that starts within this time is not late, even without a catch-up window. It covers a leader election.
     pub(crate) const START_GRACE: Duration = Duration::from_secs(10);
-    /// A schedule waits for a clock that was set back by up to this much, and otherwise starts over.
+    /// If the clock is set back by up to this much, a schedule keeps its next time; after a larger step, that time is
+    /// recomputed.
     pub(crate) const CLOCK_STEP_MAX: Duration = Duration::from_secs(24 * 3600);
 
     /// A cron job that has not been scheduled yet.
@@ -82,19 +83,20 @@ impl CronJob {
         self.history.iter().rfind(|run| matches!(run.state, Succeeded | Failed | Missed))
     }
 
-    /// The fixed delay of its runs, in whole seconds.
+    /// The fixed jitter that delays every run: a whole number of seconds below `spread`, derived from the job's name.
     pub fn offset(&self) -> Duration {
         Duration::from_secs(self.name_hash().checked_rem(self.spec.spread.as_secs()).unwrap_or(0))
     }
 
-    /// The time from which `@every` counts: the creation, unless that is not recorded yet or its clock was far ahead.
+    /// The time from which `@every` intervals are measured: the creation time, or `now` if that is unset or far in the
+    /// future.
     pub(crate) fn interval_start(&self, now: WallTime) -> WallTime {
         let is_valid =
             self.created_at != WallTime::default() && self.created_at <= now.after(Self::CLOCK_STEP_MAX);
         if is_valid { self.created_at } else { WallTime(now.0 - now.0 % 1000) }
     }
 
-    /// A service that is not in the state, and stands for the future runs as a user of volumes.
+    /// A synthetic service, never stored, that represents the job's future runs when determining who uses a volume.
     pub fn placeholder_service(&self) -> Service {
         self.service(ServiceId(self.name_hash()), 0, self.job.clone())
     }
@@ -125,7 +127,7 @@ impl CronJob {
         }
     }
 
-    /// Drops old entries, except those of active or kept runs and the last result.
+    /// Drops old history entries, except active runs, runs whose service still exists, and the last result.
     pub(crate) fn trim_history(&mut self) {
         let (old, last) = (self.history.len().saturating_sub(Self::HISTORY_MAX), self.last_result().cloned());
         let is_unneeded =
@@ -133,7 +135,7 @@ impl CronJob {
         self.history.extract_if(..old, is_unneeded).for_each(drop);
     }
 
-    /// FNV-1a, which is the same in every release.
+    /// Hashes the job's name with FNV-1a, so that the result is stable across releases.
     fn name_hash(&self) -> u64 {
         let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
         self.name.bytes().fold(0xcbf2_9ce4_8422_2325, mix)
@@ -148,13 +150,14 @@ declare! {
         pub schedule: Schedule,
         /// What happens if a run is active at a scheduled time.
         pub overlap: Overlap,
-        /// The latest missed time still runs if it is at most this old.
+        /// The most recent missed run is still started if it is at most this late.
         pub catch_up: Duration [wire catch_up_ns],
-        /// The limit of the fixed delay that is derived from the name.
+        /// The upper bound of the jitter: a fixed delay, derived from the job's name, that is added to each scheduled
+        /// time.
         pub spread: Duration [wire spread_ns],
         /// The number of successful runs that are kept with their logs.
         pub keep_successful: u32,
-        /// The number of other finished runs that are kept with their logs.
+        /// The number of unsuccessful finished runs that are kept with their logs.
         pub keep_failed: u32,
         /// Whether a run fails when its node is lost, instead of starting again elsewhere.
         pub at_most_once: bool,
@@ -179,22 +182,23 @@ declare! {
     /// What happens if a run is active at a scheduled time.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub enum Overlap [level 7] [wire Overlap] {
-        /// The time is skipped.
+        /// The new run is skipped.
         Skip = "skip",
         /// The active run is stopped, and then the new one starts.
         Replace = "replace",
-        /// Both run at once.
+        /// The new run starts alongside the active run.
         Allow = "allow",
-        /// One run waits for the active one, and further times are skipped.
+        /// One run is queued behind the active run; further runs are skipped.
         Queue = "queue",
     }
 }
 
 declare! {
-    /// What became of a scheduled time, or of `cron run`.
+    /// An entry in a cron job's history: the outcome of one scheduled time, or of a manual `rswarm cron run`.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct CronRun [level 7] [wire CronRun] {
-        /// The name of the run's service, which is unique in the history; empty for a time that got no run.
+        /// The name of the run's service, which is unique in the history; empty if no run was created for this
+        /// scheduled time.
         pub name: String,
         /// The run's service, while it is kept.
         pub service: Option<ServiceId>,
@@ -204,11 +208,11 @@ declare! {
         pub started_at: Option<WallTime> [wire started_at_ms],
         /// When the run ended.
         pub finished_at: Option<WallTime> [wire finished_at_ms],
-        /// Whether a user started it.
+        /// Whether a user started the run manually.
         pub manual: bool,
-        /// Its state or result.
+        /// The run's state or result.
         pub state: CronRunState,
-        /// Why it failed, was late or did not start.
+        /// Why the run failed, was late or did not start.
         pub message: String,
     }
 }
@@ -229,7 +233,7 @@ impl CronRun {
         }
     }
 
-    /// Whether it is queued or running.
+    /// Whether the run is queued or running.
     pub fn is_active(&self) -> bool {
         matches!(self.state, CronRunState::Queued | CronRunState::Running)
     }
@@ -239,19 +243,19 @@ declare! {
     /// The state or result of a run.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub enum CronRunState [level 7] [wire CronRunState] {
-        /// It waits for its predecessor to end.
+        /// The run is waiting for the previous run to finish.
         Queued = "queued",
-        /// It has tasks that run or wait for a node.
+        /// The run has tasks that are running or waiting for a node.
         Running = "running",
-        /// All its tasks have completed.
+        /// All of the run's tasks have completed.
         Succeeded = "succeeded",
-        /// It has ended without completing.
+        /// The run ended without completing.
         Failed = "failed",
-        /// It was stopped for a later run.
+        /// The run was stopped to make way for a later run.
         Replaced = "replaced",
-        /// It did not start because another run was active.
+        /// The run did not start because another run was active.
         Skipped = "skipped",
-        /// It did not start because there was no leader.
+        /// The run did not start because there was no leader.
         Missed = "missed",
     }
 }

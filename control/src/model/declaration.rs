@@ -1,4 +1,4 @@
-//! Ownership of objects that are declared together.
+//! Records which apply set (a group of objects deployed together, such as a stack) owns an object.
 
 use crate::ids::NodeId;
 use std::collections::BTreeSet;
@@ -10,11 +10,12 @@ declare! {
     /// The apply set through which an object was last declared. An object belongs to one owner at most.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct Declaration [level 6] [wire Declaration] {
-        /// The name that groups the set's objects, such as a stack name.
+        /// The name of the apply set that owns the object, such as a stack name.
         pub owner: String,
         /// Where the object's current definition came from, for display: a file or a commit.
         pub origin: String,
-        /// The service fields that the set declares. All others are unmanaged, and stay as users set them.
+        /// The service fields that the apply set declares. All other fields are unmanaged, and keep the values that
+        /// users set.
         pub fields: BTreeSet<String>,
         /// Whether the apply set no longer declares the object. Such an object is removed once nothing uses it.
         pub abandoned: bool,
@@ -38,7 +39,7 @@ declare! {
 }
 
 impl Declaration {
-    /// Whether the object belongs to `owner`, and is still named by its set.
+    /// Whether the object belongs to `owner`, and that owner's apply set still declares it.
     pub fn is_owned_by(&self, owner: &str) -> bool {
         self.owner == owner && !self.abandoned
     }

@@ -23,9 +23,10 @@ declare! {
         pub aliases: BTreeMap<NetworkId, BTreeSet<String>> [level 5] [json elsewhere],
         /// The service's HTTP routes, served on every node.
         pub http: Vec<HttpRoute> [level 6] [json "Http"],
-        /// The named endpoints. Each takes precedence over the service's own name or alias, if they are equal.
+        /// The named endpoints. An endpoint takes precedence over the service's own name or alias if the names are
+        /// equal.
         pub named: Vec<NamedEndpoint> [level 7] [json "NamedEndpoints"],
-        /// The exceptions for some of the tasks, which the selectors of Kubernetes objects need.
+        /// Endpoint settings that apply to only some of the tasks, which Kubernetes label selectors require.
         pub subsets: Vec<super::TaskSubset> [level 7] [json elsewhere],
     }
 }
@@ -127,17 +128,17 @@ impl EndpointSpec {
         self.named.iter().find(|it| it.name().eq_ignore_ascii_case(name))
     }
 
-    /// The named endpoints that have this role in a pool.
+    /// The named endpoints that have this role in a load-balancing pool that spans several services.
     pub fn with_pool_role(&self, role: PoolRole) -> impl Iterator<Item = &NamedEndpoint> {
         self.named.iter().filter(move |it| it.role() == Some(role))
     }
 
-    /// The endpoint that makes the service the frontend of a pool.
+    /// The endpoint that makes the service the frontend of a pool, which balances connections across several services.
     pub fn frontend(&self) -> Option<&NamedEndpoint> {
         self.with_pool_role(PoolRole::Frontend).next()
     }
 
-    /// Whether clients outside of the cluster reach the service.
+    /// Whether the service is exposed outside the cluster, through published ports or HTTP routes.
     pub fn is_exposed_externally(&self) -> bool {
         !self.ports.is_empty() || !self.http.is_empty()
     }

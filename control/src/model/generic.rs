@@ -48,7 +48,7 @@ pub enum ParseGenericResourceError {
     Named(String),
 }
 
-/// Maximum number of kinds, and of names of a kind.
+/// Maximum number of generic resource kinds on a node, and of named units of each kind.
 const KINDS_MAX: usize = 1_000;
 
 fn split_kind_and_value(text: &str) -> Result<(String, &str), ParseGenericResourceError> {

@@ -75,7 +75,7 @@ impl fmt::Display for Probe {
             Self::Shell(line) => f.write_str(line),
             Self::Http(probe) => {
                 write!(f, "{} {probe}", if probe.tls { "https" } else { "http" })?;
-                // Header values may be credentials.
+                // Print only the header names, because the values may be credentials.
                 let mut names = probe.headers.iter().filter_map(|header| header.split(':').next());
                 names.try_for_each(|name| write!(f, " +{name}"))
             }

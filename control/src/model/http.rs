@@ -60,7 +60,7 @@ declare! {
     }
 }
 
-/// Something outside a service that its routes refer to. Its name is qualified with the service's namespace.
+/// An external dependency of a service's HTTP routes. Its name is qualified with the service's namespace.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum HttpReference {
     /// The host of a forward auth URL.
@@ -181,7 +181,7 @@ impl FromStr for HttpRoute {
             Some((at, _)) => (&text[..at], csv::split_fields(&text[at + 1..]).map_err(ParseHttpRouteError)?),
             None => (text, Vec::new()),
         };
-        // A path may contain a `=` of its own.
+        // Treat only a trailing `=NUMBER` as the port, because the path itself may contain `=`.
         let (address, port) = match target.rsplit_once('=').filter(|(_, port)| is_number(port)) {
             None => (target, Self::DEFAULT_PORT),
             Some((address, port)) => match port.parse() {

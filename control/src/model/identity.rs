@@ -10,7 +10,7 @@ declare! {
         Viewer = "viewer",
         /// Also reads environment values, and restarts, scales and rolls back services.
         Operator = "operator",
-        /// Also changes objects and enters containers.
+        /// Also changes objects and can exec into containers.
         Editor = "editor",
         /// Also manages access. An admin of all namespaces is a cluster admin.
         Admin = "admin",
@@ -23,9 +23,9 @@ declare! {
     pub struct Grant [level 7] [wire Grant] {
         /// A namespace, or [`ALL_NAMESPACES`](super::ALL_NAMESPACES).
         pub namespace: String,
-        /// The role there.
+        /// The role in the granted namespace.
         pub role: AccessRole,
-        /// Whether the grant leaves out logs.
+        /// Whether the grant excludes access to logs.
         pub excludes_logs: bool,
     }
 }
@@ -34,25 +34,25 @@ declare! {
     /// How a client was authenticated.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
     pub enum IdentityKind [level 7] [wire IdentityKind] {
-        /// By its access to a Unix socket, or to `docker-addr`.
+        /// Authenticated by having access to a Unix socket, or to the `docker-addr` listener.
         Socket = "socket",
-        /// By a user's certificate.
+        /// Authenticated by a user's certificate.
         User = "user",
-        /// By an API token.
+        /// Authenticated by an API token.
         Token = "token",
-        /// By the socket in a service's container.
+        /// Authenticated by using the API socket in a service's container.
         Service = "service",
-        /// By a worker's certificate.
+        /// Authenticated by a worker's certificate.
         Node = "node",
-        /// As a sync, which runs in the leader.
+        /// The client is a git sync, which runs inside the leader.
         Sync = "sync",
-        /// Not at all.
+        /// Not authenticated.
         Anonymous = "anonymous",
     }
 }
 
 declare! {
-    /// What the node that accepted a connection knows about the client. It is forwarded with each call.
+    /// A client's identity, as established by the node that accepted its connection. It is forwarded with each call.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct Identity [level 7] [wire Identity] {
         /// How the client was authenticated.
@@ -65,7 +65,7 @@ declare! {
         pub groups: Vec<String>,
         /// When the credential expires.
         pub expires_at: Option<WallTime> [wire expires_at_ms],
-        /// The namespace of calls that select none; empty for all that the client can see.
+        /// The default namespace for calls that specify none; empty means all namespaces that the client can see.
         pub home_namespace: String,
         /// The grants of a socket, service or node. Those of users and tokens are looked up for each call.
         pub grants: Vec<Grant>,

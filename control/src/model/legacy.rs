@@ -13,7 +13,7 @@ pub(crate) fn parse_task_reason(message: &str) -> Option<TaskReason> {
     TaskReason::ALL.iter().copied().find(|reason| message.starts_with(reason.message_prefix()))
 }
 
-/// The reason in the note of a task that has no node.
+/// Derives the reason code from the scheduler's message on a pending task.
 pub fn parse_pending_reason(note: &str) -> PendingReason {
     const PENDING_REASON_PHRASES: [(&str, PendingReason); 17] = [
         (", not on ", PendingReason::Volume),

@@ -17,35 +17,38 @@ declare! {
         pub name: String,
         /// The object with its defaults and its UID, but without a status or the values of a ConfigMap or Secret.
         pub json: String,
-        /// Those values, by key.
+        /// The payload IDs of a ConfigMap's or Secret's values, by key.
         pub values: BTreeMap<String, PayloadId>,
         /// The qualified name of the stack that declares the object; empty if it came through the Kubernetes API.
         pub owner: String,
-        /// The index of the log entry that last changed it.
+        /// The index of the log entry that last changed the object.
         pub version: u64,
-        /// The number of specs that it has had.
+        /// The object's `metadata.generation`, which counts the versions of its spec.
         pub generation: u64,
-        /// When it was created.
+        /// When the object was created.
         pub created_at: Timestamp [wire created_at_ms],
-        /// Why its latest spec is not in effect, such as a missing ConfigMap; empty if it is.
+        /// Why the object's latest spec is not in effect, such as a missing ConfigMap; empty if it is in effect.
         pub blocked: String,
-        /// The warnings of its translation.
+        /// The warnings from translating the object to rswarm's model.
         pub warnings: Vec<String>,
         /// A workload's latest pod templates, oldest first, including the current one.
         pub revisions: Vec<TemplateRevision>,
-        /// The form of `json` for viewers; empty if it is the same.
+        /// The redacted form of `json` for users with the viewer role; empty if nothing is redacted.
         pub masked_json: String,
         /// Whether editors may read the values of this Secret, because Helm created it.
         pub is_readable: bool,
-        /// Whether a workload's template comes from someone who is not a cluster admin, and is deployed as theirs.
+        /// Whether a workload's pod template was submitted by someone other than a cluster admin, and so is deployed
+        /// without cluster admin privileges.
         pub is_restricted: bool,
-        /// Whether it gives roles to users or groups.
+        /// Whether the object grants roles to users or groups.
         pub grants_roles: bool,
-        /// A hash of the translation that was last deployed.
+        /// A hash of the object's translation to rswarm's model, as last deployed.
         pub fingerprint: String,
-        /// Since when its new values wait for further writes, which then share their rollout.
+        /// When the rollout of a ConfigMap's or Secret's new values was deferred, so that further writes can be batched
+        /// into it.
         pub deferred_at: Option<Timestamp> [wire deferred_at_ms],
-        /// Since when a namespace, claim or PersistentVolume waits to be deleted.
+        /// When deletion was requested for a Namespace, PersistentVolumeClaim or PersistentVolume that cannot be
+        /// removed yet.
         pub deleted_at: Option<Timestamp> [wire deleted_at_ms],
         /// The qualified name of the claim that a PersistentVolume is bound to, even after that claim's deletion.
         pub claim: String,
@@ -53,14 +56,14 @@ declare! {
 }
 
 impl Manifest {
-    /// Begins the origin of every set that is translated from manifests.
+    /// The prefix of the `origin` of every apply set that is translated from Kubernetes manifests.
     pub const ORIGIN_PREFIX: &str = "kubernetes:";
-    /// The origin of the sets for objects that belong to no stack. They have no releases.
+    /// The `origin` of apply sets for Kubernetes objects that belong to no stack. Such sets have no release history.
     pub const API_ORIGIN: &str = "kubernetes:api";
-    /// The most earlier templates that are kept.
+    /// The maximum number of previous pod templates to keep.
     pub const HISTORY_MAX: usize = 10;
 
-    /// Makes a template the current one, with the next number unless it is already.
+    /// Makes `revision` the current pod template. It gets the next revision number, unless it is already current.
     pub fn push_revision(&mut self, revision: TemplateRevision) {
         if let Some(last) = self.revisions.last_mut().filter(|it| it.hash == revision.hash) {
             *last = TemplateRevision { number: last.number, created_at: last.created_at, ..revision };
@@ -85,7 +88,7 @@ impl Manifest {
         self.revisions.drain(..self.revisions.len().saturating_sub(1).saturating_sub(count));
     }
 
-    /// Replaces the object and its templates with their forms for viewers.
+    /// Replaces the JSON of the object and its pod templates with the redacted forms for the viewer role.
     pub(crate) fn mask(&mut self) {
         let templates = self.revisions.iter_mut().map(|it| (&mut it.json, &mut it.masked_json));
         for (json, masked) in templates.chain([(&mut self.json, &mut self.masked_json)]) {
@@ -97,7 +100,7 @@ impl Manifest {
 }
 
 declare! {
-    /// A pod template that a workload has had.
+    /// One revision of a workload's pod template.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct TemplateRevision [level 7] [wire TemplateRevision] {
         /// The number that `kubectl rollout history` shows.
@@ -108,9 +111,9 @@ declare! {
         pub change_cause: String,
         /// The hash that the template's tasks carry as a label.
         pub hash: String,
-        /// The form of `json` for viewers; empty if it is the same.
+        /// The redacted form of `json` for users with the viewer role; empty if nothing is redacted.
         pub masked_json: String,
-        /// When it was submitted.
+        /// When the template was submitted.
         pub created_at: Timestamp [wire created_at_ms],
     }
 }

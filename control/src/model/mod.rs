@@ -185,9 +185,9 @@ declare! {
         pub number: u64 [json elsewhere],
         /// Index of the log entry that last changed the object.
         pub version: u64 [json always "Version" by version],
-        /// When it was created.
+        /// When the object was created.
         pub created_at: Timestamp [wire created_at_ms] [json always "CreatedAt"],
-        /// When it last changed.
+        /// When the object last changed.
         pub updated_at: Timestamp [wire updated_at_ms] [json always "UpdatedAt"],
     }
 }

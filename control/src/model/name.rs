@@ -44,7 +44,8 @@ impl<'a> QualifiedName<'a> {
 
 impl fmt::Display for QualifiedName<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Without its prefix, `default/shop/web` would name an object of `shop`.
+        // Keep `default/` if the local name has a slash; otherwise `default/shop/web` would become `web` in the
+        // namespace `shop`.
         if self.namespace == DEFAULT_NAMESPACE && !self.local.contains('/') {
             f.write_str(self.local)
         } else {
@@ -63,12 +64,13 @@ pub fn local_name(name: &str) -> &str {
     QualifiedName::parse(name).local
 }
 
-/// The stored name that `reference` means in `namespace`.
+/// Resolves `reference` relative to `namespace`, and returns the qualified name as it is stored.
 pub fn qualify(namespace: &str, reference: &str) -> String {
     QualifiedName::resolve(namespace, reference).to_string()
 }
 
-/// The stored name of `local` in the namespace of `name`. Unlike a reference, `local` cannot select another namespace.
+/// Qualifies `local` with the namespace of `name`. Unlike in [`qualify`], a prefix in `local` cannot select another
+/// namespace.
 pub fn sibling(name: &str, local: &str) -> String {
     QualifiedName { namespace: namespace_of(name), local }.to_string()
 }
@@ -78,7 +80,7 @@ pub fn same_namespace(one: &str, other: &str) -> bool {
     namespace_of(one) == namespace_of(other)
 }
 
-/// Describes an object in a message about the object `viewer`, whose readers must not learn other namespaces' names.
+/// Describes an object for a message about the object named `viewer`, hiding the name if it is in another namespace.
 pub fn describe_for(viewer: &str, kind: &str, name: &str) -> String {
     if same_namespace(viewer, name) {
         format!("{kind} {name}")
@@ -87,7 +89,8 @@ pub fn describe_for(viewer: &str, kind: &str, name: &str) -> String {
     }
 }
 
-/// A stored name as one path component. No name contains `~`, and URLs do not escape it.
+/// Encodes a qualified name as one path component by replacing `/` with `~`, which no name contains and URLs do not
+/// escape.
 pub fn file_name_of(name: &str) -> String {
     name.replace('/', "~")
 }

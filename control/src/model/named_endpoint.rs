@@ -21,16 +21,17 @@ pub struct NamedEndpoint {
 /// of the endpoints of one namespace that have a role and the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PoolRole {
-    /// Its service has no tasks. Its virtual IP, published ports and routes lead to the backends: `frontend`.
+    /// `frontend`: the service has no tasks, and its virtual IP, published ports and routes forward to the pool's
+    /// backends.
     Frontend,
-    /// Its service's tasks get the frontend's connections: `backend`.
+    /// `backend`: the service's tasks receive the connections made to the pool's frontend.
     Backend,
 }
 
 /// What a named endpoint resolves to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EndpointKind {
-    /// Its own virtual IP, which maps these ports to container ports and rejects all others: `80:8080,53/udp`. The
+    /// A dedicated virtual IP, which maps these ports to container ports and rejects all others: `80:8080,53/udp`. The
     /// empty map, `none`, selects nothing.
     Ports(BTreeMap<(u16, Protocol), u16>),
     /// The addresses of the tasks: `headless`.
@@ -89,18 +90,18 @@ impl NamedEndpoint {
         Err(InvalidEndpoint { text: self.to_string(), why })
     }
 
-    /// Adds the endpoint to the pool of its name.
+    /// Makes the endpoint a frontend or backend of the load-balancing pool that has the same name.
     pub fn set_role(&mut self, role: PoolRole) {
         self.role = Some(role);
     }
 
-    /// Its role, if it belongs to a pool.
+    /// The endpoint's role, if it belongs to a load-balancing pool.
     pub fn role(&self) -> Option<PoolRole> {
         self.role
     }
 
-    /// The container port at which this endpoint serves a port of `frontend`, if it is one of its backends. Headless
-    /// endpoints have no port map, so their SRV records relate the ports.
+    /// The container port that serves `port` of `frontend`, if this endpoint is one of that frontend's backends.
+    /// Headless endpoints have no port map, so their ports are matched by SRV record name.
     pub fn backend_port(&self, frontend: &Self, port: u16, protocol: Protocol) -> Option<u16> {
         if self.role != Some(PoolRole::Backend) || self.name != frontend.name {
             return None;

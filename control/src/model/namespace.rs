@@ -16,29 +16,31 @@ declare! {
         pub name: String,
         /// Index of the log entry that last changed the namespace.
         pub version: u64,
-        /// The kinds of host access that its editors may use.
+        /// The kinds of host access that the namespace's editors may use.
         pub host_access: BTreeSet<String>,
-        /// The highest priority of its services; `None` is the default priority.
+        /// The highest priority allowed for the namespace's services; `None` means the default priority.
         pub priority_max: Option<u32>,
-        /// Its admission policies, which apply in addition to the cluster's.
+        /// The namespace's admission policies, which apply in addition to the cluster's.
         pub policy: AdmissionPolicy,
-        /// Its quotas, by the name of their [`QuotaResource`].
+        /// The namespace's quotas, keyed by [`QuotaResource`] name.
         pub quota: BTreeMap<String, u64>,
-        /// The hostnames that it may claim; empty allows those that no other namespace has.
+        /// The hostnames that the namespace may claim; empty allows any hostname that no other namespace has.
         pub hosts: BTreeSet<String>,
-        /// The settings of tasks that have none of their own.
+        /// The defaults for settings that a task's spec leaves unset.
         pub defaults: TaskDefaults,
         /// The lowest limit or reservation of a container; zero means none.
         pub container_min: Resources,
         /// The highest limit of a container; zero means none.
         pub container_max: Resources,
-        /// The size of its volumes when they last crossed their quota, in either direction.
+        /// The total size of the namespace's volumes, recorded when it last rose above or fell below the quota.
         pub volume_bytes: u64,
-        /// Index of the log entry that last changed the namespace or added to it. Orders concurrent requests.
+        /// Index of the log entry that last changed the namespace or added to its contents. Used to serialize
+        /// concurrent requests.
         pub sequence: u64,
-        /// Index of the log entry that created it; zero for `default`.
+        /// Index of the log entry that created the namespace; zero for `default`.
         pub created_index: u64,
-        /// When it was created; zero for `default`. Anything older belongs to an earlier namespace with its name.
+        /// When the namespace was created; zero for `default`. Anything older belongs to a deleted namespace of the
+        /// same name.
         pub created_at: Timestamp [wire created_at_ms],
     }
 }
@@ -124,7 +126,7 @@ declare! {
         pub limits: Resources,
         /// The reservations.
         pub reservations: Resources,
-        /// Constraints, each for services that have none on the same property.
+        /// Default placement constraints. Each applies only to services that have no constraint on the same key.
         pub constraints: Vec<Constraint>,
         /// The value of `TZ`.
         pub timezone: String,
@@ -161,14 +163,15 @@ impl ServiceSpec {
         }
         task.placement.constraints.retain(|it| !applied.constraints.contains(it));
         for container in task.containers.iter_mut().filter(|_| !applied.timezone.is_empty()) {
-            // Viewers get the value masked.
+            // Also match `***`, because users with the viewer role get environment values masked.
             container.env.retain(|it| {
                 it.name != TIMEZONE_VARIABLE || it.value != applied.timezone && it.value != "***"
             });
         }
     }
 
-    /// Replaces the settings from the namespace with these, where the spec has none of its own.
+    /// Removes the previously applied namespace defaults, and applies `defaults` to the settings that the spec leaves
+    /// unset.
     pub(crate) fn apply_defaults(&mut self, mut defaults: TaskDefaults) {
         self.remove_defaults();
         if defaults == TaskDefaults::default() {

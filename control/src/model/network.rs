@@ -23,11 +23,11 @@ declare! {
         /// The network's id on the wire (VNI), which separates its packets from those of other networks: 24 bits,
         /// from 4096 up.
         pub vni: u32,
-        /// The subnet of its tasks' addresses and virtual IPs.
+        /// The subnet for task addresses and virtual IPs.
         pub subnet: Subnet,
-        /// The default gateway of its containers.
+        /// The default gateway of containers on the network.
         pub gateway: Ipv4Addr,
-        /// The MTU of its containers, in bytes.
+        /// The MTU of containers on the network, in bytes.
         pub mtu: u32,
         /// User-defined labels.
         pub labels: Labels,
@@ -37,7 +37,7 @@ declare! {
         pub internal: bool,
         /// Whether tasks accept connections only from services on their service's allow list.
         pub isolated: bool [level 4],
-        /// The apply set that the network belongs to, if any.
+        /// The apply set (such as a stack) that the network belongs to, if any.
         pub declaration: Option<Declaration> [level 6],
         /// The part of the subnet from which addresses are allocated; `None` is all of it.
         pub ip_range: Option<Subnet> [level 7],
@@ -54,7 +54,7 @@ impl Network {
         namespace_of(&self.name) == namespace || self.shared_with.contains(namespace)
     }
 
-    /// Whether the services of its namespace join the network if they name none.
+    /// Whether this is its namespace's default network, which services join if they specify no network.
     pub fn is_default(&self) -> bool {
         local_name(&self.name) == "default"
     }

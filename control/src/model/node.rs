@@ -15,7 +15,7 @@ declare! {
         pub meta: Meta,
         /// The machine's hostname; not unique.
         pub hostname: String,
-        /// The address at which other nodes reach it, `ip:port`.
+        /// The address at which other nodes reach this node, `ip:port`.
         pub addr: String,
         /// The node's desired role. For a running manager, a change takes effect once the Raft membership has been
         /// updated.

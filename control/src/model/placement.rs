@@ -28,12 +28,13 @@ declare! {
 }
 
 declare! {
-    /// How many more of a service's tasks a topology domain may get than the eligible domain with the fewest.
+    /// A topology spread constraint: the maximum difference in a service's task count between a topology domain and the
+    /// eligible domain with the fewest tasks.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct SkewLimit [level 7] [wire SkewLimit] [json "SkewLimit"] {
         /// The [`ConstraintKey`] that divides nodes into domains.
         pub topology_key: String [json always "TopologyKey"],
-        /// The largest difference; at least 1.
+        /// The largest allowed difference in task count between domains; at least 1.
         pub max_skew: u32 [json always "MaxSkew"],
     }
 }
@@ -177,7 +178,8 @@ declare! {
         /// Affinity: near one of the service's tasks. The first task of a service with affinity to itself may run
         /// anywhere.
         Together,
-        /// Anti-affinity: away from all of the service's tasks. Its later tasks also avoid this task.
+        /// Anti-affinity: away from all tasks of the named service. Tasks of that service that are placed later also
+        /// avoid this task.
         Apart,
     }
 }

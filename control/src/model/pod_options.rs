@@ -45,11 +45,11 @@ declare! {
         pub action: Option<Probe> [json "Action"],
         /// Time to wait, after the action if there is one.
         pub sleep: Duration [wire sleep_ns] [json "Sleep"],
-        /// The user of a command; empty for the container's.
+        /// The user that runs the hook's command; empty for the container's user.
         pub user: String [json "User"],
         /// The working directory of a command; empty for the container's.
         pub workdir: String [json "Dir"],
-        /// Additional variables for a command.
+        /// Additional environment variables for the hook's command.
         pub env: Vec<EnvVar> [json "Env"],
     }
 }

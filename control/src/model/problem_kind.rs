@@ -13,7 +13,7 @@ named_enum! {
         VolumeAway = "volume-away",
         /// A volume has stale copies, was abandoned, or could not be moved.
         Volume = "volume",
-        /// Tasks keep their slots on a lost node.
+        /// Tasks on a lost node keep their slots, and so are not replaced.
         PlaceKept = "place-kept",
         /// An image is not available, or a task could not be prepared for another reason.
         Rejected = "rejected",
@@ -43,7 +43,8 @@ named_enum! {
         Cron = "cron",
         /// A backup has failed, is overdue or is suspended.
         Backup = "backup",
-        /// A commit has failed or is waiting, a repository cannot be read, or a stack has drifted.
+        /// A git sync has a commit that failed or is waiting to deploy, cannot read its repository, or has a stack that
+        /// drifted.
         Sync = "sync",
         /// A certificate expires soon, or has expired.
         Certificate = "certificate",
@@ -63,7 +64,7 @@ named_enum! {
         Alert = "alert",
         /// A node is unresponsive, but not lost yet.
         NodeSilent = "node-silent",
-        /// A manager has no vote.
+        /// A manager is not a Raft voter.
         NoVote = "no-vote",
         /// A drained node still has tasks.
         Drain = "drain",

@@ -74,20 +74,21 @@ declare! {
         pub replaces_any_socket: bool [level 7] [json elsewhere],
         /// The namespaces that the role of the `api` socket covers; empty for all. Set by admission.
         pub api_namespaces: Vec<String> [level 7] [json elsewhere],
-        /// Whether the node rejects named volumes that have other driver options than their mounts, and the anonymous
-        /// volumes of other containers. Set by admission if the deployer has no host access.
+        /// Whether the node refuses to mount a named volume whose driver options differ from the mount's, or another
+        /// container's anonymous volume. Set by admission if the deployer has no host access.
         pub restricts_volumes: bool [level 7] [json elsewhere],
         /// Mounts of the task's scratch volumes.
         pub scratch: Vec<ScratchMount> [level 7] [json "Scratch"],
-        /// For a mount's target, the relative path in its source that is mounted instead of the whole source.
+        /// Maps a mount's target to the subpath of its source to mount, like Kubernetes' `subPath`.
         pub subpaths: BTreeMap<String, String> [level 7] [json "Subpaths"],
         /// Read-only directories that hide the image's files, and contain only what is mounted in them.
         pub content_directories: Vec<String> [level 7] [json "ContentDirectories"],
-        /// Variables that describe the task, by name.
+        /// Environment variables whose values come from task fields (Kubernetes' downward API), by name.
         pub field_env: BTreeMap<String, TaskField> [level 7] [json "FieldEnv"],
-        /// Files that describe the task.
+        /// Files whose contents come from task fields (Kubernetes' downward API).
         pub field_files: Vec<FieldFile> [level 7] [json "FieldFiles"],
-        /// Whether `$(NAME)` is expanded in variables, arguments and subpaths. `{{` in variables is then literal.
+        /// Whether `$(NAME)` is expanded in environment values, arguments and subpaths. If so, `{{` in environment
+        /// values does not start a template.
         pub expands_variables: bool [level 7] [json "ExpandVariables"],
         /// Hooks that must succeed, in order, before the container counts as running.
         pub post_start: Vec<LifecycleHook> [level 7] [json "PostStart"],
@@ -128,13 +129,14 @@ impl RuntimeOptions {
         secrets.chain(self.configs.iter_mut().map(|file| (ContentKind::Config, file)))
     }
 
-    /// The targets of the scratch volumes, content directories and field files.
+    /// The container paths of `scratch`, `content_directories` and `field_files`, which are mounted in addition to the
+    /// ordinary mounts.
     pub fn extra_mount_targets(&self) -> impl Iterator<Item = &String> {
         let scratch = self.scratch.iter().map(|mount| &mount.target);
         scratch.chain(&self.content_directories).chain(self.field_files.iter().map(|file| &file.target))
     }
 
-    /// The variables of all lifecycle hooks.
+    /// The environment variables of all lifecycle hooks.
     pub fn hook_env(&self) -> impl Iterator<Item = &super::EnvVar> {
         self.post_start.iter().chain(&self.pre_stop).flat_map(|hook| &hook.env)
     }

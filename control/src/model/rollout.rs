@@ -8,9 +8,9 @@ declare! {
     /// if this entry is later than the command's own entry.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct Rollout [level 7] [wire Rollout, unless default] {
-        /// The index of the entry; 0 if it was written at a lower feature level.
+        /// The index of the log entry that started the rollout; 0 if it was written at a lower feature level.
         pub index: u64,
-        /// The time of the entry.
+        /// The time of the log entry that started the rollout.
         pub at: Timestamp [wire at_ms],
     }
 }

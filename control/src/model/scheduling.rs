@@ -15,7 +15,8 @@ declare! {
         pub priority: u32 [json always "Priority"],
         /// Whether a task that fits nowhere may preempt tasks with a lower priority.
         pub preempts: bool [json always "Preempt"],
-        /// Preemption and drains stop no serving task while this many are unavailable; 0 if it is not set.
+        /// The disruption budget: preemption and drains stop no serving task while this many tasks are unavailable. 0
+        /// means unset.
         pub max_disrupted: u32 [json "MaxDisrupted"],
     }
 }

@@ -49,7 +49,7 @@ declare! {
         /// Whether writable host paths pin the service's tasks to a node. Services created before feature level 7 may
         /// rely on undeclared shared storage.
         pub pins_host_paths: bool [level 7],
-        /// The latest change of the service's tasks.
+        /// The latest rollout: the log entry that last changed the service's desired tasks.
         pub rollout: Rollout [level 7],
         /// The spec that follows the current one once its dependencies are met.
         pub pending: Option<Box<PendingSpec>> [level 7],
@@ -85,7 +85,8 @@ impl Service {
         self.run_of.is_some() && self.expired_at.is_some()
     }
 
-    /// The name under which the service uses data: that of its cron job, or else its own.
+    /// The name that identifies the service as a user of volumes and images: the cron job's name for a cron run,
+    /// otherwise the service's own name.
     pub fn workload_name(&self) -> &String {
         self.run_of.as_ref().unwrap_or(&self.spec.name)
     }
@@ -107,7 +108,8 @@ impl Service {
 
     /// The earliest retained revision that has this version of the task spec.
     pub fn revision_for_version(&self, spec_version: u64) -> Option<u64> {
-        // The revisions after the stable one may be gone.
+        // The revisions after the stable revision may have been pruned, in which case counting back through the history
+        // would not find it.
         if let Some(stable) = self.stable().filter(|it| it.spec_version == spec_version)
             && stable.revision + 1 != self.revision
             && self.earlier_revision(stable.revision + 1).is_none()
@@ -183,7 +185,7 @@ declare! {
         pub author: String,
         /// When the spec was set.
         pub since: Timestamp [wire since_ms],
-        /// When it was replaced by its successor.
+        /// When this revision was replaced by the next.
         pub replaced_at: Timestamp [wire replaced_at_ms],
         /// Whether the spec had been fully rolled out when it was replaced.
         pub settled: bool,
@@ -240,7 +242,7 @@ impl ServiceSpec {
         files.any(|(_, file)| file.content == content)
     }
 
-    /// Whether two specs differ in their [spelling](Self::spelling) and in nothing else.
+    /// Whether two specs differ only in the [form in which a Docker client submitted them](Self::spelling).
     pub fn differs_only_in_submitted_form(&self, other: &Self) -> bool {
         self.spelling != other.spelling && Self { spelling: other.spelling.clone(), ..self.clone() } == *other
     }
@@ -351,7 +353,7 @@ impl Mode {
         }
     }
 
-    /// Whether each slot belongs to a node.
+    /// Whether the service runs one task per node.
     pub fn is_global(&self) -> bool {
         matches!(self, Self::Global | Self::GlobalJob { .. })
     }

@@ -20,11 +20,11 @@ declare! {
         pub contents: Vec<ContentSpec>,
         /// The services.
         pub services: Vec<DeclaredService>,
-        /// Whether to remove the owner's objects that the set does not declare. Volumes are never removed.
+        /// Whether to remove the owner's objects that this apply set does not declare. Volumes are never removed.
         pub prune: bool,
         /// Set if the services follow Docker Compose instead of Swarm.
         pub compose: Option<ComposeProject> [level 7],
-        /// Services that are not pruned although the set omits them. The objects that they use are kept too.
+        /// Services that are not pruned although the apply set omits them. The objects that they use are kept too.
         pub keep: BTreeSet<String> [level 7],
         /// Whether the services start and are updated without waiting for their dependencies.
         pub ignores_dependencies: bool [level 7],
@@ -36,9 +36,11 @@ declare! {
         pub backups: BTreeMap<String, BackupSpec> [level 7],
         /// The autoscaling policies by service.
         pub autoscale: BTreeMap<String, super::AutoscalePolicy> [level 7],
-        /// The files and variables that the set was translated from, for editing it. Only clients interpret them.
+        /// The files and variables from which the apply set was translated, kept for later editing. Only clients
+        /// interpret them.
         pub source: super::RedactedBytes [level 7],
-        /// For an edit of `source`: the release that was edited, which must still be the last. 0 means none.
+        /// When `source` was edited: the number of the release that the edit is based on, which must still be the
+        /// latest. 0 means no release.
         pub edited_release: Option<u64> [level 7],
     }
 }
@@ -49,7 +51,7 @@ impl DeclaredSet {
 }
 
 declare! {
-    /// A service in a set.
+    /// A service in an apply set, such as a stack.
     #[derive(Clone, Debug, PartialEq)]
     pub struct DeclaredService [level 6] [wire DeclaredService] {
         /// The spec. Fields that are not declared apply only if the service is new.
@@ -62,7 +64,7 @@ declare! {
 }
 
 declare! {
-    /// A network that a service of a set joins.
+    /// A network attachment of a service in an apply set.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct Joined [level 6] [wire declared_service::Joined] {
         /// The network's name.
@@ -123,7 +125,7 @@ impl NetworkSpec {
 }
 
 declare! {
-    /// A secret, config or credential, as a user or a set declares it.
+    /// A secret, config or credential, as a user or an apply set declares it.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     #[allow(missing_docs, reason = "the names and types are self-explanatory")]
     pub struct ContentSpec [level 6] [wire CreateContentRequest] {
@@ -138,12 +140,12 @@ declare! {
 }
 
 declare! {
-    /// The record of a set that was applied. A rollback applies it again.
+    /// The record of one deployment of an apply set, such as a stack. Rolling back to a release applies its set again.
     #[derive(Clone, Debug, PartialEq)]
     pub struct Release [level 6] [wire store::Release] {
         /// The release number, counted from 1 for each owner.
         pub number: u64,
-        /// When the set was applied.
+        /// When the release was deployed.
         pub at: Timestamp [wire at_ms],
         /// The author of the request, as reported by the client.
         pub author: String,
@@ -151,9 +153,9 @@ declare! {
         pub rollback_to: Option<u64>,
         /// The apply set. Its services pin the version of each secret and config that the set does not declare.
         pub set: DeclaredSet,
-        /// The index of the log entry that applied the set; 0 if the outcome is not known.
+        /// The index of the log entry that deployed the release; 0 if the outcome is not known.
         pub index: u64 [level 7],
-        /// The outcome of its rollout; `None` if it was recorded at a lower feature level.
+        /// The outcome of the release's rollout; `None` if it was recorded at a lower feature level.
         pub outcome: Option<ReleaseOutcome> [level 7],
         /// The human-readable reason why the release has not succeeded.
         pub reason: String [level 7],
@@ -163,9 +165,10 @@ declare! {
         pub unnamed: BTreeSet<String> [level 7],
         /// The stack's Kubernetes objects, which are copied from the state when the release is added.
         pub manifests: Vec<super::Manifest> [level 7],
-        /// The objects that belonged to no stack before, as in `changes`. A service has its earlier revision.
+        /// The existing objects that this release adopted into the stack, keyed as in `changes`. For a service, the
+        /// value is its revision before adoption.
         pub adopted: BTreeMap<String, u64> [level 7],
-        /// The adopted secrets and configs as they were before.
+        /// The secrets and configs that this release adopted into the stack, as they were before adoption.
         pub adopted_contents: Vec<ContentSpec> [level 7],
         /// The manual updates of secrets and configs that this release overwrote or pruned.
         pub overwritten_contents: Vec<ContentSpec> [level 7],

@@ -17,7 +17,8 @@ declare! {
         pub has_legacy_networks: bool,
         /// Counts the requests, so that each update gives the service a new version, as it does in Docker.
         pub updates: u64,
-        /// The other differences, as JSON that only `formats` interprets. They may contain secrets.
+        /// The remaining differences between the request and the spec, as JSON that only the `formats` crate
+        /// interprets. They may contain secrets.
         pub differences: String,
     }
 }

@@ -9,7 +9,7 @@ declare! {
     /// How a service's tasks are rolled out, beyond its update config.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct RolloutStrategy [level 7] [wire RolloutStrategy] [json "RolloutStrategy"] {
-        /// The canary that each change of the tasks begins with.
+        /// The canary settings for every update that changes the task spec.
         pub canary: Option<CanaryConfig> [json "Canary"],
         /// The order of the slots, for an ordered service.
         pub ordering: Option<SlotOrdering> [json "SlotOrdering"],
@@ -19,10 +19,10 @@ declare! {
 }
 
 declare! {
-    /// Options that apply only to the update that has them.
+    /// Options that apply to a single update, and are not stored in the service.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct UpdateOptions [level 7] [wire UpdateOptions, unless default] {
-        /// The canary to begin with, or new settings for the running one.
+        /// The settings of a canary for this update, or new settings for the canary in progress.
         pub canary: Option<CanaryConfig>,
         /// Whether to use no canary, even if the service has one.
         pub skips_canary: bool,
@@ -68,7 +68,7 @@ declare! {
         pub first_slot: u32 [json always "SlotsFrom"],
         /// Whether scaling adds and removes slots without waiting for others.
         pub parallel: bool [json "Parallel"],
-        /// Lower slots keep their revision during updates.
+        /// Slots below this number keep their revision during updates, like a StatefulSet's `partition`.
         pub update_from_slot: u32 [json "UpdateFromSlot"],
     }
 }
@@ -85,7 +85,7 @@ declare! {
     pub struct StableRevision [level 7] [wire StableRevision] [json "StableRevision"] {
         /// The revision's number.
         pub revision: u64 [json always "Revision"],
-        /// The version of its task spec.
+        /// The version of the stable revision's task spec.
         pub spec_version: u64 [json elsewhere],
     }
 }
@@ -98,9 +98,10 @@ declare! {
         pub config: CanaryConfig [json flat],
         /// The phase.
         pub phase: CanaryPhase [json always "Phase"],
-        /// When all canary tasks were first ready, which starts the duration.
+        /// When all canary tasks first became ready. The canary's `duration` is measured from this time.
         pub ready_at: Option<Timestamp> [wire ready_at_ms] [json "ReadyAt"],
-        /// Counts the changes of this status, so that a decision about an older one is stale.
+        /// Incremented whenever this status changes, so that decisions based on an older status can be rejected as
+        /// stale.
         pub sequence: u64 [json elsewhere],
     }
 }
@@ -120,11 +121,11 @@ declare! {
         Starting = "starting",
         /// The canary is compared with the stable revision.
         Analyzing = "analyzing",
-        /// The duration has passed without enough evidence. The analysis continues.
+        /// The canary's duration has elapsed without enough data for a verdict. The analysis continues.
         Inconclusive = "inconclusive",
         /// A blue/green rollout was promoted, and the old tasks are kept for a rollback.
         Standby = "standby",
-        /// The rest is an ordinary rolling update.
+        /// The canary was promoted, and the remaining tasks are replaced by an ordinary rolling update.
         Promoted = "promoted",
     }
 }
@@ -134,7 +135,7 @@ declare! {
 pub struct TrafficSplit {
     /// The spec version of the tasks that get `percent`. All other tasks share the rest.
     pub spec_version: u64,
-    /// Their share, from 0 to 100.
+    /// The share of traffic for the tasks with `spec_version`, from 0 to 100.
     pub percent: u8,
 }
 
@@ -150,12 +151,12 @@ impl ServiceSpec {
         first..first.saturating_add(count)
     }
 
-    /// Whether updates leave out the lowest slots.
+    /// Whether updates skip the lowest slots because `update_from_slot` is set.
     pub(crate) fn is_partitioned(&self) -> bool {
         self.ordering().is_some_and(|it| it.update_from_slot > it.first_slot)
     }
 
-    /// The spec as a service stores it.
+    /// Returns the spec without its one-time update options, which is the form that a service stores.
     pub(crate) fn without_update_options(&self) -> Self {
         let strategy = self.strategy.map(|it| RolloutStrategy { once: UpdateOptions::default(), ..it });
         Self { strategy: strategy.filter(|it| *it != RolloutStrategy::default()), ..self.clone() }
@@ -185,7 +186,7 @@ impl Service {
         Some(TrafficSplit { spec_version: self.spec_version, percent: percent as u8 })
     }
 
-    /// Whether old tasks are replaced from the stable revision until an update reaches their slots.
+    /// Whether replacement tasks are created from the stable revision in slots that an update has not reached yet.
     pub(crate) fn falls_back_to_stable_revision(&self) -> bool {
         let update = &self.spec.update;
         self.spec.task.restart.in_place
@@ -198,7 +199,8 @@ impl Service {
         self.active_update_config().paused
     }
 
-    /// The stable revision of a canary, of an ordered update, or of an update with restarts in place.
+    /// The earlier revision that stays in use during a canary, an ordered update, or an update of a service with
+    /// in-place restarts.
     pub fn stable(&self) -> Option<StableRevision> {
         self.update_status.as_ref()?.stable
     }

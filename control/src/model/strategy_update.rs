@@ -1,5 +1,5 @@
-//! What a new spec means for a service's canary and stable revision. Admission checks the decisions that `apply`
-//! carries out.
+//! Determines a service's canary and stable revision after a spec update. Admission validates the same decisions that
+//! `State::apply` carries out.
 
 use super::{CanaryConfig, ContentFile, Service, ServiceSpec, StableRevision, TaskSpec, UpdateState};
 
@@ -28,7 +28,7 @@ impl Service {
         (!(is_rollback || reverts_to_stable || strategy.once.skips_canary || self.held)).then_some(config)
     }
 
-    /// The stable revision of an update that begins now.
+    /// The revision that would serve as the stable revision if an update began now.
     pub(crate) fn next_stable(&self) -> StableRevision {
         let is_unproven = self.update_status.as_ref().is_some_and(|status| match status.state {
             UpdateState::Updating => status.canary.is_none() || self.active_canary().is_some(),
@@ -70,7 +70,7 @@ impl TaskSpec {
         self.containers.iter().flat_map(|it| it.options.content_files()).map(|(_, file)| file)
     }
 
-    /// This spec's version of another revision's file.
+    /// Finds this spec's reference to the same secret or config as `file`, preferring one with the same target.
     pub(crate) fn matching_content_file(&self, file: &ContentFile) -> Option<&ContentFile> {
         let matching_files = || self.content_files().filter(|it| it.content == file.content);
         matching_files().find(|it| it.target == file.target).or_else(|| matching_files().next())

@@ -11,18 +11,19 @@ use std::str::FromStr;
 pub const TEMPLATE_HASH_LABEL: &str = "rswarm.pod-template-hash";
 
 declare! {
-    /// How some tasks of a service are reached, instead of as the service's [`EndpointSpec`] says.
+    /// Endpoint settings that override the service's [`EndpointSpec`] for some of its tasks.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct TaskSubset [level 7] [wire TaskSubset] {
         /// The tasks. A task belongs to the first subset that selects it.
         pub tasks: TaskSelector,
-        /// Their allow list.
+        /// The allow list for the selected tasks.
         pub allow: Vec<Allow>,
-        /// The service's named endpoints that lead to them, with their container ports.
+        /// The service's named endpoints that route to the selected tasks, with their container ports.
         pub named: Vec<NamedEndpoint>,
-        /// Their container port for each published port of the service; 0 if it does not lead to them.
+        /// For each published port of the service, the container port on the selected tasks; 0 if the port does not
+        /// route to them.
         pub port_targets: Vec<u16>,
-        /// Likewise for each HTTP route.
+        /// For each HTTP route of the service, the container port on the selected tasks; 0 if the route excludes them.
         pub route_targets: Vec<u16>,
     }
 }
@@ -30,9 +31,9 @@ declare! {
 /// Selects tasks of one service: `all`, `template=HASH`, `slot=0+2`, `slot!=0` or `template=HASH;slot=1`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TaskSelector {
-    /// The [hash of their pod template](TaskSpec::template_hash); `None` for any.
+    /// The [pod template hash](TaskSpec::template_hash) to match; `None` matches any.
     pub template: Option<u64>,
-    /// Their slots.
+    /// The slots to match.
     pub slots: SlotSelector,
 }
 
@@ -44,7 +45,7 @@ pub enum SlotSelector {
     All,
     /// These slots.
     In(BTreeSet<u32>),
-    /// All other slots.
+    /// All slots except these.
     NotIn(BTreeSet<u32>),
 }
 

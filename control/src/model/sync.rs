@@ -1,4 +1,4 @@
-//! Syncs, which keep the stacks of a git repository deployed.
+//! Git syncs (GitOps), which continuously deploy the stacks defined in a git repository.
 
 use super::{AccessRole, Grant, Identity, IdentityKind, SecretString, namespace_of};
 use crate::time::Timestamp;
@@ -19,7 +19,7 @@ declare! {
         pub secrets: SyncSecrets,
         /// Whether deployments, rollbacks and drift correction are suspended.
         pub paused: bool,
-        /// When the pause ends by itself.
+        /// When a paused sync resumes automatically.
         pub resume_at: Option<Timestamp> [wire resume_at_ms],
         /// The commit that was read last; empty if the repository must be read again.
         pub commit: String,
@@ -27,13 +27,13 @@ declare! {
         pub history: Vec<SyncCommit>,
         /// Why the repository or its newest commit cannot be read.
         pub error: String,
-        /// Why the commit waits for confirmation.
+        /// Why a user must confirm the latest commit before it is deployed.
         pub confirmation: String,
         /// The commit that a user has confirmed.
         pub confirmed_commit: String,
         /// The stacks, by qualified name.
         pub stacks: BTreeMap<String, SyncedStack>,
-        /// Why directories cannot become stacks of this sync, by path.
+        /// The repository directories that were rejected as stacks, each with the reason.
         pub rejected: BTreeMap<String, String>,
         /// The tag that was accepted last, if the sync follows tags.
         pub tag: String,
@@ -64,13 +64,13 @@ declare! {
         pub allowed_signers: String,
         /// Additional root certificates for the server, as PEM.
         pub ca_pem: String,
-        /// Whether objects are removed when their declarations are.
+        /// Whether objects are removed from the cluster when they are removed from the repository.
         pub prune: bool,
         /// The time between polls.
         pub interval: Duration [wire interval_ns],
         /// How long a deployment may take, excluding canaries.
         pub deadline: Duration [wire deadline_ns],
-        /// How long a manual change is kept.
+        /// How long a manual change (drift) is kept before the sync reverts it.
         pub drift_grace: Duration [wire drift_grace_ns],
         /// The hostname of the webhook; empty for none.
         pub webhook_host: String,
@@ -78,13 +78,14 @@ declare! {
         pub username: String,
         /// Whether the URL may start with `http://`.
         pub insecure: bool,
-        /// Whether the server may be at a loopback or link-local address, or at one of the leader's.
+        /// Whether the git server may be at a loopback or link-local address, or at an address of the leader's own
+        /// node.
         pub allows_host_addresses: bool,
     }
 }
 
 declare! {
-    /// The credentials of a sync. They are not secret objects, because any editor can mount those.
+    /// The credentials of a git sync. They are not stored as ordinary secrets, which any editor could mount.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct SyncSecrets [level 7] [wire SyncSecrets, or default] {
         /// The token for the git server.
@@ -100,22 +101,22 @@ declare! {
     pub struct SyncCommit [level 7] [wire SyncCommit] {
         /// The commit ID.
         pub id: String,
-        /// The last log index before the commit was read. Its releases have higher ones.
+        /// The last log index before the commit was read. Releases deployed from the commit have higher indexes.
         pub index: u64,
-        /// Whether it lacks a stack that the sync had deployed.
+        /// Whether the commit no longer contains a stack that the sync had deployed.
         pub removes_stacks: bool,
     }
 }
 
 declare! {
-    /// A stack of a sync.
+    /// The status of a stack that a git sync deploys.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct SyncedStack [level 7] [wire SyncedStack] {
-        /// Its directory in the repository.
+        /// The stack's directory in the repository.
         pub path: String,
         /// The commit that `state` refers to; empty if the newest must be deployed again.
         pub commit: String,
-        /// How far that commit has come.
+        /// The deployment state of `commit`.
         pub state: SyncState,
         /// The reason for the state.
         pub message: String,
@@ -123,27 +124,28 @@ declare! {
         pub since: Timestamp [wire since_ms],
         /// Whether a manual deployment, rollback or removal has suspended syncing.
         pub paused: bool,
-        /// The commit that runs, or `manual` for a user's release; empty if the sync has never deployed the stack.
+        /// The commit that is currently deployed, or `manual` for a user's release; empty if the sync has never
+        /// deployed the stack.
         pub applied_commit: String,
         /// The release that drift is measured against; 0 for none.
         pub release: u64,
-        /// Set while that release rolls out, even if a newer commit is waiting.
+        /// The deployment deadline. Set while `release` is rolling out, even if a newer commit is waiting.
         pub deadline: Option<SyncDeadline>,
         /// The last release that succeeded; 0 for none. It is retained regardless of its age.
         pub good_release: u64,
-        /// The newest commit that is equivalent to that release.
+        /// The newest commit that is equivalent to `good_release`.
         pub good_commit: String,
-        /// The release that has failed since then; 0 for none.
+        /// The release that failed after `good_release`; 0 for none.
         pub failed_release: u64,
-        /// Why that release failed.
+        /// Why `failed_release` failed.
         pub failure: String,
         /// The latest commits whose deployment failed. They are not retried.
         pub failed_commits: Vec<String>,
         /// The objects that were changed manually, such as `service shop_web`.
         pub drift: BTreeSet<String>,
-        /// When the grace period of those changes began.
+        /// When the grace period for the manual changes in `drift` began.
         pub drift_since: Option<Timestamp> [wire drift_since_ms],
-        /// Why they could not be reverted.
+        /// Why the manual changes in `drift` could not be reverted.
         pub drift_error: String,
         /// For a stack whose files are gone: the directories of the stacks that appeared instead.
         pub replaced_by: BTreeSet<String>,
@@ -154,9 +156,9 @@ declare! {
     /// The time that a deployment has left.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub struct SyncDeadline [level 7] [wire SyncDeadline] {
-        /// Since when the time runs; `None` during a canary.
+        /// When the countdown started or resumed; `None` while it is paused for a canary.
         pub since: Option<Timestamp> [wire since_ms],
-        /// The time that was left then.
+        /// The time that was left when the countdown last started or paused.
         pub remaining: Duration [wire remaining_ns],
         /// Whether only a user can end the wait, by promoting a canary or rolling it back.
         pub needs_decision: bool,
@@ -210,7 +212,7 @@ impl GitSync {
         stack.drift_since.map(|since| since.after(self.spec.drift_grace))
     }
 
-    /// The directory of a new stack that must run before this one is removed.
+    /// The directory of a replacement stack that must be deployed successfully before `stack` is removed.
     pub fn awaited_replacement<'a>(&self, stack: &'a SyncedStack) -> Option<&'a String> {
         let is_pending = |it: &SyncedStack| it.replaced_by.is_empty() && it.state != SyncState::Synced;
         stack.replaced_by.iter().find(|path| {
@@ -219,7 +221,7 @@ impl GitSync {
         })
     }
 
-    /// A stack's state for listings, which is also `paused` or `drifted`.
+    /// A stack's status for listings: `paused`, `drifted`, or else the name of its [`SyncState`].
     pub fn status_of(&self, stack: &SyncedStack) -> &'static str {
         match stack.state {
             _ if self.paused || stack.paused => "paused",
@@ -236,7 +238,7 @@ impl SyncSpec {
         Self { url: url.into(), prune: true, interval, deadline, drift_grace, ..Self::default() }
     }
 
-    /// The origin of a commit's releases.
+    /// The origin recorded in the releases that are deployed from `commit`: `URL#COMMIT`.
     pub fn origin(&self, commit: &str) -> String {
         format!("{}#{commit}", self.url)
     }
@@ -248,7 +250,7 @@ impl SyncSpec {
 }
 
 impl SyncedStack {
-    /// Records the state of a commit. Repeating this changes nothing.
+    /// Records the deployment state of a commit. `since` is reset only if the commit or the state changes.
     pub(crate) fn set_state(&mut self, commit: &str, state: SyncState, message: String, now: Timestamp) {
         if (self.commit.as_str(), self.state) != (commit, state) {
             (self.commit, self.state, self.since) = (commit.to_owned(), state, now);
@@ -262,7 +264,7 @@ impl SyncedStack {
         self.clear_drift();
     }
 
-    /// Drops the description of a rollout that the sync stops following, since it would go stale.
+    /// Clears the progress message of a rollout that the sync no longer tracks, since it would go stale.
     pub(crate) fn clear_progress(&mut self) {
         if self.state == SyncState::Deploying {
             self.message.clear();

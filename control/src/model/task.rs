@@ -149,13 +149,13 @@ declare! {
     /// The desired state of a task. Only moves forward.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
     pub enum Desired [level 1] [wire Desired] {
-        /// Prepare, and wait.
+        /// The task should be prepared, but not started yet.
         Ready = "ready",
-        /// Run.
+        /// The task should run.
         Running = "running",
-        /// Stop, and stay in the history.
+        /// The task should stop, and is kept in the task history.
         Shutdown = "shutdown",
-        /// Stop, and be deleted.
+        /// The task should stop, and is then deleted.
         Remove = "remove",
     }
 }

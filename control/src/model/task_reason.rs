@@ -50,35 +50,35 @@ declare! {
     /// for different reasons, the earliest variant wins, because that node came closest to fitting.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
     pub enum PendingReason [level 7] {
-        /// A node that has the task's volumes.
+        /// The task needs a node that has its volumes.
         Volume = "volume",
-        /// A free host port.
+        /// The task needs a free host port.
         Port = "port",
-        /// Unreserved memory.
+        /// The task needs a node with enough unreserved memory.
         Memory = "memory",
-        /// Unreserved CPUs.
+        /// The task needs a node with enough unreserved CPUs.
         Cpus = "cpus",
-        /// Unreserved generic resources.
+        /// The task needs a node with enough unreserved generic resources.
         Resources = "resources",
-        /// A node below the service's maximum of replicas per node.
+        /// The task needs a node that is below the service's maximum of replicas per node.
         MaxPerNode = "max-per-node",
-        /// A node without disk pressure.
+        /// The task needs a node without disk pressure.
         Disk = "disk",
-        /// A node with the task's devices.
+        /// The task needs a node that has its devices.
         Device = "device",
-        /// A node whose taints the task tolerates.
+        /// The task needs a node whose taints it tolerates.
         Taint = "taint",
-        /// A node of a platform that the image supports.
+        /// The task needs a node with a platform that its image supports.
         Platform = "platform",
-        /// A node that satisfies the constraints.
+        /// The task needs a node that satisfies its constraints.
         Constraint = "constraint",
-        /// A node whose version supports the task's options.
+        /// The task needs a node whose rswarm version supports its options.
         Version = "version",
-        /// A node that is ready and active.
+        /// The task needs a node that is ready and active.
         Node = "node",
-        /// Capacity in the quota of its namespace.
+        /// The task needs capacity in its namespace's quota.
         Quota = "quota",
-        /// Anything else, such as an IP address or a node that satisfies an affinity rule.
+        /// The task needs something else, such as an IP address or a node that satisfies an affinity rule.
         Other = "other",
     }
 }

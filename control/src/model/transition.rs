@@ -21,7 +21,7 @@ declare! {
 }
 
 impl Transition {
-    /// Maximum number of transitions stored per task. No task can reach it.
+    /// Maximum number of transitions stored per task. It is never reached, because task states only move forward.
     pub const MAX_PER_TASK: usize = 24;
     /// Maximum length of a reason. [`TaskStatus`](super::TaskStatus) has the whole error.
     pub const REASON_LEN_MAX: usize = 200;

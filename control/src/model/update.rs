@@ -28,7 +28,8 @@ declare! {
         pub healthy_time: Duration [wire healthy_time_ns] [json "HealthyTime"],
         /// Whether tasks keep their spec until something else replaces them, such as an eviction or a forced restart.
         pub on_delete: bool [level 7] [json "OnDelete"],
-        /// Whether changes of the task spec wait, as in a paused Deployment. Tasks are then created from the stable revision.
+        /// Whether the rollout of task spec changes is suspended, as in a paused Kubernetes Deployment. Tasks are then
+        /// created from the stable revision.
         pub paused: bool [level 7] [json "Paused"],
     }
 }

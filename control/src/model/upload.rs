@@ -14,13 +14,14 @@ declare! {
         pub is_file: bool,
         /// What happens to files that have changed both in the project and in the volume.
         pub on_conflict: OnConflict,
-        /// Orders the uploads for one volume across services; the highest sequence is merged. Assigned by the leader.
+        /// Orders the uploads that different services make to one volume; the upload with the highest number is merged
+        /// into the volume. Assigned by the leader.
         pub sequence: u64,
     }
 }
 
 impl Upload {
-    /// The name of a single file in its manifest and in its volume.
+    /// The file name used in the manifest and the volume when the upload is a single file.
     pub const SINGLE_FILE_NAME: &str = "file";
 
     /// Whether a volume's name marks it as backing a relative bind mount.
@@ -38,7 +39,7 @@ declare! {
     /// What happens to a file that has changed both in the project and in the volume.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub enum OnConflict [level 7] [wire OnConflict, or default] {
-        /// Nothing is merged.
+        /// The upload is rejected, and no files are merged into the volume.
         #[default]
         Reject,
         /// The volume's file stays.

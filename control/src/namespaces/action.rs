@@ -1,15 +1,15 @@
-//! What a cluster admin does to a namespace.
+//! Requests to create, update or remove a namespace.
 
 use crate::model::{Namespace, QuotaResource};
 
 /// A change to a namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NamespaceAction {
-    /// Create it with these settings, and with its default network.
+    /// Creates the namespace with these settings, and its default network.
     Create(Box<Namespace>),
-    /// Replace its settings, if it still has their version.
+    /// Replaces the namespace's settings, provided that `version` is still current.
     Update(Box<Namespace>),
-    /// Remove it with its grants, tokens and default network. It must have no other objects.
+    /// Removes the namespace with its grants, tokens and default network. It must contain no other objects.
     Remove,
 }
 

@@ -1,4 +1,4 @@
-//! How much of its quotas a namespace uses, counting what its specs ask for.
+//! Computes a namespace's quota usage from the resources that its specs request.
 
 use super::find_namespace;
 use crate::model::QuotaResource::{self, Ports, Secrets, Services, VolumeBytes, Volumes};
@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The number of volumes beyond which counting stops, so that a huge spec cannot stall admission.
 const COUNTED_VOLUMES_MAX: usize = 100_000;
 
-/// What counts toward the quotas of a namespace.
+/// The amount of each resource that counts toward a namespace's quotas.
 pub fn demand(state: &State, namespace: &str) -> Amounts {
     let is_own = |name: &str| namespace_of(name) == namespace;
     let mut total = Amounts::default();
@@ -33,14 +33,15 @@ pub fn demand(state: &State, namespace: &str) -> Amounts {
     total
 }
 
-/// Checks that a node may create the volume with this stored name. `local` are the volumes of that node, which it may
-/// not have reported yet.
+/// Checks that the namespace's quotas allow a node to create the volume `name`. `local` lists the node's volumes, which
+/// it may not have reported yet.
 pub fn check_new_volume(state: &State, name: &str, local: &[String]) -> Result<(), Rejection> {
     let namespace = find_namespace(state, namespace_of(name))?;
     if namespace.quota.is_empty() {
         return Ok(());
     }
-    // Anonymous volumes count here, since a client can choose a name that looks like theirs.
+    // If `name` looks generated, count anonymous volumes too, so that a client cannot evade the quota by choosing such
+    // a name.
     let mut names = volume_names(state, &namespace.name);
     names.extend(local.iter().filter(|it| namespace_of(it) == namespace.name).cloned());
     if !is_generated_volume_name(local_name(name)) {
@@ -49,8 +50,8 @@ pub fn check_new_volume(state: &State, name: &str, local: &[String]) -> Result<(
     check_growth(&namespace, Volumes, names.len() as u64, u64::from(!names.contains(name)))
 }
 
-/// The change that records a measurement, if it is on the other side of the quota than the recorded one. An incomplete
-/// measurement is a lower bound.
+/// Returns a change that records a namespace's measured volume size, if the size has crossed the quota in either
+/// direction. An incomplete measurement is only a lower bound.
 pub fn record_volume_bytes(namespace: &Namespace, volume_bytes: u64, is_complete: bool) -> Option<Change> {
     let limit = namespace.limit(VolumeBytes)?;
     let is_full = volume_bytes >= limit;
@@ -130,11 +131,12 @@ fn check_growth(
     }
 }
 
-/// A slot whose task is larger than the spec counts as that task, because the update may never replace it.
+/// A service's quota usage. If a slot has an outdated task that needs more resources than the current spec, the larger
+/// amount is counted, because the update may never replace it.
 fn service_demand(state: &State, service: &Service) -> Amounts {
     let count = desired_task_count(state, service) as usize + absent_slot_count(state, service);
     let count = match service.spec.mode {
-        // A slot that has failed for good needs nothing.
+        // Job slots that have failed permanently use no quota.
         Mode::ReplicatedJob { .. } if count > 0 => {
             let slots = open_slots(state, service.id);
             let failed = slots.values().filter(|tasks| will_not_restart(service, tasks)).count();
@@ -183,7 +185,8 @@ fn add_mounted_volumes(service: &Service, names: &mut BTreeSet<String>) {
     }
 }
 
-/// Whether a mount's source stands for a number of volumes that is not known in advance.
+/// Whether a mount's source is a template that expands to an unpredictable number of volumes, such as one per node or
+/// task.
 pub(super) fn has_unbounded_volume_count(source: &str, is_global: bool) -> bool {
     let varies = [".Node.", ".Task.ID", ".Task.Name"].iter().any(|it| source.contains(it));
     source.contains("{{") && (varies || is_global && source.contains(".Task.Slot"))

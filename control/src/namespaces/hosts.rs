@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 /// Returns the hostnames in a certificate, which this crate cannot parse.
 type CertificateNames<'a> = &'a dyn Fn(&[u8]) -> Vec<String>;
 
-/// The entry of a `hosts` quota that allows every claim, even on the hosts of other namespaces.
+/// The entry of a `hosts` quota that lets a namespace claim any hostname, even one that another namespace uses.
 const ALL_HOSTS: &str = "*";
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,9 +27,10 @@ struct HostClaim {
 enum ClaimSource {
     /// A route that never outranks one for a more specific host.
     Route,
-    /// A Traefik router for many hosts, with a fingerprint of the settings that decide which requests it wins.
+    /// A Traefik router that matches many hosts, with a fingerprint of the settings that determine which requests it
+    /// receives.
     Router(u64),
-    /// A published port that replaces the gateway's.
+    /// A published port that the gateway would otherwise listen on, and that so receives the requests for all hosts.
     Port(u16),
     Certificate,
 }
@@ -40,7 +41,8 @@ pub fn check_certificates(
     changes: &[Change],
     names: CertificateNames<'_>,
 ) -> Result<(), Rejection> {
-    // Admission marks every proposal that claims a host in this way.
+    // Admission adds a `TouchNamespace` for `default` to every proposal that claims a hostname, so skip all other
+    // proposals.
     if !changes
         .iter()
         .any(|it| matches!(it, Change::TouchNamespace { name, .. } if name == DEFAULT_NAMESPACE))
@@ -54,7 +56,7 @@ pub fn check_certificates(
     })
 }
 
-/// Checks the claims that the changes add to a namespace. Returns whether there are any.
+/// Checks the hostname claims that `changes` add to a namespace. Returns whether there are any.
 pub(super) fn check_new_claims(
     before: &State,
     after: &State,
@@ -75,7 +77,7 @@ pub(super) fn check_new_claims(
     }
     let (own_claims, routes) = (route_claims(before, &is_own), route_claims(after, &|name| !is_own(name)));
     let certificates = certificate_claims(after, &|name| !is_own(name), names);
-    // The certificates in `default` serve the routes of all namespaces.
+    // Exclude the certificates in `default`: they serve the routes of all namespaces, so no route conflicts with them.
     let private =
         certificate_claims(after, &|name| !is_own(name) && namespace_of(name) != DEFAULT_NAMESPACE, names);
     for claim in &new {
@@ -103,7 +105,7 @@ pub(super) fn check_new_claims(
     Ok(true)
 }
 
-/// Describes a host of an existing spec that its namespace could no longer claim.
+/// Describes a hostname in an existing spec that its namespace's `hosts` quota no longer allows.
 pub(super) fn violation(state: &State, spec: &ServiceSpec) -> Option<String> {
     let namespace = state.namespace(namespace_of(&spec.name)).filter(|it| !it.hosts.is_empty())?;
     let claim =
@@ -129,7 +131,8 @@ fn hosts_quota_violation(namespace: &Namespace, claim: &HostClaim) -> Option<Str
 /// Whether `claim`, which is within the namespace's quota, could get requests that `other` is meant to get.
 fn captures_requests_of(namespace: &Namespace, claim: &HostClaim, other: &HostClaim) -> bool {
     use HostRule::{Any, Name, Pattern as Regexp, Wildcard};
-    // With a quota, a cluster admin has assigned the host, so that it may be carved out of a broader claim.
+    // A `hosts` quota means that a cluster admin assigned the hostname, so it may overlap another namespace's wildcard
+    // or pattern.
     let is_assigned = !namespace.hosts.is_empty();
     let is_child = |name: &str, domain: &str| name.split_once('.').is_some_and(|(_, rest)| rest == domain);
     let matches = |pattern: &str, host: &str| Pattern::from(pattern).is_match(host);
@@ -151,14 +154,16 @@ fn captures_requests_of(namespace: &Namespace, claim: &HostClaim, other: &HostCl
     }
 }
 
-/// The claims of the selected services, cron jobs and syncs, including specs that can become current without a request.
+/// The hostnames claimed by the selected services, cron jobs and syncs. Includes pending and rollback specs, which can
+/// take effect without a new request.
 fn route_claims(state: &State, selects: &dyn Fn(&str) -> bool) -> BTreeSet<HostClaim> {
     let specs = state.services().flat_map(|service| {
         let rollback = if service.is_settled() { None } else { service.last_good_revision() };
         [Some(&service.spec), service.pending.as_ref().map(|it| &it.spec), rollback.map(|it| &it.spec)]
     });
     let specs = specs.flatten().chain(state.cron_jobs().map(|it| &it.job));
-    // The web UI belongs to `default`, as an unqualified name does, so that no other namespace supplies its certificate.
+    // Treat the web UI's hostname as claimed by `default` (the namespace of the unqualified name `ui`), so that no
+    // other namespace can supply its certificate.
     let ui = ui::host(state).filter(|_| selects("ui"));
     specs
         .filter(|spec| selects(&spec.name))
@@ -198,7 +203,8 @@ fn spec_claims(spec: &ServiceSpec) -> BTreeSet<HostClaim> {
     claims
 }
 
-/// The claims of the selected certificates. Those that the cluster obtains itself follow from routes.
+/// The hostnames claimed by the selected certificate secrets. The cluster's own ACME certificates are skipped, because
+/// routes already claim their hosts.
 fn certificate_claims(
     state: &State,
     selects: &dyn Fn(&str) -> bool,

@@ -1,7 +1,7 @@
 //! The rules of namespaces: defaults, admission policies, quotas and hostnames.
 //!
-//! They are checked on the state that a request would produce, so they cover every kind of request. What a namespace
-//! already has is never a reason to reject one.
+//! They are checked on the state that a request would produce, so they cover every kind of request. An existing
+//! violation alone never causes a request to be rejected.
 
 mod action;
 mod demand;
@@ -37,8 +37,8 @@ pub fn find_namespace(state: &State, name: &str) -> Result<Arc<Namespace>, Rejec
     Err(Rejection::NotFound(format!("no such namespace: {name}; see `rswarm namespace ls`")))
 }
 
-/// Gives a spec the current defaults of its namespace. A change outside the task spec keeps those of `before`, so that
-/// it replaces no task.
+/// Applies the namespace's current defaults to a spec. An update that only changes settings outside the task spec keeps
+/// the defaults of `before`, so that no task is replaced.
 pub(crate) fn apply_defaults(state: &State, spec: &mut ServiceSpec, before: Option<&ServiceSpec>) {
     let keeps_tasks = |before: &&ServiceSpec| {
         let (old, new) = (normalize(before), normalize(spec));
@@ -54,8 +54,8 @@ pub(crate) fn apply_defaults(state: &State, spec: &mut ServiceSpec, before: Opti
     spec.set_container_defaults(before.map_or(current, ServiceSpec::container_defaults));
 }
 
-/// Checks a request's changes against policies, then quotas and hostnames. Returns the changes that make the proposal
-/// stale if a concurrent one invalidates these checks.
+/// Checks a request's changes against policies, then quotas and hostnames. Returns guard changes that make the proposal
+/// fail as stale if a concurrent proposal invalidates these checks.
 pub(crate) fn check(state: &State, changes: &[Change]) -> Result<Vec<Change>, Rejection> {
     let has_policy = state.cluster().is_some_and(|it| it.settings.policy != AdmissionPolicy::default());
     if !has_policy && state.namespaces().next().is_none() {
@@ -102,7 +102,7 @@ pub(crate) fn check(state: &State, changes: &[Change]) -> Result<Vec<Change>, Re
         if grows || name != DEFAULT_NAMESPACE && changes.iter().any(is_creation) {
             touched.insert(name);
         }
-        // Hostnames are cluster-wide, so all claims are ordered by the one namespace that always exists.
+        // Hostnames are cluster-wide, so serialize all claims on `default`, the one namespace that always exists.
         if hosts::check_new_claims(state, &after, changes, &namespace, &|_| Vec::new())?
             || changes.iter().any(is_certificate)
         {
@@ -112,7 +112,7 @@ pub(crate) fn check(state: &State, changes: &[Change]) -> Result<Vec<Change>, Re
     Ok(touched.into_iter().map(|name| touch(state, name)).collect())
 }
 
-/// The change that is stale if the namespace has changed or grown since `state`.
+/// Returns a guard change that makes its proposal fail as stale if the namespace has changed or grown since `state`.
 pub(crate) fn touch(state: &State, name: &str) -> Change {
     Change::TouchNamespace {
         name: name.to_owned(),
@@ -126,7 +126,8 @@ pub(crate) fn violations(state: &State, spec: &ServiceSpec) -> Vec<String> {
     policies.chain(hosts::violation(state, spec)).collect()
 }
 
-/// Warnings about violations, a priority above the ceiling, and a start-first order for which the quota has no capacity.
+/// Warns if a service violates a rule, exceeds its namespace's maximum priority, or lacks the quota for start-first
+/// updates.
 pub(crate) fn warnings(state: &State, service: &Service) -> Vec<String> {
     let (spec, name) = (service.desired_spec(), service.workload_name());
     let mut warnings: Vec<String> = violations(state, spec).iter().map(|it| format!("{name} {it}")).collect();
@@ -154,7 +155,7 @@ pub(crate) fn warnings(state: &State, service: &Service) -> Vec<String> {
     warnings
 }
 
-/// Adds to a quota error that the request also applies changed defaults.
+/// Adds a hint to a quota error if the request changes a service's resources by applying new namespace defaults.
 fn add_defaults_hint(state: &State, changes: &[Change], error: Rejection) -> Rejection {
     let cost = |spec: &ServiceSpec| Amounts::of_task(&spec.task);
     let changed = changes.iter().filter_map(|it| submitted_spec(state, it)).find(|(spec, before)| {
@@ -169,17 +170,17 @@ fn add_defaults_hint(state: &State, changes: &[Change], error: Rejection) -> Rej
     ))
 }
 
-/// Whether `spec` at most restarts the tasks of `before`, and adds none.
+/// Whether updating from `before` to `spec` neither changes nor adds tasks, apart from a forced restart.
 fn adds_or_changes_no_tasks(state: &State, before: &ServiceSpec, spec: &ServiceSpec) -> bool {
     let mut task = normalize(spec).task;
     Arc::make_mut(&mut task).force = before.task.force;
     task == normalize(before).task
         && !spec.mode.may_exceed(&before.mode)
-        // A rollback can drop the defaults that satisfy a rule.
+        // Compare the violations too, because a rollback can drop namespace defaults that satisfied a policy.
         && policy::violations(state, spec).len() <= policy::violations(state, before).len()
 }
 
-/// A spec without its defaults and the differences between clients.
+/// Normalizes a spec for comparison by removing namespace defaults and client-specific notation.
 fn normalize(spec: &ServiceSpec) -> ServiceSpec {
     let mut spec = ServiceSpec { spelling: None, ..spec.as_submitted().into_owned() };
     // `docker service scale` adds the default tag, and sends a resolved digest as part of the name.
@@ -206,7 +207,7 @@ fn submitted_spec<'a>(
     })
 }
 
-/// The service that an autoscaling change allows more tasks than it could have before.
+/// The service whose maximum replica count an autoscaling change raises, if any.
 fn scaled_up_service<'a>(state: &'a State, change: &Change) -> Option<&'a Arc<Service>> {
     let (service, replicas) = match change {
         Change::SetAutoscale { service, policy: Some(policy), .. } => (service, policy.max),

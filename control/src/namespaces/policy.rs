@@ -98,7 +98,8 @@ fn reject(subject: &str, violations: Vec<Violation>) -> Result<(), Rejection> {
     if lines.is_empty() { Ok(()) } else { Err(Rejection::FailedPrecondition(lines.join("\n"))) }
 }
 
-/// Runs `check`, which returns rules with reasons, for the policies of the cluster and of a namespace.
+/// Runs `check` on the cluster's and the namespace's policy. `check` returns the name of each violated rule with the
+/// reason.
 fn policy_violations(
     state: &State,
     namespace: &str,
@@ -156,7 +157,8 @@ fn container_amounts(spec: &ServiceSpec) -> impl Iterator<Item = (String, QuotaR
     })
 }
 
-/// Checks minimums and maximums, and that quotas can count the spec.
+/// Checks a spec against the namespace's per-container minimums and maximums, and that its usage is bounded wherever a
+/// quota applies.
 fn check_bounds(namespace: &Namespace, spec: &ServiceSpec) -> Vec<(String, String)> {
     let (mut violations, cost) = (Vec::new(), Amounts::of_task(&spec.task));
     for (location, resource, limit, reserved) in container_amounts(spec) {
@@ -192,7 +194,7 @@ fn check_bounds(namespace: &Namespace, spec: &ServiceSpec) -> Vec<(String, Strin
             ));
         }
     }
-    // The runs of a cron job would wait forever.
+    // Reject a job if a single task exceeds the quota; otherwise a cron job's runs would wait forever.
     if let Some((resource, limit)) =
         quota::first_exceeded_limit(namespace, Amounts::default(), cost, false).filter(|_| spec.mode.is_job())
     {

@@ -1,4 +1,4 @@
-//! What prevents the removal of a namespace.
+//! Finds the objects that block the removal of a namespace.
 
 use crate::model::namespace_of;
 use crate::state::State;
@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 const STOPPING_TASKS_KIND: &str = "stopping tasks of";
 const VOLUME: &str = "volume";
 
-/// The kinds and names of the objects that a namespace must lose before it can be removed.
+/// The kinds and names of the objects that must be removed before their namespace can be.
 pub fn remaining_objects(state: &State, name: &str) -> BTreeSet<(&'static str, String)> {
     let volumes = super::volume_names(state, name);
     let stopping = state.tasks().filter(|it| state.service(it.service).is_none());

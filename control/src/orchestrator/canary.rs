@@ -69,7 +69,7 @@ pub(crate) fn rollback(service: &Service, reason: &str, failed_task: Option<Task
     })
 }
 
-/// The number of canary tasks that serve, and the number that should.
+/// The number of canary tasks that are serving, and the desired number.
 pub(crate) fn ready_count(state: &State, service: &Service, canary: Canary) -> (usize, usize) {
     let is_serving = |task: &&Arc<Task>| {
         task.spec_version == service.spec_version
@@ -112,7 +112,7 @@ pub(super) fn reconcile(builder: &mut PlanBuilder, service: &Service) -> bool {
     false
 }
 
-/// The phase change or rollback that the canary's tasks and the time call for.
+/// The canary's next phase change or rollback, if one is due given the state of its tasks and the elapsed time.
 fn next_phase(builder: &mut PlanBuilder, service: &Service, canary: Canary, slots: &Slots) -> Option<Change> {
     let (since, now) = (service.update_status.as_ref()?.since, builder.now);
     if canary.phase == CanaryPhase::Standby {

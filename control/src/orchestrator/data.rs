@@ -1,5 +1,5 @@
-//! Lets tasks wait for their volumes: a task keeps running while its data is copied, and never overlaps with a
-//! successor that writes to the same files.
+//! Coordinates task replacement with volumes: a task keeps running while its data is copied to another node, and never
+//! overlaps with a successor that writes to the same files.
 
 use crate::model::{Service, Task, TaskSpec, Volume, VolumeOrigin, VolumeScope};
 use crate::scheduler::satisfies_constraints;

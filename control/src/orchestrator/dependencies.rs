@@ -12,7 +12,7 @@ use crate::state::{Change, State};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Starts the services that have nothing left to wait for, and returns them.
+/// Starts the new services whose dependencies are now met, and returns their IDs.
 pub(crate) fn start(builder: &mut PlanBuilder) -> Vec<ServiceId> {
     let state = builder.state();
     let may_start =
@@ -24,7 +24,7 @@ pub(crate) fn start(builder: &mut PlanBuilder) -> Vec<ServiceId> {
     started
 }
 
-/// Describes the conditions for which a gated service still waits: `db to be healthy`.
+/// Describes each dependency that a service is still waiting for, such as `db to be healthy`.
 pub(crate) fn describe_unmet_dependencies(state: &State, service: &Service) -> Vec<String> {
     let describe = |(name, condition): (&str, Condition)| match condition {
         _ if state.service_by_name(name).is_none() => format!("{name}, which was removed"),
@@ -35,7 +35,7 @@ pub(crate) fn describe_unmet_dependencies(state: &State, service: &Service) -> V
     unmet_dependencies(state, service).map(describe).collect()
 }
 
-/// The services that a gated service waits for, directly or through other gated services, each with its condition.
+/// The services that `service` is waiting for, directly or transitively, each with the awaited condition.
 pub(crate) fn blocking_services<'a>(state: &'a State, service: &'a Service) -> Vec<(&'a Service, Condition)> {
     let (mut next, mut seen, mut blockers) = (vec![service], BTreeSet::from([service.id]), Vec::new());
     while let Some(waiting) = next.pop() {
@@ -57,7 +57,7 @@ pub(crate) fn was_rolled_back(dependency: &Service, waiting: &Service) -> bool {
         && dependency.update_status.as_ref().is_some_and(|status| status.state.is_rollback())
 }
 
-/// Whether a gated service is waiting only for tasks to complete successfully.
+/// Whether all of a service's unmet dependencies have started and only need to complete successfully.
 pub(crate) fn waits_only_for_jobs(state: &State, service: &Service) -> bool {
     let has_begun =
         |name| state.service_by_name(name).is_some_and(|it| meets_condition(state, it, Condition::Started));
@@ -65,7 +65,7 @@ pub(crate) fn waits_only_for_jobs(state: &State, service: &Service) -> bool {
         .all(|(name, condition)| condition == Condition::Completed && has_begun(name))
 }
 
-/// The dependencies for which a gated service still waits.
+/// The dependencies that still block a new service's start or a pending spec.
 pub(crate) fn unmet_dependencies<'a>(
     state: &'a State,
     service: &'a Service,
@@ -120,7 +120,7 @@ fn unmet_for_spec<'a>(
     unmet_dependencies
 }
 
-/// Whether an optional dependency is no longer worth waiting for.
+/// Whether an optional dependency has failed or was rolled back, so that `waiting` should stop waiting for it.
 fn has_failed(state: &State, dependency: &Service, waiting: &Service) -> bool {
     let is_failure = |task: &Task| {
         matches!(task.observed, Observed::Failed | Observed::Rejected) || task.is_kept_unhealthy()

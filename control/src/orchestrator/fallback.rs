@@ -45,7 +45,8 @@ impl<'a> Fallback<'a> {
         Some(Self { service, stable, since: revision.replaced_at, now: builder.now })
     }
 
-    /// Whether added slots start with the stable revision, because the new spec serves nowhere or is held up.
+    /// Whether slots added by a scale-up start with the stable revision, because no task with the new spec is serving
+    /// or the update is not replacing tasks.
     pub(super) fn applies_to_new_slots(&self, state: &State) -> bool {
         !update::replaces_outdated(self.service)
             || !state.tasks_of(self.service.id).any(|task| self.is_new(task) && task.is_serving())
@@ -59,12 +60,13 @@ impl<'a> Fallback<'a> {
         self.is_slot_on_stable_revision(state, tasks) && !self.runs_both_revisions(state, tasks)
     }
 
-    /// Whether a slot keeps a stable task beside its new one, until that has proven itself.
+    /// Whether a slot keeps a stable-revision task alongside its new task until the new task is healthy.
     pub(super) fn runs_both_revisions(&self, state: &State, tasks: &[Arc<Task>]) -> bool {
         self.starts_first() && self.can_overlap(state, tasks) && self.is_slot_on_stable_revision(state, tasks)
     }
 
-    /// Whether this is a fallback task that has yet to run. Unlike other such tasks, it is not updated out of turn.
+    /// Whether a task was created from the stable revision during the update and has not started running. Unlike other
+    /// outdated tasks that are not running, it is not replaced ahead of the update order.
     pub(super) fn is_starting(&self, task: &Task) -> bool {
         task.spec_version == self.stable.spec_version
             && task.meta.created_at >= self.since
@@ -72,7 +74,7 @@ impl<'a> Fallback<'a> {
             && task.failures == 0
     }
 
-    /// Until when a starting fallback task is not stopped for another attempt with the new spec.
+    /// The time until which a fallback task that is still starting must not be stopped to retry the new spec.
     pub(super) fn protected_until(&self, tasks: &[Arc<Task>]) -> Option<Timestamp> {
         let starting = tasks.iter().filter(|task| self.is_starting(task));
         starting.map(|task| task.meta.created_at.after(START_TIMEOUT)).max().filter(|due| *due > self.now)
@@ -124,7 +126,7 @@ impl<'a> Fallback<'a> {
         let is_reached = match self.starts_first() {
             false => new.next().is_some(),
             true if self.can_overlap(state, tasks) => new.any(|task| self.has_become_healthy(task)),
-            // The new spec may have changed the data.
+            // Once a task with the new spec has started, it may have changed the data, so the slot must not fall back.
             true => {
                 new.any(|task| task.observed >= Observed::Starting && task.observed != Observed::Rejected)
             }

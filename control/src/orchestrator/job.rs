@@ -27,7 +27,8 @@ pub(super) fn run(builder: &mut PlanBuilder, service: &Service) -> bool {
     for tasks in open_slots(builder.state(), service.id).values() {
         let is_complete = is_done(tasks);
         for task in tasks.iter().filter(|task| task.is_live() && task.is_wanted()) {
-            // A task whose node seemed lost may have completed in the meantime.
+            // A completed slot can still have a live replacement task, if the original finished while its node seemed
+            // lost. Stop such tasks, and those on drained nodes.
             if is_complete
                 || update::is_drained(builder.state(), task)
                     && !update::is_blocked_by_disruption_budget(builder.state(), task)
@@ -78,7 +79,7 @@ fn active_slot_count(state: &State, service: &Service, slots: &Slots) -> usize {
     stopping_tasks.count() + open.count()
 }
 
-/// Whether a slot has completed. All its tasks belong to the current version.
+/// Whether a job's slot has completed. All of `tasks` must have the current spec version.
 pub(crate) fn is_done(tasks: &[Arc<Task>]) -> bool {
     tasks.iter().any(|task| task.observed == Observed::Completed)
 }
@@ -104,13 +105,13 @@ pub fn failed_attempt_count(state: &State, service: &Service) -> u32 {
     slots.into_values().fold(0, u32::saturating_add)
 }
 
-/// Whether a job was stopped because its slots used up the attempts that they share.
+/// Whether a job was stopped because it exhausted the retry limit that its slots share.
 pub(crate) fn has_exhausted_attempts(service: &Service) -> bool {
     service.spec.task.restart.shares_attempts
         && service.expired_at.is_some_and(|at| service.job_deadline_at().is_none_or(|due| at < due))
 }
 
-/// Ends a run whose slots have used up the attempts that they share, and returns whether it did.
+/// Stops a job's run if it has exhausted the retry limit that its slots share, and returns whether it did.
 fn expire_if_exhausted(builder: &mut PlanBuilder, service: &Service) -> bool {
     let (state, policy) = (builder.state(), &service.spec.task.restart);
     let retries = if policy.condition == RestartCondition::None { Some(0) } else { policy.max_attempts };
@@ -156,7 +157,7 @@ fn expire_if_overdue(builder: &mut PlanBuilder, service: &Service) -> bool {
     true
 }
 
-/// Whether a run's deadline has passed, so that no further nodes take part.
+/// Whether a job run's deadline has passed, so that no tasks are started on further nodes.
 pub(crate) fn is_past_deadline(service: &Service, now: Timestamp) -> bool {
     service.expired_at.is_some() || service.job_deadline_at().is_some_and(|due| due <= now)
 }

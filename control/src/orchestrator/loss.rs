@@ -35,7 +35,8 @@ impl State {
     }
 }
 
-/// Records why tasks keep their slots, and removes the note when their nodes are back.
+/// Sets a note on each task on a lost node that explains why it is not replaced, and clears the note when the node is
+/// back.
 pub(super) fn record_retention_reasons(builder: &mut PlanBuilder, id: ServiceId) {
     let mut placed = builder.tasks_to_remove(id);
     if let Some(service) = builder.state().service(id).cloned() {

@@ -8,7 +8,8 @@ use crate::plan::{PlanBuilder, StartSchedule, WaitReason, WaitSubject};
 use crate::state::State;
 use std::sync::Arc;
 
-/// Adds and removes the slots whose turn it is.
+/// Scales an ordered service: adds slots from the lowest up and removes them from the highest down, one at a time
+/// unless `ordering.parallel` is set.
 pub(super) fn scale(builder: &mut PlanBuilder, service: &Service, ordering: SlotOrdering, replicas: u32) {
     let (slots, slot_numbers) = (builder.slots(service.id), service.spec.slot_numbers(replicas));
     let share = builder.cache_and_state::<PassBudget>().0.slots_for(service.id);
@@ -48,7 +49,8 @@ pub(super) fn is_degraded(state: &State, service: &Service, slots: &Slots) -> bo
         || state.possibly_running_tasks(service.id).any(|task| !task.is_wanted() && !state.is_lost(task))
 }
 
-/// The service at its stable revision, if a slot that was healthy with it restarts before the update has proven itself.
+/// The service at its stable revision, if a restarting slot should stay on that revision because no task with the new
+/// spec is serving yet.
 pub(super) fn stable_revision_for_restart(
     state: &State,
     service: &Service,
@@ -57,8 +59,8 @@ pub(super) fn stable_revision_for_restart(
     awaits_healthy_new_spec(state, service, tasks).then(|| service.at_stable_revision())?
 }
 
-/// Whether a slot has been healthy with the stable revision, while the new spec is being tried in another slot and
-/// serves nowhere. Such a slot is not updated out of turn just because it restarts.
+/// Whether a slot has been healthy with the stable revision, while the new spec is being tried in another slot and no
+/// task with it is serving yet. A restart does not update such a slot ahead of the update order.
 pub(super) fn awaits_healthy_new_spec(state: &State, service: &Service, tasks: &[Arc<Task>]) -> bool {
     let Some(stable) = service.ordering().and(service.stable_revision()) else { return false };
     let tried = || state.tasks_of(service.id).filter(|task| task.spec_version == service.spec_version);

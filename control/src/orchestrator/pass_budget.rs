@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 /// Maximum number of slots added or removed in one pass, in a small cluster.
 pub(crate) const SLOTS_PER_PASS_MAX: usize = 500;
-/// Each pass also visits all nodes. So that this fixed cost does not dominate, a cluster gets the budget once for each
-/// this many nodes, up to [`BUDGET_FACTOR_MAX`] times.
+/// The slot budget is multiplied by the node count divided by this, up to [`BUDGET_FACTOR_MAX`], so that the fixed cost
+/// of visiting every node does not dominate a reconcile pass.
 const NODES_PER_BUDGET: usize = 500;
 const BUDGET_FACTOR_MAX: usize = 8;
 /// A service within this many slots of its replica count is always scaled in one pass, regardless of the budget.

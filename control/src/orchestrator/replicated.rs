@@ -21,7 +21,8 @@ pub(super) fn scale(builder: &mut PlanBuilder, service: &Service, replicas: u32)
     let free: Vec<Slot> =
         (first..).map(Slot::Replica).filter(|slot| !slots.contains_key(slot)).take(missing).collect();
     if !free.is_empty() {
-        // Tasks in slots that are not open are about to be removed.
+        // A free slot number may still have a task that is being removed; treat that slot as occupied while the task
+        // may be running.
         let mut outgoing = builder.tasks_to_remove(service.id);
         outgoing.retain(|task| builder.state().may_be_running(task));
         let occupied = outgoing.iter().map(|task| task.slot).collect();

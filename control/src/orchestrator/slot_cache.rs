@@ -34,7 +34,7 @@ impl PlanBuilder {
         cache.slots(state, service)
     }
 
-    /// The open slots of a service that may need changes; all of them during an update.
+    /// The slots of a service that may need reconciling; all of its slots during an update.
     pub(crate) fn unsettled_slots(&mut self, service: &Arc<Service>) -> Arc<Slots> {
         let is_mixed = service.stable().is_some() || service.ordering().is_some();
         if is_mixed || service.update_status.as_ref().is_some_and(|status| status.state.is_in_progress()) {
@@ -64,7 +64,7 @@ struct CachedService {
     slots: Arc<Slots>,
     /// Tasks that are to be removed; they no longer belong to a slot.
     tasks_to_remove: BTreeMap<TaskId, Arc<Task>>,
-    /// Those of them that have terminated.
+    /// The tasks in `tasks_to_remove` that have terminated.
     removable_tasks: BTreeSet<TaskId>,
     settled_slots: Option<SettledSlots>,
 }
@@ -96,7 +96,7 @@ impl SlotCache {
         self.refreshed_entry(state, service).slots.clone()
     }
 
-    /// The open slots of a service that may need changes at `now`, provided that it is not being updated.
+    /// The slots of a service that may need reconciling at `now`. The service must not be in an update.
     pub(crate) fn unsettled_slots(
         &mut self,
         state: &State,

@@ -96,7 +96,8 @@ fn start_first_pair(
         None => running_at,
     };
     match running_at.map(|at| at.after(service.active_update_config().healthy_time)) {
-        // After a rollback, the task with the current spec is the older one.
+        // Select `new` explicitly instead of the newest task: after a rollback, the task with the current spec is the
+        // older one.
         Some(due) if due <= builder.now => Some(vec![new]),
         Some(due) => {
             builder.defer_until(WaitSubject::Slot(service.id, new.slot), due, WaitReason::HealthyTime);
@@ -154,8 +155,8 @@ pub(super) fn reconcile_slots(builder: &mut PlanBuilder, service: &Arc<Service>)
     }
 }
 
-/// The service at its stable revision, if an ordered slot's next task uses that: the update has not reached the slot,
-/// and either leaves it out or is paused. A failure then does not spread a broken spec.
+/// The service at its stable revision, if an ordered slot's next task should use that revision: the update has not
+/// reached the slot, and either skips it or is paused. This keeps a task failure from spreading a broken spec.
 pub(super) fn retained_revision(service: &Service, slot: Slot, tasks: &[Arc<Task>]) -> Option<Service> {
     let status = service.ordering().and(service.update_status.as_ref())?;
     let is_reached = tasks.last().is_some_and(|task| task.spec_version == service.spec_version);

@@ -25,7 +25,7 @@ pub(super) fn stalled_slots(builder: &mut PlanBuilder, service: &Service, slots:
     });
     let waiting: Vec<(Slot, Arc<Task>)> = waiting.collect();
     if !service.update_status.as_ref().is_some_and(|status| status.state.is_in_progress()) {
-        // A spec that was rolled out completely is never the cause.
+        // No update is in progress, so none of the unschedulable slots is blamed on a new spec.
         return waiting.into_iter().map(|(slot, _)| slot).collect();
     }
     let Some(last_good) = service.last_good_revision().filter(|_| !waiting.is_empty()) else {

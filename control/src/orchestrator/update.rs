@@ -23,7 +23,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The author of an automatic rollback.
+/// The author name recorded on a service revision that an automatic rollback creates.
 pub const AUTO_ROLLBACK_AUTHOR: &str = "rswarm";
 
 /// Takes the next step of an update. Returns whether it has changed the service itself, so that all slots
@@ -45,14 +45,15 @@ pub(super) fn advance_update(builder: &mut PlanBuilder, id: ServiceId) -> bool {
         .filter(|(_, t)| is_slot_updating(builder, &service, t))
         .map(|(slot, _)| *slot)
         .collect();
-    // Unschedulable slots reduce how many tasks can leave a drained node, since those could be unschedulable too.
+    // Each unschedulable slot lowers the number of tasks that may leave drained nodes, since their replacements could
+    // be unschedulable too.
     let waiting = busy.iter().filter(|slot| stalled.contains(slot)).count();
     let busy = busy.len() - waiting;
     let mut outdated_slots: Vec<OutdatedSlot> = unsettled
         .iter()
         .filter_map(|(slot, tasks)| OutdatedSlot::from_slot(builder.state(), &service, *slot, tasks))
         .collect();
-    // A task with the current spec that leaves a drained node has nothing to do with the update.
+    // Only outdated tasks keep the update from finishing; an up-to-date task that is leaving a drained node does not.
     let is_old = |task: &Arc<Task>| !is_current(builder.state(), &service, task);
     let replaced = !outdated_slots.iter().flat_map(|slot| &slot.tasks).any(is_old);
     let is_finished = replaced && busy == 0 && !awaits_first_start(builder.state(), &unsettled, &stalled);
@@ -101,7 +102,7 @@ pub(super) fn advance_update(builder: &mut PlanBuilder, id: ServiceId) -> bool {
             builder.record_wait(WaitSubject::Slot(id, slot.slot), WaitReason::DisruptionBudget);
             continue;
         }
-        // A slot whose tasks never ran is replaced regardless of the limit, since that interrupts nothing.
+        // A slot whose tasks never ran is replaced regardless of the parallelism limit, since that interrupts nothing.
         let uses_budget = slot
             .tasks
             .iter()
@@ -197,7 +198,7 @@ struct OutdatedSlot {
     tasks: Vec<Arc<Task>>,
     /// Whether the tasks must move regardless of their spec: their node is drained, or they are being rebalanced.
     must_move: bool,
-    /// Whether the slot already has the new task.
+    /// Whether the slot already has a replacement for its outdated tasks.
     has_successor: bool,
 }
 
@@ -266,7 +267,7 @@ pub(crate) fn runs_spec_of(service: &Service, task: &Task, node: Option<&Node>) 
     {
         return true;
     }
-    // A node must know from the task's start whether to fence it.
+    // Turning fencing on or off requires a new task, because a node must know at task start whether to fence it.
     if task.spec.is_fenced() != service.spec.task.is_fenced() {
         return false;
     }
@@ -378,8 +379,8 @@ fn is_slot_updating(builder: &mut PlanBuilder, service: &Service, tasks: &[Arc<T
     due > builder.now
 }
 
-/// Whether an update waits for a slot in which the new spec has failed. Services with restarts in place do, as in
-/// Kubernetes.
+/// Whether an update must wait for a slot in which the new spec has failed. This applies only to services whose
+/// containers restart in place, as in Kubernetes.
 fn awaits_recovery(state: &State, service: &Service, tasks: &[Arc<Task>]) -> bool {
     let tried = || tasks.iter().filter(|task| task.spec_version == service.spec_version);
     service.spec.task.restart.in_place
@@ -457,10 +458,10 @@ fn is_in_monitor_period(builder: &mut PlanBuilder, service: &Service, slots: &Sl
 
 /// The reason why an update cannot continue.
 struct UpdateFailure {
-    /// The cause, worded as `due to …`.
+    /// The cause, worded to follow "update paused", such as `due to …`.
     reason: String,
     failed_task: Option<TaskId>,
-    /// Whether the deadline passed without a failed task.
+    /// Whether the update failed by missing its progress deadline, rather than because a task failed.
     timed_out: bool,
 }
 
@@ -760,7 +761,8 @@ pub(crate) fn resolve_deadlocks(builder: &mut PlanBuilder) -> BTreeSet<ServiceId
             stop_for_other_slot = waiting.any(is_placed).then_some(old);
         }
     }
-    // Stop at most one task per pass for the benefit of another slot, since the freed capacity changes the outcome.
+    // Stop at most one task per pass to make room for another slot, since the freed capacity changes which tasks can be
+    // scheduled.
     if let Some(old) = stop_for_other_slot.filter(|_| unblocked.is_empty()) {
         builder.stop_or_remove_task(&old);
         unblocked.insert(old.service);

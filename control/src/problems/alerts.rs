@@ -1,4 +1,4 @@
-//! Receivers that alerts or heartbeats do not reach.
+//! Reports alert receivers to which alerts or heartbeats cannot be delivered.
 
 use super::{Kind, ObjectType, Problem, Severity, Subject};
 use crate::state::State;

@@ -8,7 +8,8 @@ use crate::state::State;
 use crate::time::{Timestamp, WallTime};
 use std::time::Duration;
 
-/// How long damage is reported unless a verification passes. Some backups cannot be verified.
+/// How long damaged backups are reported if no successful verification clears the warning. The warning has to expire,
+/// because some backups cannot be verified.
 const DAMAGE_REPORT_PERIOD: Duration = Duration::from_secs(7 * 24 * 3600);
 
 pub(super) fn backup_problems(state: &State, now: Timestamp) -> Vec<Problem> {

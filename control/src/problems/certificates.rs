@@ -98,7 +98,8 @@ pub fn unusable_certificate_problem(secret: &str, reason: &str) -> Problem {
     }
 }
 
-/// How long a failure is still reported after its retry was due. A host whose route was removed is never retried.
+/// How long a failed certificate order is still reported after its retry was due. The report has to expire, because the
+/// order is never retried if the host's route was removed.
 const FAILURE_RETENTION: Duration = Duration::from_secs(3600);
 
 /// Reports certificates that could not be obtained or renewed.
@@ -127,7 +128,8 @@ fn order_failure_problem(state: &State, certificate: &HostCertificate, now: Time
         _ if certificate.is_requested || certificate.renew_at > now => {
             (Severity::Warning, format!("the certificate for {host} cannot be replaced"))
         }
-        // A short-lived certificate would expire before renewal has been failing for days, so report it earlier.
+        // Ignore transient renewal failures, unless the certificate expires within three days: a short-lived
+        // certificate would expire before the failure counts as persistent.
         _ if !failure.is_persistent() && remaining_secs > 3 * 86_400 => return None,
         _ => {
             let text = format!(

@@ -7,10 +7,10 @@ use crate::state::State;
 use crate::time::Timestamp;
 use crate::unschedulable;
 
-/// How many scheduled times in a row may be skipped or replaced before that is a problem.
+/// Maximum number of consecutive runs that may be skipped or replaced due to overlap before a problem is reported.
 const OVERLAPS_MAX: usize = 2;
 
-/// Replaces the problems of runs with at most one problem for each cron job.
+/// Replaces the problems of individual cron runs with at most one problem per cron job.
 pub(super) fn summarize_runs(state: &State, problems: &mut Vec<Problem>, now: Timestamp) {
     let is_run_problem = |problem: &mut Problem| matches!(problem.subject, Subject::Service(_, id) if state.service(id).is_some_and(|it| it.run_of.is_some()));
     let mut run_problems: Vec<Problem> = problems.extract_if(.., is_run_problem).collect();
@@ -83,14 +83,15 @@ fn failed_or_missed_run(job: &CronJob) -> Option<(&CronRun, String)> {
     }
 }
 
-/// Reports missed times until a run succeeds that was due after the outage. The catch-up run does not count.
+/// Reports a missed cron run until a run scheduled after the outage succeeds. A successful catch-up run does not clear
+/// the report.
 fn recent_miss(job: &CronJob) -> Option<(&CronRun, String)> {
     let missed = job.history.iter().rfind(|run| run.state == CronRunState::Missed)?;
     let mut later_runs = job.history.iter().filter(|run| Some(run.scheduled_at) > missed.finished_at);
     later_runs.all(|run| run.state != CronRunState::Succeeded).then(|| (missed, missed.message.clone()))
 }
 
-/// Reports runs that take so much longer than the schedule's interval that they may hang.
+/// Reports a cron job whose runs last so much longer than its schedule's interval that they may be hung.
 fn overrunning_run(job: &CronJob) -> Option<(&CronRun, String)> {
     let active = job.active_runs().next()?;
     let streak = |state| {

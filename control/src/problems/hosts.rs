@@ -25,7 +25,8 @@ pub(super) fn condition_problems(state: &State) -> Vec<Problem> {
     problems
 }
 
-/// Admission rejects these features while a node is too old, but such a node can join later.
+/// Reports a node whose version is too old for networking features that services use. Admission rejects those features
+/// while the cluster has such a node, but an old node can still join afterward.
 fn outdated_overlay_problem(state: &State, node: &Node) -> Option<Problem> {
     if node.status != NodeStatus::Ready
         || level::reported_by_node(&node.description) >= level::NAMED_ENDPOINTS

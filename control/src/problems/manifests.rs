@@ -6,7 +6,8 @@ use crate::state::State;
 use crate::time::Timestamp;
 use std::time::Duration;
 
-/// Deferred values are normally deployed within a few seconds.
+/// How long a deferred rollout or a namespace deletion may be pending before it is reported. Deferred rollouts normally
+/// start within a few seconds.
 const DEFERRAL_MAX: Duration = Duration::from_secs(30);
 
 pub(super) fn manifest_problems(state: &State, now: Timestamp) -> impl Iterator<Item = Problem> {

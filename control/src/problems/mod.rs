@@ -68,9 +68,9 @@ named_enum! {
         Namespace = "namespace",
         /// The ACME certificate of a host.
         Certificate = "certificate",
-        /// The webhook of a receiver.
+        /// The webhook of an alert receiver.
         Receiver = "receiver",
-        /// The heartbeat of a receiver.
+        /// The periodic heartbeat sent to an alert receiver.
         Heartbeat = "heartbeat",
     }
 }
@@ -80,13 +80,14 @@ named_enum! {
 pub enum Subject {
     /// The cluster as a whole.
     Cluster,
-    /// An object that the message names. `status` lists it under the cluster, but it gets its own alerts.
+    /// Any other object, by type and name. `rswarm status` lists its problems under the cluster, but alerts are raised
+    /// per object.
     Other(ObjectType, String),
     /// A node, with its hostname.
     Node(String, NodeId),
     /// A service, by its name.
     Service(String, ServiceId),
-    /// A sync, by its name.
+    /// A Git sync, by its name.
     Sync(String),
     /// A cron job, by its name.
     CronJob(String),

@@ -5,7 +5,8 @@ use crate::model::namespace_of;
 use crate::namespaces;
 use crate::state::State;
 
-/// Warnings about what breaks the rules that were just set for a namespace, or for all.
+/// Returns warnings about quota and policy violations in `namespace`, or in all namespaces if `None`. They are shown
+/// after the rules change.
 pub fn rule_warnings(state: &State, namespace: Option<&str>) -> Vec<String> {
     let problems = namespace_problems(state, namespace).into_iter().take(super::LISTED_MAX);
     problems.map(|it| format!("{} {}", it.subject.name(), it.message).trim_start().to_owned()).collect()

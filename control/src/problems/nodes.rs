@@ -79,7 +79,7 @@ fn membership_problem(node: &Node) -> Option<Problem> {
     Some(new_problem(node, Severity::Degraded, Kind::NoVote, node.meta.updated_at, text.into()))
 }
 
-/// The remaining tasks of a drained node.
+/// Reports a drained node that still has tasks.
 fn drain_problem(state: &State, node: &Node) -> Option<Problem> {
     if node.availability != Availability::Drain {
         return None;
@@ -103,7 +103,7 @@ fn rescheduling_pause_problem(state: &State, now: Timestamp) -> Option<Problem> 
         liveness::RESCHEDULING_PAUSE.as_secs(),
     );
     let suspects = || state.nodes().filter(|node| node.status == NodeStatus::Suspect);
-    // After a restore, nodes only return if an administrator rejoins them.
+    // Use a different message after a cluster restore, since nodes then return only if an administrator rejoins them.
     let (text, command) = match suspects().any(|node| is_dropped_from_raft(node)) {
         true => (
             format!(

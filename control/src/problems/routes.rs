@@ -69,7 +69,7 @@ pub fn route_problems(state: &State, certificates: &[ParsedCertificate], now: Ti
     }
     problems.extend(inspector.webhooks().filter_map(|(sync, _, problem)| {
         Some(Problem {
-            // Polling still finds new commits.
+            // A broken webhook is only a warning, because polling still finds new commits.
             severity: Severity::Warning,
             kind: Kind::Route,
             subject: Subject::Sync(sync.into()),

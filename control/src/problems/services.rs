@@ -17,7 +17,7 @@ const TASK_CREATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) fn all_service_problems(state: &State, now: Timestamp) -> Vec<Problem> {
     let inspector = SlotInspector::new(state, now);
-    // A failed verification is a problem of its backup policy.
+    // Skip the services that verify backups: their failures are reported under the backup policy.
     let services = state.services().filter(|service| !is_verification(&service.spec.name));
     services.flat_map(|service| service_problems(&inspector, service)).collect()
 }
@@ -93,7 +93,8 @@ fn missing_tasks_problem(
     Some(SlotProblem { kind: Kind::Slow, since: Some(since), message: text, is_down: true })
 }
 
-/// Reports a service whose dependencies have failed or are overdue. A service without a deadline gets the default.
+/// Reports a service whose dependencies have failed or are overdue. If the service has no progress deadline, the
+/// default deadline is used.
 fn dependency_problem(
     inspector: &SlotInspector<'_>,
     service: &Service,

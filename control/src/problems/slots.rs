@@ -1,4 +1,4 @@
-//! Problems of slots: why a slot has no working task, or is about to lose it again.
+//! Diagnoses a service's slots: why a slot has no working task, or why its task is likely to fail again.
 
 use super::Kind;
 use crate::ids::ServiceId;
@@ -22,8 +22,8 @@ const CRASH_LOOP_THRESHOLD: (usize, Duration) = (3, Duration::from_secs(600));
 /// Startup time after which a task is reported as slow.
 const SLOW_START_THRESHOLD: Duration = Duration::from_secs(60);
 
-/// Whether a service has a task or container that follows a failure and has not yet run for long enough to count as
-/// recovered. A slow crash loop has no problem between its first few exits.
+/// Whether a service has a task or container that was restarted after a failure and has not yet run long enough to
+/// count as recovered. This covers the first few exits of a slow crash loop, between which no problem is reported.
 pub(crate) fn is_recovering(state: &State, service: ServiceId, now: Timestamp) -> bool {
     state.tasks_of(service).filter(|task| task.is_live() && task.is_wanted()).any(|task| {
         let started_at = task.status.running_at.unwrap_or(task.meta.created_at.max(task.start_at));
@@ -43,7 +43,7 @@ pub(super) struct SlotProblem {
     pub(super) is_down: bool,
 }
 
-/// The state being examined, and the current time.
+/// Finds the problems of service slots, given the cluster state and the current time.
 pub(super) struct SlotInspector<'a> {
     pub(super) state: &'a State,
     pub(super) now: Timestamp,
@@ -92,7 +92,7 @@ impl<'a> SlotInspector<'a> {
         }
         let streak = self.failure_streak(service, tasks);
         if let Some(serving) = serving {
-            // A failed task that is newer than the working task was an attempt to replace it.
+            // Although a task is serving, report any newer failed task: it was an attempt to replace the serving task.
             let newer = |streak: &FailureStreak<'_>| streak.last_task.meta.number > serving.meta.number;
             return streak
                 .filter(|streak| newer(streak) || self.is_crash_loop(streak, serving))
@@ -161,7 +161,8 @@ impl<'a> SlotInspector<'a> {
             }
             (streak.count, streak.since, was_stable) = (streak.count + 1, task.status.at, stable(task));
         }
-        // The slot has had more failures than the remaining tasks show.
+        // If the slot's failure counter exceeds what its retained tasks show, use the counter, and take the streak's
+        // start time from the events.
         let total_failures =
             tasks.last().map_or(0, |task| task.failures as usize + usize::from(!task.is_live()));
         if total_failures > streak.count && !was_stable {
@@ -217,7 +218,7 @@ impl<'a> SlotInspector<'a> {
         }
     }
 
-    /// The problem of a task with a container that waits for its restart in place, or was restarted again just now.
+    /// Reports a task with a container that is waiting to be restarted in place, or that is crash-looping.
     fn restart_problem(&self, task: &Task, is_down: bool) -> Option<SlotProblem> {
         let is_recent = self.now.since(task.status.last_restart_at?) < STABLE_UPTIME;
         let mut live =
@@ -284,7 +285,7 @@ impl<'a> SlotInspector<'a> {
         task.spec.volumes().map(str::to_owned).chain(other_volumes).collect::<Vec<_>>().join(", ")
     }
 
-    /// How to restore those of a task's volumes that have a backup and are on a lost node.
+    /// Returns restore instructions for each of a task's volumes that is on a lost node and has a backup.
     fn restore_hints(&self, task: &Task) -> String {
         let volumes = crate::volume_use::required_volumes(self.state, task).into_iter();
         let is_lost = |home| self.state.node(home).is_none_or(|node| node.status.is_lost());
@@ -294,7 +295,7 @@ impl<'a> SlotInspector<'a> {
             .collect()
     }
 
-    /// The problem of a task on a lost node that keeps its slot.
+    /// Reports a task that waits for its lost node to return instead of being rescheduled.
     fn pinned_to_lost_node(&self, task: &Task) -> Option<SlotProblem> {
         let node = self.state.node_of_task(task)?;
         let (name, host) = (self.display_name(task), &node.hostname);
@@ -315,7 +316,7 @@ impl<'a> SlotInspector<'a> {
         Some(SlotProblem { kind, since: Some(node.status_since), message: text, is_down: true })
     }
 
-    /// The problem of a task that may still start, or become ready.
+    /// Reports a task that is slow to start, or is running but not ready.
     fn starting_problem(&self, task: &Task) -> Option<SlotProblem> {
         let (name, status) = (self.display_name(task), &task.status);
         if task.observed == Observed::Running || status.health == Health::Unhealthy {
@@ -329,7 +330,8 @@ impl<'a> SlotInspector<'a> {
                 reason if reason == task.observed.to_string() => format!("{name} is running but not ready"),
                 reason => format!("{name} is running but not ready: {reason}"),
             };
-            // If the task was ready before, its status does not record when it stopped being ready.
+            // Omit the problem's start time if the task was ready before: its status does not record when it stopped
+            // being ready.
             let since = Some(status.at).filter(|_| status.running_at.is_none());
             return Some(SlotProblem {
                 kind: Kind::Unhealthy,
@@ -339,7 +341,8 @@ impl<'a> SlotInspector<'a> {
             });
         }
         let since = task.meta.created_at.max(task.start_at);
-        // A node only reports what a task is waiting for once the wait is already too long.
+        // Report a blocked task without waiting for the threshold: a node marks a task as blocked only once it has
+        // already waited too long.
         if since.after(SLOW_START_THRESHOLD) > self.now && task.reason() != Some(TaskReason::Blocked) {
             return None;
         }

@@ -1,4 +1,4 @@
-//! Syncs whose stacks do not run the newest commit.
+//! Reports Git syncs whose stacks do not run the newest commit.
 
 use super::{Kind, Problem, Severity, Subject};
 use crate::model::{GitSync, SyncState, short_commit};

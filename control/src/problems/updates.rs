@@ -40,7 +40,7 @@ fn classify_update(state: &State, service: &Service, now: Timestamp) -> Option<(
     };
     let (kind, since) = match status.state {
         UpdateState::Updating if status.canary.is_some_and(needs_decision) => (Kind::Canary, status.since),
-        // A later attempt has completed the work.
+        // Do not report a paused update if the service's tasks have since completed on a retry.
         UpdateState::Paused if has_completed() => return None,
         UpdateState::Paused | UpdateState::RollbackPaused => {
             (Kind::UpdatePaused, status.completed_at.unwrap_or(service.meta.updated_at))
@@ -61,7 +61,8 @@ fn classify_update(state: &State, service: &Service, now: Timestamp) -> Option<(
     Some((kind, since, status.message.clone()))
 }
 
-/// A service that got new data at once keeps it when another service's canary rejects it.
+/// Reports a service that uses a secret or config version that another service's canary rejected. A service that
+/// received the version without a canary keeps it after the rejection.
 fn rejected_payload_problem(state: &State, service: &Service) -> Option<(Kind, Timestamp, String)> {
     service.spec.task.content_files().filter(|_| !service.spec.mode.is_job()).find_map(|file| {
         let content = state.content(file.content)?;
@@ -72,7 +73,8 @@ fn rejected_payload_problem(state: &State, service: &Service) -> Option<(Kind, T
     })
 }
 
-/// New data that arrived during a canary has reached only the canary's tasks.
+/// Reports a service that is left on an old secret or config version, because the new version reached only a canary
+/// that was then rolled back.
 fn outdated_payload_problem(state: &State, service: &Service) -> Option<(Kind, Timestamp, String)> {
     let file = state.files_outdated_by_canary_rollback(service).next()?;
     let content = state.content(file.content)?;

@@ -8,7 +8,8 @@ use std::ops::{Index, IndexMut};
 pub struct Amounts([u64; QuotaResource::ALL.len()]);
 
 impl Amounts {
-    /// What one task counts. For `cpu` and `memory`, that is its reservations, or its limits where it reserves nothing.
+    /// The quota usage of one task. For `cpu` and `memory`, that is its reservation, or its limit if it has no
+    /// reservation.
     pub fn of_task(spec: &TaskSpec) -> Self {
         let reserved_or_limit = |reserved, limit| if reserved == 0 { limit } else { reserved };
         let gpus =

@@ -1,8 +1,9 @@
-//! Enforces quotas on tasks. Admission cannot foresee every task: nodes join, cron jobs start, and updates overlap. So
-//! a new task gets its addresses, and with them access to the scheduler, only once it fits.
+//! Enforces namespace quotas on tasks. Admission cannot foresee every task: nodes join, cron jobs start, and updates
+//! overlap. A new task is therefore allocated addresses, and thus becomes schedulable, only once it fits within the
+//! quota.
 //!
-//! A slot is charged for its largest task. Replacing a slot's task is always possible, so that lowering a quota stops
-//! nothing. Tasks that overlap in a start-first update may exceed the quota by a quarter.
+//! A slot is charged for its largest task. Replacing a slot's task is always allowed, so lowering a quota stops no
+//! workload. Tasks that overlap in a start-first update may exceed the quota by 25%.
 
 mod amounts;
 
@@ -27,7 +28,7 @@ const TASK_RESOURCES: [QuotaResource; 6] = [
     QuotaResource::Gpus,
 ];
 
-/// Removes the tasks that must wait from `new`, and records why they wait.
+/// Removes the tasks that would exceed their namespace's quota from `new`, and records why they are pending.
 pub(crate) fn defer_tasks_over_quota(builder: &mut PlanBuilder, new: &mut Vec<Arc<Task>>) {
     let mut blocked = BTreeSet::new();
     for name in new.iter().map(|task| namespace_of(&task.service_name)).collect::<BTreeSet<_>>() {
@@ -35,7 +36,8 @@ pub(crate) fn defer_tasks_over_quota(builder: &mut PlanBuilder, new: &mut Vec<Ar
         let QuotaUsage { slots: mut used, mut tasks, mut waiting } =
             QuotaUsage::for_namespace(builder.state(), name);
         waiting.sort_by_key(|(task, _)| task.meta.number);
-        // Slots come first, because they also count toward the surge.
+        // Admit tasks for empty slots before the surge tasks of start-first updates, because they also count toward the
+        // surge limit.
         for surges in [false, true] {
             for (task, _) in waiting.iter().filter(|(_, overlaps)| *overlaps == surges) {
                 let cost = Amounts::of_task(&task.spec);
@@ -64,7 +66,8 @@ pub(crate) fn is_blocked_by_quota(task: &Task) -> bool {
         && task.status.pending_reason == Some(PendingReason::Quota)
 }
 
-/// Whether a new task of the service can run beside an old one, at the latest once other updates have finished.
+/// Whether the namespace's quota lets a new task of the service run alongside an old one, either now or once other
+/// updates have finished.
 pub(crate) fn allows_overlap(state: &State, service: &Service) -> bool {
     namespace_with_task_quota(state, namespace_of(&service.spec.name)).is_none_or(|namespace| {
         let used = QuotaUsage::for_namespace(state, &namespace.name).slots;
@@ -72,7 +75,7 @@ pub(crate) fn allows_overlap(state: &State, service: &Service) -> bool {
     })
 }
 
-/// The first quota that has no capacity for another task, with its limit.
+/// The first quota that adding `cost` to `used` would exceed, with its limit. `surges` allows an extra 25%.
 pub(crate) fn first_exceeded_limit(
     namespace: &Namespace,
     used: Amounts,
@@ -86,7 +89,7 @@ pub(crate) fn first_exceeded_limit(
     })
 }
 
-/// The number of unavailable nodes on which a global service has no task, but keeps its share.
+/// The number of unavailable nodes on which a global service runs no task but is still charged quota for one.
 pub(crate) fn absent_slot_count(state: &State, service: &Service) -> usize {
     let tasks = || state.tasks_of(service.id).filter(|it| keeps_quota_reserved(state, service, it));
     let mut slots: BTreeSet<Slot> = tasks().map(|it| it.slot).collect();
@@ -96,7 +99,8 @@ pub(crate) fn absent_slot_count(state: &State, service: &Service) -> usize {
     slots.len()
 }
 
-/// Whether a task belongs to a global service that returns to its node once that accepts tasks again.
+/// Whether a global service's task keeps its quota reserved while its node is unavailable, because the service will run
+/// there again when the node accepts tasks.
 fn keeps_quota_reserved(state: &State, service: &Service, task: &Task) -> bool {
     service.spec.mode == Mode::Global
         && task.desired != Desired::Remove
@@ -112,12 +116,12 @@ fn namespace_with_task_quota(state: &State, name: &str) -> Option<Arc<Namespace>
         .cloned()
 }
 
-/// What the tasks of a namespace occupy.
+/// The quota usage of a namespace's tasks.
 #[derive(Default)]
 struct QuotaUsage {
-    /// The sum over the largest task of each slot.
+    /// Total quota usage, counting only the largest task of each slot.
     slots: Amounts,
-    /// The same, including tasks that overlap.
+    /// Total quota usage, including the extra tasks that overlap in a slot during start-first updates.
     tasks: Amounts,
     /// The new tasks that are not charged yet, and whether each would run beside its predecessor.
     waiting: Vec<(Arc<Task>, bool)>,
@@ -167,7 +171,8 @@ impl QuotaUsage {
     }
 }
 
-/// Whether a task's successor replaces it, as opposed to reopening a slot that was given up.
+/// Whether the slot's next task inherits the quota charged to `last`. A task that reopens an abandoned slot does not,
+/// and must pass the quota check.
 fn successor_inherits_quota(state: &State, last: &Task) -> bool {
     let is_permanent = state.service(last.service).is_some_and(|it| !it.spec.mode.is_job());
     let was_stopped = matches!(last.observed, Observed::Shutdown | Observed::Orphaned);

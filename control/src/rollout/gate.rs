@@ -1,4 +1,5 @@
-//! Services that wait for their dependencies: when a pending spec takes effect, and when the wait has failed.
+//! Holds back services until their `depends_on` conditions are met: activates pending specs, and detects failed or
+//! overdue dependencies.
 
 use super::{AwaitedChange, Stage, has_running_container, status_ignoring_other_services};
 use crate::admission;
@@ -55,7 +56,7 @@ pub(crate) fn dependency_failure(state: &State, service: &Service, now: Timestam
     Some(reason)
 }
 
-/// When a gated service's wait times out, if it has a deadline.
+/// When a service's wait for its dependencies times out; `None` if it is not waiting or has no progress deadline.
 pub(crate) fn deadline(service: &Service) -> Option<Timestamp> {
     let deadline = service.desired_spec().update.progress_deadline;
     (service.is_waiting_for_dependencies() && !deadline.is_zero())
@@ -66,7 +67,7 @@ fn gated_since(service: &Service) -> Timestamp {
     if service.held { service.spec_since } else { service.rollout.at }
 }
 
-/// Checks the dependencies of a gated service that started waiting at `since`.
+/// Checks whether the dependencies that a service has been waiting for since `since` have failed or are overdue.
 pub(super) fn check_dependencies(
     state: &State,
     service: &Service,
@@ -96,7 +97,8 @@ pub(super) fn check_dependencies(
     if let Some(reason) = blockers.iter().find_map(failure) {
         return Some(DependencyFailure::Failed(format!("{DEPENDENCY_FAILED}: {reason}")));
     }
-    // A migration can take arbitrarily long, and so can the decision about a canary.
+    // Do not time out while a dependency is running to completion (such as a migration) or has an undecided canary;
+    // both can take arbitrarily long.
     let is_busy = |(other, condition): &(&Service, Condition)| {
         other.canary().is_some() && !other.is_settled()
             || *condition == Condition::Completed

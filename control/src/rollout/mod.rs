@@ -20,12 +20,12 @@ const FAILURE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of failed attempts after which a one-shot service that others depend on is considered failed.
 const ATTEMPTS_MAX: u32 = 3;
 
-/// The log entry of a request.
+/// Identifies the Raft log entry that committed a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestCommit {
     /// The entry's index.
     Index(u64),
-    /// The entry's timestamp. For a retried request, the state retains only this.
+    /// The log entry's timestamp. Used for a retried request, for which the state does not retain the index.
     At(Timestamp),
 }
 
@@ -67,15 +67,15 @@ pub struct AwaitedChange {
 pub enum Stage {
     /// The rollout may still succeed without intervention.
     Converging,
-    /// All tasks run, but not for long enough.
+    /// All tasks are running, but have not yet been up for the stability period.
     Stabilizing,
     /// All tasks have run for long enough, or have completed.
     Succeeded,
     /// Tasks keep failing, are unschedulable or have exhausted their restart policy, or a dependency has failed.
     Failed,
-    /// A canary is ready, and the change does not wait for its promotion.
+    /// A canary is ready, and the command returns without waiting for it to be promoted.
     CanaryReady,
-    /// A canary's duration has passed without enough evidence. It keeps running.
+    /// The canary's analysis period has ended without enough data to promote or reject it. The canary keeps running.
     Inconclusive,
     /// The update is paused.
     Paused,
@@ -92,7 +92,7 @@ pub enum Stage {
 /// The status of a rollout.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Status {
-    /// Its stage.
+    /// The rollout's stage.
     pub stage: Stage,
     /// The progress of the service's tasks.
     pub progress: ServiceProgress,
@@ -120,7 +120,7 @@ pub fn status(state: &State, id: ServiceId, awaited: AwaitedChange, now: Timesta
     })
 }
 
-/// The stage of a canary that a gated service waits for, if that canary waits for a decision.
+/// If the service is blocked on a dependency whose canary awaits a user's decision, returns that canary's stage.
 fn awaited_canary_stage(state: &State, service: &Service, now: Timestamp) -> Option<Stage> {
     crate::orchestrator::blocking_services(state, service).into_iter().find_map(|(other, _)| {
         other.active_canary()?;
@@ -204,7 +204,7 @@ fn status_ignoring_other_services(
         ConvergenceStatus::Paused if update.is_some_and(|status| status.timed_out) => Stage::TimedOut,
         ConvergenceStatus::Paused if !must_complete => Stage::Paused,
         _ if overdue.is_some() => Stage::TimedOut,
-        // A job may run for a long time, and its failed tasks are retried.
+        // The failure timeout does not apply to a job, which may run for a long time and retries its failed tasks.
         ConvergenceStatus::Converging if progress.is_job => Stage::Converging,
         _ if progress.stuck_task.is_some() && failed_at <= now => Stage::Failed,
         _ => Stage::Converging,
@@ -212,7 +212,7 @@ fn status_ignoring_other_services(
     if has_running_container {
         progress.stuck_task = None;
     }
-    // A pause has its own reason, which names the task.
+    // For a paused or timed-out update, prefer the update's own message, which names the failed task.
     let paused = matches!(stage, Stage::Paused | Stage::TimedOut);
     let reason = update.map(|status| status.message.clone()).or(overdue).filter(|_| paused);
     let problem = progress.stuck_task.as_ref().map(|StuckTask { message, .. }| message.clone());

@@ -19,7 +19,8 @@ enum ReleaseAssessment {
     Finished(ReleaseOutcome, String),
 }
 
-/// Records the outcomes of releases in progress. An owner's latest release can still succeed after it has failed.
+/// Records the outcomes of releases in progress. A stack's latest release is rechecked even after it has failed, since
+/// it can still succeed.
 pub(crate) fn record_outcomes(builder: &mut PlanBuilder) {
     let state = builder.state();
     let is_open = |release: &&Arc<Release>| match release.outcome {

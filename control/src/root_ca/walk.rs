@@ -20,7 +20,7 @@ struct SimulatedNode {
     is_up: bool,
     trusted_roots: BTreeSet<String>,
     cert: String,
-    /// The roots that its certificate chains to, through the intermediates that it presents.
+    /// The roots that the node's certificate chains to, through the intermediates that the node presents.
     chain_roots: BTreeSet<String>,
     from_leader: VecDeque<CertificateMessage>,
     to_leader: VecDeque<(Vec<String>, String)>,

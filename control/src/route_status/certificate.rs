@@ -11,13 +11,13 @@ use std::ops::Range;
 /// A TLS certificate, as parsed by a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ParsedCertificate {
-    /// The name of its secret.
+    /// The name of the secret that holds the certificate.
     pub secret: String,
-    /// Its hosts and wildcard domains.
+    /// The hostnames and wildcard domains that the certificate covers.
     pub hosts: Vec<String>,
-    /// When it is valid, in seconds since the epoch.
+    /// The certificate's validity period, in Unix seconds.
     pub validity: Range<u64>,
-    /// Whether the cluster renews it.
+    /// Whether the cluster renews the certificate automatically; false for a user-provided certificate.
     pub is_renewed: bool,
 }
 
@@ -26,7 +26,7 @@ pub struct ParsedCertificate {
 pub struct CertificateStatus<'a> {
     /// The certificate that gateways serve.
     pub served_certificate: Option<&'a ParsedCertificate>,
-    /// The record of its orders, if the cluster manages it.
+    /// The certificate's issuance and renewal state, if the cluster manages the certificate.
     pub order_record: Option<&'a HostCertificate>,
     /// Why clients cannot use HTTPS.
     pub problem: Option<String>,
@@ -49,7 +49,7 @@ impl<'a> CertificateIndex<'a> {
 }
 
 impl<'a> RouteInspector<'a> {
-    /// The certificate of a host, or of `*.` and a domain.
+    /// The certificate status of a hostname, or of a wildcard such as `*.example.com`.
     pub fn certificate_status(&self, host: &str) -> CertificateStatus<'a> {
         let seconds = self.now.0 / 1000;
         let wildcard = host.split_once('.').map(|(_, domain)| format!("*.{domain}")).unwrap_or_default();
@@ -97,9 +97,11 @@ impl<'a> RouteInspector<'a> {
         })
     }
 
-    /// The route's certificate problem. A route that also works without TLS has one only if a certificate is expected.
+    /// The route's certificate problem. For a route that also works over plain HTTP, a missing certificate is reported
+    /// only if one is expected.
     pub(super) fn certificate_problem(&self, route: &Route) -> Option<String> {
-        // A load balancer in front of the cluster may terminate TLS.
+        // With trusted proxies, a certificate may be optional: a load balancer in front of the cluster may terminate
+        // TLS.
         let may_be_offloaded =
             route.entry_points == EntryPoints::All && !self.settings.gateways.trusted.is_empty();
         let is_required = route.requires_tls() && !may_be_offloaded;

@@ -7,7 +7,8 @@ use rswarm_routes::labels::{self, Context};
 use rswarm_routes::{HostRule, Middleware, Request, Route, Router};
 use std::collections::BTreeSet;
 
-/// The protections that a service's latest change removed from routes that are still served.
+/// Returns warnings about access restrictions (such as basic auth) that a service's latest change removed from routes
+/// that are still served.
 pub(super) fn removed_protections(
     settings: &Settings,
     service: &Service,
@@ -103,11 +104,11 @@ fn bypasses_protection(guard: &Route, open: &Route, router: &Router<(&Service, &
     let mut ports = [false, true].into_iter().filter(|tls| guard.entry_points.accept(*tls));
     let wins =
         |tls| router.find(&Request::get(tls, &host, &path)).is_some_and(|(_, it)| std::ptr::eq(*it, open));
-    // A protected route with a condition may not apply to the sample request at all.
+    // Skip protected routes with an extra match condition, since they may not apply to the sample request at all.
     guard.condition().is_none() && guard.rule.path.matches(&path) && ports.any(wins)
 }
 
-/// A route's access restrictions, by the names of the native options.
+/// A route's access restrictions, named as in rswarm's own route options (`allow`, `basic-auth` and so on).
 fn access_restrictions(route: &Route) -> BTreeSet<&'static str> {
     let names = route.middlewares.iter().filter_map(|middleware| match middleware {
         Middleware::IpAllowList(_) => Some("allow"),

@@ -198,7 +198,8 @@ impl<'a> RouteInspector<'a> {
             |it: &Route| it.router.as_ref().filter(|it| !it.is_legacy).map(|it| it.effective_priority());
         let problems = [false, true].into_iter().filter(|tls| route.entry_points.accept(*tls)).map(|tls| {
             let (owner, winner) = *self.router.find(&Request::get(tls, &host, &path))?;
-            // The sample request could miss this route's condition, or match the winning route's condition by chance.
+            // Report only shadowing that is certain: the sample request could miss this route's condition, or match the
+            // winning route's condition by chance.
             let is_certain = winner.condition().is_none()
                 && (route.condition().is_none()
                     || priority(winner).zip(priority(route)).is_some_and(|(it, own)| it > own));
@@ -235,7 +236,8 @@ impl<'a> RouteInspector<'a> {
             if host.is_empty() { &sample } else { host },
             if path.is_empty() { "/" } else { path },
         );
-        // A catch-all route may redirect to a host that is served elsewhere.
+        // A catch-all route that redirects to an explicit host is not treated as a loop, since that host may be served
+        // outside the cluster.
         let is_own = route.rule.host != HostRule::Any || host.is_empty();
         self.router
             .find(&request)
@@ -243,7 +245,8 @@ impl<'a> RouteInspector<'a> {
             .map(|_| RouteProblem::RedirectLoop)
     }
 
-    /// Why the gateway rejects this specific request. A client without an address is not checked.
+    /// Why the gateway rejects this specific request. IP allow lists are not checked if the client address is
+    /// unspecified.
     fn request_rejection(&self, request: &Request<'_>, route: &Route) -> Option<RouteProblem> {
         let peer = request.peer;
         let rejects = |middleware: &Middleware| match middleware {
@@ -283,7 +286,8 @@ impl<'a> RouteInspector<'a> {
         })
     }
 
-    /// Whether requests wait for a first task that has not failed so far.
+    /// Whether the service is waking from scale-to-zero: requests are held for its first task, which has not failed so
+    /// far.
     fn is_waking(&self, service: &Service) -> bool {
         let mut tasks =
             self.state.tasks_of(service.id).filter(|it| it.desired != crate::model::Desired::Remove);
@@ -324,7 +328,7 @@ impl<'a> RouteInspector<'a> {
     }
 }
 
-/// The name of `other` in a message about `service`.
+/// The name to show for `other` in a message about `service`. Names from other namespaces are hidden.
 fn visible_name(service: &Service, other: &Service) -> String {
     let name = &other.spec.name;
     if same_namespace(&service.spec.name, name) { name.clone() } else { "(in another namespace)".into() }

@@ -16,7 +16,7 @@ impl RouteInspector<'_> {
         } else if self.settings.gateways.trusted.is_empty() {
             self.certificate_status(host).problem.map(RouteProblem::Certificate)
         } else {
-            // A load balancer may terminate TLS.
+            // A trusted load balancer may terminate TLS, so report a missing certificate only if one is expected.
             self.certificate_problem(&route).map(RouteProblem::Certificate)
         };
         Some((route, problem))

@@ -115,7 +115,7 @@ fn unread_labels_warning(settings: &Settings, service: &Service) -> Option<Strin
     Some(format!("service {}: {}", service.spec.name, ignored_labels_reason(settings, service)?))
 }
 
-/// Why a service's labels are not read, although labels are enabled.
+/// Why a service's Traefik labels are ignored even though label-based routing is enabled.
 pub(crate) fn ignored_labels_reason(settings: &Settings, service: &Service) -> Option<&'static str> {
     let on_container =
         service.spec.task.containers.first().is_some_and(|it| labels::has_any_traefik_label(&it.labels));

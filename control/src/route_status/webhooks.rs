@@ -1,4 +1,4 @@
-//! The status of the routes of sync webhooks.
+//! The status of the HTTP routes that receive Git sync webhooks.
 
 use super::{RouteInspector, RouteProblem};
 use crate::http::{TLS_PORT, webhooks};
@@ -6,7 +6,7 @@ use crate::model::same_namespace;
 use rswarm_routes::{HostRule, PathMatch, PathRule, Route, Rule};
 
 impl RouteInspector<'_> {
-    /// Each webhook's sync, route and first problem.
+    /// For each webhook, returns the name of its Git sync, its route, and the route's first problem.
     pub fn webhooks(&self) -> impl Iterator<Item = (&str, Route, Option<RouteProblem>)> {
         webhooks::hosts(self.state).map(|(sync, host)| {
             let path = PathRule::new(&webhooks::path(sync), PathMatch::Exact);

@@ -1,10 +1,10 @@
-//! Finds the times that patterns match in a time zone.
+//! Finds the times that cron patterns match in a time zone.
 //!
 //! Daylight saving time follows Debian's cron: a fixed time that is skipped runs at the transition, a repeated one runs
-//! once, and a wildcard hour or minute follows elapsed time. croner's own search treats `1-5/2` as a wildcard, and
-//! continues to the year 5000 if nothing matches.
+//! once, and a wildcard hour or minute follows elapsed time. The `croner` crate's own search is not used, because it
+//! treats `1-5/2` as a wildcard, and continues to the year 5000 if nothing matches.
 //!
-//! Plain integers are seconds since 1970, in UTC unless they are called local.
+//! Plain integers are seconds since 1970, in UTC unless their name contains `local`.
 
 use super::expression::Pattern;
 use crate::time::WallTime;
@@ -14,9 +14,10 @@ use jiff::tz::{Offset, TimeZone};
 use std::collections::BTreeMap;
 
 const DAY: i64 = 86_400;
-/// The rarest date, February 29 on a given weekday, recurs within 40 years.
+/// How many days ahead to search for a match. The rarest date, February 29 on a given weekday, recurs within 40 years.
 const SEARCH_DAYS_MAX: i64 = 41 * 366;
-/// Up to this many past times are visited one by one. The rest are counted by the day.
+/// Maximum number of elapsed schedule matches to step through individually. Further matches are counted a day at a
+/// time.
 const STEPS_MAX: u64 = 200;
 
 pub(super) struct Calendar {
@@ -63,7 +64,8 @@ impl Calendar {
         times.windows(2).map(|pair| pair[1].abs_diff(pair[0])).min().unwrap_or(u64::MAX)
     }
 
-    /// Searches one period of constant UTC offset after another.
+    /// Returns the pattern's first match later than `after`, searching each period between time zone transitions in
+    /// turn.
     fn next_match(&self, pattern: &Pattern, after: i64) -> Option<i64> {
         let last_day = after / DAY + SEARCH_DAYS_MAX;
         let mut offset = self.offset_at(after)?;
@@ -71,7 +73,7 @@ impl Calendar {
         if pattern.is_fixed_time
             && let Some(previous) = self.zone.preceding(Timestamp::from_second(after + 1).ok()?).next()
         {
-            // Local times from before the clocks were set back have had their run.
+            // After the clocks are set back, skip the repeated local times, so that a fixed time does not run twice.
             let at = previous.timestamp().as_second();
             local_from = local_from.max(at + self.offset_at(at - 1)?);
         }

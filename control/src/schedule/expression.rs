@@ -18,7 +18,7 @@ const MACROS: [(&str, &str); 7] = [
     ("@annually", "0 0 1 1 *"),
 ];
 
-/// The name and the values of each field.
+/// The name and the allowed values of each cron field, for error messages.
 const FIELDS: [(&str, &str); 6] = [
     ("second", "0-59"),
     ("minute", "0-59"),
@@ -28,7 +28,7 @@ const FIELDS: [(&str, &str); 6] = [
     ("day of week", "0-7, SUN-SAT, `5L`, `5#2`"),
 ];
 
-/// The first and last distinct value of each field.
+/// The minimum and maximum of each cron field. Weekday 7 is left out, since it is an alias of 0.
 const FIELD_RANGES: [(u64, u64); 6] = [(0, 59), (0, 59), (0, 23), (1, 31), (1, 12), (0, 6)];
 
 pub(super) enum Expression {
@@ -37,7 +37,7 @@ pub(super) enum Expression {
     Pattern(Box<Pattern>),
 }
 
-/// The local dates and times that an expression with fields matches.
+/// A parsed cron expression, which matches local dates and times.
 pub(super) struct Pattern {
     fields: CronPattern,
     hours: Vec<u16>,
@@ -70,7 +70,7 @@ impl Pattern {
     }
 }
 
-/// The error is the reason, with a fix.
+/// Parses a cron expression or an `@` macro. The error says why the expression is invalid and how to fix it.
 pub(super) fn parse(text: &str) -> Result<Expression, String> {
     if text.len() > EXPRESSION_BYTES_MAX {
         return Err(format!("the expression is longer than {EXPRESSION_BYTES_MAX} bytes"));
@@ -83,7 +83,8 @@ pub(super) fn parse(text: &str) -> Result<Expression, String> {
     if first.starts_with("cron_tz=") || first.starts_with("tz=") {
         return Err("set the time zone with `--timezone`, or with `timezone` in a Compose file".into());
     }
-    // Quartz has six or seven fields, and numbers the weekdays differently.
+    // Reject expressions that look like Quartz's (`?` with six or seven fields), because Quartz numbers weekdays
+    // differently.
     if text.contains('?') && words.len() > 5 {
         return Err(
             "Quartz's `?` is only supported with five fields; use `*`, and note that Monday is 1 here".into(),
@@ -136,7 +137,8 @@ fn parse_fields(words: [&str; 6]) -> Result<Expression, String> {
     })))
 }
 
-/// Rewrites `?` and `5/20` as Kubernetes reads them, and rejects a step that is longer than its field's cycle.
+/// Rewrites `?` to `*` and `5/20` to `5-MAX/20`, as Kubernetes interprets them, and rejects a step that is larger than
+/// the field's range.
 fn normalize_field(index: usize, word: &str) -> Result<String, String> {
     let (first, last) = FIELD_RANGES[index];
     let count = last - first + 1;
@@ -155,7 +157,8 @@ fn normalize_field(index: usize, word: &str) -> Result<String, String> {
     Ok(items?.join(","))
 }
 
-/// croner's errors do not name the field, so each is parsed by itself.
+/// Finds and describes the invalid cron field. The `croner` crate's errors do not name the field, so each field is
+/// parsed separately.
 fn describe_invalid_field(words: [&str; 6], normalized: &[String]) -> String {
     let is_invalid = |index: &usize| {
         let mut isolated = ["*"; 6];

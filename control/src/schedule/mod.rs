@@ -45,11 +45,11 @@ pub enum ScheduleError {
 /// The scheduled times that have been reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Due {
-    /// The most recent one.
+    /// The most recent scheduled time that has been reached.
     pub latest: WallTime,
-    /// The number of those before it. Beyond a few hundred, the count ignores daylight saving time.
+    /// The number of due times before `latest`. Beyond a few hundred, the count ignores daylight saving time.
     pub earlier: u64,
-    /// The first time in the future.
+    /// The next scheduled time that is still in the future.
     pub next: Option<WallTime>,
 }
 
@@ -120,7 +120,7 @@ pub fn format_utc(time: WallTime) -> String {
 
 /// A parsed schedule.
 enum Recurrence {
-    /// In milliseconds, and never zero.
+    /// An `@every` interval in milliseconds; never zero.
     Interval(u64),
     Calendar(Calendar),
 }
@@ -140,7 +140,8 @@ fn parse(schedule: &Schedule) -> Result<Recurrence, ScheduleError> {
             Expression::Pattern(pattern) => patterns.push(*pattern),
             Expression::Interval(0) => return Err(ScheduleError::TooFrequent(0)),
             Expression::Interval(ms) if count == 1 => return Ok(Recurrence::Interval(ms)),
-            // Its times drift against all others, so no minimum interval would hold.
+            // `@every` cannot be combined with other expressions: its times drift relative to theirs, so the minimum
+            // interval could not be guaranteed.
             Expression::Interval(_) => return Err(ScheduleError::CombinedInterval),
         }
     }
@@ -167,7 +168,7 @@ fn unknown_zone(name: &str) -> ScheduleError {
     let city = |zone: &str| zone.rsplit('/').next().unwrap_or_default().replace(' ', "_").to_lowercase();
     let mut hint = match zones().find(|zone| city(zone) == city(&name)) {
         Some(zone) => format!("; did you mean `{zone}`?"),
-        // Abbreviations that differ by a letter are unrelated zones.
+        // Suggest only `Area/City` names, since abbreviations that differ by one letter are unrelated zones.
         None => typo_hint(&name, zones().filter(|zone| zone.contains('/'))),
     };
     if hint.is_empty() {

@@ -41,13 +41,14 @@ impl WeeklyWindow {
     pub(crate) fn contains(&self, time: WallTime) -> bool {
         self.latest_local_secs((time.0 / 1000) as i64).is_some_and(|local| {
             let shifted = local - self.start_secs;
-            // 1970 began on a Thursday.
+            // Add 3 so that Monday is 0: the Unix epoch was a Thursday.
             let weekday = (shifted.div_euclid(DAY) + 3).rem_euclid(7);
             self.days[weekday as usize] && shifted.rem_euclid(DAY) < self.length_secs
         })
     }
 
-    /// The latest local time that clocks have shown so far.
+    /// The latest local time reached by `utc`, in seconds. It holds still instead of going backward when clocks are set
+    /// back.
     fn latest_local_secs(&self, utc: i64) -> Option<i64> {
         let local = |utc: i64| {
             Some(utc + i64::from(self.zone.to_offset(Timestamp::from_second(utc).ok()?).seconds()))

@@ -16,7 +16,7 @@ use std::sync::Arc;
 /// The nodes to which a task is bound.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct BoundNodes {
-    /// The nodes, all of which are suitable.
+    /// The nodes to which the task is bound; any one of them will do.
     pub(super) nodes: BTreeSet<NodeId>,
     /// The reason why other nodes cannot take the task; `None` for a task of a global service.
     reason: Option<String>,
@@ -84,7 +84,8 @@ pub(crate) fn for_task(state: &State, task: &Task) -> Option<BoundNodes> {
     first.or_else(|| bind_to_shared_paths(state, &volumes)).or(by_name)
 }
 
-/// The home node of volumes with a single current copy; `None` if none of them has data yet.
+/// Binds a task to the home node that holds the only current copy of its volumes; `None` if none of the volumes has
+/// data yet.
 fn bind_to_home<'a>(state: &State, volumes: impl Iterator<Item = &'a Volume>) -> Option<BoundNodes> {
     let mut homes: BTreeMap<NodeId, (&Volume, &Arc<Node>)> = BTreeMap::new();
     for volume in volumes.filter(|volume| volume.state != VolumeState::Unplaced) {
@@ -124,8 +125,8 @@ fn bind_to_shared_paths(state: &State, volumes: &[(&VolumeUse, &Arc<Volume>)]) -
     Some(BoundNodes::restricted_to(nodes, reason, String::new()))
 }
 
-/// Binds a task whose volumes have a separate copy on each node. It follows the files of its slot's earlier tasks.
-/// The first task of a slot uses any files that other tasks left under the same volume names.
+/// Binds a task whose volumes have a separate copy on each node to the node where its slot's previous task ran. A
+/// slot's first task goes to a node that already has volumes with the same names.
 fn bind_by_volume_name(
     state: &State,
     task: &Task,
@@ -144,7 +145,8 @@ fn bind_by_volume_name(
         )
     };
     let Some(last) = last_task_with_volumes(state, task, sources) else {
-        // Prefer the former home node, whose copy was the only current copy before other nodes got their own.
+        // Prefer the volume's former home node, which held the only up-to-date data before the volume had a copy per
+        // node.
         let inherits_home_copy =
             |used: &VolumeUse| used.in_placement_group || used.is_writable && task.slot == Slot::Replica(1);
         let mut homes = volumes
@@ -170,7 +172,8 @@ fn bind_by_volume_name(
                     .expand(shared.copied().unwrap_or_default()),
             )
         }),
-        // The node's disk may have returned as part of another node, as after `restore`.
+        // The previous node is gone, so look for the volumes on other nodes: its disk may now belong to another node,
+        // as after `restore`.
         None => bind_to_existing_copies(state, task, sources, false),
     }
 }
@@ -236,7 +239,8 @@ fn bind_to_existing_copies(
     let ((claim, _), (mut nodes, volume)) = best.pop_last()?;
     let mut is_required = waits_for_node && claim != VolumeAffinity::ReadOnly;
     if claim != VolumeAffinity::ExclusiveWrite {
-        // Replicas are spread, each with the volume of its own node.
+        // Exclude the nodes of the service's other replicas, so that replicas stay spread and each uses its own node's
+        // copy of the volume.
         let other_tasks = state.tasks_of(task.service).filter(|other| other.slot != task.slot);
         for other in other_tasks.filter(|other| other.desired != Desired::Remove) {
             is_required = false;
@@ -280,7 +284,7 @@ impl BoundNodes {
     }
 }
 
-/// Advice on how to start a task without the files for which it waits.
+/// Advice on how to start a task on another node with an empty volume, instead of waiting for its data.
 fn fix_hint(task: &Task) -> String {
     let is_standalone = task.spec.containers.iter().any(|container| container.options.standalone);
     match is_standalone {

@@ -24,7 +24,8 @@ pub(crate) struct CapacityCache {
 }
 
 impl CapacityCache {
-    /// Frees the cached tasks once a quarter of them are gone. Otherwise they would stay until a task is scheduled.
+    /// Clears the cache once the cluster's task count has dropped by a quarter. Otherwise, removed tasks would stay in
+    /// memory until the next task is scheduled.
     pub(crate) fn release_removed_tasks(&mut self, state: &State) {
         if state.all_tasks().len() * 4 < self.tasks.len() * 3 {
             *self = Self::default();
@@ -34,12 +35,13 @@ impl CapacityCache {
     /// The nodes with their free capacity, sorted by id.
     pub(super) fn node_capacities(&mut self, state: &State, now: Timestamp) -> Vec<NodeCapacity> {
         let ports = all_host_ports(state);
-        // If the clock was set back, failures that had expired count again.
+        // Rebuild the cache if host ports have changed, or if the clock was set back, which makes expired task failures
+        // recent again.
         if ports != self.ports || now < self.accessed_at {
             *self = Self { ports, ..Self::default() };
         }
         self.accessed_at = now;
-        // Failures expire with time, even if nothing else changes.
+        // Always recompute nodes with recent task failures, since those expire even if the state does not change.
         let with_failures = self.capacities.values().filter(|capacity| capacity.has_recent_failures());
         let mut stale: BTreeSet<NodeId> = with_failures.map(|capacity| capacity.node.id).collect();
         for change in self.nodes.diff(state.node_map()) {

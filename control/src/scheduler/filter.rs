@@ -21,16 +21,18 @@ pub(crate) enum FilterFailure {
     Taint(String),
     Device(String),
     DiskPressure,
-    /// A rule about another service, worded to fit before "on 3 nodes".
+    /// An affinity, anti-affinity or max-skew rule excludes the node. The text describes the rule, and is followed by a
+    /// suffix such as "on 3 nodes".
     Affinity(String),
     MaxPerNode(u32),
     Cpus,
     Memory,
     Generic(String),
     HostPort(u16),
-    /// One of the task's volumes is on another node, worded to fit before "not on 3 nodes".
+    /// One of the task's volumes is on another node. The text says where, and is followed by a suffix such as "not on 3
+    /// nodes".
     Volume(String),
-    /// No node has what the task's volumes need, for this reason.
+    /// The task's volumes are not usable on any node; the text says why.
     VolumeUnavailable(String),
 }
 
@@ -55,7 +57,7 @@ impl FilterFailure {
     }
 }
 
-/// Maximum number of available devices listed when another is missing.
+/// Maximum number of a node's devices to list in the message about a requested device that the node lacks.
 const LISTED_DEVICES_MAX: usize = 8;
 
 /// Checks the node properties that cannot change during a pass. Disk pressure does not exclude a node to which the task
@@ -131,7 +133,8 @@ pub(super) fn check_capacity(
 /// How far a rejected node is from fitting. Failing a later filter is closer; ties go to the smaller shortfall.
 type FitDistance = (std::cmp::Reverse<u8>, u64);
 
-/// Describes the missing resource, with the distance; `None` for a node that is not available.
+/// Describes what a rejected node lacks, and how far it is from fitting; `None` if the node is unavailable or is
+/// excluded because of a volume.
 fn describe_shortfall(
     failure: &FilterFailure,
     capacity: &NodeCapacity,
@@ -216,7 +219,7 @@ pub(crate) struct DisplayCpus(pub(crate) u64);
 
 impl fmt::Display for DisplayCpus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Rounded up, so that the number shown is sufficient.
+        // Round up, so that a displayed CPU shortfall is never understated.
         let thousandths = self.0.div_ceil(1_000_000);
         let (whole, fraction) = (thousandths / 1000, thousandths % 1000);
         let digits = format!("{fraction:03}");
@@ -269,12 +272,13 @@ impl FilterFailures {
         self.counts.iter().map(|(failure, count)| (describe_with_count(failure, *count), *count)).collect()
     }
 
-    /// Describes the node that came closest; empty if there is none worth mentioning.
+    /// Describes the node that came closest to fitting the task; empty if there is none worth mentioning.
     pub(crate) fn describe_closest_node(&self) -> &str {
         self.closest_node.as_ref().map_or("", |(_, text)| text)
     }
 
-    /// Each reason as a message, in the order of the filters, then the node that came closest, and the advice.
+    /// The parts of the "no suitable node" message: each reason in filter order, then the node that came closest to
+    /// fitting, then the fix hint.
     pub(crate) fn message(&self) -> Vec<String> {
         let mut text: Vec<String> = self.reason_counts().into_iter().map(|(text, _)| text).collect();
         let details =

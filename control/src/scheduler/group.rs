@@ -29,7 +29,7 @@ const LAST_RESORT_PENALTY: i64 = 1_000_000;
 struct NodeScore {
     /// Whether the service keeps failing on the node.
     is_faulty: bool,
-    /// The sum of the weights in favor of the node.
+    /// The sum of the weights of the placement preferences that the node satisfies, minus any penalties.
     preference_weight: Reverse<i64>,
     /// The tie-breaker of the placement strategy; see [`strategy_tie_breaker`].
     tie_breaker: [u64; 3],
@@ -41,13 +41,15 @@ struct NodeScore {
 pub(super) struct Score {
     pub(super) is_faulty: bool,
     pub(super) preference_weight: Reverse<i64>,
-    /// The number of the service's tasks in the node's branch, for each spread preference level.
+    /// For each spread preference, the number of the service's tasks in the node's topology domain (such as its zone,
+    /// then its rack).
     pub(super) spread_counts: Vec<u32>,
     pub(super) tie_breaker: [u64; 3],
     pub(super) node: NodeId,
 }
 
-/// A node in its leaf's heap. The entry is stale if its stamp differs from the node's.
+/// A candidate node in the heap of a [`TopologyLeaf`]. The entry is stale if `version` differs from the node's current
+/// version.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct HeapEntry {
     node_score: NodeScore,
@@ -56,9 +58,9 @@ struct HeapEntry {
 }
 
 struct TopologyLeaf {
-    /// The topology domain of these nodes in each of the group's columns.
+    /// The topology domain (such as a zone) that the leaf's nodes share, for each topology key that the group uses.
     domains: Vec<u32>,
-    /// The leaf's branch at each spread preference level.
+    /// The branch of the spread-preference tree that contains this leaf, at each level of the tree.
     branches: Vec<u32>,
     heap: BinaryHeap<Reverse<HeapEntry>>,
 }
@@ -72,16 +74,16 @@ enum AffinityKind {
 
 /// An affinity or anti-affinity rule that targets a service's tasks.
 struct AffinityTerm {
-    /// `None` if the service does not exist.
+    /// The service that the rule refers to; `None` if it does not exist.
     target: Option<ServiceId>,
-    /// The group's column that holds the topology key; `None` means the same node.
+    /// The rule's topology key, as an index into the group's `topology_columns`; `None` if the rule applies per node.
     topology_column: Option<usize>,
     affinity_kind: AffinityKind,
-    /// The description for users, worded to fit before "on 3 nodes".
+    /// Why the rule excludes a node, as shown to users before a suffix such as "on 3 nodes".
     message: String,
-    /// Tasks of the target in each domain.
+    /// Number of the target service's tasks in each topology domain.
     tasks_per_domain: Vec<u32>,
-    /// Total number of the target's tasks.
+    /// Total number of the target service's tasks.
     total_tasks: u32,
 }
 
@@ -97,12 +99,13 @@ pub(super) struct CandidateGroup {
     disk_pressure_nodes: BTreeSet<NodeId>,
     affinity_terms: Vec<AffinityTerm>,
     skews: Vec<SkewCounter>,
-    /// The node set's columns that this group uses.
+    /// The topology keys that this group uses, as indexes into the node set's `topology_columns`.
     topology_columns: Vec<usize>,
-    /// Number of the service's tasks on each branch, for each level.
+    /// Number of the service's tasks in each branch of the spread-preference tree, indexed by tree level and then by
+    /// branch.
     branch_task_counts: Vec<Vec<u32>>,
     leaves: Vec<TopologyLeaf>,
-    /// For each node: its leaf, the unchanging part of its score, and the current stamp.
+    /// Each node's index in `leaves`. Like the next two fields, this is indexed by node.
     leaf_by_node: Vec<u32>,
     static_scores: Vec<StaticScore>,
     node_versions: Vec<u32>,
@@ -171,7 +174,8 @@ impl CandidateGroup {
         self.service == task.service && self.spec_version == task.spec_version
     }
 
-    /// Divides the nodes into leaves, and assigns each leaf to a branch on every level.
+    /// Groups nodes with identical topology domains into leaves, and assigns each leaf to a branch at every level of
+    /// the spread-preference tree.
     fn build_leaves(&mut self, node_set: &NodeSet, levels: &[usize]) {
         let mut leaves: BTreeMap<Vec<u32>, u32> = BTreeMap::new();
         let mut branches: Vec<BTreeMap<Vec<u32>, u32>> = vec![BTreeMap::new(); levels.len()];
@@ -206,7 +210,7 @@ impl CandidateGroup {
         }
     }
 
-    /// Counts the existing tasks.
+    /// Initializes the spread and affinity counters from the tasks that are already placed.
     fn count_existing(&mut self, node_set: &NodeSet, state: &State) {
         let mut targets: Vec<ServiceId> = self.affinity_terms.iter().filter_map(|term| term.target).collect();
         targets.push(self.service);
@@ -255,7 +259,7 @@ impl CandidateGroup {
         }
     }
 
-    /// The skew limit that excludes a leaf's nodes.
+    /// The max-skew limit, if any, that another task on one of the leaf's nodes would exceed.
     fn reached_skew_limit(&self, leaf: &TopologyLeaf) -> Option<&SkewCounter> {
         self.skews.iter().find(|it| it.is_reached(&leaf.domains))
     }
@@ -315,7 +319,8 @@ impl CandidateGroup {
     pub(super) fn apply_placements(&mut self, node_set: &NodeSet) {
         let changes = &node_set.change_log[self.applied_changes..];
         self.applied_changes = node_set.change_log.len();
-        // The first task of a service with self-affinity excludes all nodes outside its topology domain.
+        // Placing the first task of a service with self-affinity excludes all nodes outside its topology domain, so the
+        // heaps must then be rebuilt.
         let was_first = self.is_first_self_affine();
         for (index, service, touch) in changes {
             self.count_tasks(*index, *service, if *touch == TaskChange::Added { 1 } else { -1 });
@@ -347,7 +352,7 @@ impl CandidateGroup {
         term.target == Some(self.service) && term.total_tasks == 0
     }
 
-    /// The node's own part of the score; `None` if it cannot take a task.
+    /// The part of a node's score that does not depend on its topology domains; `None` if the node cannot take a task.
     fn node_score(&self, capacity: &NodeCapacity, index: u32) -> Option<NodeScore> {
         let fixed = self.static_scores[index as usize];
         let service_tasks = capacity.service_task_count(self.service);
@@ -379,7 +384,8 @@ impl CandidateGroup {
         })
     }
 
-    /// Whether a rule is met, given whether its target is `is_colocated`.
+    /// Whether an affinity rule is met. `is_colocated` says whether the target service has a task in the same topology
+    /// domain.
     fn is_term_satisfied(&self, term: &AffinityTerm, demand: AffinityKind, is_colocated: bool) -> bool {
         match demand {
             AffinityKind::RequireTogether => is_colocated || self.is_first_task_of_target(term),
@@ -388,7 +394,8 @@ impl CandidateGroup {
         }
     }
 
-    /// The sum of the weights shared by all nodes of a leaf, or the rule that excludes them.
+    /// The total affinity weight that all nodes of a topology leaf share, or the required affinity rule that excludes
+    /// them.
     fn leaf_weight(&self, leaf: &TopologyLeaf) -> Result<i64, &AffinityTerm> {
         let mut soft = 0;
         for term in &self.affinity_terms {
@@ -403,7 +410,7 @@ impl CandidateGroup {
         Ok(soft)
     }
 
-    /// The best node that can take a task, except those to be `avoided`.
+    /// The index of the best node that can take a task, skipping the nodes in `avoided`.
     pub(super) fn best_node(&mut self, avoided: &BTreeSet<u32>) -> Option<u32> {
         let mut best: Option<(NodeScore, u32, usize)> = None;
         for number in 0..self.leaves.len() {

@@ -95,7 +95,8 @@ pub(crate) fn schedule(builder: &mut PlanBuilder) -> Option<Change> {
         }
         should_retry_preemption |= preemption.has_failures();
     }
-    // Later placements can change what an earlier task could preempt.
+    // Schedule again if tasks were placed after a failed preemption attempt, since that can change what could be
+    // preempted.
     if should_retry_preemption {
         return schedule(builder);
     }

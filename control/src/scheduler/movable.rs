@@ -59,7 +59,8 @@ impl NodeSet {
         let (node, name) = (other.node.id, &other.node.hostname);
         let Some(score) = group.score_of(current, current_index) else {
             let failure = group.filter_failure(current, current_index)?;
-            // Only these failures justify a move. Any other arose after the task was placed.
+            // Only affinity, max-per-node, CPU and memory filter failures justify a move. Any other failure arose after
+            // the task was placed.
             return match failure {
                 FilterFailure::Affinity(_)
                 | FilterFailure::MaxPerNode(_)

@@ -61,7 +61,7 @@ fn attribute_value(node: &Node, key: &ConstraintKey) -> String {
     }
 }
 
-/// The nodes of the tasks of a service that are not being stopped.
+/// The node of each of a service's tasks, excluding tasks that are being stopped or are on lost nodes.
 fn task_nodes(state: &State, service: ServiceId) -> Vec<Arc<Node>> {
     let is_active = |task: &&Arc<Task>| task.service == service && task.is_live() && task.is_wanted();
     let homes = state.tasks().filter(is_active).filter_map(|task| state.node(task.node?));

@@ -47,7 +47,7 @@ pub(super) struct NodeCapacity {
     pub(super) task_count: u32,
     pub(super) by_service: BTreeMap<ServiceId, u32>,
     pub(super) host_ports: BTreeSet<(u16, Protocol)>,
-    /// By service, how many of the counted tasks are about to be replaced; see [`outlook`](super::outlook).
+    /// For each service, the number of its tasks on this node that a start-first update is about to replace.
     pub(super) pending_replacements: BTreeMap<ServiceId, u32>,
     /// Whether the leader has received heartbeats from other nodes, but none from this node yet.
     pub(super) no_heartbeat: bool,
@@ -159,7 +159,7 @@ impl NodeCapacity {
             capacity.memory_bytes.saturating_sub(self.reserved_resources.memory_bytes);
     }
 
-    /// Stops counting a task.
+    /// Removes one of the service's tasks from the node's task counts, without releasing its resources.
     pub(super) fn decrement_task_count(&mut self, service: ServiceId) {
         self.task_count = self.task_count.saturating_sub(1);
         if let Some(count) = self.by_service.get_mut(&service) {
@@ -173,7 +173,8 @@ impl NodeCapacity {
         *self.by_service.entry(service).or_default() += 1;
     }
 
-    /// The named resources that a task would get: the first free ones.
+    /// The named generic resources (such as GPU IDs) that a task would claim on this node: the first free ones of each
+    /// kind.
     pub(super) fn select_free_resources(&self, spec: &TaskSpec) -> ResourceClaims {
         let claim = |(kind, count): (&String, &u64)| match self.generic_resources.get(kind) {
             Some(GenericResource::Named(names)) => {

@@ -15,11 +15,11 @@ use crate::time::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Maximum number of groups whose scores are cached. A few suffice, because tasks are placed in creation order, in
-/// which a service's tasks are mostly adjacent.
+/// Maximum number of [`CandidateGroup`]s whose node scores are cached. A few suffice, because tasks are placed in
+/// creation order, in which a service's tasks are mostly adjacent.
 const GROUPS_MAX: usize = 8;
 
-/// The nodes, including the effect of the placements so far.
+/// The scheduler's view of all nodes and their free capacity, including the placements made so far.
 pub(crate) struct NodeSet {
     pub(super) capacities: Vec<NodeCapacity>,
     pub(super) strategy: PlacementStrategy,
@@ -36,7 +36,7 @@ pub(crate) struct NodeSet {
     candidate_groups: Vec<CandidateGroup>,
 }
 
-/// A change of a node's tasks.
+/// Whether a task was added to or removed from a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TaskChange {
     Added,
@@ -70,14 +70,14 @@ impl NodeSet {
         )
     }
 
-    /// The current nodes, using the leader's cache.
+    /// Builds the node set from the node capacities that the leader caches between reconcile passes.
     pub(crate) fn from_cache(builder: &mut PlanBuilder) -> Self {
         let now = builder.now;
         let (capacities, state) = builder.cache_and_state::<CapacityCache>();
         Self::from_capacities(state, capacities.node_capacities(state, now))
     }
 
-    /// A set of these nodes, which are sorted by id.
+    /// Builds the node set from `capacities`, which must be sorted by node id.
     fn from_capacities(state: &State, mut capacities: Vec<NodeCapacity>) -> Self {
         mark_outgoing_tasks(state, &mut capacities);
         let index_by_node: BTreeMap<NodeId, u32> =
@@ -204,7 +204,7 @@ impl NodeSet {
         Some(failures)
     }
 
-    /// Whether a node can take a task of a service that publishes these `ports` on the tasks' nodes.
+    /// Whether any node can take the task if it needs the host ports `ports`.
     pub(crate) fn can_place(&mut self, state: &State, task: &Task, ports: HostPorts) -> bool {
         self.refresh_group(state, task);
         if let Some(group) = self.candidate_groups.last_mut() {
@@ -233,7 +233,7 @@ impl NodeSet {
         rank_nodes
     }
 
-    /// Moves the group of a task to the end of the list, and updates it.
+    /// Creates or updates the task's cached candidate group, and moves it to the end of the LRU list.
     fn refresh_group(&mut self, state: &State, task: &Task) {
         let cached_index = self.candidate_groups.iter().position(|group| group.matches_task(task));
         let mut group = match cached_index {
@@ -249,7 +249,8 @@ impl NodeSet {
         self.candidate_groups.push(group);
     }
 
-    /// Groups the nodes by an attribute, and returns the column's number.
+    /// Groups the nodes into topology domains by the attribute `key`, if not done yet, and returns the grouping's index
+    /// in `topology_columns`.
     pub(super) fn ensure_column(&mut self, key: &ConstraintKey) -> usize {
         if let Some(existing) = self.topology_columns.iter().position(|column| column.key == *key) {
             return existing;

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a preempted service cannot preempt others, which slows down chains.
+/// How long a preempted service must wait before it may preempt others, which slows down cascading preemption.
 const CASCADE_DELAY: Duration = Duration::from_secs(1);
 
 const DISABLED: &str = "it does not preempt other tasks (--preempt=false)";
@@ -33,20 +33,21 @@ pub(super) struct Preemption {
     /// The pending tasks for which each node holds resources.
     reservations_by_node: BTreeMap<u32, Vec<Arc<Task>>>,
     budgets: BTreeMap<ServiceId, Budget>,
-    /// Why a group of identical tasks preempts nothing; empty if resources are not what it lacks.
+    /// Why preemption failed for each group of identical tasks; an empty string if the tasks are not blocked by a lack
+    /// of resources.
     failure_reasons: BTreeMap<GroupKey, &'static str>,
     /// The hostname of the node that holds resources for a task.
     pub(super) awaited_nodes: BTreeMap<TaskId, String>,
 }
 
-/// Tasks with equal keys fit on the same nodes.
+/// A task's service, spec version and bound nodes. Tasks with equal keys fit on the same nodes.
 pub(super) type GroupKey = (ServiceId, u64, Option<BoundNodes>);
 
 #[derive(Clone, Copy)]
 enum Budget {
     /// This many more serving tasks may be stopped.
     Remaining(usize),
-    /// Any number may be stopped, one after another.
+    /// The service has no disruption budget, so any number of its tasks may be preempted, but only one at a time.
     Serial { is_busy: bool },
 }
 
@@ -65,17 +66,18 @@ impl Preemption {
         }
     }
 
-    /// Whether any task has looked for victims in vain.
+    /// Whether preemption has failed for any task in this scheduler run.
     pub(super) fn has_failures(&self) -> bool {
         !self.failure_reasons.is_empty()
     }
 
-    /// Why these tasks preempt nothing, although there are services with a lower priority.
+    /// Why the tasks with this key cannot preempt anything, although there are services with a lower priority.
     pub(super) fn failure_reason(&self, key: &GroupKey) -> Option<&'static str> {
         self.failure_reasons.get(key).copied().filter(|obstacle| !obstacle.is_empty())
     }
 
-    /// Handles a task that fits nowhere. Returns the next step, or holds a node's resources if it only has to wait.
+    /// Tries preemption for a task that fits on no node, and returns the change to propose. If the task only has to
+    /// wait for other tasks to stop, reserves the node's resources for it instead.
     pub(super) fn try_preempt(
         &mut self,
         builder: &mut PlanBuilder,
@@ -84,7 +86,8 @@ impl Preemption {
     ) -> Option<Change> {
         let (state, now) = (builder.state(), builder.now);
         let (scheduling, is_nominated) = (scheduling_of(state, task), task.status.nominated_node.is_some());
-        // A rebalance is only an optimization.
+        // Do not preempt for a task of the lowest priority, or for one that is being rebalanced, which is only an
+        // optimization.
         if !is_nominated && (scheduling.priority <= self.lowest_priority || nodes.is_moving(task)) {
             return None;
         }
@@ -122,7 +125,7 @@ impl Preemption {
         None
     }
 
-    /// The best node, and the tasks to stop there now.
+    /// Chooses the best node to preempt on, and returns its index with the victims to stop now.
     fn choose_node(
         &mut self,
         state: &State,
@@ -192,7 +195,7 @@ impl Preemption {
         if !fits(&capacity) {
             return Err(if scheduling_of(state, task).preempts { NO_VICTIMS } else { DISABLED });
         }
-        // Large tasks come first, because fewer of them have to stop.
+        // Within a priority, prefer large tasks as victims, so that fewer tasks have to stop.
         victims.sort_by_cached_key(|other| {
             let reserved = other.spec.total_reservations();
             let size = (reserved.memory_bytes, reserved.nano_cpus);
@@ -250,7 +253,8 @@ fn ports_of(state: &State, task: &Task) -> HostPorts {
     host_ports(state.service(task.service).map(AsRef::as_ref))
 }
 
-/// A task spares services that it must run next to, and runs of cron jobs that would not be repeated.
+/// Whether `task` may preempt `other`, which must have a lower priority. A task never preempts a service that it has a
+/// required affinity to, or a cron run that would not be retried.
 fn may_preempt(state: &State, task: &Task, other: &Task) -> bool {
     let Scheduling { priority, preempts, .. } = scheduling_of(state, task);
     let is_needed = task.spec.placement.affinities.iter().any(|rule| {

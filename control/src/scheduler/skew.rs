@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 pub(super) struct SkewCounter {
     limit: SkewLimit,
-    /// The group's column that holds the topology key.
+    /// The limit's topology key, as an index into the candidate group's `topology_columns`.
     pub(super) column: usize,
     tasks_per_domain: BTreeMap<u32, u32>,
     domain_tasks_min: u32,
@@ -18,7 +18,8 @@ impl SkewCounter {
         Self { limit: limit.clone(), column, tasks_per_domain: BTreeMap::new(), domain_tasks_min: 0 }
     }
 
-    /// Counts anew. `domain_of` takes the index of a node, and returns `None` if that node is not eligible.
+    /// Recounts the service's tasks in each topology domain. `domain_of` takes the index of a node, and returns `None`
+    /// if that node is not eligible.
     pub(super) fn count(
         &mut self,
         nodes: &NodeSet,
@@ -35,14 +36,15 @@ impl SkewCounter {
         self.domain_tasks_min = self.tasks_per_domain.values().copied().min().unwrap_or(0);
     }
 
-    /// Whether another task would exceed the limit on a node that is in these domains, by column.
+    /// Whether another task on a node would exceed the max skew. `domains` holds the node's domain for each topology
+    /// key.
     pub(super) fn is_reached(&self, domains: &[u32]) -> bool {
         self.tasks_per_domain
             .get(&domains[self.column])
             .is_some_and(|count| count - self.domain_tasks_min >= self.limit.max_skew)
     }
 
-    /// The description for users, worded to fit before "on 3 nodes".
+    /// Why the limit excludes a node, as shown to users before a suffix such as "on 3 nodes".
     pub(super) fn message(&self) -> String {
         format!("max skew of {} over {} reached", self.limit.max_skew, self.limit.topology_key)
     }

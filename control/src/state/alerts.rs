@@ -10,14 +10,14 @@ impl State {
         self.alert_receivers.get(name)
     }
 
-    /// The silence with this ID, which may have expired.
+    /// The alert silence with this ID, which may have expired.
     pub fn alert_silence(&self, id: &str) -> Option<&Arc<AlertSilence>> {
         self.alert_silences.get(id)
     }
 }
 
 impl AlertReceiver {
-    /// The change that stores this record, unless the state already has it.
+    /// The change that stores this alert receiver; `None` if the state already has an identical one.
     pub fn into_change(self, state: &State) -> Option<Change> {
         let (name, version) = (self.name.clone(), self.version);
         let has_changed = state.alert_receiver(&name).is_none_or(|stored| **stored != self);

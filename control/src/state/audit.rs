@@ -1,5 +1,5 @@
-//! The audit log in the state. Denied requests need no permission, so they have a limit of their own and cannot push
-//! out the other records.
+//! The audit log in the replicated state. Causing a denied request takes no permission, so denied requests have a
+//! separate retention limit and cannot evict the records of allowed ones.
 
 use super::State;
 use crate::model::AuditRecord;
@@ -36,8 +36,8 @@ impl State {
         self.audit_records.range((denied, 0)..=(denied, u64::MAX)).map(|(_, record)| record)
     }
 
-    /// Appends a record of the log entry `index`. Sequence numbers follow the index, which also increases across a
-    /// restore.
+    /// Appends an audit record for the Raft log entry `index`. Its sequence number is at least `index`, so sequence
+    /// numbers keep increasing across a restore, as the index does.
     pub(super) fn append_audit_record(&mut self, record: &AuditRecord, index: u64, now: Timestamp) {
         let last = |denied| self.audit_records_of(denied).next_back().map_or(0, |it| it.sequence);
         let sequence = last(false).max(last(true)).saturating_add(1).max(index);

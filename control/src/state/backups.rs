@@ -6,12 +6,12 @@ use crate::model::{BackupPolicy, BackupRun, Content, ContentKind};
 use std::sync::Arc;
 
 impl State {
-    /// The backup policy of a volume, or for the empty name that of the cluster.
+    /// The backup policy of a volume, or the cluster's backup policy if `volume` is empty.
     pub fn backup_policy(&self, volume: &str) -> Option<&Arc<BackupPolicy>> {
         self.backup_policies.get(volume)
     }
 
-    /// The run in progress of that policy.
+    /// The backup in progress for a volume, or for the cluster if `volume` is empty.
     pub fn backup_run(&self, volume: &str) -> Option<&BackupRun> {
         self.backup_policy(volume)?.run.as_ref()
     }
@@ -27,9 +27,11 @@ impl State {
         self.backup_run(volume).filter(|run| run.stops_writers)?.node
     }
 
-    /// The end of a message about a volume's missing data; empty unless the volume may have a backup.
+    /// A hint on how to restore a volume, to append to a message about its missing data; empty unless the volume may
+    /// have a backup.
     pub(crate) fn restore_hint(&self, volume: &str) -> String {
-        // A restored cluster does not know about the backups that were made after its own.
+        // A suspended policy may have backups even if none is recorded: a restored cluster does not know about volume
+        // backups made after its own backup.
         if !self.backup_policy(volume).is_some_and(|it| it.last_stored.is_some() || !it.suspended.is_empty())
         {
             return String::new();

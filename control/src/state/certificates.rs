@@ -16,8 +16,8 @@ impl State {
         self.certificates().filter_map(|certificate| Some(certificate.order.as_ref()?.key))
     }
 
-    /// Whether the two states are known to have the same orders. It only compares pointers, so false negatives are
-    /// possible.
+    /// Whether the two states are known to have the same managed certificates. It only compares pointers, so false
+    /// negatives are possible.
     pub(crate) fn shares_certificates_with(&self, other: &Self) -> bool {
         self.certificates.ptr_eq(&other.certificates)
     }

@@ -1,4 +1,4 @@
-//! Changes: the facts that the log records and every manager applies.
+//! The state changes that the Raft log records and every manager applies.
 
 use super::RequestResult;
 use super::{Object, RequestId};
@@ -47,16 +47,17 @@ declare! {
         SetTokens { version: u64, tokens: JoinTokens },
         /// Sets, replaces or removes the unlock key.
         SetUnlockKey { version: u64, key: Option<crate::model::SecretString>, key_id: String } [level 7],
-        /// Records which unlock key protects a manager's disk; the fingerprint is empty for none. Never stale.
+        /// Records which unlock key protects a manager's disk; `key_id` is the key's fingerprint, or empty if there is
+        /// no key. Never rejected as stale.
         NoteLock { node: NodeId, key_id: String } [level 7],
         /// Replaces the settings.
         SetSettings { version: u64, settings: Settings },
 
         /// Begins the rotation to the next root certificate. No node trusts it yet, and it does not sign.
         BeginRotation { version: u64, rotation: Box<Rotation> } [level 5],
-        /// Lets the next root sign certificates from now on.
+        /// Advances a CA rotation: the new root CA signs certificates from now on.
         TurnRotation { version: u64 } [level 5],
-        /// Ends the rotation: the next root becomes the cluster's, and the former one is no longer trusted.
+        /// Completes a CA rotation: the new root becomes the cluster's root CA, and the old root is no longer trusted.
         EndRotation { version: u64 } [level 5],
         /// Records a node's reported progress in a rotation. `digest` identifies the next root, `trusts` is whether the
         /// node trusts that root, and `moved` is whether that root issued the node's certificate. Never stale: ignored
@@ -71,8 +72,8 @@ declare! {
         /// Creates, updates or removes a volume's record; the version is 0 if there was none. With `restart`, tasks
         /// that are already assigned to a node are replaced.
         SetVolume { name: String, version: u64, volume: Option<Box<Volume>>, restart: bool } [level 7],
-        /// Creates or updates the cron job that `job` names; the version is 0 if there was none. A new schedule has no
-        /// next time yet.
+        /// Creates or updates the cron job that `job` names; `version` is 0 for a new job. Changing the schedule clears
+        /// the next run time.
         PutCronJob {
             version: u64,
             spec: Box<CronSpec>,
@@ -81,9 +82,10 @@ declare! {
         } [level 7],
         /// Removes a cron job and the services of its runs.
         RemoveCronJob { name: String } [level 7],
-        /// Suspends or resumes a cron job, which discards its next time.
+        /// Suspends or resumes a cron job, which clears its next run time.
         SuspendCronJob { name: String, suspended: bool } [level 7],
-        /// Sets a cron job's next time and the anchor of `@every`, and counts the times that were missed.
+        /// Sets a cron job's next run time and the time from which `@every` intervals count, and adds to its count of
+        /// missed runs.
         AdvanceCronJob {
             name: String,
             version: u64,
@@ -92,8 +94,8 @@ declare! {
             anchor: WallTime [wire anchor_ms],
             missed: u64,
         } [level 7],
-        /// Adds an entry to a cron job's history, or replaces the one with that name. A service that the entry no
-        /// longer refers to is removed.
+        /// Adds a run to a cron job's history, or replaces the run with the same name. If the run no longer refers to
+        /// its service, the service is removed.
         RecordCronRun { name: String, was: Option<CronRunState>, run: CronRun } [level 7],
         /// Creates the service of a queued run from the cron job's template, with the next object number.
         StartCronRun { name: String, number: u64, run: CronRun } [level 7],
@@ -101,13 +103,14 @@ declare! {
         SetBackupPolicy { volume: String, version: u64, policy: Option<Box<BackupPolicy>> } [level 7],
         /// Creates, updates or removes a receiver of alerts; the version is 0 if there was none.
         SetAlertReceiver { name: String, version: u64, receiver: Option<Box<crate::model::AlertReceiver>> } [level 7],
-        /// Creates or removes a silence.
+        /// Creates or removes an alert silence.
         SetAlertSilence { id: String, silence: Option<Box<crate::model::AlertSilence>> } [level 7],
-        /// Creates, updates or removes a sync; the version is 0 if there was none.
+        /// Creates, updates or removes a Git sync; `version` is 0 for a new sync.
         SetSync { name: String, version: u64, sync: Option<Box<crate::model::GitSync>> } [level 7],
         /// Creates, updates or removes a namespace; the version is 0 if there was none.
         SetNamespace { name: String, version: u64, namespace: Option<Box<Namespace>> } [level 7],
-        /// Stores a Kubernetes object. Its version is that of the object that it replaces, or 0.
+        /// Stores a Kubernetes object. The manifest's `version` must match the object that it replaces, or be 0 for a
+        /// new object.
         PutManifest(manifest: Box<crate::model::Manifest>) [level 7],
         /// Removes a Kubernetes object.
         RemoveManifest { namespace: String, kind: String, name: String, version: u64 } [level 7],
@@ -115,7 +118,7 @@ declare! {
         TouchNamespace { name: String, sequence: u64 } [level 7],
         /// Creates, updates or removes a user, group or API token; the version is 0 if there was none.
         SetAccount { key: String, version: u64, account: Option<Box<Account>> } [level 7],
-        /// Appends a record to the audit log, with the next sequence number. Never stale.
+        /// Appends a record to the audit log, with the next sequence number. Never rejected as stale.
         Audit(record: Box<AuditRecord>) [level 7],
         /// Replaces the routes and conditions that a node has reported. Never stale: ignored if the node no longer
         /// exists.
@@ -144,7 +147,8 @@ declare! {
             labels: Labels,
             taints: Vec<Taint>,
         },
-        /// Records that a node's daemon has opened a session, which makes the node ready. Older epochs are stale.
+        /// Records that a node's daemon has opened a session, which makes the node ready. Rejected as stale unless
+        /// `epoch` is greater than that of the node's last session.
         OpenSession { node: NodeId, epoch: u64, hostname: String, addr: String, description: Description },
         /// Changes a node's status.
         SetNodeStatus { node: NodeId, was: NodeStatus, status: NodeStatus, message: String },
@@ -186,18 +190,18 @@ declare! {
         } [level 3],
         /// Allows a new service to create tasks, because its dependencies are met. Stale if it has already started.
         StartService { service: ServiceId } [level 6],
-        /// Sets or drops a service's pending spec. `version` is `None` if an earlier change in the same proposal
-        /// modified the service.
+        /// Sets or drops a service's pending spec, which takes effect once its dependencies are met. `version` is
+        /// `None` if an earlier change in the same proposal modified the service.
         SetPending { service: ServiceId, version: Option<u64>, pending: Option<Box<PendingSpec>> } [level 7],
-        /// Sets a service's autoscaling policy and moves its count into the range, or drops both. `version` is as in
-        /// `SetPending`.
+        /// Sets a service's autoscaling policy and clamps its replica count to the policy's range, or turns autoscaling
+        /// off. `version` is `None` if an earlier change in the same proposal modified the service.
         SetAutoscale {
             service: ServiceId,
             version: Option<u64>,
             policy: Option<Box<crate::model::AutoscalePolicy>>,
             is_declared: bool,
         } [level 7],
-        /// Sets the count of an autoscaled service. It has an author if a user chose the count.
+        /// Sets the replica count of an autoscaled service. `author` is set if a user chose the count.
         SetReplicas {
             service: ServiceId,
             version: Option<u64>,
@@ -238,39 +242,43 @@ declare! {
         UpdateContent { content: ContentId, version: u64, labels: Labels, payload: Option<PayloadId> } [level 6],
         /// Removes a secret, config or credential that no service uses.
         RemoveContent { content: ContentId, version: u64 } [level 6],
-        /// Garbage-collects unused versions, and payloads that were not referenced in time.
+        /// Garbage-collects unused versions of secrets, configs and credentials, and uploaded data that has stayed
+        /// unreferenced for too long.
         DropPayloads [level 6],
         /// Records the progress of a host's certificate, or removes the record. Stale if the record has changed since;
         /// the version is 0 if there was none.
         SetCertificate { host: String, version: u64, certificate: Option<Box<HostCertificate>> } [level 6],
 
-        /// Records which apply set a service or network belongs to. Comes after the set's own change to that object.
+        /// Records which apply set (such as a stack) owns a service, network, secret or config. Follows the change that
+        /// creates or updates the object.
         Declare { object: Object, declaration: Declaration } [level 6],
         /// Replaces a network's labels with the labels that its apply set declares.
         LabelNetwork { network: NetworkId, labels: Labels } [level 6],
-        /// Records the release of an apply set in the same proposal. It must have its owner's next release number.
+        /// Adds a release to the history of an apply set (such as a stack), in the proposal that deploys it. It must
+        /// have its owner's next release number.
         AddRelease(release: Box<Release>) [level 6],
-        /// Records the outcome of the release that the entry `index` has applied. Never stale: ignored if that release
-        /// is gone.
+        /// Records the outcome of the release that log entry `index` created. Never rejected as stale: ignored if that
+        /// release is gone.
         SetOutcome { owner: String, index: u64, outcome: ReleaseOutcome, reason: String } [level 7],
-        /// Deletes the releases of an owner whose objects are removed.
+        /// Deletes the release history of a stack (or other apply set) that is being removed.
         DropReleases { owner: String } [level 6],
 
         /// Creates a task in a slot.
         CreateTask(task: NewTask),
-        /// Gives a new task an address on each of its networks, which must be free. It then waits for a node.
+        /// Gives a new task a free IP address on each of its networks. The task then waits to be scheduled.
         Allocate { task: TaskId, addresses: Vec<(NetworkId, Ipv4Addr)> },
         /// Assigns a pending task to a node, which must be ready and active. No other task may hold the named
         /// resources that it claims there.
         Assign { task: TaskId, node: NodeId, claims: ResourceClaims },
-        /// Stops tasks with a lower priority on a node, and holds their resources for a pending task. Without a node,
-        /// it releases what is held.
+        /// Stops lower-priority `victims` on a node, and nominates that node for a pending task. If `node` is `None`,
+        /// clears the nomination.
         Preempt { task: TaskId, node: Option<NodeId>, victims: Vec<TaskId> } [level 7],
         /// Records why a task is waiting; the note is empty if nothing blocks the task.
         Note { task: TaskId, note: String, reason: Option<PendingReason> [level 7] },
-        /// Changes the desired state of a task. Moving backwards is stale.
+        /// Changes the desired state of a task. A change to an earlier lifecycle state is rejected as stale.
         SetDesired { task: TaskId, desired: Desired },
-        /// Updates a running task in place to its service's current spec, which differs only in resource amounts.
+        /// Updates a running task in place to its service's current spec, which may differ only in settings that need
+        /// no restart, such as resource limits.
         UpdateInPlace { task: TaskId, spec_version: u64 } [level 3],
         /// Records a node's report about a task. Never stale: ignored if it contains nothing new, or does not come from
         /// the task's node.
@@ -285,10 +293,12 @@ declare! {
 values!(Object, RequestId);
 
 impl Change {
-    /// The expected version of an object that an earlier change in the same entry has modified.
+    /// A placeholder version that stands for the index of the log entry being applied. Used for an object that an
+    /// earlier change in the same entry has modified.
     pub(crate) const THIS_ENTRY: u64 = u64::MAX;
 
-    /// A copy that expects version `new`, if this change expects `old`. Covers the changes that batches contain.
+    /// If this change expects object version `old`, returns a copy that expects `new`. Handles only the kinds of change
+    /// that batched requests produce.
     pub(crate) fn with_expected_version(&self, old: u64, new: u64) -> Option<Self> {
         macro_rules! expected {
             ($change:expr) => {
@@ -317,8 +327,8 @@ impl Change {
         Some(copy)
     }
 
-    /// Whether the change creates an object, and so consumes the next object number, or likewise consumes a
-    /// namespace's sequence.
+    /// Whether the change advances a shared counter: the next object number (by creating an object), or a namespace's
+    /// sequence number.
     pub fn creates_object(&self) -> bool {
         matches!(
             self,
@@ -364,7 +374,7 @@ declare! {
     pub struct Rollback [level 1] [wire store::change::Rollback] {
         /// A human-readable message.
         pub message: String,
-        /// The task whose failure caused it, if there was one.
+        /// The task whose failure caused the rollback, if any.
         pub failed_task: Option<TaskId>,
         /// Whether the rollback was started automatically.
         pub automatic: bool,

@@ -9,19 +9,19 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a new payload may stay unreferenced before it is dropped.
+/// How long newly uploaded secret or config data may stay unreferenced before it is garbage-collected.
 pub const UNREFERENCED_PAYLOAD_TTL: Duration = Duration::from_secs(600);
 
 /// Maximum total size of unreferenced payloads; the oldest are dropped early. Each manager holds them in memory,
 /// including those of rejected requests.
 const UNREFERENCED_BYTES_MAX: usize = 64 << 20;
 
-/// Unused versions and payloads.
+/// The versions and data of secrets, configs and credentials that can be garbage-collected.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct UnusedPayloads {
     /// Earlier versions of secrets, configs and credentials.
     pub(crate) versions: Vec<(ContentId, u64)>,
-    /// The payloads of these versions, and payloads that were never referenced.
+    /// The data of the unused secret, config and credential versions, and payloads that were never referenced.
     pub(crate) payloads: Vec<PayloadId>,
     /// When the next unreferenced payload expires.
     pub(crate) next: Option<Timestamp>,
@@ -39,13 +39,13 @@ impl State {
         self.contents.get(&id)
     }
 
-    /// The content of this kind and name.
+    /// Looks up a secret, config or credential by kind and name.
     pub fn content_by_name(&self, kind: ContentKind, name: &str) -> Option<&Arc<Content>> {
-        // A tuple cannot be looked up by its borrowed parts.
+        // Allocate an owned key, because a `(ContentKind, String)` key cannot be looked up with a `&str`.
         self.content_names.get(&(kind, name.to_owned())).and_then(|id| self.contents.get(id))
     }
 
-    /// The contents of one kind, by name.
+    /// All secrets, configs or credentials, depending on `kind`, sorted by name.
     pub(crate) fn contents_by_kind(&self, kind: ContentKind) -> impl Iterator<Item = &Arc<Content>> {
         let from = self.content_names.range((kind, String::new())..);
         from.take_while(move |((of, _), _)| *of == kind).filter_map(|(_, id)| self.contents.get(id))
@@ -79,8 +79,8 @@ impl State {
         self.contents.ptr_eq(&other.contents)
     }
 
-    /// Whether the two states are known to need the same payloads, because they share their contents, payloads, orders,
-    /// releases, cron jobs, services and tasks. It only compares pointers, so false negatives are possible.
+    /// Whether the two states are known to need the same secret and config data, because every table that holds or
+    /// refers to such data is unchanged. It only compares pointers, so false negatives are possible.
     pub(crate) fn needs_the_same_payloads(&self, other: &Self) -> bool {
         self.contents.ptr_eq(&other.contents)
             && self.payloads.ptr_eq(&other.payloads)
@@ -103,7 +103,8 @@ impl State {
             .is_some_and(|it| self.has_same_data(it.current_version().1.payload, file.payload))
     }
 
-    /// The files of a service whose current data only its rolled-back canary had.
+    /// A service's secret and config files that are outdated because the current version reached only a canary that was
+    /// rolled back.
     pub(crate) fn files_outdated_by_canary_rollback<'a>(
         &'a self,
         service: &'a Service,
@@ -174,7 +175,7 @@ impl State {
         needed.extend(self.releases().flat_map(|release| release.payload_ids()));
         needed.extend(self.manifests().flat_map(|it| it.values.values().copied()));
         needed.extend(self.pending_order_keys());
-        // Consecutive tasks usually share one spec.
+        // Consecutive tasks usually share one spec, so skip a spec that was just scanned.
         let mut last = None;
         for task in self.tasks().filter(|task| task.is_live()) {
             if last.is_none_or(|last| !Arc::ptr_eq(last, &task.spec)) {

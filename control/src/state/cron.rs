@@ -16,7 +16,8 @@ impl State {
         self.cron_jobs.get(name)
     }
 
-    /// A copy in which a service stands for the next run of a cron job.
+    /// Returns a copy of the state in which the cron job is replaced by a placeholder service for its next run, and
+    /// that service's ID.
     pub(crate) fn with_next_run(&self, job: &CronJob) -> (Self, ServiceId) {
         let (mut state, run) = (self.clone(), Arc::new(job.placeholder_service()));
         state.cron_jobs.remove(&job.name);
@@ -24,14 +25,14 @@ impl State {
         (state, run.id)
     }
 
-    /// Whether a service is a run whose interrupted tasks must not be replaced.
+    /// Whether a service is a run of an at-most-once cron job, whose interrupted tasks must not be replaced.
     pub(crate) fn runs_at_most_once(&self, service: &Service) -> bool {
         service.run_of.as_ref().and_then(|name| self.cron_job(name)).is_some_and(|job| job.spec.at_most_once)
     }
 }
 
 impl CronJob {
-    /// The scheduled times whose start, including the spread, has come.
+    /// The scheduled times that are due at `now`, once the job's start offset (jitter) is added.
     pub(crate) fn due(&self, now: WallTime) -> Option<Due> {
         let until = WallTime(now.0.saturating_sub(self.offset().as_secs().saturating_mul(1000)));
         schedule::due(&self.spec.schedule, self.created_at, self.next.filter(|next| *next <= until)?, until)

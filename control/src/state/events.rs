@@ -23,9 +23,9 @@ pub struct Event {
     pub index: u64,
     /// The time, by the clock of the leader that wrote the entry.
     pub at: Timestamp,
-    /// The object.
+    /// The object that the event is about.
     pub subject: Subject,
-    /// The action.
+    /// What happened to the object.
     pub action: Action,
     /// The object's name: `web`, `n1`, `web.1`.
     pub name: Box<str>,
@@ -47,11 +47,11 @@ pub enum Subject {
     Network(NetworkId),
     /// A secret, a config or a credential.
     Content { id: ContentId, kind: ContentKind },
-    /// The cron job with the event's name.
+    /// A cron job, identified by [`Event::name`].
     CronJob,
-    /// The backups of the volume with the event's name, or of the cluster.
+    /// The backups of the cluster, or of the volume identified by [`Event::name`].
     Backup,
-    /// The sync with the event's name.
+    /// A Git sync, identified by [`Event::name`].
     Sync,
     /// A task, or its containers.
     Task {
@@ -73,7 +73,7 @@ named_enum! {
         Remove = "remove",
         /// A task was assigned to a node.
         Assign = "assign",
-        /// A task is no longer wanted.
+        /// A task was asked to stop, or a cron run was replaced.
         Shutdown = "shutdown",
         /// A task could not be prepared or started.
         Reject = "reject",
@@ -85,13 +85,13 @@ named_enum! {
         Die = "die",
         /// An exited container was deleted.
         Destroy = "destroy",
-        /// A run or a backup has succeeded.
+        /// A cron run, backup or Git sync has succeeded.
         Succeed = "succeed",
-        /// A run or a backup has failed.
+        /// A cron run, backup or Git sync has failed.
         Fail = "fail",
-        /// A scheduled time got no run, because another was active.
+        /// A cron run was skipped, because an earlier run was still active.
         Skip = "skip",
-        /// A scheduled time passed without a leader.
+        /// A cron run was missed, because the cluster had no leader at the scheduled time.
         Miss = "miss",
         /// A container of a task has exited, and is restarted in place.
         Restart = "restart",
@@ -262,7 +262,7 @@ impl EventCollector {
         if new.status != old.status && !new.message.is_empty() {
             changed.push(("message".into(), new.message.clone()));
         }
-        // A new session is not an event if the node never went away.
+        // Emit no event if no visible attribute changed, as when a ready node merely opens a new session.
         if !changed.is_empty() {
             self.add(subject, Action::Update, &new.hostname, changed);
         }

@@ -1,4 +1,4 @@
-//! The overlay addresses of gateways. Services and tasks may preempt them.
+//! The overlay network addresses of the nodes' HTTP gateways. A service or task may take over a gateway's address.
 
 use super::{Owner, State};
 use crate::ids::{NetworkId, NodeId};
@@ -7,7 +7,7 @@ use imbl::OrdMap;
 use std::net::Ipv4Addr;
 
 impl State {
-    /// Everything that the routes of services refer to.
+    /// All objects, such as secrets and configs, that services' HTTP routes refer to.
     pub fn http_references(&self) -> impl Iterator<Item = &HttpReference> {
         self.http_references.keys()
     }

@@ -5,7 +5,8 @@ use crate::field::Field;
 use crate::level;
 
 impl Change {
-    /// The feature level that a change requires: the highest of its own level and the levels of its set fields.
+    /// The feature level that a change requires: the highest among the variant's own level and the levels of the fields
+    /// that have a value.
     pub fn required_level(&self) -> u32 {
         self.needs()
     }
@@ -17,7 +18,7 @@ impl State {
     pub fn unmet_feature_level(&self, changes: &[Change]) -> Option<u32> {
         let needed = changes.iter().map(Change::required_level).max().unwrap_or(level::OLDEST);
         let is_init = matches!(changes.first(), Some(Change::Init(_)));
-        // The proposal that raises the level may already use it.
+        // A proposal that raises the feature level may also contain changes that need the new level.
         let raises =
             changes.iter().any(|it| matches!(it, Change::SetLevel { level, .. } if *level >= needed));
         (!is_init && !raises && needed > self.feature_level()).then_some(needed)

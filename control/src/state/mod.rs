@@ -76,7 +76,7 @@ macro_rules! define {
             network_names: OrdMap<String, NetworkId>,
             content_names: OrdMap<(ContentKind, String), ContentId>,
             addresses: OrdMap<(NetworkId, Ipv4Addr), Owner>,
-            /// The number of services whose routes refer to each object.
+            /// For each object that HTTP routes refer to, the number of services with such a route.
             http_references: OrdMap<crate::model::HttpReference, u32>,
         }
 
@@ -99,7 +99,7 @@ pub enum Owner {
     Service(ServiceId),
     /// The address belongs to a task.
     Task(TaskId),
-    /// The address belongs to the gateway of a node, until a service or a task needs it.
+    /// The address belongs to a node's gateway, which gives it up if a service or task needs it.
     Gateway(NodeId),
 }
 
@@ -112,16 +112,16 @@ pub struct ApplyResult {
     pub events: Vec<ObjectEvent>,
 }
 
-/// The change of one object.
+/// A change that a proposal made to one object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ObjectEvent {
-    /// The object.
+    /// The object that changed.
     pub object: Object,
     /// The kind of change.
     pub kind: EventKind,
 }
 
-/// An object that can change.
+/// Identifies the object of an [`ObjectEvent`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Object {
     /// The cluster itself.
@@ -170,7 +170,7 @@ impl State {
         self.clock
     }
 
-    /// The number that the next new object must have.
+    /// The sequence number that the next created object must use.
     pub fn next_number(&self) -> u64 {
         self.next_number
     }
@@ -195,7 +195,7 @@ impl State {
         self.requests.applied_at(request)
     }
 
-    /// The seed of all ids; zero before the cluster is initialized.
+    /// The seed from which object IDs are derived; zero before the cluster is initialized.
     pub fn id_seed(&self) -> u64 {
         self.cluster.as_ref().map_or(0, |cluster| cluster.id_seed)
     }
@@ -225,7 +225,7 @@ impl State {
         self.service_names.get(name).and_then(|id| self.services.get(id))
     }
 
-    /// All services that exist or have left tasks behind, by id.
+    /// The IDs of all services, including removed services that still have tasks.
     pub fn service_ids(&self) -> BTreeSet<ServiceId> {
         self.services.keys().chain(self.tasks_by_service.keys()).copied().collect()
     }

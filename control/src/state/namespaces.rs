@@ -6,7 +6,7 @@ use crate::time::Timestamp;
 use std::sync::Arc;
 
 impl State {
-    /// The record of the namespace with this name.
+    /// Looks up a namespace by name.
     pub fn namespace(&self, name: &str) -> Option<&Arc<Namespace>> {
         self.namespaces.get(name)
     }
@@ -21,7 +21,7 @@ impl State {
         self.namespace(name).map_or(Timestamp(0), |it| it.created_at)
     }
 
-    /// The record of a namespace, or one without any settings.
+    /// Looks up a namespace by name, and falls back to default settings if it is not stored.
     pub fn namespace_or_default(&self, name: &str) -> Arc<Namespace> {
         let empty = || Arc::new(Namespace { name: name.to_owned(), ..Namespace::default() });
         self.namespace(name).cloned().unwrap_or_else(empty)

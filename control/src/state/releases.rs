@@ -1,4 +1,4 @@
-//! State accessors for the releases of apply sets.
+//! State accessors for the release history of stacks and other apply sets.
 
 use super::State;
 use crate::model::Release;
@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl State {
-    /// The last releases of an owner, oldest first.
+    /// The retained releases of the stack (apply set) named `owner`, oldest first.
     pub fn releases_of(&self, owner: &str) -> Vec<&Arc<Release>> {
         let range = (owner.to_owned(), u64::MIN)..=(owner.to_owned(), u64::MAX);
         self.releases.range(range).map(|(_, release)| release).collect()
     }
 
-    /// Adds a release, and drops the owner's oldest release if the owner has too many.
+    /// Adds a release to its stack's history, and drops the oldest releases beyond the history limit.
     pub(super) fn put_release(&mut self, mut release: Arc<Release>) {
         let owner = release.set.owner.clone();
         if let Some(last) = self.releases_of(&owner).last() {
@@ -22,7 +22,8 @@ impl State {
         self.truncate_releases(&owner, Release::KEPT_MAX);
     }
 
-    /// Drops all but the last releases of an owner. Unless all are dropped, a sync's last good release stays too.
+    /// Keeps only the newest `count` releases of the stack `owner`. Unless `count` is zero, the last good release of a
+    /// Git sync is kept too.
     pub(super) fn truncate_releases(&mut self, owner: &str, count: usize) {
         let releases = self.releases_of(owner);
         let surplus: Vec<u64> = releases.iter().rev().skip(count).map(|release| release.number).collect();

@@ -20,7 +20,7 @@ declare! {
         Node(id: NodeId),
         /// The node's new session.
         Session {
-            /// The session's number.
+            /// The sequence number of the node's new session.
             epoch: u64,
         },
     }

@@ -23,7 +23,7 @@ macro_rules! define {
             /// The index of the last applied log entry.
             pub index: u64,
             pub clock: Timestamp,
-            /// The number of the next object.
+            /// The sequence number of the next object to be created.
             pub next_number: u64,
             /// The last Raft member ID that was assigned.
             pub next_raft: u64,
@@ -38,7 +38,7 @@ macro_rules! define {
             pub requests: Vec<(RequestId, Timestamp, RequestResult)>,
             /// The last events, oldest first.
             pub events: Vec<Arc<Event>>,
-            /// The log index of the last event that is not included; 0 if all are.
+            /// The log index of the last event that was evicted from `events`; 0 if none was.
             pub forgotten: u64,
         }
 

@@ -1,5 +1,4 @@
-//! Copies of the state from which objects or values are left out. They serve reads, and no proposal is ever based on
-//! them.
+//! Filtered and redacted copies of the state. They only serve reads: no proposal is ever based on one.
 
 use super::events::Event;
 use super::{Snapshot, State};
@@ -19,7 +18,7 @@ pub(crate) enum Replacement {
     BackupPolicy(Arc<BackupPolicy>),
     Sync(Arc<GitSync>),
     Manifest(Arc<crate::model::Manifest>),
-    /// The event at this position.
+    /// Replaces the event at this position in the event history.
     Event(usize, Arc<Event>),
 }
 
@@ -31,7 +30,7 @@ impl State {
             self.contents().cloned().partition(|it| should_keep(&it.name));
         let mut hidden: BTreeSet<PayloadId> =
             hidden.iter().flat_map(|it| it.versions.values()).map(|version| version.payload).collect();
-        // Objects with the same data share a payload, also across namespaces.
+        // Payloads are deduplicated across namespaces, so keep every payload that a visible object uses.
         for version in contents.iter().flat_map(|it| it.versions.values()) {
             hidden.remove(&version.payload);
         }
@@ -54,7 +53,7 @@ impl State {
         };
         let names =
             |names: &BTreeSet<String>| Arc::new(names.iter().filter(|it| should_keep(it)).cloned().collect());
-        // There is no `..`, so that a new table needs a decision here.
+        // List every field instead of using `..`, so that adding a table forces a decision about its visibility.
         Snapshot {
             index: self.index,
             clock: self.clock,
@@ -97,7 +96,7 @@ impl State {
         }
     }
 
-    /// A state with these objects, which recognizes the same retried requests as this one.
+    /// Builds a state that contains only `objects`, but keeps this state's request deduplication cache.
     pub(crate) fn with_only_objects(&self, objects: Snapshot) -> Self {
         Self { requests: self.requests.clone(), ..Self::restore(objects) }
     }

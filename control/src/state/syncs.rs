@@ -1,4 +1,4 @@
-//! Queries about syncs.
+//! State accessors for Git syncs.
 
 use super::{Change, State};
 use crate::model::{GitSync, Release, SyncedStack};
@@ -6,17 +6,17 @@ use imbl::OrdMap;
 use std::sync::Arc;
 
 impl State {
-    /// The sync with this name.
+    /// Looks up a Git sync by name.
     pub fn sync(&self, name: &str) -> Option<&Arc<GitSync>> {
         self.syncs.get(name)
     }
 
-    /// All syncs, by name.
+    /// All Git syncs, by name.
     pub fn sync_map(&self) -> &OrdMap<String, Arc<GitSync>> {
         &self.syncs
     }
 
-    /// The sync that a stack belongs to, with its record of the stack.
+    /// The Git sync that manages a stack, and the stack's sync status.
     pub fn sync_of(&self, stack: &str) -> Option<(&GitSync, &SyncedStack)> {
         self.syncs.values().find_map(|sync| Some((&**sync, sync.stacks.get(stack)?)))
     }
@@ -28,7 +28,7 @@ impl State {
 }
 
 impl GitSync {
-    /// The change that stores this record, unless the state already has it.
+    /// Returns the change that stores this Git sync, or `None` if the stored one is identical.
     pub(crate) fn into_change(self, state: &State) -> Option<Change> {
         let (name, version) = (self.name.clone(), self.version);
         let has_changed = state.sync(&name).is_none_or(|stored| **stored != self);

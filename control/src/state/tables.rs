@@ -19,11 +19,12 @@ macro_rules! each_table {
             payloads: PayloadId => Payload [record Payload] [key id],
             /// All secrets, configs and credentials, by id.
             contents: ContentId => Content [record Content] [put put_content],
-            /// The certificates that the cluster has ordered, by host.
+            /// The TLS certificates that the cluster has ordered through ACME, by hostname.
             certificates: String => HostCertificate [record Certificate] [key host],
-            /// All syncs, by name. They precede the releases that they retain.
+            /// All Git syncs, by name. They are restored before releases, because they affect which releases are
+            /// retained.
             syncs: String => GitSync [record GitSync] [key name],
-            /// The last releases of sets, by owner and number.
+            /// The retained releases of stacks (apply sets), by owner and release number.
             releases: (String, u64) => Release [record Release] [put put_release],
             /// The volumes that have a record in the cluster, by name.
             cluster_volumes: String => Volume [record ClusterVolume] [key name],
@@ -33,9 +34,9 @@ macro_rules! each_table {
             manifests: (String, String, String) => Manifest [record Manifest] [put put_manifest],
             /// All cron jobs, by name.
             cron_jobs: String => CronJob [record CronJob] [key name],
-            /// The backup policies, by volume. The cluster's has the empty name.
+            /// The backup policies, by volume name. The cluster's own policy is stored under the empty name.
             backup_policies: String => BackupPolicy [record BackupPolicy] [key volume],
-            /// The namespaces, by name. `default` is only among them once it was changed.
+            /// The namespaces, by name. The `default` namespace is only stored once it has been modified.
             namespaces: String => Namespace [record Namespace] [key name],
             /// The receivers of alerts, by name.
             alert_receivers: String => AlertReceiver [record AlertReceiver] [key name],

@@ -18,7 +18,7 @@ impl State {
         self.volumes.get(&node).map(AsRef::as_ref)
     }
 
-    /// The record of one volume.
+    /// Looks up a volume by name.
     pub fn volume(&self, name: &str) -> Option<&Arc<Volume>> {
         self.cluster_volumes.get(name)
     }
@@ -32,12 +32,12 @@ impl State {
         from.take_while(move |volume| volume.name.starts_with(prefix))
     }
 
-    /// The copies that a node has reported with their generations, sorted by name.
+    /// The volume copies that a node has reported in full, including their generations, sorted by name.
     pub fn reported_copies(&self, node: NodeId) -> &[VolumeCopy] {
         self.volume_reports.get(&node).map_or(&[], |report| &report.copies)
     }
 
-    /// All copies on a node. A node below feature level 7 reports only names.
+    /// All volume copies on a node. A node below feature level 7 reports only names, so its copies get default values.
     pub fn copies_on(&self, node: NodeId) -> impl Iterator<Item = VolumeCopy> {
         let reported = self.reported_copies(node);
         let is_unreported = move |name: &&String| {
@@ -55,7 +55,7 @@ impl State {
         &self.cluster_volumes
     }
 
-    /// All reports as a persistent map, which can be compared cheaply with that of another state.
+    /// The nodes' volume reports as a persistent map, which can be compared cheaply with that of another state.
     pub(crate) fn volume_report_map(&self) -> &OrdMap<NodeId, Arc<VolumeReport>> {
         &self.volume_reports
     }

@@ -9,10 +9,10 @@ use crate::volume_use::has_anonymous_volumes;
 use crate::volumes::describe_renamed_volume;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A commit may always remove this many objects.
+/// A commit that removes at most this many objects never counts as a mass removal, which needs confirmation.
 const UNCONFIRMED_REMOVALS_MAX: usize = 2;
 
-/// The kinds and names of objects.
+/// A set of objects, as (kind, name) pairs.
 type Objects<'a> = BTreeSet<(&'static str, &'a str)>;
 
 /// Why a commit needs confirmation, if it does.
@@ -35,7 +35,8 @@ pub fn confirmation(state: &State, sync: &GitSync, commit: &Commit) -> Option<St
     (!effects.is_empty()).then(|| sanitize(&format!("commit {} {effects}", short_commit(&commit.id))))
 }
 
-/// A stack with data counts as renamed if it disappears while a new one resembles it, or cannot be read.
+/// Describes an apparent stack rename that would start with empty volumes: a stack with data disappears, and a new
+/// stack resembles it or cannot be read.
 fn describe_stack_rename(
     state: &State,
     owned: &BTreeMap<String, OwnedObjects>,
@@ -71,7 +72,8 @@ fn describe_stack_rename(
     })
 }
 
-/// A stack that replaces another starts with the values in its files, not with those that were set by hand.
+/// Describes a manually set secret or config value that would be lost, because the commit replaces its stack with a new
+/// one that starts with the values from git.
 fn describe_lost_value(
     state: &State,
     owned: &BTreeMap<String, OwnedObjects>,
@@ -92,7 +94,8 @@ fn describe_lost_value(
     })
 }
 
-/// A service with data counts as moved if it leaves one stack, and another gets one of that name with other volumes.
+/// Describes a service that would start with empty volumes, because the commit moves it to another stack in which its
+/// volumes have different names.
 fn describe_service_move(
     owned: &BTreeMap<String, OwnedObjects>,
     sync: &GitSync,
@@ -130,7 +133,8 @@ fn describe_service_move(
     })
 }
 
-/// Nobody reads the warnings of an unattended deployment, so a volume that would start empty holds the commit.
+/// Describes a renamed volume that would start empty. This needs confirmation, because nobody reads the warnings of an
+/// unattended deployment.
 fn describe_volume_rename(state: &State, sync: &GitSync, commit: &Commit) -> Option<String> {
     let sources = commit.stacks.iter().filter(|it| {
         stack_needs_deploy(sync, &it.name, &commit.id)

@@ -12,11 +12,11 @@ use crate::state::{Change, State};
 use crate::time::Timestamp;
 use std::time::Duration;
 
-/// How long a commit waits for its images.
+/// How long to wait for a commit's images to be pushed before its deployment fails.
 const IMAGE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 const HISTORY_MAX: usize = 50;
 
-/// The next proposal that brings a sync to a commit.
+/// Returns the changes for the next step in deploying `commit` for the Git sync `name`.
 pub fn deploy(state: &State, name: &str, commit: &Commit, now: Timestamp) -> Vec<Change> {
     let Some(stored) = state.sync(name).filter(|sync| !sync.paused) else { return Vec::new() };
     if commit.stacks.is_empty() || commit.stacks.len() > STACKS_MAX {
@@ -31,7 +31,7 @@ pub fn deploy(state: &State, name: &str, commit: &Commit, now: Timestamp) -> Vec
         sync.history.drain(..sync.history.len().saturating_sub(HISTORY_MAX));
     }
     if sync.confirmed_commit != commit.id {
-        // An approval does not cover a later return to the same commit.
+        // Clear the confirmation, so that a later return to the confirmed commit must be confirmed again.
         sync.confirmed_commit.clear();
     }
     sync.confirmation = super::confirmation(state, stored, commit).unwrap_or_default();
@@ -74,7 +74,7 @@ pub fn deploy(state: &State, name: &str, commit: &Commit, now: Timestamp) -> Vec
                 Err(Rejection::NotFound(reason) | Rejection::Conflict(reason)) => {
                     blocked.push((name, Blocker::Unavailable(reason)))
                 }
-                // What it lacks may be about to become free.
+                // Wait instead of failing: another stack is about to prune services, which may resolve the conflict.
                 Err(error @ (Rejection::FailedPrecondition(_) | Rejection::AlreadyExists(_)))
                     if pruning::is_pruning(state, stored, name) =>
                 {
@@ -93,7 +93,7 @@ pub fn deploy(state: &State, name: &str, commit: &Commit, now: Timestamp) -> Vec
     proposal(state, sync, Vec::new())
 }
 
-/// Adds the commit's new stacks to the record, and notes the directories that cannot be added.
+/// Adds the commit's new stacks to `sync`, and records in `sync.rejected` the directories that cannot be added.
 fn claim_stacks(state: &State, sync: &mut GitSync, commit: &Commit) {
     sync.rejected.clear();
     for source in &commit.stacks {
@@ -141,7 +141,8 @@ fn deploy_stack(
     let set = DeclaredSet { origin: sync.spec.origin(commit), prune: sync.spec.prune, ..set.clone() };
     let matches =
         |number| state.release(&set.owner, number).is_some_and(|it| matches_release(state, &set, it));
-    // A commit to other files neither overwrites a manual fix nor repeats a failed deployment.
+    // Skip a stack whose files are unchanged, so that an unrelated commit neither overwrites a manual fix nor repeats a
+    // failed deployment.
     if matches(stack.release) {
         let last = state.releases_of(&set.owner).pop().filter(|it| it.rollback_to == Some(stack.release));
         if let Some(rollback) = last.filter(|it| it.outcome == Some(ReleaseOutcome::Failed)) {
@@ -169,12 +170,13 @@ fn deploy_stack(
     }
     let mut changes = pruning::admit_set(state, sync, head, &set, now)?;
     if !changes.iter().any(|change| matches!(change, Change::AddRelease(_))) {
-        // The commit repeats a manual change. Drift correction and rollbacks need a release that includes it.
+        // The commit matches an earlier manual change, so nothing changes. Record a release anyway, because drift
+        // correction and rollbacks need one.
         let release = Release { author: sync.identity().to_string(), ..unchanged_release(state, &set, now) };
         changes.push(Change::AddRelease(Box::new(release)));
     }
     let releases = state.releases_of(&set.owner);
-    // An adopted or resumed stack returns to what a user deployed.
+    // For a newly adopted or resumed stack, use the last manually deployed release as the rollback target.
     if let Some(manual) = releases.last().filter(|it| stack.release == 0 && it.number != stack.failed_release)
         && manual.outcome.is_none_or(|it| it == ReleaseOutcome::Succeeded)
     {

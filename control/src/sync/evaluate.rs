@@ -13,7 +13,8 @@ const FAILED_COMMITS_MAX: usize = 10;
 /// The shortest time between attempts to revert drift.
 const REVERT_RETRY_DELAY: Duration = Duration::from_secs(60);
 
-/// The next proposal for a sync. Call this about once a second while the sync [is active](GitSync::is_active).
+/// Returns the next changes to propose for a Git sync. Call this about once a second while the sync [is
+/// active](GitSync::is_active).
 pub fn evaluate(state: &State, name: &str, now: Timestamp) -> Vec<Change> {
     let Some(stored) = state.sync(name).filter(|sync| sync.is_active()) else { return Vec::new() };
     let mut sync = GitSync::clone(stored);
@@ -32,7 +33,7 @@ pub fn evaluate(state: &State, name: &str, now: Timestamp) -> Vec<Change> {
 }
 
 impl GitSync {
-    /// Whether [`evaluate`] may have something to do before the record changes again.
+    /// Whether this sync has pending work, such as a rollout or drift, and so needs periodic calls to [`evaluate`].
     pub fn is_active(&self) -> bool {
         let has_pending_work =
             |it: &SyncedStack| it.deadline.is_some() || it.drift_since.is_some() || may_recover(it);
@@ -41,7 +42,7 @@ impl GitSync {
             || !self.paused && self.stacks.values().any(|it| !it.paused && has_pending_work(it))
     }
 
-    /// A stack that is about to be removed, because its replacements run.
+    /// Finds a stack that can now be removed, because the stacks that replace it are running.
     pub fn replaced_stack(&self) -> Option<&str> {
         let is_replaced = |it: &SyncedStack| {
             !self.paused && !it.paused && !it.replaced_by.is_empty() && self.awaited_replacement(it).is_none()
@@ -50,7 +51,8 @@ impl GitSync {
     }
 }
 
-/// A failed release that was left in place can still converge, for example once a node has joined.
+/// Whether the stack has a failed release that was not rolled back and can still converge, for example once a node
+/// joins.
 fn may_recover(stack: &SyncedStack) -> bool {
     stack.release == 0
         && stack.failed_release != 0
@@ -58,7 +60,7 @@ fn may_recover(stack: &SyncedStack) -> bool {
         && stack.message == stack.failure
 }
 
-/// One stack under evaluation. The methods update its record, and return the other changes.
+/// The evaluation of one synced stack. Its methods update `stack` in place, and return any other changes to propose.
 struct Evaluation<'a> {
     state: &'a State,
     sync: &'a GitSync,
@@ -96,7 +98,8 @@ impl Evaluation<'_> {
             Verdict::Canary(text) | Verdict::AwaitingPromotion(text) => message.clone_from(text),
             Verdict::Succeeded => match self.prune(release) {
                 Ok(mut changes) => {
-                    // After a restart or a new secret, the services have still proven the release for later rollbacks.
+                    // A restart or secret update superseded the release, but its services converged. Mark it as
+                    // succeeded, so that it can serve as a rollback target.
                     changes.extend((release.outcome == Some(ReleaseOutcome::Superseded)).then(|| {
                         Change::SetOutcome {
                             owner: self.name.to_owned(),
@@ -142,7 +145,7 @@ impl Evaluation<'_> {
         removals
     }
 
-    /// The removals that have waited for the release to succeed.
+    /// Returns the removals that were deferred until `release` succeeded.
     fn prune(&self, release: &Release) -> Result<Vec<Change>, Rejection> {
         if !self.sync.spec.prune {
             return Ok(Vec::new());
@@ -189,7 +192,8 @@ impl Evaluation<'_> {
         self.finish(SyncState::Failed, sanitize(message));
     }
 
-    /// Sets the state, unless it describes a newer commit that could not be deployed.
+    /// Records the deployment's result, unless the stack's status already describes a newer commit that could not be
+    /// deployed.
     fn finish(&mut self, state: SyncState, message: String) {
         if self.stack.state == SyncState::Deploying {
             (self.stack.state, self.stack.message, self.stack.since) = (state, message, self.now);
@@ -198,7 +202,7 @@ impl Evaluation<'_> {
 
     fn correct_drift(&mut self, release: &Release) -> Option<Vec<Change>> {
         let is_due = self.sync.revert_at(self.stack)? <= self.now;
-        // An automatic rollback may have undone the manual change.
+        // Check for drift early after an automatic rollback, which may have undone the manual change.
         let mut services =
             release.set.services.iter().filter_map(|it| self.state.service_by_name(&it.spec.name));
         let has_rollback =

@@ -28,29 +28,31 @@ use crate::time::Timestamp;
 pub const STACKS_MAX: usize = 200;
 const MESSAGE_BYTES_MAX: usize = 1024;
 
-/// What the leader has read from a commit.
+/// A git commit, with the stacks that the leader has read from it.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Commit {
     /// The commit ID.
     pub id: String,
-    /// All its stacks.
+    /// All stacks in the commit.
     pub stacks: Vec<StackSource>,
-    /// Its tag, if the sync follows tags.
+    /// The commit's tag, if the sync follows tags.
     pub tag: String,
-    /// Whether that is a lower version than the [sync's tag](GitSync::tag), which must therefore have been deleted.
+    /// Whether `tag` is a lower version than the [sync's current tag](GitSync::tag), which must therefore have been
+    /// deleted.
     pub is_downgrade: bool,
 }
 
-/// A directory with a Compose file.
+/// The source of one stack: a repository directory with a Compose file.
 #[derive(Clone, Debug, PartialEq)]
 pub struct StackSource {
-    /// The directory.
+    /// The path of the stack's directory in the repository.
     pub path: String,
     /// The stack's qualified name; empty if the files are too broken to tell.
     pub name: String,
-    /// What the files declare, with qualified names. The origin and pruning are the sync's.
+    /// The objects that the Compose files declare, with qualified names. The sync overrides `origin` and `prune`.
     pub set: Option<DeclaredSet>,
-    /// Why it cannot be deployed. A stack that is not [needed](needs_stack) may lack both this and a set.
+    /// Why the stack cannot be deployed. If the stack [needs no deployment](stack_needs_deploy), both this and `set`
+    /// may be `None`.
     pub blocker: Option<Blocker>,
 }
 
@@ -59,7 +61,7 @@ pub struct StackSource {
 pub enum Blocker {
     /// An image has not been pushed. The sync waits for a limited time.
     MissingImage(String),
-    /// Something else is missing or unreachable. The sync waits indefinitely.
+    /// A dependency other than an image is missing or unreachable. The sync waits indefinitely.
     Unavailable(String),
     /// The commit cannot be deployed.
     Invalid(String),
@@ -71,7 +73,7 @@ impl StackSource {
         Self { path: path.to_owned(), name: set.owner.clone(), set: Some(set), blocker: None }
     }
 
-    /// The stack's name. Unreadable files stand for the stack that was in their directory.
+    /// The stack's name. If its files are unreadable, this is the name that `sync` has recorded for the same directory.
     fn stack_name<'a>(&'a self, sync: &'a GitSync) -> &'a str {
         let existing = sync.stacks.iter().find(|(_, stack)| self.name.is_empty() && stack.path == self.path);
         existing.map_or(&self.name, |(name, _)| name)
@@ -92,7 +94,7 @@ pub fn stack_needs_deploy(sync: &GitSync, stack: &str, commit: &str) -> bool {
         .is_none_or(|it| !it.paused && (it.commit != commit || it.state == SyncState::Waiting))
 }
 
-/// Why a sync cannot have a stack, if another one has it.
+/// Returns an error message if another Git sync already manages `stack`.
 pub fn conflicting_claim(state: &State, sync: &GitSync, stack: &str, path: &str) -> Option<String> {
     let (other, claimed) = state.sync_of(stack).filter(|(other, _)| other.name != sync.name)?;
     Some(format!(
@@ -101,19 +103,19 @@ pub fn conflicting_claim(state: &State, sync: &GitSync, stack: &str, path: &str)
     ))
 }
 
-/// Records why the repository cannot be read, or with an empty error that it can.
+/// Records why the repository cannot be read. An empty `error` clears the previous error.
 pub fn record_error(state: &State, name: &str, error: &str) -> Vec<Change> {
     let sync = state.sync(name).map(|sync| GitSync { error: sanitize(error), ..GitSync::clone(sync) });
     Vec::from_iter(sync.and_then(|sync| sync.into_change(state)))
 }
 
-/// The caller as which a sync deploys.
+/// The identity and permissions with which a Git sync deploys.
 pub fn caller(sync: &GitSync) -> Caller {
     let identity = sync.identity();
     Caller::new(identity.clone(), identity.grants)
 }
 
-/// Admits and audits a request of the sync itself, which is not a manual change.
+/// Runs admission and auditing for a request that the Git sync itself makes, without recording it as a manual change.
 fn admit(state: &State, sync: &GitSync, request: &Request, now: Timestamp) -> Result<Vec<Change>, Rejection> {
     let caller = caller(sync);
     let (mut changes, _) = admit_as(state, &caller, None, request, now)?;
@@ -126,7 +128,8 @@ fn proposal(state: &State, sync: GitSync, changes: Vec<Change>) -> Vec<Change> {
     sync.into_change(state).into_iter().chain(changes).collect()
 }
 
-/// Bounds text that a repository or its server can influence, and makes it safe for terminals.
+/// Truncates untrusted text from a repository or git server, and replaces control characters to make it safe for
+/// terminals.
 pub fn sanitize(text: &str) -> String {
     text[..text.floor_char_boundary(MESSAGE_BYTES_MAX)].replace(|c: char| c.is_control() && c != '\n', " ")
 }

@@ -1,4 +1,4 @@
-//! What users are told when they change a synced stack.
+//! Warnings for users who manually change a stack that is synced from git.
 
 use crate::model::{Declaration, GitSync, SyncedStack};
 use crate::orchestrator::format_seconds;
@@ -17,7 +17,7 @@ pub fn drift_warning(state: &State, declaration: Option<&Declaration>) -> Option
     ))
 }
 
-/// The notice for a stack that a manual command has paused.
+/// The notice to show if a manual command has paused the syncing of `stack`.
 pub fn pause_notice(state: &State, stack: &str) -> Option<String> {
     let name = &state.sync_of(stack).filter(|(_, stack)| stack.paused)?.0.name;
     Some(format!("syncing of stack {stack} from git is paused until you run `rswarm sync resume {name}`"))

@@ -13,20 +13,20 @@ pub fn removed_stacks<'a>(state: &State, sync: &'a GitSync, commit: &Commit) -> 
     missing_stacks(sync, commit).into_iter().filter(|name| is_removable(state, sync, name)).collect()
 }
 
-/// The stacks whose files are gone.
+/// The synced stacks whose Compose files no longer exist in `commit`.
 pub(super) fn missing_stacks<'a>(sync: &'a GitSync, commit: &Commit) -> Vec<&'a str> {
     let present: BTreeSet<&str> = commit.stacks.iter().map(|source| source.stack_name(sync)).collect();
     let names = sync.stacks.keys().map(String::as_str);
     names.filter(|name| !present.contains(name) && stack_needs_deploy(sync, name, &commit.id)).collect()
 }
 
-/// A sync only removes stacks that it has deployed.
+/// Whether the sync may remove `stack`: pruning must be enabled, and the sync must have deployed the stack.
 fn is_removable(state: &State, sync: &GitSync, stack: &str) -> bool {
     let is_deployed = sync.stacks.get(stack).is_some_and(|it| !it.applied_commit.is_empty());
     sync.spec.prune && is_deployed && !state.releases_of(stack).is_empty()
 }
 
-/// Removes a stack whose files are gone from the cluster and from `sync`, or records why that is impossible.
+/// Removes a stack that was deleted in git from both the cluster and `sync`, or records why that failed.
 pub(super) fn remove_stack(
     state: &State,
     stored: &GitSync,
@@ -54,7 +54,8 @@ pub(super) fn remove_stack(
     }
 }
 
-/// A stack that disappears while others appear may have been renamed or split, so it stays until those run.
+/// Records the commit's new stacks as replacements of its removed stacks. A removed stack may have been renamed or
+/// split, so it is kept until the new stacks run.
 pub(super) fn record_replacements(state: &State, stored: &GitSync, sync: &mut GitSync, commit: &Commit) {
     let is_new = |it: &&StackSource| {
         !stored.stacks.contains_key(it.stack_name(stored)) && !stored.rejected.contains_key(&it.path)
@@ -68,7 +69,7 @@ pub(super) fn record_replacements(state: &State, stored: &GitSync, sync: &mut Gi
     }
 }
 
-/// Whether a replacement of a stack can be deployed once that is removed, but not beside it.
+/// Whether the old stack `name` must be removed before a stack that replaces it can be deployed.
 pub(super) fn blocks_replacement(
     state: &State,
     sync: &GitSync,
@@ -91,9 +92,10 @@ pub(super) fn blocks_replacement(
     })
 }
 
-/// Admits a commit's set. The running tasks may need what the set omits, and a rollback cannot bring back a value that
-/// was set by hand. So its release only lists the removals, and [`evaluate`](super::evaluate) makes them once it has
-/// succeeded. Services go at once only if others need their ports, routes or volumes.
+/// Runs admission for one stack of a commit, and defers pruning: running tasks may still need the omitted objects, and
+/// a rollback cannot restore a manually set value. The release only lists the removals, and
+/// [`evaluate`](super::evaluate) performs them once it has succeeded. Services are removed immediately only if other
+/// services need their ports, routes or volumes.
 pub(super) fn admit_set(
     state: &State,
     sync: &GitSync,
@@ -157,7 +159,7 @@ pub(super) fn admit_set(
     }
 }
 
-/// Whether another stack of a sync is about to remove services.
+/// Whether any of the sync's stacks other than `except` is about to remove services.
 pub(super) fn is_pruning(state: &State, sync: &GitSync, except: &str) -> bool {
     let deploying =
         sync.stacks.iter().filter(|(name, it)| *name != except && !it.paused && it.deadline.is_some());

@@ -1,21 +1,21 @@
-//! Judges the release that a sync is deploying.
+//! Determines whether the release that a Git sync is deploying has succeeded, has failed or is still in progress.
 
 use crate::model::{FailureAction, Observed, Release, Service, SyncedStack};
 use crate::rollout::{self, AwaitedChange, Stage, Status};
 use crate::state::State;
 use crate::time::Timestamp;
 
-/// The state of a rollout. A release has the greatest verdict of its services.
+/// The state of a rollout. The variants are ordered, and a release's verdict is the maximum over its services.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Verdict {
     Succeeded,
-    /// All tasks run, but not for long enough.
+    /// All tasks are running, but the monitor period has not elapsed yet.
     Monitoring,
-    /// Tasks are missing, for this reason.
+    /// Some tasks are not running or up to date yet. Contains the reason.
     Converging(String),
-    /// A canary waits for a user, as described.
+    /// A canary is waiting for a user's decision. Contains the status message.
     AwaitingPromotion(String),
-    /// A canary is starting or being evaluated, as described.
+    /// A canary is starting or being evaluated. Contains the status message.
     Canary(String),
     Failed(String),
     /// A user has replaced the new tasks, so neither a rollback nor drift correction is safe.
@@ -62,11 +62,12 @@ fn service_verdict(
                 status.reason
             )));
         }
-        // After a restart or a new secret, the service still runs what the commit declares.
+        // A restart or secret update superseded the rollout. The service still runs what the commit declares, so follow
+        // the latest rollout instead.
         status = status_since(0)?;
     }
     let is_changed = service.rollout.index >= release.index;
-    // An update includes its monitor period, but the creation of a service does not.
+    // The rollout of a newly created service has no monitor period, unlike an update, so wait for that period here.
     let is_monitored = is_changed
         && service.update_status.is_none()
         && status.progress.last_started_at.is_some_and(|at| now.since(at) < service.spec.update.monitor);
@@ -93,7 +94,8 @@ fn service_verdict(
     })
 }
 
-/// Whether a slot is still down a monitor period after its first crash. A new service has no update that could pause.
+/// Whether a slot of a new service is still down one monitor period after its first crash. This needs its own check,
+/// because a new service has no update that could pause on failure.
 fn keeps_crashing(state: &State, service: &Service, status: &Status, now: Timestamp) -> bool {
     let update = &service.spec.update;
     let Some(stuck) = status.progress.stuck_task.as_ref().and_then(|it| state.task(it.task)) else {

@@ -20,7 +20,7 @@ const NAMES_MAX: usize = 5;
 /// The copies of one volume, with their nodes.
 pub(crate) type NodeCopies = [(NodeId, VolumeCopy)];
 
-/// A slot that uses volumes.
+/// A task slot of a service that uses volumes.
 pub(crate) struct VolumeSlot {
     pub(crate) service: Arc<Service>,
     pub(crate) slot: Slot,
@@ -28,7 +28,8 @@ pub(crate) struct VolumeSlot {
     pub(crate) tasks: Vec<Arc<Task>>,
     /// The volumes that the slot uses under the service's current spec.
     pub(crate) volume_uses: Vec<VolumeUse>,
-    /// Whether this is a finished run, or the placeholder of a cron job that an active run represents.
+    /// Whether the slot will start no task: it belongs to a finished cron run, or is the placeholder for a cron job
+    /// whose active run already has a slot.
     pub(crate) is_idle: bool,
 }
 
@@ -111,7 +112,7 @@ impl VolumeIndex {
         index
     }
 
-    /// The copies of one volume, for callers that need nothing else.
+    /// Returns the copies of one volume, without building the whole index.
     pub(crate) fn copies_of(state: &State, name: &str) -> Vec<(NodeId, VolumeCopy)> {
         let reports = state.volume_reports().filter(|report| is_cluster_member(state, report.node));
         let copies = reports.flat_map(|report| {
@@ -213,7 +214,8 @@ impl VolumeIndex {
                 uses.extend(new.filter_map(|name| anonymous_volume_use(name, slot)));
             }
             if service.is_finished_run() && !tasks.iter().any(|task| task.is_live()) {
-                // It only matters as evidence that a new volume was written to.
+                // A finished cron run only matters as evidence that a new volume was written to, so ignore its use of
+                // volumes that are already known to have data.
                 uses.retain(|used| {
                     state.volume(&used.name).is_some_and(|it| it.origin != VolumeOrigin::Stored)
                 });

@@ -20,13 +20,13 @@ use std::sync::Arc;
 pub(crate) struct VolumeUse {
     /// The name of the [`Volume`].
     pub(crate) name: String,
-    /// The source as written in the mount; empty for an anonymous volume.
+    /// The mount's source as written in the spec; empty for an anonymous volume.
     pub(crate) source: String,
     pub(crate) kind: VolumeKind,
     pub(crate) is_writable: bool,
     /// Whether the slot belongs to the volume's placement group, and so runs on the volume's home node.
     pub(crate) in_placement_group: bool,
-    /// Whether the slot needs every node to have its own copy.
+    /// Whether this use requires a separate copy of the volume on each node.
     pub(crate) per_node: bool,
 }
 
@@ -53,7 +53,8 @@ pub(crate) fn slot_volume_uses(
     for mount in spec.mounts() {
         let volume_use = match mount {
             Mount::Volume { .. } => named_volume_use(service, mount, &placeholders),
-            // A read-only mount is placed with the files that another service of its stack writes.
+            // Place a service with a read-only bind mount on the node where another service of its stack writes to that
+            // path.
             Mount::Bind { source, read_only: true, .. } => {
                 host_path_use(service, mount, source, slot, &placeholders)
                     .filter(|used| runs_on_one_node(service) && state.volume(&used.name).is_some())
@@ -96,7 +97,7 @@ pub(crate) fn required_volumes<'a>(state: &'a State, task: &Task) -> Vec<&'a Arc
 /// The name prefix of a slot's anonymous volumes, if they persist across its tasks. The node derives the rest of each
 /// name from the mount target.
 pub(crate) fn anonymous_prefix(service: &Service, slot: Slot) -> Option<String> {
-    // No later run would take them over.
+    // Exclude cron runs, because no later run would reuse their anonymous volumes.
     let declaration = service.declaration.as_ref().filter(|_| service.run_of.is_none())?;
     let generation = declaration.compose.as_ref()?.anonymous_generation;
     let slot = match slot {
@@ -151,7 +152,8 @@ impl State {
 }
 
 impl Service {
-    /// Whether its tasks stay with a host path that they write to, unless the nodes share that path.
+    /// Whether the service's tasks are pinned to their node by a writable bind mount, unless that path is on shared
+    /// storage.
     pub fn is_pinned_by_host_path(&self) -> bool {
         let slot = Slot::Replica(1);
         let placeholders = Placeholders::for_slot(self, slot);
@@ -182,12 +184,12 @@ impl Volume {
         }
     }
 
-    /// The change that removes the record.
+    /// The change that removes this volume from the cluster state.
     pub(crate) fn removal_change(&self) -> Change {
         Change::SetVolume { name: self.name.clone(), version: self.version, volume: None, restart: false }
     }
 
-    /// Why the volume has no home, and what a user can do about it.
+    /// Explains why the volume has no home node (the node with its current copy), and how to fix that.
     pub(crate) fn describe_missing_home(&self, state: &State) -> String {
         let (what, name, former) = (self.describe(), &self.name, &self.former_home);
         let has_copy = |node: &&Arc<Node>| state.copies_on(node.id).any(|copy| copy.name == *name);
@@ -273,7 +275,7 @@ fn host_path_use(
     let owner = stack.or(labeled.as_ref()).unwrap_or(service.workload_name());
     let path = placeholders.expand(source);
     let path = if path == "/" { &path } else { path.trim_end_matches('/') };
-    // Scaling the service must not change the name that a slot uses.
+    // Slot 1 always uses the shared volume name, so that scaling the service does not change the name that a slot uses.
     let is_own = slot != Slot::Replica(1) && !service.spec.mode.is_job() && !shares_between_replicas(service);
     let name =
         if is_own { format!("{}.{slot}:{path}", service.spec.name) } else { format!("{owner}:{path}") };

@@ -16,7 +16,7 @@ use std::time::Duration;
 pub fn active_users(state: &State, name: &str) -> BTreeSet<String> {
     let index = VolumeIndex::new(state);
     let slots = index.users(name).filter(|(unit, _)| unit.is_active() && has_work(state, &unit.service));
-    // A task of an earlier spec may use a volume that its service no longer names.
+    // Check the tasks too: a task with an older spec may use a volume that its service no longer mounts.
     let tasks = state.tasks().filter(|task| {
         task.is_live()
             && task.is_wanted()
@@ -29,8 +29,8 @@ pub fn active_users(state: &State, name: &str) -> BTreeSet<String> {
         .collect()
 }
 
-/// The services and cron jobs without a manifest that mount a volume, even if they are stopped. They do not depend on
-/// a claim, so they expect its data when they start again.
+/// The non-Kubernetes services and cron jobs that mount a volume, even if they are stopped. They do not depend on a
+/// PersistentVolumeClaim, so they expect the data to be there when they start again.
 pub fn non_kubernetes_users(state: &State, name: &str) -> BTreeSet<String> {
     let is_native = |user: &&str| {
         let service = state.service_by_name(user).map(|it| &it.declaration);
@@ -40,7 +40,7 @@ pub fn non_kubernetes_users(state: &State, name: &str) -> BTreeSet<String> {
     VolumeIndex::new(state).services(name).into_iter().filter(is_native).map(str::to_owned).collect()
 }
 
-/// Whether a service is neither scaled to zero nor a job that has ended.
+/// Whether a service still needs tasks: it is neither scaled to zero nor a finished job.
 pub fn has_work(state: &State, service: &Service) -> bool {
     if !service.spec.mode.is_job() {
         return service.peak_mode().replicas() != Some(0);

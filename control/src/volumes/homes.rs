@@ -69,7 +69,7 @@ impl Volume {
         let former_home = self.home.and_then(|home| state.node(home)).map(|node| node.hostname.clone());
         let former_home = former_home.unwrap_or_else(|| self.former_home.clone());
         let (state, origin, failure) = (VolumeState::Unplaced, VolumeOrigin::Empty, String::new());
-        // The copy left behind by a move may now be the best one available.
+        // Cancel the expiry of copies left behind by a move, because they may now be the best ones available.
         let mut stale = self.stale.clone();
         stale.retain(|copy| copy.expires_at.is_none());
         Self { state, origin, home: None, former_home, failure, stale, ..moves::abort_move(self) }
@@ -163,7 +163,8 @@ impl VolumeContext<'_> {
             VolumeState::Unplaced | VolumeState::Undecided => true,
             VolumeState::Conflicted | VolumeState::Lost => false,
         };
-        // A new service is allowed to reuse a volume name on another node. Stacks and updates that do so are rejected.
+        // A new service may reuse a volume name on another node, which turns the volume into a per-node one. Stacks and
+        // updates that would do so are rejected.
         let is_new = |unit: &VolumeSlot| {
             let is_checked = unit.service.declaration.is_some()
                 || unit.service.revision > 1
@@ -178,7 +179,8 @@ impl VolumeContext<'_> {
     }
 
     fn needs_per_node(&self, volume: &Volume) -> bool {
-        // A volume that was created manually with driver options is defined by each node's own options.
+        // A volume that was created manually with driver options must stay per-node, because each node defines its own
+        // options.
         let has_options =
             volume.kind == VolumeKind::Named && self.active_copies().any(|(_, copy)| copy.has_options);
         has_options || self.index.users(self.name).any(|(_, used)| used.per_node)
@@ -240,7 +242,7 @@ impl VolumeContext<'_> {
         if is_confirmed {
             return Some((Volume { origin: VolumeOrigin::Stored, source_generation: 0, ..volume }, false));
         }
-        // Nothing was written, so the next attempt may use any node.
+        // If nothing was written to the volume, clear its home node, so that the next task may run on any node.
         let is_unused = volume.origin != VolumeOrigin::Copy && volume.transfer.is_none() && at_home.is_none();
         let is_unused = is_unused && !tasks().any(|task| task.is_live() || has_run(task));
         is_unused.then_some((Volume { state: VolumeState::Unplaced, home: None, ..volume }, false))
@@ -290,7 +292,8 @@ impl VolumeContext<'_> {
             && writers.iter().any(|unit| unit.is_waiting())
             && writers.iter().all(|unit| unit.fails_over())
             && self.index.placement_group(self.state, self.name).0.iter().all(|unit| {
-                // The group runs on one node, so a single member that waits for its data blocks all others.
+                // A placement group runs on one node, so one slot that waits for its data prevents the failover of all
+                // others.
                 unit.fails_over()
                     || !unit.volume_uses.iter().any(|used| used.in_placement_group && used.is_writable)
                     || is_standalone(&unit.service)
@@ -317,7 +320,8 @@ impl VolumeContext<'_> {
             ([], _) if is_doubtful => return Volume { state: VolumeState::Undecided, ..volume },
             ([], _) => eligible.iter().map(|(node, _)| *node).find(allows),
             ([only], _) | (_, [only]) => Some(*only),
-            // A device has no generations, so only the constraints can select one of its copies.
+            // A device-backed volume has no generations to compare, so take the first copy that the placement
+            // constraints allow.
             _ if !volume.kind.is_managed() => allowed.first().copied(),
             _ => return Volume { state: VolumeState::Undecided, ..volume },
         };
@@ -327,7 +331,7 @@ impl VolumeContext<'_> {
         }
     }
 
-    /// The node on which the disk of the volume's former home has reappeared.
+    /// Finds the node on which the disk of the volume's former home node has reappeared.
     fn find_returned_disk(&self, volume: &Volume) -> Option<NodeId> {
         let is_ready = |node: &&Arc<Node>| node.status == NodeStatus::Ready && Some(node.id) != volume.home;
         let is_current = |(node, copy): (&Arc<Node>, &VolumeCopy)| match copy.generation {
@@ -371,7 +375,8 @@ impl VolumeContext<'_> {
                 && volume.transfer.is_none()
                 && self.placement_group_slots().all(is_serving)
         };
-        // Of all the ways to empty a volume, only its deletion leaves copies that expire.
+        // An empty volume with expiring copies must have been deleted, because no other way of emptying it leaves such
+        // copies.
         let is_deleted = volume.origin == VolumeOrigin::Empty;
         let is_due = |at: Timestamp| at <= self.now;
         if volume.stale.iter().any(|copy| copy.expires_at.is_some_and(is_due)) && (is_deleted || is_healthy())
@@ -383,7 +388,7 @@ impl VolumeContext<'_> {
         volume.stale.iter().filter_map(|copy| copy.expires_at).filter(|at| !is_due(*at)).min()
     }
 
-    /// Whether the record holds no information that a future service would need.
+    /// Whether the volume's record can be removed, because it holds nothing that a future service would need.
     fn is_unneeded(&self, volume: &Volume) -> bool {
         let has_no_data = match volume.scope {
             VolumeScope::Single => matches!(volume.state, VolumeState::Unplaced | VolumeState::Undecided),
@@ -425,7 +430,7 @@ impl VolumeContext<'_> {
         self.active_copies().find(|(on, _)| *on == node).map(|(_, copy)| copy)
     }
 
-    /// Whether the node would have reported a copy if it had one.
+    /// Whether the node would have reported a copy of the volume if it had one, so that no report means no copy.
     fn would_report_copy(&self, volume: &Volume, node: NodeId) -> bool {
         let is_recent =
             |node: &Arc<Node>| level::reported_by_node(&node.description) >= level::VOLUME_LOCATIONS;

@@ -18,7 +18,7 @@ pub struct VolumeListing {
     pub volume: Option<Arc<Volume>>,
     /// The copies that nodes have reported.
     pub copies: Vec<(NodeId, VolumeCopy)>,
-    /// The names of the services that use it.
+    /// The names of the services that use the volume.
     pub services: Vec<String>,
 }
 
@@ -83,7 +83,8 @@ pub(crate) fn volumes_needed_on(state: &State, node: NodeId) -> Vec<(Arc<Volume>
     needed.collect()
 }
 
-/// Describes the data that a node takes with it when it leaves the cluster. `after` is the state without the node.
+/// Returns warnings about the volume data that is lost when `node` leaves the cluster. `after` is the state without the
+/// node.
 pub fn data_loss_warnings(before: &State, after: &State, node: NodeId) -> Vec<String> {
     let Some(host) = before.node(node).map(|node| &node.hostname) else { return Vec::new() };
     let describe = |listing: VolumeListing| {

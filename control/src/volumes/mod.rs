@@ -35,11 +35,11 @@ use std::collections::BTreeSet;
 
 /// Maximum length of a stored move error, in characters.
 const ERROR_CHARS_MAX: usize = 400;
-/// Maximum number of copies recorded for a node.
+/// Maximum number of volume copies recorded for a node.
 pub const COPIES_MAX: usize = 2 * VOLUMES_MAX;
 
-/// The change that records the volumes that a node reports, given as a complete list of names. `None` if the
-/// state already has them, or the cluster's level does not allow it yet.
+/// Returns the change that records a node's complete list of volume names. Returns `None` if the list is unchanged, or
+/// the cluster's feature level is too low.
 pub fn record_reported_volumes<'a>(
     state: &State,
     node: NodeId,
@@ -59,7 +59,8 @@ pub fn record_reported_volumes<'a>(
     (!gained.is_empty() || !lost.is_empty()).then_some(Change::NoteVolumes { node, gained, lost })
 }
 
-/// As [`record_reported_volumes`], for the complete list of a node's copies. Both changes belong in one proposal.
+/// Like [`record_reported_volumes`], but for a node's complete list of volume copies. Put both changes in the same
+/// proposal.
 pub fn record_reported_copies(state: &State, node: NodeId, mut copies: Vec<VolumeCopy>) -> Option<Change> {
     if state.feature_level() < level::VOLUME_OBJECTS || state.node(node).is_none() {
         return None;
@@ -92,7 +93,8 @@ pub(crate) fn reconcile_volumes(builder: &mut PlanBuilder) -> BTreeSet<ServiceId
     moves::start_needed_moves(builder, &index);
     for name in names.into_iter().filter(|name| before.get(*name) != builder.state().volume(name)) {
         affected.extend(index.users(name).map(|(unit, _)| unit.service.id));
-        // A task with an earlier spec may have been waiting for a lost home node.
+        // Also reconcile services with lost tasks on the previous home node: a task with an older spec is not in the
+        // index, but may have been waiting for that node.
         let (state, home) = (builder.state(), before.get(name).and_then(|volume| volume.home));
         let lost = home.into_iter().flat_map(|home| state.tasks_on(home)).filter(|task| state.is_lost(task));
         affected.extend(lost.map(|task| task.service));
@@ -104,14 +106,16 @@ pub(crate) fn reconcile_volumes(builder: &mut PlanBuilder) -> BTreeSet<ServiceId
     affected
 }
 
-/// The tasks that must stop, because their copy is no longer current, or is about to be sealed or backed up.
+/// The tasks that must stop, because their volume copy is no longer current, or is about to be frozen for a move or
+/// backup.
 fn tasks_to_evict(state: &State, index: &VolumeIndex) -> BTreeSet<(ServiceId, TaskId)> {
     let runs = |task: &Task| task.is_live() && task.is_wanted();
     let mut evicted = BTreeSet::new();
     for volume in
         state.cluster_volumes().filter(|volume| volume.restart_before != 0 || volume.is_finalizing())
     {
-        // A task of an earlier spec may use a volume that its service no longer names.
+        // Check all tasks on the home and target nodes too: a task with an older spec may use a volume that its service
+        // no longer mounts.
         let is_swapped = volume.is_finalizing() || volume.origin != VolumeOrigin::Stored;
         let at_home = volume.home_and_target().filter(|_| is_swapped).flat_map(|node| state.tasks_on(node));
         let existing = index.users(&volume.name).flat_map(|(unit, _)| &unit.tasks);
@@ -135,7 +139,7 @@ fn tasks_to_evict(state: &State, index: &VolumeIndex) -> BTreeSet<(ServiceId, Ta
     evicted
 }
 
-/// The reports with which nodes would complete the next phase of each move, for a dry run.
+/// For a dry run, simulates the node reports that would complete the next phase of each volume move.
 pub(crate) fn simulated_reports(state: &State) -> Vec<Change> {
     let targets: BTreeSet<NodeId> =
         state.cluster_volumes().filter_map(|it| Some(it.transfer.as_ref()?.target)).collect();

@@ -18,12 +18,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long the source keeps its copy after a move.
+/// How long the source node keeps its copy of a volume after a move.
 const SOURCE_RETENTION: Duration = Duration::from_secs(24 * 3600);
 /// The delay before a failed automatic move is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// Advances each move to its next phase.
+/// Advances each volume move whose current phase is complete, and aborts those that cannot continue.
 pub(super) fn advance(builder: &mut PlanBuilder, index: &VolumeIndex) {
     let mut moves: BTreeMap<(u64, NodeId), Vec<Arc<Volume>>> = BTreeMap::new();
     for volume in builder.state().cluster_volumes() {
@@ -58,7 +58,7 @@ pub(super) fn advance(builder: &mut PlanBuilder, index: &VolumeIndex) {
     }
 }
 
-/// Moves the groups whose tasks cannot start or be updated where their volumes are.
+/// Starts volume moves for placement groups whose tasks cannot start or be updated on the node that has their volumes.
 pub(super) fn start_needed_moves(builder: &mut PlanBuilder, index: &VolumeIndex) {
     let mut seen = BTreeSet::new();
     for unit in index.slots.iter().filter(|unit| unit.is_active()) {
@@ -94,10 +94,11 @@ pub(super) fn start_needed_moves(builder: &mut PlanBuilder, index: &VolumeIndex)
     }
 }
 
-/// The changes that begin to move the group of a volume to `target`, or to the best node.
+/// Returns the changes that start moving all volumes in the placement group of the volume `name` to `target`, or to the
+/// best node if that is `None`.
 ///
 /// # Errors
-/// The reason why the group cannot move now.
+/// The reason why the volumes cannot move now.
 pub(crate) fn plan_move(
     state: &State,
     index: &VolumeIndex,
@@ -127,7 +128,7 @@ pub(crate) fn plan_move(
         return Err(reason);
     }
     let generations = moved.iter().map(|volume| volume.next_generation(index.copies(&volume.name), now));
-    // Each move is identified by a unique generation.
+    // A move is identified by its generation, so choose one above those of all moves in progress.
     let next_generations =
         state.cluster_volumes().filter_map(|volume| Some(volume.transfer.as_ref()?.generation + 1));
     let generation = generations.chain(next_generations).max().unwrap_or_default();
@@ -137,20 +138,21 @@ pub(crate) fn plan_move(
     Ok(moved.into_iter().map(|volume| with_transfer(volume).into_change(false)).collect())
 }
 
-/// Aborts the volume's move, if it has one. The source then unseals its copy.
+/// Aborts the volume's move, if it has one. The source node then allows its copy to be mounted again.
 pub(crate) fn abort_move(volume: Volume) -> Volume {
     let aborted = volume.transfer.as_ref().map_or(volume.aborted, |transfer| transfer.generation);
     Volume { transfer: None, aborted, ..volume }
 }
 
-/// Whether these slots cannot stay on a node. Slots that fail over also leave a drained node on their own.
+/// Whether these slots must leave `node`: a placement constraint excludes it, or it is drained and all the slots are
+/// configured to fail over.
 pub(super) fn must_leave_node(units: &[&VolumeSlot], node: &Node) -> bool {
     let is_drained = node.availability == Availability::Drain && !units.is_empty();
     units.iter().any(|unit| !unit.allows_node(node))
         || is_drained && units.iter().all(|unit| unit.fails_over())
 }
 
-/// Why a volume can never move from its home.
+/// Why a volume cannot be moved off its home node at all; `None` if it is movable.
 pub(crate) fn immovable_reason(state: &State, volume: &Volume) -> Option<String> {
     let description = volume.describe();
     match (volume.kind, volume.home.and_then(|home| state.node(home))) {

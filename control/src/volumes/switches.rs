@@ -5,13 +5,13 @@ use crate::state::State;
 use std::fmt;
 use std::path::Path;
 
-/// Warnings about the data that a service or cron job in `state` leaves behind if it gets `spec`, as part of `set` or
-/// by itself.
+/// Returns warnings about the volume data that a service or cron job would leave behind if it were updated to `spec`.
+/// `set` is the stack being deployed, if any.
 pub fn switch_warnings(state: &State, set: Option<&DeclaredSet>, spec: &ServiceSpec) -> Vec<String> {
     let warning = |switch: VolumeSwitch<'_>| {
         let VolumeSwitch { writer, old, new, target } = switch;
         let writer = if writer == spec.name { "it" } else { writer };
-        // The fix is a change to a Compose file.
+        // Suggest a fix only for stacks, because the fix is a change to a Compose file.
         let has_fix = set.is_some() && switch.starts_empty(state);
         let fix = if has_fix { format!("; {}", switch.suggested_fix()) } else { String::new() };
         format!(
@@ -22,7 +22,7 @@ pub fn switch_warnings(state: &State, set: Option<&DeclaredSet>, spec: &ServiceS
     find_volume_switches(state, set, spec).into_iter().map(warning).collect()
 }
 
-/// Describes the first volume that `set` replaces with an empty one.
+/// Describes the first volume that deploying the stack `set` would replace with an empty one.
 pub(crate) fn describe_renamed_volume(state: &State, set: &DeclaredSet) -> Option<String> {
     let mut all_switches =
         set.services.iter().flat_map(|it| find_volume_switches(state, Some(set), &it.spec));
@@ -40,7 +40,8 @@ struct VolumeSwitch<'a> {
 }
 
 impl VolumeSwitch<'_> {
-    /// Whether neither volume stands for a directory, and the new one has no known data.
+    /// Whether the new volume starts empty: it has no known data, and neither volume is an uploaded directory or a host
+    /// path.
     fn starts_empty(&self, state: &State) -> bool {
         let is_directory = |name: &str| Upload::is_volume(name) || name.starts_with('/');
         let has_data = |name: &str| {
@@ -91,7 +92,8 @@ fn find_volume_switches<'a>(
         return compare_mounts(&cron.job, after, false);
     }
     let Some(set) = set.filter(|_| local_volumes(after).next().is_some()) else { return Vec::new() };
-    // A new service may be one that the set no longer declares, under another name.
+    // A new service may be a renamed one, so compare it with the services and cron jobs that the stack no longer
+    // declares.
     let is_dropped = |name: &str, declaration: &Option<Declaration>| {
         declaration.as_ref().is_some_and(|it| it.is_owned_by(&set.owner))
             && !set.keep.contains(name)
@@ -125,7 +127,7 @@ fn compare_mounts<'a>(
     local_volumes(before).filter_map(switch).collect()
 }
 
-/// Only the anonymous volumes of a Compose project outlive their tasks.
+/// Whether a service belongs to a Compose project. Only then do its anonymous volumes outlive its tasks.
 fn is_compose(declaration: &Option<Declaration>) -> bool {
     declaration.as_ref().is_some_and(|it| it.compose.is_some())
 }
@@ -134,7 +136,7 @@ fn mounts_named(spec: &ServiceSpec, source: Source<'_>) -> bool {
     spec.task.volumes().any(|name| Source::Named(name) == source)
 }
 
-/// The volumes whose files exist only on the task's node, with their targets.
+/// The volumes whose files exist only on the task's node, with their mount paths.
 fn local_volumes(service: &ServiceSpec) -> impl Iterator<Item = (Source<'_>, &str)> {
     service.task.mounts().filter_map(|mount| match mount {
         Mount::Volume { source, spec, read_only: false, upload: None, .. }

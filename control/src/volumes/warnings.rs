@@ -78,7 +78,7 @@ fn parent_mount_warning(state: &State, service: &Service) -> Option<String> {
     })
 }
 
-/// The anonymous volumes whose data is lost whenever a task is replaced.
+/// Returns warnings about anonymous volumes whose data is lost whenever a task is replaced.
 fn anonymous_volume_warnings(state: &State, service: &Service) -> Vec<String> {
     if volume_use::anonymous_prefix(service, Slot::Replica(1)).is_some() || volume_use::is_standalone(service)
     {
@@ -226,11 +226,11 @@ fn unreachable_volumes(state: &State, spec: &ServiceSpec) -> Vec<String> {
 /// The nodes that have a volume, by hostname.
 #[derive(Default)]
 struct CopyHosts<'a> {
-    /// The nodes that the service may use.
+    /// The nodes with a copy of the volume that meet the service's placement constraints.
     allowed: BTreeSet<&'a str>,
     excluded: BTreeSet<&'a str>,
-    /// Whether at least one of the permitted nodes is not lost.
+    /// Whether at least one node in `allowed` is still up.
     is_available: bool,
-    /// Whether the service waits for one of the nodes.
+    /// Whether the service waits for a node with the volume, instead of starting with an empty one.
     is_waited_for: bool,
 }

@@ -1,7 +1,7 @@
-//! Decides when the containers of one task start, restart and stop, and sums them up as the status of the task.
+//! Decides when the containers of one task start, restart and stop, and aggregates their states into the task's status.
 //!
-//! A group needs no managers. It compares what the executor sees with its [`Progress`], which the agent saves for the
-//! next daemon. Times come from the node's monotonic clock.
+//! A container group works without the managers. It compares the executor's observations with its [`Progress`], which
+//! the agent persists across daemon restarts. Times come from the node's monotonic clock.
 
 use super::Observation;
 use crate::model::{ContainerRole, Health, RestartCondition, TaskSpec};
@@ -16,7 +16,7 @@ pub use status::GroupStatus;
 
 /// How long a container may keep failing before its task is replaced.
 const FAILURE_PERIOD_MAX: Duration = Duration::from_secs(300);
-/// Uptime after which an exit no longer continues a streak of failures.
+/// The uptime after which a container's count of consecutive failures is reset.
 const STABLE_UPTIME: Duration = Duration::from_secs(60);
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
@@ -33,31 +33,31 @@ pub struct Group {
     is_orphaned: bool,
 }
 
-/// What a later daemon must know about a group.
+/// The state of a container group that is persisted across daemon restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// Whether all containers have been up.
+    /// Whether the group has completed startup, with all containers up or done.
     pub has_run: bool,
-    /// Set once the task is stopping: the container whose exit is the task's result.
+    /// The index of the container whose exit determines the task's result. Set once the task is stopping.
     pub result_of: Option<usize>,
     /// The history of each container.
     pub containers: Vec<History>,
 }
 
-/// The past of one container, and the results of its checks.
+/// One container's restart history and probe results.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names and types are self-explanatory")]
 pub struct History {
     pub pid: Option<u32>,
-    /// Since when the current process has been running, and healthy if it has a check.
+    /// When the current process started or, if it has a health check, first became healthy.
     pub up_since_ms: Option<u64>,
     pub passes_readiness: bool,
     pub restarts: u32,
-    /// The length and the beginning of the current streak of failures.
+    /// The number of consecutive failures, which began at `failing_since_ms`.
     pub failures: u32,
     pub failing_since_ms: u64,
     pub restart_at_ms: Option<u64>,
-    /// Whether the container has exited for good.
+    /// Whether the container has exited and will not be restarted.
     pub is_done: bool,
     pub exit_code: Option<i32>,
     pub last_exit: String,
@@ -66,7 +66,7 @@ pub struct History {
 #[derive(Clone, Debug, Default)]
 struct ContainerRuntimeState {
     is_starting: bool,
-    /// An exit that the executor does not see as such: a failed start, or a failed health check.
+    /// An exit that overrides the state reported by the executor, such as a failed start or a failed health check.
     exit_override: Option<Observation>,
     has_health_check: bool,
     /// What keeps the container from starting or being healthy.
@@ -77,7 +77,7 @@ struct ContainerRuntimeState {
     exit: Option<Observation>,
 }
 
-/// A command for the container at an index.
+/// A command for one container, identified by its index in the task's spec.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Command {
     /// Start or restart the container, and then call [`Group::finish_start`].
@@ -87,7 +87,7 @@ pub enum Command {
 }
 
 impl Group {
-    /// Creates a group, or resumes the one that had made this progress.
+    /// Creates a container group, resuming from the saved `progress` if it is not empty.
     pub fn new(spec: TaskSpec, mut progress: Progress) -> Self {
         progress.containers.resize_with(spec.containers.len(), History::default);
         let members = vec![ContainerRuntimeState::default(); spec.containers.len()];
@@ -99,7 +99,7 @@ impl Group {
         Self { is_orphaned: true, ..Self::new(spec, Progress::default()) }
     }
 
-    /// What a later daemon must know.
+    /// The state to persist so that the group can resume after a daemon restart.
     pub fn progress(&self) -> &Progress {
         &self.progress
     }
@@ -120,7 +120,7 @@ impl Group {
         }
     }
 
-    /// Records the result of a check, or what a start is waiting for.
+    /// Records the result of a container's health or readiness check, or what is blocking its start.
     pub fn record_check(&mut self, index: usize, result: Observation, now: Timestamp) {
         let Some((member, history)) =
             self.members.get_mut(index).zip(self.progress.containers.get_mut(index))
@@ -163,7 +163,8 @@ impl Group {
         }
         if self.stop.is_none() && (is_complete || self.is_orphaned || self.progress.result_of.is_some()) {
             self.stop(now, self.spec.stop_grace().unwrap_or_default());
-            // A container whose start was pending may be running.
+            // Process the observations again, because a container whose pending start was just canceled may already be
+            // running.
             return self.advance(observed, now, has_lease);
         }
         match self.stop {
@@ -194,7 +195,8 @@ impl Group {
                 if matches!(exit, Observation::Lost(_) | Observation::Interrupted(_) | Observation::Gone)
                     && !history.is_done
                 {
-                    // A reboot must not hide that the main containers had already completed.
+                    // After a reboot, a lost sidecar does not determine the task's result, because that would hide that
+                    // the main containers had completed.
                     if !self.is_orphaned || self.spec.containers[index].role != ContainerRole::Sidecar {
                         self.progress.result_of.get_or_insert(index);
                     }
@@ -235,7 +237,7 @@ impl Group {
             || policy.in_place
                 && policy.condition != RestartCondition::None
                 && policy.max_attempts.is_none_or(|max| attempts < max);
-        // Without managers, nothing would replace the task.
+        // Give up only while in contact with the managers, because otherwise nothing would replace the task.
         let gives_up = has_lease && now.since(Timestamp(history.failing_since_ms)) >= FAILURE_PERIOD_MAX;
         if has_completed || self.progress.result_of.is_some() {
             history.is_done = true;
@@ -249,7 +251,7 @@ impl Group {
         }
     }
 
-    /// Starts the containers whose turn or restart has come, and stops unhealthy ones.
+    /// Starts the containers that are next in the start order or due for a restart, and stops unhealthy ones.
     fn start_due_containers(&mut self, now: Timestamp, may_start: bool) -> Vec<Command> {
         let (mut commands, mut is_unblocked) = (Vec::new(), true);
         for stage in self.spec.start_stages() {
@@ -289,7 +291,7 @@ impl Group {
         commands
     }
 
-    /// Whether later containers need not wait for this one.
+    /// Whether the container at `index` is up or has completed, so that it no longer blocks later start stages.
     fn is_up(&self, index: usize) -> bool {
         let history = &self.progress.containers[index];
         let is_running =

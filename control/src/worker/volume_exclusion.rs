@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) struct SlotSpec {
     service_name: String,
     slot: Slot,
-    /// Named volumes, devices and the prefix of anonymous volumes.
+    /// The names of the writable named and anonymous volumes, and their `device` options.
     volumes: BTreeSet<String>,
     paths: BTreeSet<String>,
 }
@@ -63,7 +63,8 @@ pub(super) fn must_wait_for_writer(
         let is_stopping = !assigned.get(id).is_some_and(AssignedTask::is_wanted)
             || other.pending_request == PendingRequest::Stop;
         let is_same_slot = (&slot_spec.service_name, slot_spec.slot) == (&own.service_name, own.slot);
-        // The task's anonymous volumes did not exist yet when the task was assigned.
+        // Assume that tasks in the same slot share anonymous volumes, because those may not have existed yet when the
+        // other task was assigned.
         let shares_volume = !slot_spec.volumes.is_disjoint(&own.volumes)
             || is_same_slot
                 && !task.storage.anonymous_prefix.is_empty()

@@ -1,5 +1,5 @@
-//! Acknowledges the applied table to the leader. The leader starts ACME validation of a hostname once all nodes have
-//! acknowledged the challenge responses, so a node acknowledges only after its gateway has received them.
+//! Acknowledges the applied endpoint table to the leader. The leader starts ACME validation of a hostname once all
+//! nodes have acknowledged the challenge responses, so a node acknowledges only after its gateway has received them.
 //!
 //! After a daemon restart, a running gateway reconnects at the first assignment, which arrives after the first table.
 //! The agent therefore must not block while it waits for the gateway.
@@ -9,15 +9,17 @@ use crate::gateway::RouteSender;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// The timeout for the gateway: about as long as the leader waits for a live node.
+/// How long to wait for the gateway to receive ACME challenge responses: about as long as the leader waits for a live
+/// node.
 const GATEWAY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The pending acknowledgment of the latest table.
+/// The acknowledgment of the latest endpoint table that has yet to be sent to the leader.
 pub(super) struct PendingTableAck {
     outbox: Outbox,
-    /// The generation of the applied table, while its acknowledgment is pending.
+    /// The generation of the applied endpoint table, while its acknowledgment is pending.
     pending_generation: Option<u64>,
-    /// When to stop waiting for the gateway to receive the challenge responses. Later tables are not delayed further.
+    /// When to stop waiting for the gateway to receive the ACME challenge responses. Newer endpoint tables do not
+    /// extend this deadline.
     deadline: Option<Instant>,
 }
 
@@ -27,8 +29,8 @@ impl PendingTableAck {
         Self { outbox, pending_generation: None, deadline: None }
     }
 
-    /// Acknowledges an applied table: immediately if the gateway already has the table's challenge responses, otherwise
-    /// when [due](Self::wait_until_due).
+    /// Acknowledges an applied endpoint table: immediately if the gateway already has its ACME challenge responses,
+    /// otherwise when [due](Self::wait_until_due).
     pub(super) fn begin(&mut self, generation: u64, gateway: &RouteSender) {
         self.pending_generation = Some(generation);
         if gateway.has_challenges() {
@@ -38,7 +40,7 @@ impl PendingTableAck {
         }
     }
 
-    /// Resolves when the latest table should be acknowledged. Never resolves if no acknowledgment is pending.
+    /// Resolves when the latest endpoint table should be acknowledged. Never resolves if no acknowledgment is pending.
     pub(super) fn wait_until_due(&self, gateway: &RouteSender) -> impl Future<Output = ()> + use<> {
         let open = self
             .pending_generation
@@ -54,7 +56,7 @@ impl PendingTableAck {
         }
     }
 
-    /// Acknowledges the latest table.
+    /// Acknowledges the latest endpoint table to the leader.
     pub(super) fn finish(&mut self, gateway: &RouteSender) {
         if gateway.has_challenges() {
             self.deadline = None;

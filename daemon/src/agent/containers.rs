@@ -51,7 +51,7 @@ pub fn to_cluster_event(executor: &Executor, agent: &Agent, event: Event) -> Opt
     task_runner::parse_task_id(&id)?;
     let exit = exit.map(|code| pb::event::Attribute { name: "exitCode".into(), value: code.to_string() });
     let mut event = pb::Event {
-        // Clients deduplicate by Raft log index, and this event is not in the log.
+        // This event has no Raft log index. Use the maximum, because clients skip indexes that they have already seen.
         index: u64::MAX,
         at_ms: crate::clock::now().0,
         r#type: "container".into(),

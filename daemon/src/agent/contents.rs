@@ -18,16 +18,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl TaskRunner {
-    /// Opens the payloads of the task's files.
+    /// Opens the payloads of the task's secrets and configs.
     ///
     /// # Errors
-    /// If a payload has not been received. The message names the file.
+    /// If a payload has not been received. The message names the secret or config.
     pub(super) fn open_payloads(&self, task: &AssignedTask) -> Result<OpenPayloads> {
         let files = task.spec.containers.iter().flat_map(|container| container.options.content_files());
         self.payloads.open(files.map(|(kind, file)| (file.payload, format!("{kind} {}", file.name))))
     }
 
-    /// The files that the task's container gets, with their content.
+    /// Builds the in-memory files for the task's containers, such as secrets and configs.
     ///
     /// # Errors
     /// If a template cannot be rendered. The message names the file.

@@ -1,12 +1,12 @@
-//! This node's replica of the directory: the leader sends a full copy at the start of each session, followed by
-//! deltas.
+//! This node's replica of the cluster's endpoint directory: the leader sends a full copy at the start of each session,
+//! followed by deltas.
 
 use rswarm_control::endpoints::{DirectoryPart, EndpointDirectory, EndpointTable};
 use rswarm_control::{NetworkId, NodeId};
 use rswarm_proto::convert::{self, Invalid};
 use rswarm_proto::v1 as pb;
 
-/// The directory, as received so far.
+/// The cluster's endpoint directory, as received from the leader so far.
 #[derive(Default)]
 pub struct DirectoryReplica {
     directory: EndpointDirectory,
@@ -51,7 +51,7 @@ impl DirectoryReplica {
         self.generation != 0
     }
 
-    /// The table of node `local_node`.
+    /// Derives the endpoint table for `local_node` from the directory.
     pub fn table_for_node(&self, local_node: NodeId) -> EndpointTable {
         self.directory.table_for_node(local_node)
     }

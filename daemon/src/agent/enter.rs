@@ -157,7 +157,7 @@ pub async fn attach(
                 streams.terminal = Some(Arc::new(terminal));
             }
             Some(fd) if options.stdin => {
-                // Only this process writes to the pipe; the shim does not.
+                // Making the pipe non-blocking does not affect the shim, because only this process writes to it.
                 streams.stdin = Some(pipe::Sender::from_owned_fd(fd).map_err(failed)?);
             }
             _ => {}
@@ -242,7 +242,7 @@ async fn relay_exec_streams(
     input: Streaming<pb::EnterInput>,
     sink: &OutputSender,
 ) -> Option<i32> {
-    // These tasks end when this function returns.
+    // Dropping these `JoinSet`s aborts the I/O tasks when this function returns.
     let (mut readers, mut writers) = (JoinSet::new(), JoinSet::new());
     forward_output(streams.outputs, sink, &mut readers);
     if let Some(terminal) = streams.terminal.clone() {

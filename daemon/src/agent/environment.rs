@@ -33,8 +33,9 @@ impl TaskRunner {
         }
     }
 
-    /// The variables and arguments that differ from the container's request. `env` has the variables from secrets and
-    /// configs. They and the fields come first, so that every other variable can refer to them.
+    /// Resolves the environment variables and arguments that override those in the container request. `env` holds the
+    /// variables from secrets and configs. These and the task fields are resolved first, so that other variables can
+    /// refer to them.
     pub(super) fn resolve_process(
         &self,
         task: &AssignedTask,
@@ -87,7 +88,7 @@ impl TaskRunner {
     }
 }
 
-/// The data of a secret or config as the value of a variable. Errors do not reveal it.
+/// Converts the data of a secret or config to an environment variable value. Errors do not reveal the data.
 pub(super) fn variable_value(bytes: &[u8]) -> Result<String> {
     ensure!(
         bytes.len() <= VALUE_BYTES_MAX,

@@ -145,7 +145,7 @@ impl AgentLoop {
         });
     }
 
-    /// Removes the network and the socket of an exited container. The container itself stays for inspection.
+    /// Removes the network and the Docker API socket of an exited container. The container itself stays for inspection.
     pub(super) fn release_container_resources(&self, container: &executor::Container) {
         if !matches!(container.state, executor::State::Exited(_)) || is_in_group(container) {
             return;
@@ -161,7 +161,8 @@ impl AgentLoop {
         });
     }
 
-    /// Handles a message and all messages queued behind it. If several tables are queued, only the last is applied.
+    /// Handles a message from the leader and all messages queued behind it. Of consecutive endpoint tables, only the
+    /// last is applied.
     pub(super) async fn handle_queued(
         &mut self,
         first: SessionMessage,
@@ -169,7 +170,7 @@ impl AgentLoop {
     ) {
         let queued = std::iter::from_fn(|| waiting.try_recv().ok()).take(MESSAGE_QUEUE_CAPACITY);
         for incoming in std::iter::once(first).chain(queued) {
-            // An assignment may need the networks of an earlier table.
+            // Apply any pending endpoint table first, because the assignment may need its networks.
             if matches!(incoming, SessionMessage::Assignment(_) | SessionMessage::Difference(_)) {
                 self.tables.apply_pending(&self.runner.overlay).await;
             }
@@ -217,7 +218,7 @@ impl AgentLoop {
             }
             SessionMessage::Rejected { removed, message: reason } => {
                 if removed {
-                    // The node's tasks have been replaced elsewhere.
+                    // Stop all tasks: the node was removed from the cluster, so they have been replaced elsewhere.
                     self.apply_assignment(Assignment::default());
                 }
                 self.assigned_role.send_replace(AssignedRole::Gone(reason));
@@ -225,7 +226,8 @@ impl AgentLoop {
         }
     }
 
-    /// Extends the leases of fenced tasks, both in this daemon and in their shims.
+    /// Extends the leases of fenced tasks (which stop if the node loses contact with the managers), both in this daemon
+    /// and in their shims.
     pub(super) fn extend_leases(&mut self, sent_at: Timestamp) {
         let effects = self.worker.renew(sent_at, Timestamp(boot_time_ms()));
         self.execute_effects(effects);
@@ -233,7 +235,7 @@ impl AgentLoop {
         let until = until.after(LEASE_GRACE).0;
         let mut leased = Vec::new();
         for task in self.worker.leased_tasks().collect::<Vec<_>>() {
-            // A restart may be waiting for the lease.
+            // Advance the task's container group, because an in-place restart may be waiting for the lease.
             self.advance_group(task);
             let count = self.worker.assigned_task(task).map_or(1, |task| task.spec.containers.len());
             leased.extend((0..count).map(|index| task.container(index)));
@@ -241,7 +243,7 @@ impl AgentLoop {
         for id in leased {
             let executor = self.runner.executor.clone();
             crate::background::spawn(async move {
-                // A task that has not started yet, or has exited, needs no lease.
+                // Errors are expected for a task that has not started yet or has exited, which needs no lease.
                 if let Err(error) = executor.extend_lease(&id.to_string(), until).await {
                     tracing::trace!(task = %id, %error, "lease not renewed");
                 }
@@ -302,7 +304,8 @@ impl AgentLoop {
                     let id = task.container(0);
                     let (assigned, progress) = (self.worker.assigned_task(task).cloned(), self.progress_reporter(id));
                     self.spawn_step(task, generation, async move {
-                        // An event will report that the container is running or has exited.
+                        // Report only failures here. After a successful start, an executor event reports the
+                        // container's state.
                         let error = runner.start(id, assigned.as_ref(), &progress).await.err()?;
                         Some(start_failure(id, &error))
                     })
@@ -347,8 +350,8 @@ impl AgentLoop {
         }
     }
 
-    /// Runs a step in the background. An earlier step for the same task is aborted, because the later one
-    /// replaces it.
+    /// Runs one step of a task's lifecycle (such as prepare, start or stop) in the background, and aborts the task's
+    /// previous step.
     pub(super) fn spawn_step(
         &mut self,
         task: TaskId,
@@ -369,7 +372,7 @@ impl AgentLoop {
 }
 
 impl AgentLoop {
-    /// Returns a callback that writes a step's current wait reason to the task's status.
+    /// Returns a callback that records in the task's status what its preparation or start is waiting for.
     pub(super) fn progress_reporter(&self, id: ContainerId) -> impl Fn(String) + Send + Sync + use<> {
         let observation_tx = self.observation_tx.clone();
         move |message| {
@@ -388,8 +391,8 @@ impl AgentLoop {
         task.addresses.iter().filter_map(attachment).collect()
     }
 
-    /// Restores the DNS server and the socket of containers that an earlier daemon started, and repairs their
-    /// networks.
+    /// After a daemon restart, restores the DNS servers and Docker API sockets of existing containers, and repairs
+    /// their networks.
     pub(super) async fn restore_networks(&self) {
         for container in self.runner.executor.list() {
             self.release_container_resources(&container);
@@ -404,7 +407,7 @@ impl AgentLoop {
                     "cannot restore the container's network"
                 );
             }
-            // Containers that are not running get their socket when they start.
+            // Reopen the Docker API socket only for running containers. Others get theirs when they start.
             if matches!(container.state, executor::State::Running(_))
                 && let Err(error) = self.runner.api_sockets.open(&self.runner.executor, &container).await
             {

@@ -1,5 +1,5 @@
-//! What a restarted daemon needs to resume a container group without the managers: its layout, in a label of each
-//! container, and its progress, in a file that a reboot removes.
+//! Persists container groups, so that a restarted daemon can resume them without the managers. The layout (a reduced
+//! task spec) is stored in a label on each container, and the progress in a file that a reboot removes.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
@@ -14,7 +14,8 @@ use std::path::{Path, PathBuf};
 
 const LAYOUT_LABEL: &str = "rswarm.group";
 
-/// The label for the containers of a task, if it is a group. It holds only the settings that a group reads.
+/// Builds the container label that stores a reduced task spec, with only the settings needed to resume a container
+/// group. `None` if the task is not a group.
 pub(super) fn layout_label(spec: &TaskSpec) -> Option<(String, String)> {
     let containers = spec.containers.iter().map(|it| ContainerSpec {
         name: it.name.clone(),
@@ -37,13 +38,14 @@ pub fn is_in_group(container: &Container) -> bool {
     container.labels.contains_key(LAYOUT_LABEL)
 }
 
-/// The layout of a container's group.
+/// Decodes the reduced task spec of a container's group from its label.
 pub(super) fn parse_layout(container: &Container) -> Option<TaskSpec> {
     let bytes = STANDARD_NO_PAD.decode(container.labels.get(LAYOUT_LABEL)?).ok()?;
     pb::TaskSpec::decode(bytes.as_slice()).ok()?.try_into().ok()
 }
 
-/// The layout of a task, if it is a group whose containers all exist.
+/// The reduced task spec of a container group. `None` if the task is not a group, or its containers do not all exist
+/// yet.
 pub(super) fn task_layout(executor: &Executor, task: TaskId) -> Option<TaskSpec> {
     parse_layout(&executor.inspect(&task.container(0).to_string()).ok()?)
 }
@@ -73,7 +75,7 @@ struct HistoryFields {
     last_exit: String,
 }
 
-/// The file with the progress of a group. It is on a tmpfs.
+/// The file on a tmpfs that stores a container group's progress across daemon restarts.
 pub(super) struct ProgressFile(PathBuf);
 
 impl ProgressFile {
@@ -93,7 +95,7 @@ impl ProgressFile {
         let containers = progress.containers.iter().cloned().map(StoredHistory).collect();
         let stored = StoredProgress { has_run: progress.has_run, result_of: progress.result_of, containers };
         let temporary = self.0.with_extension("tmp");
-        // The description of an exit may contain the output of a probe.
+        // Make the file private, because exit descriptions may contain probe output.
         let mut file =
             std::fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
         file.write_all(&serde_json::to_vec(&stored)?)?;

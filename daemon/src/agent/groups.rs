@@ -12,14 +12,15 @@ use rswarm_shim::protocol::boot_time_ms;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// A group, from its start until its removal.
+/// A task's container group, which the agent tracks from its start until its removal.
 pub(super) struct RunningGroup {
     group: Group,
-    /// The progress as last saved; `None` for an orphaned group, which is recognized by having none.
+    /// The progress as last saved. `None` for a group from before a reboot, which is recognized by its missing progress
+    /// file and so must not save one.
     saved: Option<Progress>,
     starts: JoinSet<()>,
     deadline: Option<Timestamp>,
-    /// Whether this daemon has seen the group before its result was known.
+    /// Whether the group was still active at some point since this daemon started.
     was_live: bool,
     is_released: bool,
 }
@@ -31,7 +32,7 @@ impl RunningGroup {
 }
 
 impl AgentLoop {
-    /// Resumes the groups that an earlier daemon has started.
+    /// Resumes the container groups that were started before the daemon restarted.
     pub(super) fn adopt_groups(&mut self) {
         self.groups.clear();
         for task in self.worker.local_task_states().map(|(task, _)| task).collect::<Vec<_>>() {
@@ -48,7 +49,8 @@ impl AgentLoop {
         }
     }
 
-    /// Whether the task is a prepared group. If so, it is tracked from now on, and advances in the next iteration.
+    /// If the task is a prepared container group, tracks it, schedules it for the next iteration of the event loop, and
+    /// returns `true`.
     pub(super) fn track_group(&mut self, task: TaskId) -> bool {
         if !self.groups.contains_key(&task)
             && let Some(layout) = task_layout(&self.runner.executor, task)
@@ -57,7 +59,8 @@ impl AgentLoop {
             self.groups.insert(task, RunningGroup::new(group, Some(Progress::default())));
         }
         let Some(running) = self.groups.get_mut(&task) else { return false };
-        // Advancing at once would let its reports overtake those that the worker has already queued.
+        // Defer the group to the next loop iteration, so that its reports come after those that the worker has already
+        // queued.
         running.deadline = Some(Timestamp::default());
         true
     }
@@ -106,7 +109,8 @@ impl AgentLoop {
         self.advance_group(id.task);
     }
 
-    /// Compares a group with its containers, executes its commands, and passes its status to the worker.
+    /// Reconciles a container group with the observed state of its containers, executes the resulting commands, and
+    /// passes its status to the worker.
     pub(super) fn advance_group(&mut self, task: TaskId) {
         let Some(mut running) = self.groups.remove(&task) else { return };
         let (now, before) = (Timestamp(boot_time_ms()), running.group.progress().clone());
@@ -155,7 +159,7 @@ impl AgentLoop {
         }
     }
 
-    /// Whether the task is a group that has given up its network.
+    /// Whether the task is a container group that has stopped and released its network.
     pub(super) fn is_group_released(&self, task: TaskId) -> bool {
         self.groups.get(&task).is_some_and(|running| running.is_released)
     }
@@ -180,7 +184,7 @@ impl AgentLoop {
                         let view = assigned.as_ref().map(|task| task.for_container(index));
                         runner.start(id, view.as_deref(), &progress).await
                     };
-                    // The group reads the PID from the executor.
+                    // The PID 0 is a placeholder: the container group reads the real PID from the executor.
                     let observation = started
                         .await
                         .map_or_else(|error| start_failure(id, &error), |()| Observation::Running { pid: 0 });
@@ -212,8 +216,8 @@ impl AgentLoop {
         });
     }
 
-    /// Removes what the containers of a stopped group have shared. Unless it has only just stopped, its addresses may
-    /// belong to other tasks by now.
+    /// Removes the network and files that the containers of a stopped group shared. Other nodes are notified only if
+    /// `has_just_stopped`, because otherwise its addresses may already belong to other tasks.
     fn release_group(&self, task: TaskId, has_just_stopped: bool) {
         let (runner, sandbox) = (self.runner.clone(), task.to_string());
         let labels = runner.executor.inspect(&sandbox).map(|first| first.labels).unwrap_or_default();

@@ -26,19 +26,19 @@ use tokio::time::Instant;
 
 /// The maximum number of probes that start concurrently; more would delay each other.
 const STARTING_PROBES_MAX: usize = 16;
-/// After this time, a pending probe no longer counts as starting.
+/// After this time, a running probe no longer counts toward [`STARTING_PROBES_MAX`].
 const PROBE_START_WINDOW: Duration = Duration::from_secs(1);
 /// How much of a probe's output is reported to the managers, in characters.
 const MESSAGE_CHARS_MAX: usize = 200;
 /// Labels that store a container's checks, so that a restarted daemon can resume checking without the managers.
 const HEALTH_LABEL: &str = "rswarm.health";
 const READINESS_LABEL: &str = "rswarm.readiness";
-/// A shim accepts no longer command.
+/// The maximum size of a command that a container's shim accepts.
 const COMMAND_BYTES_MAX: usize = 64 << 10;
 /// The shell for `CMD-SHELL` checks, if the image specifies none.
 const DEFAULT_SHELL: [&str; 2] = ["/bin/sh", "-c"];
 
-/// The labels for a container's checks, from its spec and its image.
+/// Builds the container labels that store its health, readiness and startup checks, from its spec and its image.
 pub fn labels(spec: &ContainerSpec, config: &ImageConfig) -> Vec<(String, String)> {
     let encode = |bytes: Vec<u8>| STANDARD_NO_PAD.encode(bytes);
     let health = spec.health.merge_with_image(&image_health_spec(config)).map(|check| {
@@ -70,7 +70,8 @@ fn decode_label<W: Message + Default, M: TryFrom<W>>(
     M::try_from(W::decode(bytes.as_slice()).ok()?).ok()
 }
 
-/// Completes a probe's command. As in Kubernetes, `$(NAME)` there refers only to literal variables.
+/// Expands variables in a probe's command, and wraps a shell-form probe in the shell. As in Kubernetes, `$(NAME)`
+/// refers only to variables with literal values.
 fn resolve_probe(mut probe: Probe, spec: &ContainerSpec, config: &ImageConfig) -> Probe {
     if let (Probe::Command(args), true) = (&mut probe, spec.options.expands_variables) {
         let env = spec.env.iter().map(|it| (it.name.clone(), it.value.clone())).collect();
@@ -119,7 +120,7 @@ fn image_health_spec(config: &ImageConfig) -> HealthSpec {
     }
 }
 
-/// The checks of all running containers.
+/// Runs the health and readiness checks of all running containers.
 pub struct HealthCheckers {
     executor: Arc<Executor>,
     observation_tx: mpsc::Sender<(ContainerId, Observation)>,
@@ -235,7 +236,7 @@ impl HealthChecker {
     ) {
         startup.wait_for_startup().await;
         let now = self.clock.now();
-        // A start time in the future was recorded before the machine's clock was corrected.
+        // Clamp the start time, which is in the future if the machine's clock has since been set back.
         let mut monitor = HealthMonitor::new(check.clone(), started_at.min(now), now);
         let mut has_startup_failure = false;
         loop {

@@ -42,7 +42,7 @@ async fn watch<T>(path: &str, access: impl Future<Output = T>, progress: Progres
 /// A container's volumes on other file systems, which are unmounted when this is dropped.
 pub struct MountedVolumes {
     volumes: Arc<VolumeStore>,
-    /// `None` once the volumes are unmounted.
+    /// The container's ID; `None` once the volumes are unmounted.
     container: Option<String>,
 }
 

@@ -29,7 +29,7 @@ pub(super) async fn serve(
     if let Some(filter) = filter {
         query.tail = filter.tail.map(|tail| tail as usize);
         query.pattern = Some(compile(filter).await?);
-        // A deadline that has passed must not cut the search short.
+        // Do not follow if `until_ms` is in the past, because the follow deadline would end the search early.
         query.follow &= until_ms == 0 || !time_until(until_ms).is_zero();
     }
     let follow = query.follow;
@@ -71,7 +71,7 @@ pub(super) async fn serve(
     Ok(response)
 }
 
-/// Compiles a filter's pattern, which can take too long for an async thread.
+/// Compiles a log filter's pattern on a blocking thread, because compilation can be slow.
 pub async fn compile(filter: pb::LogFilter) -> Result<LogPattern, Status> {
     let work = move || LogPattern::new(&filter.pattern, filter.ignore_case, filter.fixed_string);
     let compiled = crate::background::spawn_blocking(work).await;

@@ -88,7 +88,7 @@ use usage::history::History;
 pub use usage::ledger::add_usage;
 use volumes::{NodeVolumes, TransferService};
 
-/// The delay before retrying a step that must succeed.
+/// The delay before retrying an operation that must eventually succeed, such as removing a task.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How many messages from the leader may be queued.
 const MESSAGE_QUEUE_CAPACITY: usize = 64;
@@ -104,13 +104,13 @@ pub enum SessionMessage {
     Assignment(pb::Assignment),
     /// Changes to the assignment.
     Difference(pb::AssignmentDifference),
-    /// A chunk of a payload that the next assignment needs.
+    /// A chunk of secret, config or credential data that the next assignment needs.
     Payload(pb::PayloadChunk),
     /// The leader has acknowledged the heartbeat that was sent at this `boot_time_ms` timestamp.
     HeartbeatAcked(Timestamp),
-    /// The overlay's table.
+    /// The full endpoint table for the overlay network.
     Table(pb::Table),
-    /// A delta for the overlay's directory.
+    /// A delta for the overlay network's endpoint directory.
     Update(pb::TableUpdate),
     /// The list of managers, and this node's role.
     Managers(pb::ManagerList),
@@ -193,7 +193,7 @@ impl Agent {
             .advertise_addr
             .parse()
             .context("invalid advertise address in the stored node identity")?;
-        // Looked up once, so that the cluster and the overlay are given the same value.
+        // Look up the underlay network once, so that the cluster and the overlay are given the same value.
         let underlay = Underlay::for_address(my_addr.ip()).await;
         let mut inherited = crate::handover::receive(&host_services.config.run_dir);
         let history = Arc::new(History::from_handover(&mut inherited, crate::clock::now()));
@@ -305,7 +305,7 @@ impl Agent {
             reconnect_signal: reconnect.clone(),
             needs_full_assignment: false,
         };
-        // Containers may have exited or started while no daemon was running to report it.
+        // Report all tasks, because containers may have exited or started while the daemon was down.
         for report in agent.worker.all_reports() {
             agent.send_report(report);
         }
@@ -452,12 +452,12 @@ impl Agent {
         self.managers.lock().unwrap_or_else(PoisonError::into_inner).are_all_untrusted(&self.node)
     }
 
-    /// The managers on the last list received.
+    /// The addresses of the managers, as last received from the cluster.
     pub fn managers(&self) -> Vec<ManagerAddr> {
         self.managers.lock().unwrap_or_else(PoisonError::into_inner).addresses.clone()
     }
 
-    /// A function that returns the managers on the last list received.
+    /// Returns a closure that yields the most recently received manager addresses.
     pub fn managers_provider(&self) -> impl Fn() -> Vec<ManagerAddr> + Send + Sync + 'static {
         let managers = self.managers.clone();
         move || managers.lock().unwrap_or_else(PoisonError::into_inner).addresses.clone()
@@ -525,7 +525,7 @@ impl Agent {
         self.managers.lock().unwrap_or_else(PoisonError::into_inner).rejection_reason.clone()
     }
 
-    /// The node's overlay.
+    /// The handle to the node's overlay network.
     pub fn overlay(&self) -> &Overlay {
         &self.overlay
     }
@@ -599,12 +599,14 @@ pub fn parse_manager_addr(text: &str) -> Result<SocketAddr> {
     })
 }
 
-/// The tasks that have containers. A group counts as prepared until it is adopted.
+/// Observes the initial state of each task that has containers. A container group is reported as prepared until the
+/// agent resumes it.
 fn observe_tasks(executor: &Executor) -> BTreeMap<TaskId, Observation> {
     let mut observations = BTreeMap::new();
     for container in executor.list() {
         let Ok(ContainerId { task, index }) = container.id.parse() else { continue };
-        // The list is sorted, and the first container exists only if all others do.
+        // Only a task's first listed container matters: the list is sorted, and container 0 exists only once all others
+        // do.
         observations.entry(task).or_insert_with(|| match index {
             0 if is_in_group(&container) => Observation::Prepared,
             0 => observe_container(executor, &container),
@@ -633,7 +635,7 @@ fn observe_container(executor: &Executor, container: &executor::Container) -> Ob
     }
 }
 
-/// A container with a health check counts as running once it is healthy.
+/// The observation for a started container. With a health check, it is `Starting` until it becomes healthy.
 fn start_observation(container: &executor::Container, pid: i32) -> Observation {
     let pid = pid.unsigned_abs();
     if health::has_health_check(&container.labels) {
@@ -675,11 +677,12 @@ struct AgentLoop {
     runner: TaskRunner,
     outbox: Outbox,
     assigned_role: watch::Sender<AssignedRole>,
-    /// The step in progress for each task, with its generation. Results of earlier steps are ignored.
+    /// The lifecycle step (such as prepare, start or stop) in progress for each task, with its sequence number. Results
+    /// of earlier steps are ignored.
     running_steps: BTreeMap<TaskId, (u64, AbortHandle)>,
     groups: BTreeMap<TaskId, groups::RunningGroup>,
     step_result_tx: mpsc::Sender<(TaskId, u64, Observation)>,
-    /// Observations that are not the result of a step.
+    /// Sends observations that are not the result of a lifecycle step, such as health check results.
     observation_tx: mpsc::Sender<(ContainerId, Observation)>,
     health_checkers: HealthCheckers,
     pending_clear: Option<oneshot::Sender<()>>,

@@ -52,7 +52,8 @@ impl NodeApi {
         Self { host, overlay, usage_collector, node_volumes: copies }
     }
 
-    /// Serves an `Enter` call whose first message has been read.
+    /// Serves an `Enter` RPC (exec, attach, copy or port forwarding) whose first message, `open`, has already been
+    /// read.
     pub fn open_stream(
         &self,
         open: pb::EnterOpen,
@@ -144,7 +145,7 @@ impl pb::agent_server::Agent for NodeApi {
                 self.host.executor.stop(&id, grace).await.map_err(to_status)?;
             }
             What::Commit => {
-                // An older leader drops the options when it forwards the request.
+                // The options are missing if an older leader, which does not know them, forwarded the request.
                 let options = query.commit.ok_or_else(|| {
                     Status::unimplemented(
                         "the leader's version of rswarm cannot commit tasks: upgrade the managers",
@@ -199,9 +200,9 @@ impl pb::agent_server::Agent for NodeApi {
             (peer.node.clone(), counts)
         });
         let requested: BTreeMap<_, _> = futures_util::future::join_all(requested).await.into_iter().collect();
-        // QUIC detects a lost packet only when a later packet is acknowledged.
+        // Let the loss counters catch up: QUIC detects a lost packet only when a later packet is acknowledged.
         tokio::time::sleep(PROBE_TIMEOUT).await;
-        // Read again, because the status now includes this measurement.
+        // Read the overlay's status again, so that its counters include the probes just sent.
         let status = self.overlay.status().await.map_err(|error| Status::unavailable(error.to_string()))?;
         let peers = status.peers.into_iter().map(|status| {
             let counts = requested.get(&status.node).copied().unwrap_or_default();
@@ -210,7 +211,7 @@ impl pb::agent_server::Agent for NodeApi {
         let at = wall_clock::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let (at_ms, restarts) = (at.as_millis() as u64, status.restarts);
         let peers = peers.collect();
-        // The leader derives path and restart problems from the metrics itself.
+        // Omit problems with peers and data thread restarts, because the leader derives those from the metrics.
         let is_local =
             |kind: &ProblemKind| kind.peer().is_none() && *kind != ProblemKind::DataThreadRestarted;
         let problems = self.overlay.problems().await.into_iter().filter(|problem| is_local(&problem.kind));
@@ -312,7 +313,7 @@ fn peer_to_proto(status: PeerStatus, counts: ProbeCounts) -> pb::OverlayPeer {
         silent_ms: status.idle_time.as_millis() as u64,
         rtt_us: status.rtt.map_or(0, |rtt| rtt.as_micros() as u64),
         packet_max: status.packet_max.map_or(0, u32::from),
-        // The counters restart from 0 if a new connection was made meanwhile.
+        // Saturate, because the counters restart from 0 if the peer reconnected during the measurement.
         packets_sent: status.packets_sent.saturating_sub(counts.previously_sent),
         packets_lost: status.packets_lost.saturating_sub(counts.previously_lost),
         asked: counts.probes_sent,
@@ -335,13 +336,14 @@ fn process_to_proto(process: rswarm_containers::executor::Process) -> pb::TaskPr
 }
 
 async fn kill(executor: &Executor, id: &str, signal: i32) -> Result<(), Status> {
-    // An older leader drops the signal field when it forwards the request.
+    // Signal 0 means that an older leader dropped the field when it forwarded the request.
     if signal == 0 {
         return Err(Status::unimplemented("the leader runs a different version that cannot forward signals"));
     }
     let to_status = |error: ExecutorError| Status::failed_precondition(error.to_string());
     executor.kill(id, signal).await.map_err(to_status)?;
-    // A frozen process may not react even to SIGKILL. Unpausing fails only if it has already exited.
+    // Unpause the container, because a frozen process may not react even to SIGKILL. This fails only if it has already
+    // exited.
     if signal == nix::libc::SIGKILL && executor.is_paused(id) {
         let _ = executor.unpause(id).await;
     }

@@ -11,7 +11,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// The payloads on this node.
+/// The in-memory store for the data of this node's secrets, configs and credentials.
 pub struct PayloadStore {
     directory: MemoryDirectory,
     stored_ids: Mutex<BTreeSet<PayloadId>>,
@@ -27,7 +27,7 @@ impl PayloadStore {
                 Ok(id) => {
                     stored_ids.insert(id);
                 }
-                // A previous daemon received only part of this payload.
+                // Remove a partially received payload from before the daemon restarted.
                 Err(_) => remove(&directory, &name),
             }
         }

@@ -12,7 +12,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Warns when a task hits its PID limit, and clears the warning when the limit changes. Runs until the agent stops.
 pub(super) async fn watch(executor: Arc<Executor>, observations: mpsc::Sender<(ContainerId, Observation)>) {
-    // The counters never reset, and earlier hits may have been against another limit.
+    // Take a baseline, because the counters never reset, and earlier hits may have been against a different limit.
     let mut previous = executor.pid_limit_hits().await;
     loop {
         sleep_coalesced(POLL_INTERVAL).await;

@@ -26,7 +26,7 @@ pub fn apply(profile: &RuntimeOptions, node: IpAddr, resolv_conf: &str, request:
     // CDI devices are added from the node's CDI files elsewhere.
     request.options.devices.retain(|device| !device.is_cdi());
     if !profile.host_network {
-        // The embedded DNS server forwards to the servers that the user specified.
+        // Always use the embedded DNS server, which forwards to any servers that the user specified.
         request.options.dns.servers = vec![EMBEDDED_DNS_ADDR];
         inherit_dns(&mut request.options.dns, resolv_conf);
     }
@@ -77,7 +77,7 @@ fn inherit_dns(dns: &mut DnsConfig, resolv_conf: &str) {
     }
     // A dot means "no search domains".
     dns.search.retain(|domain| domain != ".");
-    // Names of services are tried before the search domains.
+    // Default to `ndots:0`, so that service names are resolved before the search domains are tried.
     if !dns.options.iter().any(|option| option.starts_with("ndots:")) {
         dns.options.insert(0, "ndots:0".into());
     }

@@ -7,7 +7,8 @@ use rswarm_control::worker::Worker;
 
 impl AgentLoop {
     pub(super) fn restart_after_panic(&mut self, inbox: &mut EventReceivers) {
-        // The container's state shows the result of an aborted step.
+        // Abort the steps in progress and discard their results, which the rebuilt worker can see in the containers'
+        // states.
         std::mem::take(&mut self.running_steps).into_values().for_each(|(_, step)| step.abort());
         while inbox.step_results.try_recv().is_ok() {}
         self.worker = Worker::new(self.node, observe_tasks(&self.runner.executor));
@@ -19,7 +20,7 @@ impl AgentLoop {
         self.evict_tasks();
         match self.pending_clear {
             Some(_) => self.apply_assignment(Assignment::default()),
-            // Only a new session starts with a full assignment.
+            // Reconnect, because the leader sends a full assignment only at the start of a session.
             None => {
                 self.needs_full_assignment = true;
                 self.reconnect_signal.notify_one();

@@ -17,13 +17,13 @@ use tokio::sync::watch;
 /// The container label that holds the default port for routes: 80 if the image exposes it, otherwise the lowest exposed
 /// TCP port, or 0 if there is none.
 const EXPOSED_LABEL: &str = "rswarm.exposed-port";
-/// A port is reported when it is closed in two polls in a row.
+/// How often target ports are checked. A port is reported once it is closed in two consecutive polls.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The ports to which gateways connect, by service.
 pub(super) type TargetPorts = BTreeMap<ServiceId, BTreeSet<u16>>;
 
-/// The label for an image that exposes these ports, such as `80/tcp`.
+/// Builds the container label with the default route port, given an image's exposed ports (such as `80/tcp`).
 pub(super) fn exposed_port_label(exposed: &[String]) -> (String, String) {
     (EXPOSED_LABEL.to_owned(), default_port(exposed).to_string())
 }
@@ -39,7 +39,7 @@ pub(super) fn add_exposed_port(runner: &TaskRunner, report: Report) -> Report {
     let port =
         runner.executor.inspect(&id).ok().and_then(|container| match container.labels.get(EXPOSED_LABEL) {
             Some(port) => port.parse().ok(),
-            // Containers of release b9d63a4a lack the label.
+            // Containers created by release 0.1.0 lack the label, so read the port from the image.
             None => {
                 let image = runner.images.leased_image(&image_lease_holder(&id))?;
                 Some(default_port(&runner.images.config(&image).ok()?.exposed_ports))

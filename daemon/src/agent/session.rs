@@ -25,18 +25,20 @@ use tokio::time::MissedTickBehavior;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
-/// The longest that other outgoing messages can postpone a heartbeat, which is needed to get a response.
+/// How long other outgoing messages may postpone a heartbeat. Heartbeats are still needed, because they make the leader
+/// respond.
 const HEARTBEAT_DELAY_MAX: Duration = Duration::from_millis(500);
 /// The maximum number of unacknowledged heartbeats tracked: several seconds' worth.
 const UNACKED_HEARTBEATS_MAX: usize = 64;
-/// The timeout for opening a session: initially, and after several managers have failed to respond.
+/// The timeout for opening a session. It starts at the lower bound and doubles after each failure, up to the upper
+/// bound.
 const CONNECT_TIMEOUT: std::ops::Range<Duration> = Duration::from_millis(500)..Duration::from_millis(2000);
-/// How long a failed manager is skipped if other managers exist. They might still report it as the leader during
-/// that time.
+/// How long to skip a manager after a failed session, if there are others. They may still report the failed manager as
+/// the leader during that time.
 const FAILED_MANAGER_COOLDOWN: Duration = Duration::from_millis(1500);
 /// A count and a time window: this many superseded sessions mean that another daemon has this node's identity.
 const SUPERSEDED_LIMIT: (usize, Duration) = (5, Duration::from_secs(60));
-/// The maximum number of unsent wake calls. Gateways repeat those that are dropped.
+/// The maximum number of queued requests to wake services that are scaled to zero. Gateways retry dropped requests.
 const WAKE_CALLS_MAX: usize = 1_000;
 
 /// The status codes with which a reachable manager rejects a session.
@@ -52,10 +54,10 @@ pub struct Outbox {
 #[derive(Default)]
 struct OutboxState {
     latest: BTreeMap<TaskId, pb::TaskReport>,
-    /// The closed ports to include in each task's report.
+    /// For each task, the route target ports that nothing listens on, to include in its report.
     closed_ports: BTreeMap<TaskId, Vec<u32>>,
     unsent: BTreeSet<TaskId>,
-    /// The generation of the applied table, waiting to be acknowledged to the leader.
+    /// The generation of the applied endpoint table, waiting to be acknowledged to the leader.
     pending_table_ack: Option<u64>,
     /// A queued resync request, with the local generation to which a delta could not be applied.
     pending_resync: Option<u64>,
@@ -63,11 +65,11 @@ struct OutboxState {
     certificate_report: Option<pb::Papers>,
     /// The node's volumes, once they are known, and whether they have been sent.
     volumes: Option<(pb::VolumeNames, bool)>,
-    /// The routes and conditions of the machine, once they are known, and whether they have been sent.
+    /// The latest report of the host's IP routes and conditions, and whether it has been sent.
     host: Option<(pb::HostReport, bool)>,
     /// The unsent load report.
     load: Option<pb::LoadReport>,
-    /// The unsent wake calls.
+    /// The unsent requests to wake services that are scaled to zero.
     wake: Option<pb::WakeCalls>,
 }
 
@@ -111,13 +113,13 @@ impl Outbox {
         reports.unsent.retain(|task| is_known(task));
     }
 
-    /// Queues an acknowledgment of the table with this generation.
+    /// Queues an acknowledgment of the endpoint table with this generation.
     pub fn ack_table(&self, generation: u64) {
         self.reports.lock().unwrap_or_else(PoisonError::into_inner).pending_table_ack = Some(generation);
         self.update.notify_one();
     }
 
-    /// Requests the full directory, because a delta could not be applied to this generation.
+    /// Requests the full endpoint directory, because a delta could not be applied to this generation.
     pub fn request_resync(&self, generation: u64) {
         self.reports.lock().unwrap_or_else(PoisonError::into_inner).pending_resync = Some(generation);
         self.update.notify_one();
@@ -138,7 +140,7 @@ impl Outbox {
         }
     }
 
-    /// Queues the routes and conditions of the machine.
+    /// Queues a report of the host's IP routes and conditions.
     pub fn queue_host_report(&self, report: pb::HostReport) {
         self.reports.lock().unwrap_or_else(PoisonError::into_inner).host = Some((report, false));
         self.update.notify_one();
@@ -150,7 +152,7 @@ impl Outbox {
         self.update.notify_one();
     }
 
-    /// Queues a wake call from the gateway.
+    /// Queues the gateway's request to wake a service that is scaled to zero.
     pub fn queue_wake_call(&self, call: rswarm_gateway::WakeRequest) {
         let mut reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
         let clients = &mut reports.wake.get_or_insert_default().clients;
@@ -316,8 +318,8 @@ impl Session {
                 },
                 Ok(SessionOutcome::NotLeader) => {
                     tracing::debug!(manager = %manager.addr, "manager is not the leader");
-                    // This manager responded in time, so the short timeout is enough for reachable managers.
-                    // Unreachable managers should not delay connecting to a new leader.
+                    // This manager responded, so reset to the short timeout. That keeps unreachable managers from
+                    // delaying the search for a new leader.
                     if self.lock_managers().leader_id.is_none() {
                         connect_timeout = CONNECT_TIMEOUT.start;
                     }
@@ -410,7 +412,8 @@ impl Session {
             tokio::select! {
                 biased;
                 due = ticker.tick() => {
-                    // If this node has stalled, the leader's messages may be waiting unread.
+                    // If this node itself has stalled, skip the timeout check once, because the leader's messages may
+                    // be waiting unread.
                     let was_stalled = due.elapsed() > interval && !std::mem::replace(&mut has_tolerated_stall, true);
                     if last.elapsed() > timing.leader_timeout() && !was_stalled {
                         timing.record_message_gap(last.elapsed());
@@ -508,7 +511,8 @@ impl Session {
                     );
                 }
                 let known: Vec<ManagerAddr> = list.managers.iter().map(Into::into).collect();
-                // Only the leader assigns a role, and knows the most recently committed addresses.
+                // A list with a role comes from the leader, so record its addresses, which are the most recently
+                // committed ones.
                 if list.role() != pb::Role::Unspecified {
                     let addresses = self.dialer.addresses();
                     known.iter().for_each(|manager| addresses.set_recorded(&manager.node, &manager.addr));
@@ -584,7 +588,7 @@ enum SessionOutcome {
     NotLeader,
     /// A newer session of this node has replaced this one.
     Superseded(String),
-    /// The cluster rejects this node in its current role.
+    /// The cluster was re-created without this manager, which belongs to an earlier epoch.
     Outdated,
     PermanentlyRejected,
 }

@@ -5,23 +5,23 @@ use rswarm_control::liveness::{HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL_MAX};
 use std::ops::Range;
 use std::time::Duration;
 
-/// How long a leader may send nothing, as the heartbeat interval grows.
+/// The bounds of the timeout for messages from the leader, which grows with the heartbeat interval.
 pub(super) const LEADER_TIMEOUT: Range<Duration> = Duration::from_millis(1500)..Duration::from_millis(2500);
-/// The same for a leader that has been slow recently.
+/// The maximum timeout for messages from a leader that has recently been slow.
 const SLOW_LEADER_TIMEOUT_MAX: Duration = Duration::from_secs(15);
-/// The bounds of the exponential backoff between attempts.
+/// The bounds of the exponential backoff between connection attempts.
 pub(super) const RECONNECT_BACKOFF: Range<Duration> = Duration::from_millis(50)..Duration::from_millis(500);
 const JITTER_MAX: Duration = Duration::from_secs(30);
-/// The number of timeouts after which no delay grows any further.
+/// The number of consecutive timeouts at which the connect timeout and jitter stop growing.
 const TIMEOUTS_MAX: u32 = 7;
 
-/// What a node has learned about its leaders, across sessions.
+/// The leader's observed responsiveness, which is kept across sessions to adapt timeouts.
 pub(super) struct SessionTiming {
     /// The heartbeat interval that the leader has requested, which grows with the cluster.
     interval: Duration,
     /// The longest recent time without a message from the leader; decays with each heartbeat.
     longest_gap: Duration,
-    /// The number of timeouts since the last reply, in a large cluster.
+    /// The number of timeouts since the leader's last reply. Only counted in a large cluster.
     timeouts: u32,
 }
 
@@ -54,20 +54,22 @@ impl SessionTiming {
         }
     }
 
-    /// Records a session or an attempt that has failed after this time. A quick failure is no sign of overload.
+    /// Records a session or connection attempt that failed after `after`. Quick failures are ignored, because they do
+    /// not indicate overload.
     pub(super) fn record_failure(&mut self, after: Duration) {
         if self.interval > HEARTBEAT_INTERVAL && after >= RECONNECT_BACKOFF.end {
             self.timeouts = (self.timeouts + 1).min(TIMEOUTS_MAX);
         }
     }
 
-    /// The shortest timeout for the next attempt. An attempt that is given up too early has cost the leader in vain.
+    /// The minimum timeout for the next connection attempt. It grows with repeated timeouts, because giving up too
+    /// early wastes the leader's work.
     pub(super) fn connect_timeout(&self) -> Duration {
         (LEADER_TIMEOUT.end * self.timeouts.saturating_sub(1)).min(SLOW_LEADER_TIMEOUT_MAX)
     }
 
-    /// A random delay that spreads the attempts of a large cluster's nodes. Its range doubles with each timeout, until
-    /// they arrive no faster than the managers handle them.
+    /// A random delay that spreads out reconnections in a large cluster. Its range doubles with each timeout, until
+    /// nodes reconnect no faster than the managers can handle.
     pub(super) fn jitter(&self, random: u8) -> Duration {
         let range = (self.interval - HEARTBEAT_INTERVAL) * (1 << self.timeouts);
         range.min(JITTER_MAX) * u32::from(random) / 255

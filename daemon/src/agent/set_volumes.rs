@@ -10,7 +10,7 @@ use rswarm_proto::v1 as pb;
 /// The volume label that holds the name of the owning apply set.
 const OWNER_LABEL: &str = "com.docker.stack.namespace";
 
-/// Removes an owner's volumes and their stale copies, unless a container uses them.
+/// Removes the volumes of the stack `owner` and their stale copies, except those that are external or still in use.
 pub(super) fn remove(
     executor: &Executor,
     volumes: &VolumeStore,

@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-/// The stop plan, in the run directory.
+/// The file in the run directory that stores the tasks' stop order and grace periods.
 const PLAN_FILE: &str = "stop-plan.json";
 /// How long the node waits for the leader to accept the shutdown announcement, and later to record the task exits.
 /// Long enough for a leader election on slow machines.
@@ -65,7 +65,7 @@ impl Agent {
             tracing::warn!("not all tasks have stopped in time");
         }
         if has_leader {
-            // A replacement starts only once the leader knows that its predecessor has exited.
+            // Wait for the leader to record the task exits, because it starts replacement tasks only after that.
             let is_recorded = |assignment: &Assignment| {
                 assignment.tasks.values().all(|task| task.is_terminal || !task.was_started)
             };
@@ -78,13 +78,14 @@ impl Agent {
         self.announce(&self.shutdown_flags.is_restarting, RESTART_ANNOUNCEMENT_TIMEOUT).await;
     }
 
-    /// Opens a session with an announcement. Returns whether a leader has accepted it within `limit`.
+    /// Sets a shutdown or restart flag, and reconnects to send it to the leader. Returns whether a leader accepted the
+    /// new session within `limit`.
     async fn announce(&self, announcement: &AtomicBool, limit: Duration) -> bool {
         announcement.store(true, Ordering::Relaxed);
         if self.time_since_contact().is_some_and(|elapsed| elapsed > limit) {
             return false;
         }
-        // Every session begins with an assignment.
+        // Every session begins with an assignment, so receiving one shows that the leader has accepted the session.
         let mut assignment = self.assignment.clone();
         assignment.mark_unchanged();
         self.reconnect_signal.notify_one();
@@ -104,12 +105,12 @@ impl AgentLoop {
         if self.worker.has_shut_down()
             && let Some(done_tx) = self.shutdown.as_mut().and_then(|request| request.done_tx.take())
         {
-            // The requester may have timed out.
+            // Ignore the error, because the requester may have timed out.
             let _ = done_tx.send(());
         }
     }
 
-    /// Stops the tasks that a previous daemon has evicted: the leader no longer routes to them.
+    /// Stops the tasks that were evicted before the daemon restarted, because the leader no longer routes to them.
     pub(super) fn finish_evictions(&mut self) {
         for task in running_tasks(&self.runner.executor) {
             if self.runner.executor.is_evicted(&task_runner::container_id(task)) {
@@ -186,7 +187,7 @@ pub(super) async fn mark_evicted(executor: &Executor, task: TaskId) {
     let count = super::group_store::task_layout(executor, task).map_or(1, |it| it.containers.len());
     for index in 0..count {
         let id = task.container(index).to_string();
-        // A container that has already completed keeps its result.
+        // Skip secondary containers that are not running, so that a completed one keeps its result.
         if index > 0 && !executor.inspect(&id).is_ok_and(|it| matches!(it.state, executor::State::Running(_)))
         {
             continue;
@@ -200,7 +201,7 @@ pub(super) async fn mark_evicted(executor: &Executor, task: TaskId) {
     }
 }
 
-/// The saved plan. Without one, all tasks stop together with the default grace period.
+/// Loads the saved stop plan. Without one, all tasks stop together with the default grace period.
 pub(super) async fn load_plan(run_dir: &Path) -> StopPlan {
     let bytes = tokio::fs::read(run_dir.join(PLAN_FILE)).await.unwrap_or_default();
     let stored: StoredPlan = serde_json::from_slice(&bytes).unwrap_or_default();

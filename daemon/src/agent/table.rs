@@ -1,4 +1,4 @@
-//! Translates the leader's table into the overlay's own types.
+//! Translates the leader's endpoint table into the overlay network's own types.
 
 use super::route_ports::TargetPorts;
 use rswarm_control::endpoints as cluster_table;
@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-/// Translates a table. Entries that the overlay cannot represent are left out and logged, so that they do not
-/// invalidate the others.
+/// Translates an endpoint table for the overlay. Entries that the overlay cannot represent are left out and logged, so
+/// that they do not invalidate the others.
 pub fn to_overlay_table(
     table: &cluster_table::EndpointTable,
     targets: &TargetPorts,
@@ -62,7 +62,7 @@ pub fn to_overlay_table(
             Some((&it.name, &cluster_table::find_frontend(&it.named)?.endpoint, targets.get(&it.service)?))
         }));
         for service in &entry.services {
-            // Tables from older versions contain no names.
+            // Tables from older versions contain no DNS names for tasks, so derive them from the slots.
             let is_unnamed = |it: &&cluster_table::Backend| {
                 entry.routes.get(&it.address).is_some_and(|to| to.dns_names.is_empty())
             };
@@ -71,7 +71,7 @@ pub fn to_overlay_table(
                 names.insert(*address, vec![format!("{name}.{slot}"), format!("{slot}.{name}")]);
             }
             service_names.insert(service.service, service.name.as_str().into());
-            // The container ports to which the routes of a frontend lead.
+            // The container ports that HTTP routes reach indirectly, through a frontend service in the same namespace.
             let pooled_ports = |endpoint: &NamedEndpoint| {
                 let mut backend_ports = Vec::new();
                 for (_, frontend, ports) in frontends.iter().filter(|it| same_namespace(it.0, &service.name))
@@ -211,12 +211,13 @@ fn gateway_target_ports(
     ports
 }
 
-/// The port at which a task serves the routes with this port; 0 if it does not.
+/// The container port on which a task serves HTTP routes that target `port`; 0 if it does not serve them.
 fn route_target(overrides: &[cluster_table::PortOverride], task: Ipv4Addr, port: u16) -> u16 {
     overrides.iter().find(|it| (it.address, it.port) == (task, port)).map_or(port, |it| it.target)
 }
 
-/// The name for some tasks of a service. A selector can be too long for the name of an nftables set.
+/// The name for the tasks of a service that match `selector`. The selector is hashed, because it can be too long for an
+/// nftables set name.
 fn task_group_name(service: &str, selector: &TaskSelector) -> String {
     let digest = ring::digest::digest(&ring::digest::SHA256, selector.to_string().as_bytes());
     format!(

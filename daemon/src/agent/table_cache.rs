@@ -17,7 +17,7 @@ const WRITE_DELAY_MAX: Duration = Duration::from_secs(1);
 /// The delay between writes, as a multiple of the last write's duration.
 const WRITE_DELAY_FACTOR: u32 = 10;
 
-/// The current table, and its file.
+/// The on-disk cache of the latest endpoint table.
 pub(super) struct TableCache {
     path: PathBuf,
     /// A table that is not in the file yet, with its generation.
@@ -70,7 +70,7 @@ impl TableCache {
         }));
     }
 
-    /// Writes the new table, and waits until that is done.
+    /// Writes any queued table to the cache file, and waits for the write to finish.
     pub(super) async fn finish(&mut self) {
         self.wait_for_write().await;
         self.write();

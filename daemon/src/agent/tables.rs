@@ -1,5 +1,5 @@
-//! This node's overlay tables: received from the leader, applied, confirmed, and cached in a file. If
-//! several tables are pending, only the last is applied.
+//! Receives endpoint tables from the leader, applies them to the overlay, acknowledges them, and caches them in a file.
+//! If several tables are pending, only the last is applied.
 
 use super::confirmation::PendingTableAck;
 use super::directory_replica::{DeltaError, DirectoryReplica};
@@ -20,7 +20,7 @@ use tokio::sync::watch;
 /// The ports published on this node, with their services.
 pub(super) type PublishedPorts = Vec<(ServiceId, PublishedPort)>;
 
-/// A receiver of tables: the overlay, or a fake one in tests.
+/// A consumer of endpoint tables: the overlay network, or a fake in tests.
 pub(super) trait TableSink {
     /// Applies a table, or rejects it.
     async fn take(&self, table: overlay::Table) -> Result<(), Error>;
@@ -35,7 +35,7 @@ impl TableSink for Overlay {
 /// A table that is waiting to be applied.
 struct PendingTable {
     generation: u64,
-    /// The full table as received; `None` if the table is derived from the directory.
+    /// The full table as received; `None` if it must be derived from the local replica of the endpoint directory.
     full_table: Option<EndpointTable>,
 }
 
@@ -43,7 +43,7 @@ pub(super) struct TableManager {
     node: NodeId,
     my_addr: SocketAddr,
     replica: DirectoryReplica,
-    /// Received, but not yet applied.
+    /// The latest endpoint table that has been received but not yet applied.
     pending_table: Option<PendingTable>,
     cache: TableCache,
     outbox: Outbox,
@@ -78,7 +78,7 @@ impl TableManager {
         }
     }
 
-    /// The target ports of the applied table's routes.
+    /// Subscribes to the target ports of the HTTP routes in the applied endpoint table.
     pub(super) fn target_ports(&self) -> watch::Receiver<TargetPorts> {
         self.target_ports.subscribe()
     }
@@ -95,7 +95,7 @@ impl TableManager {
         }
     }
 
-    /// Applies a directory delta, or requests a full resync.
+    /// Applies a delta to the local replica of the endpoint directory, or requests a full resync if that fails.
     pub(super) fn update(&mut self, message: &pb::TableUpdate) {
         let followed = self.replica.apply_delta(message);
         if !self.replica.is_consistent() {
@@ -173,12 +173,12 @@ impl TableManager {
         self.cache.wait_until_due().await;
     }
 
-    /// Starts writing the applied table to the file.
+    /// Starts writing the applied endpoint table to the cache file.
     pub(super) fn write(&mut self) {
         self.cache.write();
     }
 
-    /// Writes the applied table to the file, and waits until that is done.
+    /// Writes the applied endpoint table to the cache file, and waits for the write to finish.
     pub(super) async fn finish(&mut self) {
         self.cache.finish().await;
     }

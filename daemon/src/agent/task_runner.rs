@@ -30,12 +30,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The holder of the lease on a container's image.
+/// The holder name for the lease that keeps a container's image from being removed.
 pub fn image_lease_holder(container: &str) -> String {
     format!("task-{container}")
 }
 
-/// Executes task steps, using this node's services.
+/// Prepares, starts, updates, stops and removes tasks on this node.
 #[derive(Clone)]
 #[allow(missing_docs, reason = "the names and types say it")]
 pub struct TaskRunner {
@@ -170,7 +170,8 @@ impl TaskRunner {
                 Some(joined.context("cannot join the task's networks")?)
             }
         };
-        // The initial lease. The node renews it for as long as it is in contact with the managers.
+        // A fenced task starts with a short lease, which the node renews for as long as it is in contact with the
+        // managers.
         request.lease_duration = task.spec.is_fenced().then_some(LEASE_GRACE);
         request.netns = joined.as_ref().map(|joined| joined.netns.clone());
         request.labels = labels;
@@ -206,7 +207,7 @@ impl TaskRunner {
         }
         let container = self.executor.inspect(&id)?;
         self.api_sockets.open(&self.executor, &container).await?;
-        // A container may have been prepared long ago, and its file systems may have hung since.
+        // Check the bind mounts again, because their file systems may have hung since the container was prepared.
         if assigned.is_none_or(|task| task.spec.containers.iter().any(|spec| !spec.mounts.is_empty())) {
             let bound = self.executor.bind_mounts(&id).await?;
             await_paths(bound.into_iter().map(|bound| bound.source).collect(), progress).await;
@@ -216,7 +217,8 @@ impl TaskRunner {
             self.executor.start(&id).await?;
             return Ok(());
         }
-        // Since the container was prepared, a volume may have moved or been replaced by another copy.
+        // Acquire mount permits again, because a volume may have moved or been replaced since the container was
+        // prepared.
         let mut permits = Vec::new();
         for name in &names {
             let needs_current = assigned.is_some_and(|task| task.storage.needs_current_copy.contains(name));
@@ -265,7 +267,7 @@ impl TaskRunner {
         changed
     }
 
-    /// Stops a task that is not a prepared group.
+    /// Stops a task's first container. Prepared container groups are stopped separately, in stages.
     pub async fn stop(&self, task: TaskId, grace: Duration) -> Option<Observation> {
         self.stop_container(task.container(0), grace).await
     }
@@ -292,7 +294,7 @@ impl TaskRunner {
             }
             Ok(None) => unknown_exit,
             Err(executor::Error::Unknown(_)) => {
-                // An aborted preparation may have left a sandbox.
+                // The container does not exist, but an aborted preparation may have left a sandbox to clean up.
                 if let Err(error) = self.remove(task).await {
                     tracing::warn!(%task, error = format!("{error:#}"), "cannot clean up the task");
                 }
@@ -312,7 +314,8 @@ impl TaskRunner {
     pub async fn remove(&self, task: TaskId) -> Result<()> {
         let count = match self.executor.inspect(&container_id(task)) {
             Ok(first) => group_store::parse_layout(&first).map_or(1, |layout| layout.containers.len()),
-            // An interrupted preparation or removal may have left any of the others.
+            // Without the first container, the count is unknown. Try every index, because an interrupted preparation or
+            // removal may have left others.
             Err(_) => CONTAINERS_MAX.into(),
         };
         for index in 0..count {
@@ -342,7 +345,8 @@ impl TaskRunner {
         Ok(removed.await.context("the volume store panicked")??)
     }
 
-    /// Returns the image, pulling it if this machine does not have it yet. `user` names a service or a volume.
+    /// Returns the image, pulling it if this machine does not have it yet. `user` is the service or volume that needs
+    /// it, which determines the namespace.
     pub async fn pull(&self, user: &str, request: &MoveImage) -> Result<image::Image> {
         let MoveImage { image, digest, uses_private_images, registry_credential } = request;
         let reference: Reference = image.parse().map_err(|error| anyhow!("{error}"))?;
@@ -477,7 +481,8 @@ impl TaskRunner {
                         name.escape_debug()
                     );
                 }
-                // A file system that an administrator has mounted there may hang, and must not block the store's lock.
+                // Wait for the volume's path to respond first: a hung file system mounted there must not block the
+                // volume store's lock.
                 await_paths(vec![volumes.data_path(name)?], progress).await;
                 permit = Some(
                     self.node_volumes
@@ -490,7 +495,8 @@ impl TaskRunner {
                         .insert(format!("{}{name}", volume_reports::PLACEHOLDER_LABEL), String::new());
                 }
             }
-            // The image's files at the target do not belong in the root of a volume that is mounted in part.
+            // Do not populate a volume from the image if only a subpath of it is mounted, because the files would end
+            // up in the volume's root.
             let no_copy = *no_copy || request.options.subpaths.contains_key(target);
             let is_local = spec.options.is_empty() && !read_only;
             let (layers, mut spec) = (request.lower_dirs.clone(), spec.clone());
@@ -579,7 +585,7 @@ impl TaskRunner {
     }
 }
 
-/// A task's resource limits, which may name devices by their paths.
+/// Resolves a task's resource limits on a blocking thread, because I/O limits refer to devices by path.
 async fn resolve_limits(task: &AssignedTask, progress: ProgressCallback<'_>) -> Result<executor::Limits> {
     let resources = task.spec.resources.clone();
     await_paths(resources.bounds.io.iter().map(|bound| (&bound.device).into()).collect(), progress).await;

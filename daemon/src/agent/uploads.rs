@@ -17,7 +17,7 @@ const RETRY_DELAYS: [Duration; 3] =
     [Duration::from_millis(500), Duration::from_secs(2), Duration::from_secs(5)];
 
 impl TaskRunner {
-    /// The source for a read-only mount of an upload.
+    /// Fetches and unpacks uploaded files, and returns the host path to mount read-only.
     pub(super) async fn prepare_immutable_copy(
         &self,
         upload: &Upload,
@@ -48,7 +48,7 @@ impl TaskRunner {
         mount_source(data, upload).await
     }
 
-    /// Merges the task's uploads into their volumes, for which the caller holds permits.
+    /// Merges the task's uploaded files into their volumes. The caller must hold the volumes' mount permits.
     pub(super) async fn merge_uploads(
         &self,
         task: &AssignedTask,
@@ -86,7 +86,7 @@ impl TaskRunner {
     async fn merge(&self, volume: &str, upload: &Upload, progress: ProgressCallback<'_>) -> Result<()> {
         self.fetch(upload, progress).await?;
         let (volumes, store) = (self.volumes.clone(), self.upload_fetcher.store().clone());
-        // The merge continues if the task is removed, and the volume must not move meanwhile.
+        // Pin the volume so that it cannot move during the merge, which continues even if the task is removed.
         let (pin, name, upload) = (volumes.pin_volume(volume), volume.to_owned(), upload.clone());
         let merged = spawn_blocking(move || {
             let _pin = pin;
@@ -116,7 +116,7 @@ impl TaskRunner {
     }
 }
 
-/// A pending merge.
+/// Whether an upload that has yet to be merged into its volume is the volume's first upload, or a later one.
 enum PendingMerge {
     First,
     Later,

@@ -57,16 +57,19 @@ async fn append(cluster: &Cluster, records: &[AuditRecord]) -> Result<(), Status
     Ok(())
 }
 
-/// Delivers records, and writes the `audit-file`.
+/// Delivers this daemon's audit records to the leader, and appends the cluster's records to the configured
+/// `audit-file`.
 pub(super) async fn run(member: Arc<Member>) {
     tokio::join!(deliver_all(&member), file::write(&member));
 }
 
-/// A batch whose response is lost is stored twice.
+/// Delivers queued audit records to the leader at least once: a batch whose response is lost is retried, and stored
+/// twice.
 async fn deliver_all(member: &Member) {
     loop {
         let batch = audit_queue::next_batch().await;
-        // The daemon's log has the records even on a worker, or if it stops before it has reached a leader.
+        // Log the records locally first, so that they are kept even on a worker, or if the daemon stops before it
+        // reaches a leader.
         for record in &batch {
             tracing::info!("audit: {}", json_line(record).trim_end());
         }

@@ -73,7 +73,7 @@ impl ManagerLock for UnlockService {
     async fn unlock(&self, request: Request<pb::UnlockRequest>) -> Reply<pb::UnlockResponse> {
         let caller = access::caller(&request)?;
         let key = SecretString(request.get_ref().key.trim().to_owned());
-        // Spawned, so that it finishes even if the client is killed.
+        // Unlock in a separate task, so that it finishes even if the client disconnects.
         let unlocked = crate::background::spawn(self.0.clone().unlock_manager(key)).await;
         unlocked.map_err(|error| Status::internal(format!("the manager did not start: {error}")))??;
         crate::audit_queue::push(audit::record(

@@ -240,7 +240,7 @@ impl Local {
             lock: cluster.unlock_key.clone().map(crate::identity::lock::DiskLock::new),
         };
 
-        // Without an identity, any files here are left from an unfinished attempt.
+        // The node has no saved identity, so any existing Raft log is left over from an unfinished attempt. Discard it.
         manager::log_identity::discard_log(&state_dir)
             .context("cannot remove a partially created cluster")?;
         manager::log_identity::claim_directory(&state_dir, member_id.0)?;
@@ -265,7 +265,7 @@ impl Local {
         });
         let startup = async {
             written.await.context("the Raft log writer task failed")?.context("cannot write the Raft log")?;
-            // From here on the cluster exists, even after a crash.
+            // Saving the identity is the commit point: from here on, the cluster exists even after a crash.
             identity.save(&state_dir)?;
             let member = self.daemon.start_member(identity, listener, None).await?;
             ensure!(member.log_loss_reason().is_none(), "the Raft log was written but cannot be read back");

@@ -60,7 +60,8 @@ impl Builds for BuildService {
                 () = sender.closed() => return,
                 () = relay => return,
             }
-            // Cancels the build, even if the client is not reading.
+            // Dropping the receiver cancels the build. Do that first, because the send below blocks if the client is
+            // not reading.
             drop(outputs);
             let _ = sender
                 .send(Err(Status::aborted("the daemon is stopping: build again once it is back")))

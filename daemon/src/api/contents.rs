@@ -90,7 +90,8 @@ pub(super) fn update(request: pb::UpdateContentRequest) -> Result<AdmissionReque
     })
 }
 
-/// The effect of an update, with the services that got a new version.
+/// Builds the response to a secret, config or credential update, listing the services and cron jobs that got the new
+/// version.
 pub(super) fn update_content_response(
     before: &State,
     after: &State,

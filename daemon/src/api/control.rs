@@ -44,7 +44,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status};
 
-/// The gRPC services about the cluster, bound to one caller.
+/// Implements the cluster-level gRPC services on behalf of one caller.
 #[derive(Clone)]
 pub struct Control {
     caller: Arc<Caller>,
@@ -61,13 +61,14 @@ pub struct Control {
 const VOTER_CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Control {
-    /// Creates the service for this member's control port.
+    /// Creates the service for this node's control port.
     pub fn for_member(member: &Arc<Member>) -> Self {
         let member = member.clone();
         Self::new(Arc::new(move || Some(member.clone())))
     }
 
-    /// Creates a service that looks up this machine's current member, if any, on each call. It acts as a cluster admin.
+    /// Creates a service that acts as a cluster admin, and calls `member` on each request to get the node's current
+    /// cluster membership.
     pub fn new(member: Arc<dyn Fn() -> Option<Arc<Member>> + Send + Sync>) -> Self {
         let (member_for_manager, member_for_dialer, member_for_host) =
             (member.clone(), member.clone(), member.clone());
@@ -107,7 +108,7 @@ impl Control {
             let votes = status.voters.iter().any(|voter| voter.node == node);
             votes == (role == Role::Manager) && !status.joint
         });
-        // A node that is no longer a manager has no status to watch.
+        // A closed channel counts as success: it means that this node is no longer a manager.
         Ok(tokio::time::timeout(VOTER_CHANGE_TIMEOUT, votes).await.is_ok())
     }
 
@@ -171,7 +172,8 @@ impl Control {
         operation: &AdmissionRequest,
     ) -> Result<(), Status> {
         let member = self.member()?;
-        // The check reads volumes on other nodes, before admission has rejected those of other namespaces.
+        // For non-admins, run admission first: the upload check reads volumes on other nodes, and must not read those
+        // of other namespaces.
         if !self.caller.is_cluster_admin()
             && admission::introduced_uploads(state, operation).into_iter().next().is_some()
         {
@@ -319,7 +321,8 @@ impl pb::control_server::Control for Control {
     }
 
     async fn list_routes(&self, request: Request<pb::ListRoutesRequest>) -> Reply<pb::ListRoutesResponse> {
-        // The status of a route depends on the routes, ports and certificates of all namespaces.
+        // Read the state as root, because a route's status depends on the routes, ports and certificates of all
+        // namespaces.
         let view_state = self.for_caller(Arc::new(Caller::root())).read_state(&request).await?;
         let response = routes::list_for(&view_state.state, &self.caller, request.get_ref())?;
         view_state.respond(response)
@@ -676,7 +679,8 @@ impl pb::control_server::Control for Control {
         let (sender, receiver) = mpsc::channel(16);
         match service {
             Some(service) => {
-                // Whether a task fits depends on all namespaces. The progress names only the service's own tasks.
+                // Use the unfiltered state, because scheduling depends on all namespaces. The progress reports name
+                // only the service's own tasks.
                 crate::background::spawn(watch::stream_progress(
                     cluster.unrestricted(),
                     service,
@@ -740,7 +744,8 @@ impl pb::control_server::Control for Control {
             Err(error) => return Err(rejected(error)),
         };
         let dialer = self.dialer()?;
-        // The target is authorized, so following it needs no new view for each change of the state.
+        // The log target is already authorized, so follow the unfiltered state instead of filtering it for the caller
+        // on every change.
         let view = self.cluster()?.unrestricted().view().clone();
         let (sender, receiver) = mpsc::channel(256);
         let selection = LogSelection { target, worker };

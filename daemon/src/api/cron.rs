@@ -11,7 +11,7 @@ use rswarm_proto::v1 as pb;
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
-/// The number of start times in a response.
+/// The number of upcoming start times that a response lists for a cron job.
 const UPCOMING_COUNT: usize = 3;
 
 #[tonic::async_trait]
@@ -58,7 +58,8 @@ impl pb::cron_jobs_server::CronJobs for Control {
         let (state, now) = self.change_cron_job(request_id(&request)?, name, CronAction::Run).await?;
         let job = find_cron_job(&state, name).map_err(rejected)?;
         let mut manual = job.history.iter().rev().filter(|run| run.manual);
-        // Admission moves a run by whole seconds if another has its time. A repeated request has no run of its own.
+        // Find the run that this request created: admission shifts its time by whole seconds if another run has the
+        // same time. A retried request creates none, so fall back to the latest manual run.
         let requested_run = manual
             .clone()
             .find(|run| run.scheduled_at >= now && run.scheduled_at.since(now).subsec_millis() == 0);
@@ -107,14 +108,15 @@ impl Control {
         put_response(&state, &name, warnings)
     }
 
-    /// Returns the resulting state, and the time of the request.
+    /// Applies `action` to a cron job. Returns the resulting state and the request's wall time.
     async fn change_cron_job(
         &self,
         request_id: Option<RequestId>,
         name: &str,
         action: CronAction,
     ) -> Result<(Arc<State>, WallTime), Status> {
-        // The response is read from the caller's view. Admission checks the action itself.
+        // Require read access, because the response is built from the caller's view. Admission authorizes the change
+        // itself.
         self.authorize_object(Action::ReadObjects, name)?;
         let now = self.manager()?.wall_time().await?;
         let (_, state) = self

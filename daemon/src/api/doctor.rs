@@ -17,7 +17,8 @@ use tonic::Status;
 const CLOCK_SKEW_MAX_MS: u64 = 2000;
 /// Packet loss above this rate is reported, in parts per thousand.
 const LOSS_PER_MILLE: u64 = 5;
-/// The fewest lost packets that are reported: a check sends only about a hundred, and a busy machine can drop one.
+/// The minimum number of lost packets that counts as a problem: a check sends only about a hundred, and a busy machine
+/// can drop one.
 const LOST_PACKETS_MIN: u64 = 3;
 
 /// A node and its response to the leader.
@@ -171,7 +172,7 @@ fn pair_problem(peer: &pb::OverlayPeer, is_responsive: bool, mtu: u32) -> String
                 "unresponsive for {silent_ms} ms, and does not respond to the managers either: it is down or partitioned"
             );
         }
-        // Packets that have just arrived rule out a firewall that blocks both directions.
+        // If packets from the peer arrived recently, the cause cannot be a firewall that blocks both directions.
         return match (u128::from(silent_ms) < SUSPECT_AFTER.as_millis(), peer.connected) {
             (true, false) => format!(
                 "there is no overlay connection to {addr}, and no sign of a blocked path\nhelp: the nodes may be reconnecting; if this persists, restart the daemon on this node and upgrade it"

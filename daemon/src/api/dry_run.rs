@@ -86,7 +86,8 @@ impl Control {
                 "the plan is out of date: {moved}\nhelp: review the current changes with --dry-run, and create a new plan"
             )));
         }
-        // The request is authorized, but the plan may be from another namespace than the selected one.
+        // Use the unfiltered state: the request is already authorized, and the plan may be for a namespace other than
+        // the selected one.
         let before = self.unrestricted_state()?;
         let set = declared_set(&operation, &before);
         let (reply, _, commit) = self.commit(None, operation).await?;
@@ -287,7 +288,7 @@ impl Control {
     }
 }
 
-/// The apply set that a request declares, if any.
+/// The stack (apply set) that a request deploys, rolls back or removes, if any.
 fn declared_set(operation: &AdmissionRequest, state: &State) -> Option<DeclaredSet> {
     match operation {
         AdmissionRequest::By { request, .. } | AdmissionRequest::WithData { request, .. } => {

@@ -75,7 +75,8 @@ async fn send_events(view: StateView, request: pb::EventsRequest, sink: Sink<pb:
         if !request.follow || remaining.is_zero() {
             return;
         }
-        // In a large, busy cluster, computing a view for every log entry would occupy a CPU.
+        // Throttle if filtering the state for the caller is slow: in a large, busy cluster, doing that for every log
+        // entry would occupy a CPU.
         if view_time > Duration::from_millis(1) {
             tokio::time::sleep((view_time * 10).min(Duration::from_secs(1))).await;
         }

@@ -18,22 +18,23 @@ use std::sync::Arc;
 use tonic::Status;
 
 impl Control {
-    /// Decides whether a request's specs use private images, and checks that the caller has their images and uploads.
-    /// This also covers saved plans and stacks whose names are not resolved.
+    /// Marks the specs in a request that use private images, and checks that the caller may use their images and
+    /// uploads. This also covers saved plans, and stacks whose image names are not resolved.
     pub(super) async fn check_images_and_uploads(&self, operation: &mut Request) -> Result<(), Status> {
         let (state, caller) = (self.cluster()?.unrestricted().state(), self.caller());
         let mut images = BTreeSet::new();
         for (spec, before) in submitted_specs(&state, operation) {
             mark_private_images(&state, caller, spec, before);
             let namespace = namespace_of(&spec.name);
-            // Admission rejects the changes of those who may not write.
+            // Skip cluster admins, and callers without write access, whose changes admission rejects anyway.
             if caller.is_cluster_admin() || !caller.can(Action::WriteService, namespace) {
                 continue;
             }
             for container in &spec.task.containers {
                 if !before.is_some_and(|it| it.task.containers.iter().any(|it| has_same_image(it, container)))
                 {
-                    // A worker would resolve an unknown tag among the images of a removed namespace of this name.
+                    // Outside `default`, check tags as well as digests: a worker could resolve an unknown tag to an
+                    // image left by a removed namespace with the same name.
                     let image = fetched_reference(container)
                         .filter(|it| it.digest().is_some() || namespace != DEFAULT_NAMESPACE);
                     images.extend(image.map(|image| (namespace.to_owned(), image)));
@@ -61,7 +62,8 @@ impl Control {
         self.check_upload_owners(operation).await
     }
 
-    /// Rejects a tag that was resolved to a private image before its service turned out to be privileged.
+    /// Rejects a privileged service whose tag was resolved to a private image, which less privileged editors of its
+    /// namespace could have changed.
     async fn check_privileged_services(&self, state: &State, operation: &mut Request) -> Result<(), Status> {
         let now = crate::clock::cluster_time_after(state.cluster_time());
         let privileged = find_privileged_private_image_users(state, self.caller(), operation, now);

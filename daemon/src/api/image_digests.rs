@@ -36,13 +36,13 @@ const FAN_OUT_DELAY: Duration = Duration::from_secs(1);
 /// The result of resolving the images of a spec.
 #[derive(Default)]
 pub(super) struct ResolvedImages {
-    /// For users: the image that each name resolved to, and the source of that result.
+    /// Messages for the user that say which digest each image name resolved to, and where it was found.
     pub images: Vec<String>,
     /// Warnings about results that a user may not expect.
     pub warnings: Vec<String>,
 }
 
-/// On whose behalf names are resolved.
+/// The context in which image names are resolved to digests.
 #[derive(Clone, Copy)]
 struct ImageLookup<'a> {
     /// The manager where the command was run.
@@ -95,7 +95,7 @@ impl Control {
         let lookup = ImageLookup { origin_node, namespace, includes_private };
         let has_chosen_platforms = spec.has_chosen_platforms();
         let task = Arc::make_mut(&mut spec.task);
-        // A node must be able to run all containers of a task.
+        // Intersect the platforms of all images, because one node must be able to run all containers of a task.
         let mut platforms = None;
         let mut keeps_an_image = false;
         for (index, container) in task.containers.iter_mut().enumerate() {
@@ -107,14 +107,15 @@ impl Control {
                 container.image.clone_from(&previous.image);
             }
             let previous = previous.filter(|previous| previous.image == container.image);
-            // A client omits the digest to request a new lookup.
+            // Keep an unchanged digest. A client that wants a new lookup omits the digest.
             if container.image_digest.is_some()
                 && previous.is_some_and(|previous| previous.image_digest == container.image_digest)
             {
                 keeps_an_image = true;
                 continue;
             }
-            // An operator's restart keeps the image, and admission rejects a new one that is not allowed.
+            // Skip the lookup and keep any previous digest if the caller may not write the service (as in an operator's
+            // restart) or use the image. Admission rejects a disallowed new image.
             if !caller.can(Action::WriteService, namespace_of(&name))
                 || namespaces::check_image(&state, namespace_of(&name), &container.image).is_err()
             {
@@ -134,10 +135,12 @@ impl Control {
                 if previous.is_none() && self.is_private_only(lookup, &reference).await {
                     resolution.warnings.push(format!("service {name} has more privileges than the editors of its namespace, who may have built or changed {}", container.image));
                 }
-                // Docker clients set the platforms when they pin a digest.
+                // Look up the platforms unless the spec has some, or comes from a Docker client, which sets them itself
+                // when it pins a digest.
                 if index == 0 && task.placement.platforms.is_empty() && spec.spelling.is_none() {
                     platforms = match before.filter(|_| previous.is_some()) {
-                        // Learning the platform later must not update the service.
+                        // Keep the previous platforms for an unchanged image, so that discovering them later does not
+                        // trigger an update.
                         Some(before) => Some(before.task.placement.platforms.clone()),
                         None => self.find_platforms(lookup, &container.image).await,
                     };
@@ -179,7 +182,7 @@ impl Control {
         Ok(resolution)
     }
 
-    /// The image that a new service would run for a name.
+    /// Resolves an image name to the digest and platforms that a new service would get.
     pub(super) async fn resolve_image(
         &self,
         origin_node: &str,
@@ -211,7 +214,8 @@ impl Control {
         })
     }
 
-    /// Checks that a manager or the registry gives a namespace this image. The error is the registry's.
+    /// Checks that `namespace` can obtain this image from a manager or from its registry. Returns the registry's error
+    /// if not.
     pub(super) async fn check_image_available(
         &self,
         namespace: &str,
@@ -236,7 +240,7 @@ impl Control {
         Some(self.choose_image(lookup, container, &reference).await.ok()?.image.digest)
     }
 
-    /// Whether a digest leads to a private image, in a lookup that ignores private names.
+    /// Whether `lookup` excludes private images, and the managers have `reference` only as a private image.
     async fn is_private_only(&self, lookup: ImageLookup<'_>, reference: &Reference) -> bool {
         lookup.namespace.is_some()
             && !lookup.includes_private
@@ -246,7 +250,7 @@ impl Control {
 
     async fn is_on_a_manager(&self, lookup: ImageLookup<'_>, reference: &Reference) -> bool {
         let managers = self.ready_managers();
-        // Once its tag has moved, a built image is found only by its digest.
+        // Also search by the bare digest, which is the only way to find a locally built image whose tag has moved.
         for name in [reference.to_string()].into_iter().chain(reference.digest().map(Digest::to_string)) {
             let results =
                 join_all(managers.iter().map(|manager| self.find_local_image(lookup, manager, &name))).await;
@@ -262,7 +266,7 @@ impl Control {
         cluster.unrestricted().state().nodes().filter(|node| is_ready_manager(node)).cloned().collect()
     }
 
-    /// The digest that a user has given this name on another manager. Ties are broken by hostname.
+    /// Finds the digest of an image that a user has tagged with `name` on another manager. Ties are broken by hostname.
     pub(super) async fn find_on_other_managers(
         &self,
         state: &State,
@@ -418,7 +422,8 @@ impl Control {
             StoredImage { digest: digest.parse().ok()?, os, architecture, by_service }
         };
         let StoredImage { digest, os, architecture: arch, by_service } = local;
-        // An image that was fetched for a service in `default` is not shared.
+        // Ignore an image that was only pulled for a service in `default`, because it is not shared with other
+        // namespaces.
         if by_service && namespace != lookup.namespace {
             return None;
         }

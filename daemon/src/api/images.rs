@@ -40,7 +40,8 @@ fn listed_stores(call: &LocalCall) -> Vec<Store> {
         .collect()
 }
 
-/// The store in which the caller finds an image. A digest, as in a container's spec, is found in all that it sees.
+/// Finds the caller's image store that contains the image `name`. A digest is searched for in all namespaces that the
+/// caller can see.
 fn find_image_store(call: &LocalCall, name: &str) -> Result<Store> {
     let mut stores = listed_stores(call);
     if name.contains("sha256:") {
@@ -109,7 +110,7 @@ pub(super) async fn tag(call: LocalCall, request: pb::TagImageRequest) -> Result
     .await
 }
 
-/// Removes images that are not needed. A cluster admin who selects no namespace prunes all of them.
+/// Removes unused images. For a cluster admin who selects no namespace, this covers all namespaces.
 pub(super) async fn prune(
     call: LocalCall,
     request: pb::PruneImagesRequest,
@@ -168,7 +169,8 @@ pub(super) fn save(call: LocalCall, names: Vec<String>) -> Result<ImageChunks> {
     // Runs until the archive is complete or the client disconnects.
     crate::background::spawn_blocking(move || {
         let out = std::io::BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter(sender.clone()));
-        // The record comes first, because a client that disconnects has still read a part.
+        // Write the audit record before streaming, because a client that disconnects has still read part of the
+        // archive.
         let is_savable =
             |name: &String| store.resolve(name).is_ok_and(|it| !it.references.iter().any(is_builtin));
         let is_recorded = names.iter().all(is_savable);
@@ -297,7 +299,8 @@ pub(super) fn push(call: LocalCall, request: &pb::PushImageRequest) -> Result<Pr
     Ok(stream_from_channel(receiver))
 }
 
-/// Checks that the registry gives a namespace the image with a digest. A pull would copy it from any node that has it.
+/// For a namespace's pull by digest, checks that the registry grants access to the image. Otherwise the pull could copy
+/// it from any node that has it.
 pub(super) async fn check_registry_access(
     store: &Store,
     reference: &Reference,

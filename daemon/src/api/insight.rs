@@ -66,7 +66,8 @@ impl pb::insight_server::Insight for Control {
                 .load()
                 .inspect(|reports, _| rswarm_control::canary::describe(&state, reports, service, now));
         }
-        // On a large cluster this takes milliseconds, which must not delay other calls.
+        // Use a blocking thread, because in a large cluster the explanation takes milliseconds and would delay other
+        // calls.
         let response = crate::background::spawn_blocking(move || match object {
             ObjectRef::Node(node) => explain_node_in_view(&state, &view, &heartbeats, now, node),
             ObjectRef::Task(_) | ObjectRef::Service(_) => explain(&state, &heartbeats, now, object),

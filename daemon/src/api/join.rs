@@ -50,7 +50,8 @@ impl pb::join_server::Join for Join {
         }
         let node = match (request.secret.is_empty(), authenticated) {
             (false, _) => admit(&manager, request_id, &request, caller).await?,
-            // A forwarded call carries the forwarding manager's certificate, not the client's.
+            // Reject a forwarded renewal, because it carries the forwarding manager's certificate instead of the
+            // node's.
             (true, Some(_)) if is_forwarded => return Err(Status::failed_precondition(NOT_LEADER)),
             (true, Some(node)) => {
                 let state = manager.cluster().read_linearizable().await?;
@@ -110,7 +111,7 @@ async fn admit(
     state.node(id).cloned().ok_or_else(|| Status::internal("the node was removed right after it joined"))
 }
 
-/// Records a join, or an attempt with a wrong token.
+/// Writes an audit record for a successful join, or for an attempt with an invalid token.
 fn audit_join(hostname: &str, address: Option<IpAddr>, error: Option<&Status>) {
     let (kind, name, detail) = match error {
         None => (IdentityKind::Node, hostname, ""),

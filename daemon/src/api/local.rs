@@ -110,7 +110,7 @@ impl pb::local_server::Local for Local {
         &self,
         _: Request<pb::PrepareShutdownRequest>,
     ) -> Reply<pb::PrepareShutdownResponse> {
-        // Spawned, so that it finishes even if the client is killed.
+        // Stop the tasks in a spawned future, so that it finishes even if the client disconnects.
         let daemon = self.daemon.clone();
         let prepared =
             crate::background::spawn(async move { crate::shutdown::stop_tasks(&daemon).await }).await;
@@ -121,10 +121,11 @@ impl pb::local_server::Local for Local {
     async fn status(&self, request: Request<pb::StatusRequest>) -> Reply<pb::StatusResponse> {
         let (caller, request) = (self.local_call(&request)?.caller, request.into_inner());
         if let Some(member) = self.daemon.member().ok().filter(|_| !request.brief) {
-            // A port may have failed to open a moment ago. A busy overlay must not hold up the status.
+            // Refresh the network checks, in case a port has just failed to open. The timeout keeps a busy overlay from
+            // delaying the status.
             let _ = tokio::time::timeout(Duration::from_millis(200), member.check_networking()).await;
         }
-        // In a large cluster, computing the impact of each node's failure takes a while.
+        // Use a blocking thread, because computing the impact of each node's failure is slow in a large cluster.
         let daemon = self.daemon.clone();
         let response = crate::background::spawn_blocking(move || status(&daemon, &caller, request)).await;
         response

@@ -22,7 +22,7 @@ use rswarm_control::{audit, image_access, namespaces};
 use std::sync::Arc;
 use tonic::{Request, Status};
 
-/// A call with its caller.
+/// The context of a node-local API call: the daemon and the authenticated caller.
 #[derive(Clone)]
 pub(super) struct LocalCall {
     pub daemon: Arc<Daemon>,
@@ -38,12 +38,13 @@ impl LocalCall {
         &self.daemon.host_services
     }
 
-    /// The state of all namespaces, on a manager.
+    /// The unfiltered cluster state; `None` unless this node is a manager.
     pub fn full_state(&self) -> Option<Arc<State>> {
         Some(self.daemon.member().ok()?.manager()?.cluster().state())
     }
 
-    /// The state for a check; `None` for a cluster admin on a node that has none.
+    /// The cluster state for a permission check. A node without it, such as a worker, returns `None` for a cluster
+    /// admin and rejects other callers.
     pub fn state_for_check(&self, activity: &str) -> Result<Option<Arc<State>>, Status> {
         match self.full_state() {
             None if !self.caller.is_cluster_admin() => Err(self.manager_required_error(activity)),
@@ -70,7 +71,8 @@ impl LocalCall {
         audit_queue::push(record);
     }
 
-    /// Checks a kind of host access. A worker knows no exceptions.
+    /// Checks that the caller may use this kind of host access in `namespace`. A worker has no cluster state, so it
+    /// applies no policy exceptions.
     pub fn check_host_access(&self, namespace: Option<&str>, kind: HostAccess) -> Result<(), Status> {
         let (state, namespace) =
             (self.full_state().unwrap_or_default(), namespace.unwrap_or(DEFAULT_NAMESPACE));
@@ -86,7 +88,7 @@ impl LocalCall {
         Ok(namespace)
     }
 
-    /// The images that the call may change.
+    /// The image store of the caller's namespace, after checking that the caller may modify it.
     pub fn writable_images(&self) -> Result<Store, Status> {
         Ok(self.host().images.in_namespace(self.image_namespace(Action::WriteImage)?))
     }
@@ -126,7 +128,8 @@ impl LocalCall {
         ))
     }
 
-    /// Whether the caller sees a container. One whose task is gone may be left from an earlier namespace.
+    /// Whether the caller may see a container. One whose task no longer exists is hidden from a namespace's users,
+    /// because it may belong to a deleted namespace with the same name.
     fn sees_container(&self, id: &str, name: &str) -> bool {
         let is_left_over = || {
             let (Ok(id), Some(state), Ok(member)) =
@@ -141,7 +144,8 @@ impl LocalCall {
         self.caller.sees(name) && (is_exempt || !is_left_over())
     }
 
-    /// Whether something at this time is hidden, because it belongs to an earlier namespace with the same name.
+    /// Whether an event at `at_ms` must be hidden from the caller, because it belongs to an earlier namespace with the
+    /// same name.
     fn predates_namespace(&self, namespace: &str, at_ms: u64) -> bool {
         self.caller.role_in(ALL_NAMESPACES).is_none()
             && self.full_state().is_some_and(|state| at_ms < state.namespace_created_at(namespace).0)
@@ -156,7 +160,7 @@ impl LocalCall {
             |name: &String| self.sees_container(id, name) && (id == task || namespace_of(name) == namespace);
         let name = match name.filter(is_visible) {
             Some(name) => name,
-            // The executor explains what is wrong.
+            // For a cluster admin, pass an unknown ID through, so that the executor reports the specific error.
             None if id == task && self.caller.is_cluster_admin() && self.caller.sees_everything() => {
                 id.to_owned()
             }
@@ -172,7 +176,7 @@ impl LocalCall {
         Ok(name)
     }
 
-    /// Checks that the caller gains no privileges by entering a container.
+    /// Checks that the caller gains no privileges through access to a container, such as exec, attach or copy.
     pub fn check_entry(&self, member: &Member, id: &str) -> Result<(), Status> {
         if self.caller.is_cluster_admin() {
             return Ok(());
@@ -191,7 +195,7 @@ impl LocalCall {
             ..ServiceSpec::new(&task.service_name, 1, ContainerSpec::new(""))
         };
         host_access::check_spec(&State::default(), &self.caller, &spec).map_err(rejected)?;
-        // A more privileged service may use the same ones.
+        // A more privileged service may use the same volumes, secrets or configs, which only a manager can check.
         if spec.task.volumes().next().is_some() || spec.task.payload_ids().next().is_some() {
             return Err(self.manager_required_error("enter a container with volumes, secrets or configs"));
         }

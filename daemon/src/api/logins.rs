@@ -1,5 +1,6 @@
-//! Registry logins. Those of cluster admins stay on this machine unless they are shared, and all others belong to a
-//! namespace. The daemon sends them directly to the leader, so that no call ever returns a password.
+//! Registry logins. A cluster admin's credentials stay on this machine unless they are shared, while other users'
+//! credentials are stored in their namespace. The daemon sends credentials directly to the leader, so that no call ever
+//! returns a password.
 
 use super::local_access::LocalCall;
 use crate::background::spawn_blocking;
@@ -58,7 +59,7 @@ pub(super) async fn logout(call: &LocalCall, request: pb::LogoutRequest) -> Resu
 /// had credentials.
 pub(super) async fn share_credentials(call: &LocalCall, images: &[String]) -> Result<Vec<String>> {
     let mut shared = Vec::new();
-    // The logins of all others are in the cluster already.
+    // Only cluster admins have local credentials to share. Other users' logins are already stored in the cluster.
     if !call.caller.is_cluster_admin() {
         return Ok(shared);
     }
@@ -66,7 +67,7 @@ pub(super) async fn share_credentials(call: &LocalCall, images: &[String]) -> Re
     let registries: BTreeSet<String> = images.iter().map(|image| registry_host(image).to_owned()).collect();
     for registry in registries {
         let (settings, host) = (call.host().registries.clone(), registry.clone());
-        // This may run a credential helper.
+        // Use a blocking thread, because reading the login may run a credential helper.
         if let Some(credentials) = spawn_blocking(move || settings.stored_login(&host)).await? {
             store_in_cluster(call, qualify(namespace, &registry), credentials).await?;
             shared.push(registry);
@@ -90,7 +91,7 @@ async fn store_in_cluster(call: &LocalCall, name: String, credentials: Vec<u8>) 
     Ok(())
 }
 
-/// A client with the caller's identity, which uses stored names.
+/// A control API client that acts as the caller, but without a home namespace, so that it takes fully qualified names.
 fn control_client(call: &LocalCall) -> ControlClient<Channel> {
     let identity = Identity { home_namespace: String::new(), ..call.caller.identity.clone() };
     let connector = call.daemon.connector.clone();

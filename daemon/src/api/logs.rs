@@ -128,7 +128,7 @@ pub async fn collect(
     sink: Sink<pb::LogLine>,
 ) {
     let (_, container) = split_container_name(&request.of);
-    // Tasks of other revisions may lack the container.
+    // Skip tasks that lack the named container, as those of other service revisions may.
     let node_request = |task: &Task, tail: i64| {
         Some(pb::TaskLogsRequest {
             task_id: task.id.container(task.spec.find_container(container).ok()?).to_string(),
@@ -244,8 +244,8 @@ async fn merge(mut streams: Vec<mpsc::Receiver<Result<pb::LogLine, Status>>>, si
     }
 }
 
-/// Reads the lines of one task. If the request to its node fails, sends a note; other tasks are not affected. A
-/// followed log continues where it broke off, and fails if it has to end without the node's lines.
+/// Streams one task's log. If its node cannot be reached, the client gets a note, and other tasks are not affected.
+/// When following, it resumes after an outage, and fails if the stream must end with lines missing.
 async fn read(
     view: StateView,
     target: LogTarget,
@@ -286,7 +286,7 @@ async fn read(
     }
 }
 
-/// Sends the lines after the cursor.
+/// Forwards the log lines after `cursor` from the task's node to the client.
 async fn forward(
     source: &LogSource,
     cursor: &mut Cursor,

@@ -16,9 +16,9 @@ use rswarm_proto::v1::change_namespace_request::Action;
 use std::collections::BTreeSet;
 use tonic::{Request, Response, Status};
 
-/// How long nodes keep their samples.
+/// The longest usage period that can be queried, which is how long nodes keep their samples.
 const PERIOD_SECONDS_MAX: u32 = 24 * 3600;
-/// Samples may be missing for this long before that is reported: one sampling interval.
+/// A gap in a node's usage samples is reported only if it is longer than this, which is one sampling interval.
 const GAP_SECONDS_MIN: u64 = 10;
 
 #[tonic::async_trait]
@@ -32,7 +32,7 @@ impl pb::namespaces_server::Namespaces for Control {
         for name in &names {
             self.caller().require(rswarm_control::access::Action::ReadObjects, name).map_err(rejected)?;
         }
-        // The call's scope does not matter here: the list shows which namespaces the caller can select.
+        // Ignore the call's namespace scope, because the list shows all namespaces that the caller can select.
         let state = self.cluster()?.unrestricted().state();
         if names.is_empty() {
             names.extend(state.namespaces().map(|it| it.name.as_str()).chain([DEFAULT_NAMESPACE]));
@@ -107,7 +107,8 @@ impl pb::namespaces_server::Namespaces for Control {
         if self.caller().role_in(ALL_NAMESPACES).is_some() {
             return view.respond(response);
         }
-        // Nodes keep samples by name, so the period must not reach back to an earlier namespace.
+        // Limit the period to each namespace's age: nodes key samples by name, so older ones belong to a deleted
+        // namespace with the same name.
         let now = crate::clock::cluster_time_after(view.state.cluster_time());
         for namespace in view.state.namespaces() {
             let (name, age) = (&namespace.name, now.since(namespace.created_at).as_secs());
@@ -139,7 +140,7 @@ fn status(state: &State, name: &str) -> Result<pb::NamespaceStatus, Status> {
     Ok(pb::NamespaceStatus { namespace: Some((&*namespace).into()), used })
 }
 
-/// Adds a node's measurements. The error describes those that are missing.
+/// Adds a node's usage report to `sum`. Returns an error that describes any missing measurements.
 fn add_report(sum: &mut pb::NamespaceUsageResponse, report: pb::NodeUse, seconds: u32) -> Result<(), String> {
     let period = report.namespaces.ok_or("its rswarm version does not measure usage by namespace")?;
     add_usage(&mut sum.namespaces, &period.namespaces, 1.0);

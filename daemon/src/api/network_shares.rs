@@ -16,7 +16,8 @@ impl pb::network_shares_server::NetworkShares for Control {
         let request_id = request_id(&request)?;
         let pb::SetNetworkShareRequest { network, namespace, shared } = request.into_inner();
         self.read_linearizable().await?;
-        // The caller's view lacks the networks that are only offered to it.
+        // Use the unfiltered state, because the caller's view omits networks that are offered to its namespace but not
+        // yet accepted.
         let cluster = self.cluster()?.unrestricted();
         let action = match shared {
             true => ShareAction::permitted_for(&cluster.state(), self.caller(), &network, &namespace)

@@ -15,7 +15,7 @@ pub(super) fn apply(
             pools.iter().map(|pool| parse_subnet("address pool", pool)).collect::<Result<_, _>>()?;
     }
     if *prefix != 0 {
-        // Admission rejects every length above 29.
+        // Saturate on overflow: admission rejects any prefix length above 29 anyway.
         settings.address_pool_prefix = u8::try_from(*prefix).unwrap_or(u8::MAX);
     }
     Ok(settings)

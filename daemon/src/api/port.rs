@@ -1,4 +1,4 @@
-//! A member's control port, which serves RPCs from other nodes.
+//! The node's control port, which serves RPCs from other nodes.
 
 use super::backups::driver::drive_backups;
 use crate::blobs::Blobs;
@@ -19,10 +19,11 @@ use tonic::transport::Server;
 
 /// How long open calls may continue when the node stops.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
-/// The largest message accepted, in bytes: a table or an assignment of a large cluster.
+/// The largest message accepted, in bytes: enough for the endpoint table or an assignment in a large cluster.
 const MESSAGE_MAX: usize = 64 << 20;
 
-/// Serves a member's control port, and drives the backups that are requested there, until the member stops.
+/// Serves the node's control port, and runs the background tasks for backups, Git syncs, Kubernetes objects, auditing
+/// and alerts, until the node stops.
 pub fn serve(member: &Arc<Member>, listener: TcpListener) -> Result<()> {
     let identity = member.identity();
     let config = tls::control_server(member.credentials().clone(), ALPN)?;

@@ -13,8 +13,9 @@ use rswarm_control::state::State;
 use rswarm_control::time::Timestamp;
 use rswarm_proto::v1 as pb;
 
-/// All problems, worst first. `messages` are this node's membership problems, worst first; `leaderless` is when the
-/// node lost the leader; `state` is the caller's view, on a manager.
+/// Collects all problems, worst first. `messages` are this node's membership problems, worst first. `leaderless` is the
+/// time at which the node lost contact with the leader. On a manager, `state` is the part of the cluster state that the
+/// caller may see.
 pub(super) fn collect_problems(
     member: &Member,
     caller: &Caller,
@@ -29,7 +30,7 @@ pub(super) fn collect_problems(
     with_membership_problems(messages, Problems::from_unsorted(problems))
 }
 
-/// The problems other than those of membership, unsorted and without a limit.
+/// Collects all problems except cluster membership problems. The list is neither sorted nor truncated.
 pub(super) fn all_problems(
     member: &Member,
     caller: &Caller,
@@ -37,7 +38,8 @@ pub(super) fn all_problems(
     has_leader: bool,
 ) -> Vec<Problem> {
     let local_subject = || Subject::Node(crate::machine::hostname(), member.node);
-    // The messages of panics and local conditions may name the objects of any namespace.
+    // Only callers with a cluster-wide role see panics and local conditions, whose messages may name objects in any
+    // namespace.
     let is_global = caller.role_in(ALL_NAMESPACES).is_some();
     let mut problems: Vec<Problem> = supervisor::panics()
         .iter()
@@ -59,7 +61,8 @@ pub(super) fn all_problems(
         problems.extend(crate::manager::interpreted_secrets::problems(state));
         match member.manager().filter(|_| !caller.sees_everything()) {
             None => problems.extend(problems::route_problems(state, &usable, clock::now())),
-            // Routes depend on the middlewares, ports and certificates of other namespaces.
+            // Check the routes against the full state and filter afterward, because they depend on the middlewares,
+            // ports and certificates of other namespaces.
             Some(manager) => {
                 let full_state = manager.cluster().state();
                 let (usable, _) = crate::host_certificates::load_all(&full_state);

@@ -14,7 +14,7 @@ pub struct Voter {
     pub unresponsive_for: Option<Duration>,
 }
 
-/// Messages for users.
+/// The problems and suggested fixes that `rswarm status` shows while there is no leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Advice {
     /// The problems, worst first.
@@ -28,8 +28,8 @@ const LEADERLESS_IMPACT: &str = "running containers keep their networks and publ
 
 const ADDRESS_CHANGE_FIX: &str = "if the managers' addresses have changed: run `rswarm rejoin ADDRESS` on this node, with the current address of one of them";
 
-/// The messages for a manager that has had no leader for this long. `voters` are all voting managers,
-/// including this one.
+/// Builds the status messages for a manager that has had no leader for the duration `leaderless`. `voters` are all
+/// voting managers, including this one.
 pub fn no_leader_advice(voters: &[Voter], leaderless: Duration) -> Advice {
     let missing: Vec<&Voter> = voters.iter().filter(|voter| voter.unresponsive_for.is_some()).collect();
     let (all, reachable, needed) = (voters.len(), voters.len() - missing.len(), voters.len() / 2 + 1);
@@ -70,7 +70,8 @@ pub fn no_leader_advice(voters: &[Voter], leaderless: Duration) -> Advice {
     Advice { problems, remedies }
 }
 
-/// The messages for a worker that has not heard from a leader for this long; `None` if it never has.
+/// Builds the status messages for a worker that has lost contact with the leader. `stale_for` is the time since the
+/// last contact, or `None` if there has been none since the daemon started.
 pub fn lost_contact_advice(managers: &[Voter], stale_for: Option<Duration>) -> Advice {
     let since = stale_for
         .map_or("since its daemon started".into(), |stale_for| format!("for {}", format_seconds(stale_for)));

@@ -69,7 +69,7 @@ pub fn rotation_progress(state: &State) -> Option<pb::RotationProgress> {
     })
 }
 
-/// The progress of a rotation, or a message saying that none is in progress.
+/// Returns the progress of the root CA rotation. If none is in progress, only the current root's digest is set.
 pub fn current_progress(state: &State) -> Result<pb::RotationProgress, Status> {
     match rotation_progress(state) {
         Some(progress) => Ok(progress),

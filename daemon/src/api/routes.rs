@@ -37,14 +37,14 @@ pub(super) fn apply_http_settings(
     Ok(())
 }
 
-/// The routes that a caller may see, with their status in the whole `state`.
+/// Lists the routes that the caller may see. Their status is computed from the full `state`, across all namespaces.
 pub(super) fn list_for(
     state: &State,
     caller: &Caller,
     request: &pb::ListRoutesRequest,
 ) -> Result<pb::ListRoutesResponse, Status> {
     if request.preview.is_some() {
-        // The new settings would apply to all namespaces.
+        // A preview requires permission to manage the settings, because they would apply to all namespaces.
         caller.require_in_scope(Action::ManageSettings).map_err(super::control::rejected)?;
         return list(state, request);
     }
@@ -122,7 +122,7 @@ fn list(state: &State, request: &pb::ListRoutesRequest) -> Result<pb::ListRoutes
     })
 }
 
-/// The identity of a route that serves requests.
+/// Identifies a route by its service, router and rule. Returns `None` if the route is blocked.
 fn route_identity<'a>(
     service: &'a Service,
     route: &'a Route,

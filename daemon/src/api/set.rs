@@ -47,7 +47,7 @@ impl Control {
             request: Box::new(AdmissionRequest::ApplySet(set.clone()).with_abandon_data(abandons)),
         };
         let (_, _, commit) = self.commit(request_id, operation).await?;
-        // Warnings depend on the ports and routes of all namespaces.
+        // Use the unfiltered state, because warnings depend on the ports and routes of all namespaces.
         let after = self.unrestricted_state()?;
         let mut response = apply_set_response(&before, &after, commit, &set);
         response.warnings.extend(stack_warnings(&after, &set));
@@ -67,7 +67,8 @@ impl Control {
         let pb::RollbackSetRequest { owner, to, author, abandon_data } = request.into_inner();
         let before = self.read_linearizable().await?;
         let repeated = is_already_applied(&before, request_id);
-        // The first attempt already created a release, and its rollback target may have been pruned since.
+        // For a retried request, use the latest release: the first attempt already created it, and the original
+        // rollback target may have been pruned since.
         let target_release = match before.releases_of(&owner).pop().filter(|_| repeated) {
             Some(current) => current,
             None => find_release(&before, &owner, Some(to).filter(|to| *to != 0)).map_err(rejected)?,
@@ -99,7 +100,8 @@ impl Control {
         Ok(pb::ApplySetResponse { repeated, ..apply_set_response(&before, &after, commit, &set) })
     }
 
-    /// Parses a set, and checks its services' names, which select the credentials that resolve their images.
+    /// Parses an apply set and checks that the caller may write the stack and each of its services. The service names
+    /// are checked because they select the registry credentials used to resolve images.
     pub(super) fn parse_and_authorize_set(&self, wire: pb::DeclaredSet) -> Result<DeclaredSet, Status> {
         let mut set = parse_declared_set(wire)?;
         self.authorize_object(Action::WriteStack, &set.owner)?;
@@ -152,7 +154,8 @@ pub(super) fn parse_declared_set(wire: pb::DeclaredSet) -> Result<DeclaredSet, S
     DeclaredSet::try_from(wire).map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
-/// The result for each object, with warnings about volumes that several services write to.
+/// Builds the response to an apply set request: the outcome for each object, and warnings such as those about volumes
+/// that several services write to.
 pub(super) fn apply_set_response(
     before: &State,
     after: &State,
@@ -160,7 +163,7 @@ pub(super) fn apply_set_response(
     set: &DeclaredSet,
 ) -> pb::ApplySetResponse {
     let release = after.releases_of(&set.owner).into_iter().find(|release| commit.created_release(release));
-    // A rollback leaves some services of its release unchanged.
+    // Omit the services and cron jobs of the release that a rollback left unchanged.
     let is_unchanged = |name: &String| release.is_some_and(|release| release.unnamed.contains(name));
     let outcomes = object_outcomes(before, after, set)
         .into_iter()
@@ -185,7 +188,7 @@ pub(super) fn apply_set_response(
     response
 }
 
-/// Lists the apply sets of the `owners` owners, or of all owners, with their latest releases.
+/// Lists the apply sets of the given owners (all owners if `owners` is empty), with their latest releases.
 pub(super) fn list(state: &State, owners: &[String]) -> Result<pb::ListSetsResponse, Status> {
     let mut by_owner = objects_by_owner(state);
     for release in state.releases() {

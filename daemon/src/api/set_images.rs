@@ -1,4 +1,4 @@
-//! Reuses the image digests of a stack's services, for requests that do not re-resolve every name.
+//! Reuses the image digests of a stack's services, for requests that do not re-resolve every image name.
 
 use rswarm_control::admission::{DeclaredSet, OwnedObjects};
 use rswarm_control::model::ServiceSpec;
@@ -6,8 +6,8 @@ use rswarm_control::state::State;
 use rswarm_proto::v1::declared_set::ResolveImage;
 use std::sync::Arc;
 
-/// Copies existing digests into the set's services, unless the request re-resolves all names. Returns whether names
-/// without a digest should be resolved.
+/// Copies the deployed image digests into the apply set's services, unless the request re-resolves all images. Returns
+/// whether images that still have no digest should be resolved.
 pub(super) fn keep_existing_digests(state: &State, set: &mut DeclaredSet, resolve: ResolveImage) -> bool {
     if resolve != ResolveImage::Unspecified {
         for declared in &mut set.services {
@@ -30,7 +30,7 @@ fn keep_digests(spec: &mut ServiceSpec, before: &ServiceSpec) {
         {
             container.image_digest.clone_from(&previous.image_digest);
             container.uses_private_images = previous.uses_private_images;
-            // The platforms belong to the image with that digest.
+            // Keep the platforms too, because they describe the image with the retained digest.
             task.placement.platforms.clone_from(&before.task.placement.platforms);
         }
     }

@@ -58,7 +58,8 @@ impl Control {
             let kept = Kept { node: node.hostname.clone(), why: "the node is down".to_owned(), lost: true };
             (node, kept)
         }));
-        // For unreachable nodes, the managers know only the names of the volumes.
+        // Report an unreachable node only if it has a volume of this stack. Ownership is judged by name, because the
+        // managers know only the names of a node's volumes.
         let prefix = format!("{owner}_");
         let is_own =
             |name: &String| (name.starts_with(&prefix) || owned.contains(name)) && !external.contains(name);

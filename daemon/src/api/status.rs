@@ -100,7 +100,8 @@ pub(super) fn status(daemon: &Daemon, caller: &Caller, request: pb::StatusReques
             response.level = state.feature_level();
             fill_manager_status(&member, manager, caller, &mut response, daemon.started_at);
             if !brief && !without_headroom {
-                // The tasks of all namespaces compete for the nodes.
+                // Compute headroom from the full state and filter afterward, because the tasks of all namespaces
+                // compete for the nodes.
                 let mut headroom =
                     headroom::compute_headroom(&state, clock::cluster_time_after(state.cluster_time()));
                 headroom.intolerable_losses.retain_mut(|loss| {
@@ -133,7 +134,7 @@ pub(super) fn status(daemon: &Daemon, caller: &Caller, request: pb::StatusReques
         &problems::collect_problems(&member, caller, state.as_deref(), &response.problems, leaderless),
         &mut response,
     );
-    // Clients of the first release show only these plain messages.
+    // Repeat the host problems as plain messages, because 0.1.0 clients do not show `problem_details`.
     let host_problems =
         response.problem_details.iter().filter(|problem| Kind::of(&problem.kind) >= Some(Kind::Disk));
     let host_problems = host_problems.map(|problem| match problem.name.as_str() {
@@ -253,7 +254,8 @@ fn fill_manager_status(
         Some(_) => manager.cluster().state(),
         None => local_tasks::with_local_reports(manager.cluster().state(), member),
     };
-    // Nothing below contains a value that would be masked.
+    // A caller who sees all namespaces needs no filtered view, because the status contains no value that the view would
+    // mask.
     let state = if caller.sees_everything() { state } else { manager.cluster().view_for(state, caller) };
     // List full disks first: if they caused the quorum loss, freeing space is the fix.
     disk_problems(manager, &state, response);

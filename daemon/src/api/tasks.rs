@@ -109,7 +109,8 @@ impl pb::tasks_server::Tasks for Control {
     }
 
     async fn evict(&self, request: Request<pb::EvictTaskRequest>) -> Reply<pb::EvictTaskResponse> {
-        /// A drain evicts concurrently, and each eviction must see the budget that the previous one has left.
+        /// Serializes evictions. A drain requests them concurrently, and each must see the disruption budget left by
+        /// the previous one.
         static EVICTING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
         let id = request_id(&request)?;
         let pb::EvictTaskRequest { task, respects_budget } = request.into_inner();
@@ -150,7 +151,8 @@ impl pb::tasks_server::Tasks for Control {
         let query = crate::image_namespace::request(query, namespace);
         let response = match target.agent.ask(query).await {
             Ok(response) => response.into_inner(),
-            // The oldest nodes treat an unknown operation as a missing one.
+            // The oldest nodes reject an unknown operation as a missing field, so `InvalidArgument` also means that
+            // commit is unsupported.
             Err(status)
                 if is_commit && matches!(status.code(), Code::Unimplemented | Code::InvalidArgument) =>
             {
@@ -166,7 +168,8 @@ impl pb::tasks_server::Tasks for Control {
     }
 }
 
-/// The permission that a stream needs, and its action and detail in the audit log. Arguments may contain secrets.
+/// Returns the permission that a stream requires, and the action name and detail for the audit log. Exec arguments are
+/// omitted, because they may contain secrets.
 fn describe_stream(open: &pb::EnterOpen) -> Result<(Action, &'static str, String), Status> {
     Ok(match open.stream_kind.as_ref().ok_or_else(|| missing_field_error("stream_kind"))? {
         StreamKind::Exec(exec) => (Action::Exec, "task.exec", exec.args.first().cloned().unwrap_or_default()),

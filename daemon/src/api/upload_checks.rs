@@ -19,13 +19,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tonic::{Code, Status};
 
-/// How long a node may take to compare files, and a manager to fetch them.
+/// How long a node may take to compare an upload with the files in its copy of a volume.
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(120);
 const PULL_TIMEOUT: Duration = Duration::from_secs(1800);
 const SUBMISSION_TIMEOUT: Duration = Duration::from_secs(3);
 const SUBMISSIONS_MAX: usize = 4096;
 
-/// The manifests that clients other than cluster admins have recently sent to this manager.
+/// The upload manifests that clients other than cluster admins have recently sent to this manager, newest first.
 static SUBMISSIONS: Mutex<VecDeque<pb::UploadSubmission>> = Mutex::new(VecDeque::new());
 
 pub(super) fn submission(caller: &Caller, digest: &str) -> pb::UploadSubmission {
@@ -67,7 +67,8 @@ pub(super) async fn was_submitted_anywhere(
     false
 }
 
-/// The retained uploads of the namespaces whose files the caller may read.
+/// Returns the digests of the retained uploads in all namespaces where the caller may write volumes, and thus read
+/// their files.
 pub(super) fn readable_upload_digests(state: &Arc<State>, caller: &Caller) -> BTreeSet<String> {
     let grants = caller.grants().iter().filter(|grant| grant.role >= Action::WriteVolume.role());
     let editor = Caller::new(caller.identity.clone(), grants.cloned().collect());
@@ -78,7 +79,8 @@ pub(super) fn unknown_upload() -> Status {
     Status::not_found("the namespace has no such upload: deploy the project again to send its files")
 }
 
-/// Checks the uploads that a request would introduce.
+/// Replicates the uploads that a request introduces to a majority of the managers, and checks them for conflicts with
+/// files written by containers.
 pub(super) async fn replicate_and_check(
     member: &Arc<Member>,
     state: &State,

@@ -28,18 +28,19 @@ use tonic::{Request, Response, Status, Streaming};
 /// How many batches are buffered for sending.
 const BATCH_QUEUE_CAPACITY: usize = 4;
 
-/// Serves uploads, looking up this machine's current member on each call.
+/// Implements the `Uploads` and `UploadTransfer` gRPC services. The closure returns this node's current cluster
+/// membership on each call.
 pub struct Uploads(Box<dyn Fn() -> Result<Arc<Member>, Status> + Send + Sync>);
 
 impl Uploads {
-    /// The service for clients.
+    /// Creates the `Uploads` gRPC server, which clients call.
     pub fn for_clients(
         member: impl Fn() -> Result<Arc<Member>, Status> + Send + Sync + 'static,
     ) -> UploadsServer<Self> {
         UploadsServer::new(Self(Box::new(member))).max_decoding_message_size(MESSAGE_MAX)
     }
 
-    /// The service for other nodes.
+    /// Creates the `UploadTransfer` gRPC server, which other nodes call.
     pub fn for_nodes(member: Arc<Member>) -> UploadTransferServer<Self> {
         UploadTransferServer::new(Self(Box::new(move || Ok(member.clone()))))
             .max_decoding_message_size(MESSAGE_MAX)
@@ -49,7 +50,8 @@ impl Uploads {
         Ok(self.0()?.host_services().uploads.clone())
     }
 
-    /// Checks that the caller has sent an upload, or that its namespace has it.
+    /// Checks that the caller may access an upload: the caller is a cluster admin, recently submitted the upload, or
+    /// may write to a namespace that retains it.
     async fn check_owner(&self, request: &Request<pb::UploadName>) -> Result<(), Status> {
         let (caller, digest) = (access::caller(request)?, &request.get_ref().digest);
         let is_own = caller.is_cluster_admin()
@@ -169,7 +171,8 @@ impl UploadTransfer for Uploads {
     async fn compare(&self, request: Request<pb::CompareRequest>) -> Reply<pb::CompareResponse> {
         let volumes = self.0()?.host_services().volumes.clone();
         let pb::CompareRequest { volume, manifest, path, wants_base, checks_room } = request.into_inner();
-        // An administrator may have mounted something below a volume.
+        // Treat the volume as a host path that may hang, because an administrator may have mounted another file system
+        // inside it.
         let compared = host_path::run("the volume store", move || {
             let mut response = pb::CompareResponse::default();
             let wire = |PathSample { paths, count }| {
@@ -197,8 +200,8 @@ impl UploadTransfer for Uploads {
     }
 }
 
-/// The blobs of an upload that none of the `owned_digests` uploads has. They are requested even if another namespace has stored
-/// them, so that the response does not reveal that.
+/// Returns the blobs of upload `digest` that appear in none of the caller's own uploads. The client must send them even
+/// if another namespace has already stored them, so that it cannot learn which files other namespaces have.
 fn unowned_blobs(store: &Store, digest: &str, owned_digests: &BTreeSet<String>) -> io::Result<Vec<String>> {
     let manifest = store.manifest(digest)?;
     let mut blobs = manifest.blobs();

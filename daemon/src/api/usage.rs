@@ -47,7 +47,7 @@ impl Control {
     }
 }
 
-/// A node's totals, and the usage of the tasks and services in a caller's view.
+/// Filters a node's usage report down to the node's totals and the tasks and services that the caller may see.
 fn visible_usage(view: &State, mut used: pb::NodeUse) -> pb::NodeUse {
     let has_task = |id: &str| id.parse().is_ok_and(|id| view.task(id).is_some());
     used.each.retain(|task, _| has_task(task));

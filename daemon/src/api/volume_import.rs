@@ -126,7 +126,7 @@ impl Progress {
         self.bytes += bytes as u64;
         if self.sent_at.elapsed() >= PROGRESS_INTERVAL {
             self.sent_at = Instant::now();
-            // A slow client only misses a progress update.
+            // If the channel is full, drop this progress update rather than wait for a slow client.
             let _ = self.sink.try_send(Ok(self.message()));
         }
         if self.sink.is_closed() { Err(io::ErrorKind::BrokenPipe.into()) } else { Ok(()) }
@@ -137,7 +137,7 @@ impl Progress {
     }
 }
 
-/// The bytes of the client's archive.
+/// A blocking reader over the tar archive that the client streams.
 struct ArchiveReader<'a> {
     runtime: Handle,
     chunks: Streaming<pb::ImportVolumeChunk>,

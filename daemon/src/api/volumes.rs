@@ -14,7 +14,8 @@ use rswarm_proto::v1 as pb;
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 
-/// The names of tasks whose containers have the volume. Several containers of the same slot are listed once.
+/// Returns the names of the tasks whose containers mount the volume. Several containers of the same slot are listed
+/// once.
 fn tasks_using_volume(host_services: &HostServices, volume: &str) -> Vec<String> {
     let uses_volume = |labels: &std::collections::BTreeMap<String, String>| {
         labels.iter().any(|(key, value)| key.starts_with(LABEL_PREFIX) && value == volume)
@@ -38,8 +39,8 @@ fn volume_to_proto(host_services: &HostServices, volume: Volume) -> pb::Volume {
     }
 }
 
-/// Checks that the caller may change a volume, and returns its stored name. With `new`, the volume may be created with
-/// that spec. Blocks.
+/// Checks that the caller may change a volume, and returns its namespace-qualified name. If `new` is given, also checks
+/// that the caller may create the volume with that spec. Performs blocking I/O.
 pub(super) fn authorize_volume(call: &LocalCall, name: &str, new: Option<&VolumeSpec>) -> Result<String> {
     let (name, volumes) = (qualify(DEFAULT_NAMESPACE, name), &call.host().volumes);
     call.caller.require(Action::WriteVolume, namespace_of(&name)).map_err(rejected)?;
@@ -56,7 +57,8 @@ pub(super) fn authorize_volume(call: &LocalCall, name: &str, new: Option<&Volume
     Ok(name)
 }
 
-/// Authorizes a new volume and creates it, in one step so that concurrent requests cannot exceed a quota. Blocks.
+/// Authorizes and creates a volume under one lock, so that concurrent requests cannot exceed a quota. Performs blocking
+/// I/O.
 pub(super) fn create_within_quota<T>(
     call: &LocalCall,
     name: &str,
@@ -149,7 +151,8 @@ pub(super) async fn remove(call: LocalCall, request: pb::RemoveVolumeRequest) ->
     .await
 }
 
-/// The hostname of another node that has a copy of a volume. Users cannot connect to it if it is a worker.
+/// Returns the hostname of another node that has a copy of the volume, for use in an error message. If that node is a
+/// worker, users cannot connect to it.
 fn other_node_with_volume(call: &LocalCall, name: &str) -> Option<String> {
     let (state, own_id) = (call.full_state()?, call.node_id()?);
     let holder =
@@ -192,7 +195,7 @@ pub(super) async fn restore(call: LocalCall, request: pb::SnapshotVolumeRequest)
     .await
 }
 
-/// The stored name of a volume that the caller may change.
+/// Checks that the caller may change a volume, and returns its namespace-qualified name.
 pub(super) async fn authorized_name(call: &LocalCall, name: String) -> Result<String> {
     let call = call.clone();
     blocking(move || authorize_volume(&call, &name, None)).await

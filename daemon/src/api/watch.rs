@@ -15,7 +15,8 @@ use std::time::Duration;
 
 /// How often progress is recomputed while the state is unchanged.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Each message lists all tasks, so beyond this many, each one delays the next message by [`DELAY_PER_TASK`].
+/// Each progress message lists all tasks, so large services are throttled: every task beyond this number delays the
+/// next message by [`DELAY_PER_TASK`].
 const UNDELAYED_TASKS_MAX: usize = 100;
 const DELAY_PER_TASK: Duration = Duration::from_micros(500);
 const DELAY_MAX: Duration = Duration::from_secs(2);
@@ -49,7 +50,7 @@ pub async fn stream_progress(
         };
         let is_finished = !matches!(progress.state(), Reported::Converging | Reported::Running);
         let delay = DELAY_PER_TASK * progress.tasks.len().saturating_sub(UNDELAYED_TASKS_MAX) as u32;
-        // The wait would otherwise keep an old state in memory.
+        // Release the state snapshot, so that it is not kept in memory during the waits below.
         drop(state);
         if last.as_ref() != Some(&progress) {
             if sink.send(Ok(progress.clone())).await.is_err() {
@@ -96,7 +97,7 @@ fn rollout_progress(
         Stage::Converging | Stage::RollingBack => Reported::Converging,
         Stage::Stabilizing => Reported::Running,
         Stage::Succeeded | Stage::CanaryReady => Reported::Settled,
-        // Older clients understand no other failure stage.
+        // Report all three as `Failed`, because older clients do not know the other two stages.
         Stage::Failed | Stage::Superseded | Stage::Inconclusive => Reported::Failed,
         Stage::Paused => Reported::Paused,
         Stage::TimedOut => Reported::TimedOut,

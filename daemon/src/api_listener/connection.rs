@@ -1,5 +1,5 @@
-//! One connection to `api-addr`. Its plaintext is relayed to the gRPC server or the Docker API, so that it can be closed
-//! here whatever they are doing.
+//! Handles one TLS connection to `api-addr`. The decrypted traffic is relayed to the gRPC server or the Docker API, so
+//! that this module can close the connection at any time, even during a request.
 
 use super::server_tls::ServerTls;
 use crate::authentication::connections::{self, ConnectionPermit};
@@ -32,7 +32,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const UNAUTHENTICATED_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a manager tries to catch up with the leader, which may just have issued the client's credential.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long connections outlive their listener, so that the call that replaced it gets its response.
+/// How long connections stay open after their listener closes, so that the request that reconfigured the listener still
+/// gets its response.
 const CLOSE_GRACE: Duration = Duration::from_secs(4);
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
@@ -52,12 +53,13 @@ pub struct RemoteAccess {
     daemon: Arc<Daemon>,
     /// The user in the client's certificate, or an anonymous identity.
     identity: Identity,
-    /// The caller of the latest Docker request, and the least that the request needs.
+    /// The caller of the latest Docker request, and the minimum permission that the request needs.
     latest: watch::Sender<Option<(Caller, Action)>>,
 }
 
 impl RemoteAccess {
-    /// The client of a request with these headers. A certificate takes precedence over a token.
+    /// Authenticates a request from its headers and the connection's client certificate. A certificate takes precedence
+    /// over a bearer token.
     pub fn authenticate(&self, headers: &HeaderMap) -> Result<Caller, Status> {
         let state = local_cluster(&self.daemon)?.state();
         let header = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default());
@@ -73,7 +75,8 @@ impl RemoteAccess {
         let mut caller = accounts::resolve(&state, &identity, now()).map_err(Status::unauthenticated)?;
         let scope = header(NAMESPACE).unwrap_or(&identity.home_namespace);
         caller.scope = (!matches!(scope, "" | ALL_NAMESPACES)).then(|| scope.to_owned());
-        // Only editors take over a connection. The gRPC calls behind any request are checked separately.
+        // Treat an upgrade as a connection hijack (exec, attach) only if the caller has the exec permission. The gRPC
+        // calls that a request causes are authorized separately.
         let is_hijack = headers.contains_key(UPGRADE) && caller.require_in_scope(Action::Exec).is_ok();
         let action = if is_hijack { Action::Exec } else { Action::ReadObjects };
         self.latest.send_replace(Some((caller.clone(), action)));
@@ -96,7 +99,8 @@ impl RemoteAccess {
         })
     }
 
-    /// Completes when the connection must close. The gRPC server ends its own calls, with a status.
+    /// Completes when the connection must close, because it has had no valid credential for too long or a Docker client
+    /// has lost a permission. The gRPC server terminates its own calls, with an error status.
     async fn wait_until_invalid(&self, permit: &ConnectionPermit) {
         let mut valid_at = Instant::now();
         while valid_at.elapsed() < UNAUTHENTICATED_TIMEOUT && !self.has_lost_permission() {
@@ -108,7 +112,7 @@ impl RemoteAccess {
     }
 }
 
-/// What the connections of one listener share.
+/// State shared by all connections of one `api-addr` listener.
 pub(super) struct Server {
     pub daemon: Arc<Daemon>,
     pub docker: mpsc::Sender<DockerConnection>,
@@ -176,7 +180,8 @@ impl Server {
         let start = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await?;
         let config = match start.client_hello().server_name() {
             Some(hostname) => self.tls.config_for(Some(hostname), Default::default())?,
-            // A client that dials an IP address does not say which (RFC 6066, section 3), and NAT may have changed it.
+            // A client that dials an IP address sends no SNI (RFC 6066, section 3), and NAT may have rewritten the
+            // address, so list every known IP address in the certificate.
             None => {
                 let mut ips = accounts::server_ips(&local_cluster(&self.daemon)?.state(), now());
                 let advertised = self.daemon.member()?.identity().advertise_addr.parse::<SocketAddr>()?.ip();
@@ -192,11 +197,13 @@ impl Server {
         Ok(start.into_stream(config).await?)
     }
 
-    /// The user in the client's certificate. A client with any other certificate, such as a node's, stays anonymous.
+    /// Returns the identity of the user named in the client certificate. A client with any other certificate, such as a
+    /// node's, stays anonymous.
     async fn identify_client(&self, stream: &TlsStream<TcpStream>, anonymous: Identity) -> Result<Identity> {
         let cluster = local_cluster(&self.daemon)?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        // The gRPC server catches up by itself before it looks up a token.
+        // Catch up with the leader, which may just have issued the credential. gRPC clients that use a token are
+        // skipped, because the gRPC server catches up before it looks the token up.
         if certificate.is_some()
             || anonymous.front_end == "docker" && !authentication::is_rate_limited(&anonymous)
         {
@@ -211,7 +218,7 @@ impl Server {
         let identity = authentication::with_origin(identity, &anonymous);
         match accounts::resolve(&state, &identity, now()) {
             Ok(_) => connections::set_client(anonymous.generation, &identity),
-            // Each request will fail. The gRPC server audits that itself.
+            // No audit record is needed here: the gRPC server rejects and audits each request on this connection.
             Err(_) if identity.front_end == "api" => {}
             Err(why) => drop(authentication::reject(&identity, "auth.certificate", &user.name, &why)),
         }

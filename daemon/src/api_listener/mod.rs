@@ -50,7 +50,7 @@ pub(crate) async fn run(
     stop.run_until_cancelled(work).await;
 }
 
-/// The listener's status, once it reflects a log entry that this manager has applied.
+/// Waits until the listener reflects the Raft log entry at `index`, and returns the listener's status.
 pub(crate) async fn status_at(index: u64) -> pb::ListenerStatus {
     let mut status = STATUS.subscribe();
     WAKE.notify_one();
@@ -148,7 +148,8 @@ async fn accept_clients(listener: Option<&Listener>) {
     }
 }
 
-/// The leader reports tokens that a rotation has invalidated, since their pipelines fail until they are replaced.
+/// On the leader, returns a condition if a root CA rotation has invalidated API tokens, because CI pipelines fail until
+/// those tokens are replaced.
 fn outdated_tokens_condition(member: &Member, state: &State) -> Option<NodeCondition> {
     member.manager()?.leadership()?;
     let (ca_hash, now) = (certificates::ca_hash(state).ok()?, authentication::now());

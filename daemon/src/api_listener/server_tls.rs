@@ -1,4 +1,5 @@
-//! Server certificates on demand. Docker clients verify the host that they dialed, which only the handshake reveals.
+//! Issues the API server's certificates on demand. Docker clients verify the hostname that they dialed, which the
+//! server learns only during the TLS handshake.
 
 use crate::authentication::{self, certificates};
 use crate::identity::ca::{self, RootCa};
@@ -15,10 +16,10 @@ const LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
 const REISSUE_INTERVAL_MS: u64 = 3_600_000;
 const CACHED_MAX: usize = 64;
 
-/// The number of the reissue interval, and the certificate's names.
+/// The index of the current reissue interval, and the hostname and IP addresses that the certificate covers.
 type CacheKey = (u64, Option<String>, BTreeSet<IpAddr>);
 
-/// The TLS configurations for one root.
+/// A cache of TLS server configurations whose certificates are signed by one root CA.
 pub(super) struct ServerTls {
     pub root: RootCa,
     cache: Mutex<BTreeMap<CacheKey, Arc<ServerConfig>>>,
@@ -29,8 +30,8 @@ impl ServerTls {
         Self { root, cache: Mutex::default() }
     }
 
-    /// A configuration whose certificate has these names. It completes the handshake for an expired client certificate,
-    /// so that each call can say what is wrong.
+    /// Returns a TLS configuration whose certificate covers `hostname` and `ips`. The handshake accepts an expired
+    /// client certificate, so that requests can be rejected with a helpful error instead.
     pub fn config_for(&self, hostname: Option<&str>, ips: BTreeSet<IpAddr>) -> Result<Arc<ServerConfig>> {
         let (now, cache) =
             (authentication::now(), || self.cache.lock().unwrap_or_else(PoisonError::into_inner));
@@ -42,7 +43,8 @@ impl ServerTls {
         let cert_pem = certificates::sign_server(&self.root, &csr, hostname, &key.2, now.after(LIFETIME))?;
         let mut config =
             tls::control_server(Credentials::new(&cert_pem, &self.root.cert_pem, &key_pem)?, ALPN)?;
-        // gRPC clients offer only HTTP/2. Those that offer both, such as curl, want the Docker API.
+        // Prefer HTTP/1.1 in ALPN: gRPC clients offer only HTTP/2, and clients that offer both, such as curl, want the
+        // Docker API.
         Arc::make_mut(&mut config).alpn_protocols.insert(0, b"http/1.1".to_vec());
         let mut cache = cache();
         if cache.len() >= CACHED_MAX {

@@ -1,5 +1,6 @@
-//! The certificates of users and of the API server. They share the nodes' root, but none of the nodes' names, and each
-//! works in only one direction. The current root signs them until a rotation ends, because clients pin it.
+//! Issues certificates for users and for the API server. They have the same root CA as node certificates, but never
+//! carry a node's names, and each is valid only for client or only for server authentication. The current root CA signs
+//! them until a rotation finishes, because clients pin it.
 
 use super::locked;
 use crate::identity::ca::{self, RootCa};
@@ -17,7 +18,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use tonic::Status;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
-/// What a user's certificate states.
+/// The user, session and expiry time encoded in a client certificate.
 #[derive(Debug, PartialEq, Eq)]
 pub struct UserSubject {
     pub name: String,
@@ -25,17 +26,17 @@ pub struct UserSubject {
     pub expires_at: WallTime,
 }
 
-/// The cluster's record.
+/// Returns the cluster object, or an error if the cluster is not initialized.
 pub fn cluster_of(state: &State) -> Result<&Arc<Cluster>, Status> {
     state.cluster().ok_or_else(|| Status::unavailable("the cluster is not initialized"))
 }
 
-/// The cluster's current root.
+/// Returns the cluster's current root CA certificate and key.
 pub fn root_of(cluster: &Cluster) -> RootCa {
     RootCa { cert_pem: cluster.ca_cert_pem.clone(), key_pem: cluster.ca_key_pem.0.clone() }
 }
 
-/// The hash of the current root. It is cached, because each call with a token needs it.
+/// Returns the hash of the current root CA certificate. It is cached, because every token-authenticated call needs it.
 pub fn ca_hash(state: &State) -> Result<String, Status> {
     static LATEST: Mutex<(String, String)> = Mutex::new((String::new(), String::new()));
     let (pem, mut latest) = (&cluster_of(state)?.ca_cert_pem, locked(&LATEST));
@@ -65,7 +66,8 @@ pub fn parse_user(der: &CertificateDer<'_>, cluster: &str) -> Option<UserSubject
     Some(UserSubject { name, session_id, expires_at: WallTime(ca::expires_at(der)?.saturating_mul(1000)) })
 }
 
-/// Issues a server certificate for the hostname that a client requests, unless nodes use such names.
+/// Issues an API server certificate for `hostname` and `ips`. A hostname under `.rswarm` is omitted, because such names
+/// identify nodes.
 pub fn sign_server(
     root: &RootCa,
     csr_pem: &str,

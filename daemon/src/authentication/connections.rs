@@ -21,14 +21,15 @@ struct Entry {
     close: CancellationToken,
 }
 
-/// Counts one connection until it is dropped.
+/// Counts one connection against the connection limits until the permit is dropped.
 pub struct ConnectionPermit {
-    /// The `generation` of the connection's anonymous identity.
+    /// The connection's unique ID, also stored as the `generation` of its anonymous identity.
     pub id: u64,
 }
 
 impl ConnectionPermit {
-    /// Admits a connection, unless authenticated ones have reached a limit. `close` is canceled to evict it.
+    /// Admits a connection. At a limit, evicts the oldest unauthenticated connection, or returns `None` if there is
+    /// none. `close` is canceled if the new connection is evicted later.
     pub fn try_acquire(address: &str, close: CancellationToken) -> Option<Self> {
         let (mut open, source) = (locked(&OPEN_CONNECTIONS), source_of(address));
         let is_source_full = open.values().filter(|it| it.source == source).count() >= SOURCE_CONNECTIONS_MAX;
@@ -43,7 +44,7 @@ impl ConnectionPermit {
         Some(Self { id })
     }
 
-    /// Who last authenticated on the connection.
+    /// Returns the identity that last authenticated on this connection.
     pub fn last_client(&self) -> Option<Identity> {
         locked(&OPEN_CONNECTIONS).get(&self.id)?.client.clone()
     }

@@ -14,12 +14,12 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use tonic::Status;
 
-/// The front end of calls from the web UI's process.
+/// The value of `Identity::front_end` for calls from the web UI's process.
 pub const UI_FRONT_END: &str = "ui";
 
 static FAILURES: RateLimiter = RateLimiter::per_minute(10);
 
-/// The time by which credentials expire.
+/// Returns the current wall-clock time, against which credential expiry is checked.
 pub fn now() -> WallTime {
     WallTime(clock::now().0)
 }
@@ -45,7 +45,8 @@ pub fn authenticate_bearer(state: &State, connection: &Identity, header: &str) -
 }
 
 fn authenticate_cookie(state: &State, connection: &Identity, cookie: &str) -> Result<Identity, Status> {
-    // Every open tab of a browser that has logged out gets here, so this is not audited as a failed login.
+    // An invalid cookie is not audited as a failed login, because every open tab gets this error after the browser logs
+    // out.
     let expired_error = || Status::unauthenticated("the browser session has ended");
     let token = BrowserToken::parse(cookie).ok_or_else(expired_error)?;
     let hash = bind_to_root(state, &hash_secret(token.secret))?;
@@ -57,18 +58,20 @@ fn authenticate_cookie(state: &State, connection: &Identity, cookie: &str) -> Re
     Ok(with_origin(identity, connection))
 }
 
-/// The stored hash of a cookie or link. Like all other credentials, it stops working when the root CA is rotated.
+/// Derives the stored hash of a session cookie or login link. It includes the root CA's hash, so that a rotation
+/// invalidates it like all other credentials.
 pub fn bind_to_root(state: &State, secret_hash: &str) -> Result<String, Status> {
     Ok(hash_secret(&format!("{} {secret_hash}", certificates::ca_hash(state)?)))
 }
 
-/// The identity with the front end and address of another.
+/// Returns `identity` with the front end and client address of `origin`.
 pub fn with_origin(identity: Identity, origin: &Identity) -> Identity {
     Identity { front_end: origin.front_end.clone(), address: origin.address.clone(), ..identity }
 }
 
-/// Counts and audits a failed attempt. Beyond the limit, a failure gets no explanation and no audit record. Valid
-/// credentials keep working: secrets are too long to guess, and a whole office may share one address.
+/// Counts and audits a failed authentication attempt, and returns its error. Beyond the rate limit, a failure gets no
+/// explanation and no audit record. Valid credentials from the same address keep working: secrets are too long to
+/// guess, and a whole office may share one address.
 pub fn reject(client: &Identity, action: &str, object: &str, reason: &str) -> Status {
     if !FAILURES.try_acquire(&client.address, Instant::now()) {
         let address = &client.address;

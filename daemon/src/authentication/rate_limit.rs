@@ -7,13 +7,14 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 const WINDOW: Duration = Duration::from_secs(60);
-/// A further address evicts the one whose window began first.
+/// The maximum number of tracked addresses. At the limit, the address with the oldest window is evicted.
 const SOURCES_MAX: usize = 4096;
 
-/// An IPv4 address, or an IPv6 /64, which one host often has to itself. All local clients share `None`.
+/// The key by which clients are limited: an IPv4 address, or an IPv6 /64, because one host often controls a whole /64.
+/// All local clients share `None`.
 pub type Source = Option<IpAddr>;
 
-/// The source of a client with this address.
+/// Maps a client address to its rate limit key.
 pub fn source_of(address: &str) -> Source {
     Some(match address.parse::<IpAddr>().ok()?.to_canonical() {
         IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() & (u128::MAX << 64)).into(),
@@ -29,7 +30,7 @@ pub struct RateLimiter {
 
 struct Windows {
     counts: BTreeMap<Source, u32>,
-    /// Oldest first.
+    /// The start time of each source's window, oldest first.
     starts: VecDeque<(Instant, Source)>,
 }
 

@@ -1,4 +1,5 @@
-//! When this manager last saw each API token. The times are in a local file, so that reads never write to the log.
+//! Tracks when each API token was last used on this manager. The times are stored in a local file, so that read
+//! requests never write to the Raft log.
 
 use super::locked;
 use crate::background;
@@ -24,25 +25,25 @@ pub(super) fn record_use(token_id: u64, now: WallTime) {
     }
 }
 
-/// Milliseconds since the Unix epoch, by token ID.
+/// Returns the time of each token's last use, in milliseconds since the Unix epoch, keyed by token ID.
 pub fn last_uses() -> BTreeMap<u64, u64> {
     locked(&USES).clone()
 }
 
-/// Reads the times that the previous daemon saved.
+/// Loads the last-use times that the previous daemon process saved.
 pub async fn load_uses(state_dir: &Path) {
     let json = tokio::fs::read(state_dir.join(FILE)).await.unwrap_or_default();
     *locked(&USES) = serde_json::from_slice(&json).unwrap_or_default();
 }
 
-/// Saves the times if they have changed, and forgets those of removed tokens.
+/// Saves the last-use times if they have changed, dropping the entries of removed tokens.
 pub async fn save_uses(state_dir: &Path, state: &State) {
     if !IS_DIRTY.swap(false, Ordering::Relaxed) {
         return;
     }
     let ids: BTreeSet<_> =
         state.accounts_of(AccountKind::Token).flat_map(|it| &it.token).map(|it| it.id).collect();
-    // A token that was just used may be newer than `state`.
+    // Keep recently used entries, because their token may have been created after `state` was read.
     let recent = super::now().0.saturating_sub(RESOLUTION_MS);
     locked(&USES).retain(|id, at| ids.contains(id) || *at > recent);
     let path = state_dir.join(FILE);

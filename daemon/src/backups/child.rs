@@ -38,7 +38,7 @@ pub fn dispatch() -> Option<ExitCode> {
 
 fn perform_job(daemon: &UnixStream) -> Result<Output> {
     let Job { password, s3, operation } = protocol::receive::<Frame>(daemon)?.to_value()?;
-    // This reads the system's CA certificates, so it precedes the confinement.
+    // Create the S3 client before entering the sandbox, because it reads the system's CA certificates.
     let s3 = s3.map(open_s3).transpose()?;
     confinement::confine(s3.is_some()).context("cannot confine the backup process")?;
     std::thread::Builder::new().spawn(exit_after_hangup)?;
@@ -69,7 +69,8 @@ fn perform_job(daemon: &UnixStream) -> Result<Output> {
             let snapshot = NewSnapshot { time: WallTime(time_ms), cluster, generation, hostname };
             snapshots.push(store_tree(&repository, snapshot, daemon).inspect_err(|error| {
                 if error.downcast_ref().is_some_and(rswarm_backup::Error::is_full) {
-                    // Frees what this attempt has written. Failing that, the next successful backup does.
+                    // Free the space used by this failed attempt. If pruning fails too, the next successful backup
+                    // frees it.
                     let _ = repository.prune(&[]);
                 }
             })?);
@@ -96,7 +97,8 @@ fn open_s3(settings: S3Settings) -> Result<S3Storage> {
     Ok(S3Storage::new(HttpsClient::new()?, config)?)
 }
 
-/// Only a tree that the daemon declares complete becomes a snapshot.
+/// Stores the files that the daemon sends. The snapshot is created only after the daemon marks the file tree as
+/// complete.
 fn store_tree(repository: &Repository, snapshot: NewSnapshot, daemon: &UnixStream) -> Result<SnapshotInfo> {
     let (mut writer, mut daemon) = (repository.backup(snapshot)?, BufReader::new(daemon));
     while let Frame { change: Some(change), has_links, .. } = protocol::receive(&mut daemon)? {
@@ -167,7 +169,8 @@ fn to_frame(item: Item) -> Frame {
     Frame { change: Some(volume_wire::encode(change)), ..Frame::default() }
 }
 
-/// Ends the process when the daemon cancels the job or dies. Unlike a signal, this leaves time to release the lock.
+/// Exits the process after a grace period when the daemon cancels the job or dies. Unlike a signal, this leaves time to
+/// release the repository lock.
 fn exit_after_hangup() {
     let daemon = io::stdin();
     while poll(&mut [PollFd::new(&daemon, PollFlags::RDHUP)], None) == Err(rustix::io::Errno::INTR) {}
@@ -176,7 +179,7 @@ fn exit_after_hangup() {
     std::process::exit(1);
 }
 
-/// After a cancellation, fails every request except the removal of a lock.
+/// Storage that fails every request once the job is canceled, except the removal of a repository lock.
 struct Cancelable(Box<dyn Storage>);
 
 impl Cancelable {
@@ -207,7 +210,8 @@ impl Storage for Cancelable {
     }
 }
 
-/// A repository in a directory or on a node, which only the daemon can reach.
+/// Storage that forwards requests to the daemon, for repositories in a directory or on a node, which the sandboxed
+/// process cannot reach.
 struct DaemonStorage(Mutex<UnixStream>);
 
 impl DaemonStorage {

@@ -1,5 +1,6 @@
-//! Confines a backup process. It keeps no privileges, sees no files except copies of the resolver's configuration, and
-//! can open network connections only if its repository is in S3. The processes of syncs use the same steps.
+//! Sandboxes a backup process. It keeps no privileges, sees no files except copies of the DNS resolver's configuration,
+//! and can open network connections only if its repository is in S3. The child processes of Git syncs are sandboxed
+//! with the same functions.
 
 use crate::gateway::process::unprivileged_uid;
 use crate::gateway::sandbox::{allow, apply_seccomp_with, argument_equals};
@@ -23,33 +24,36 @@ const OOM_SCORE_ADJUSTMENT: &str = "1000";
 const INHERITED_VARIABLES: &str = "ALL_PROXY HTTPS_PROXY HTTP_PROXY NO_PROXY all_proxy https_proxy http_proxy no_proxy \
     SSL_CERT_DIR SSL_CERT_FILE RSWARM_LAB_INTERNET";
 pub(crate) const RESOLVER_FILES: [&str; 3] = ["/etc/resolv.conf", "/etc/hosts", "/etc/nsswitch.conf"];
-/// The system calls of the C library's resolver, beyond those of a gateway.
+/// The system calls that the C library's DNS resolver needs in addition to the gateway's seccomp allowlist.
 const NETWORK_SYSCALLS: &str = "newfstatat openat sendmmsg stat statx uname";
 const FIONREAD: u64 = 0x541b;
-/// The type of the socket pair that Tokio creates. Datagram sockets could be reconnected to abstract addresses.
+/// The only `socketpair` type allowed, which is the one that Tokio uses. Datagram sockets are excluded because they
+/// could be reconnected to abstract addresses.
 pub(crate) const STREAM_PAIR: u64 = (libc::SOCK_STREAM | libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC) as u64;
 
-/// This must happen before the process starts threads.
+/// Sandboxes the current process. Must be called before any threads are started.
 pub(super) fn confine(needs_network: bool) -> Result<()> {
     isolate_process(BACKUP_UID, &RESOLVER_FILES, || Ok(()))?;
     apply_seccomp_with(if needs_network { network_rules() } else { Vec::new() }, true)
 }
 
-/// The daemon's settings for proxies and CA certificates.
+/// Returns the proxy and CA certificate environment variables that a child process inherits from the daemon.
 pub(crate) fn inherited_variables() -> impl Iterator<Item = (&'static str, OsString)> {
     INHERITED_VARIABLES.split_whitespace().filter_map(|name| Some((name, std::env::var_os(name)?)))
 }
 
-/// Drops all privileges, in a root directory with only copies of `etc_files` and what `populate` creates.
+/// Changes to an empty root directory and drops all privileges. The new root contains only copies of `etc_files` and
+/// the files that `populate` creates.
 pub(crate) fn isolate_process(
     uid: u32,
     etc_files: &[&str],
     populate: impl FnOnce() -> Result<()>,
 ) -> Result<()> {
-    // Neither setting affects safety, and the first fails if the daemon's priority is even lower.
+    // Ignore errors: neither the priority nor the OOM score affects security, and setting the priority fails if the
+    // daemon's is already lower.
     let _ = rustix::process::setpriority_process(None, NICENESS);
     let _ = fs::write("/proc/self/oom_score_adj", OOM_SCORE_ADJUSTMENT);
-    // Core dumps would contain credentials. This fails only if they are disabled already.
+    // Disable core dumps, which would contain credentials. The call fails only if they are already disabled.
     let _ = setrlimit(Resource::RLIMIT_CORE, 1, 1);
 
     let user = unprivileged_uid(uid);
@@ -60,7 +64,7 @@ pub(crate) fn isolate_process(
         setgid(Gid::from_raw(user))?;
         setuid(Uid::from_raw(user))?;
     }
-    // In a user namespace with a single UID, the process is still root.
+    // Drop capabilities explicitly, because in a user namespace with a single UID the process is still root.
     let no_capabilities = CapabilitySet::empty();
     set_capabilities(
         None,

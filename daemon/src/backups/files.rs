@@ -53,7 +53,7 @@ impl LocalRepositories {
             }
             Operation::Write(bytes) => {
                 std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.root)?;
-                // Freeing space takes a lock and a new index.
+                // Allow lock and index files even under disk pressure, because pruning must write them to free space.
                 let is_exempt = path.starts_with("locks/") || path.starts_with("index/");
                 if let Some(usage) = disk_usage(&self.root).filter(|_| !is_exempt) {
                     check_pressure(self.thresholds, usage, bytes.len() as u64)?;
@@ -79,7 +79,7 @@ pub(super) fn repository_path(volume: &str) -> io::Result<String> {
     }
 }
 
-/// Whether a client that may use one repository, and change it if `may_write`, may make this request to it.
+/// Whether a client with access to a single repository may make this request. Writes and removals require `may_write`.
 pub(super) fn is_permitted(request: &pb::RepositoryRequest, may_write: bool) -> bool {
     match request.operation {
         Some(Operation::List(_) | Operation::Read(_) | Operation::ReadRange(_)) => true,
@@ -108,7 +108,7 @@ pub(super) fn into_result(response: pb::RepositoryResponse) -> io::Result<pb::Re
 fn check_pressure(thresholds: Thresholds, usage: DiskUsage, bytes: u64) -> io::Result<()> {
     let (used_bytes, available_bytes) =
         (usage.used_bytes.saturating_add(bytes), usage.available_bytes.saturating_sub(bytes));
-    // The lower threshold, at which pressure ends, leaves a margin for concurrent writes.
+    // Use the lower threshold, at which disk pressure clears, to leave a margin for concurrent writes.
     let pressure = thresholds.detect_pressure(DiskUsage { used_bytes, available_bytes, ..usage }, true);
     if pressure.is_none() && available_bytes > 0 {
         return Ok(());

@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-/// Receives the bytes that are done, and their total, which is 0 if it is unknown.
+/// A progress callback, which receives the bytes transferred so far and the total (0 if unknown).
 pub type Progress = Arc<dyn Fn(u64, u64) + Send + Sync>;
 
 const ERROR_CHARS_MAX: usize = 600;
@@ -62,7 +62,8 @@ pub(super) async fn run_job(
     });
     let (finished, connection) = (CancellationToken::new(), socket.clone());
     let finish = finished.clone().drop_guard();
-    // This outlives a cancellation, so that the process can release its lock.
+    // Supervise from a separate task that survives cancellation, so that the process can still release its repository
+    // lock.
     let supervisor = background::spawn(async move {
         let _storage = storage;
         finished.cancelled().await;
@@ -81,12 +82,13 @@ pub(super) async fn run_job(
     outcome.map_err(|error| sanitized_error(&error))
 }
 
-/// An error from untrusted text.
+/// Builds an error from untrusted text, which is truncated and escaped for the terminal.
 pub(super) fn sanitized_error(text: &str) -> anyhow::Error {
     anyhow!(rswarm_formats::terminal::escape(&text.chars().take(ERROR_CHARS_MAX).collect::<String>()))
 }
 
-/// Returns `None` if the process has exited without an outcome, and an error if the local files have failed.
+/// Sends the job to the backup process, transfers the files and reads the outcome. Returns `None` if the process exits
+/// without an outcome, and an error if local files cannot be read or written.
 fn exchange_with_process(socket: &UnixStream, job: &Job, tree: &Tree) -> Result<Option<Outcome>> {
     if protocol::send(socket, &Frame::from_value(job)?).is_err() {
         return Ok(None);
@@ -113,7 +115,8 @@ fn send_tree(socket: &UnixStream, root: &Path, progress: &Progress) -> Result<()
         let bytes = protocol::encode(&frame)?;
         std::io::Write::write_all(&mut &*socket, &bytes).inspect_err(|_| is_closed = true)
     });
-    // If the process no longer reads, its outcome says why.
+    // Ignore the write error if the process has closed the socket, because the outcome that it reports has the real
+    // cause.
     if !is_closed {
         scanned?;
         progress(sent, sent);

@@ -14,15 +14,15 @@ use std::time::Duration;
 
 /// The command that runs a backup process.
 pub(super) const COMMAND: &str = "backup-repository";
-/// The largest message, in bytes: a file of a repository with its name.
+/// The maximum message size in bytes, which fits the largest repository file plus its name.
 pub(super) const MESSAGE_BYTES_MAX: usize = rswarm_backup::FILE_BYTES_MAX as usize + (64 << 10);
-/// How long a canceled process may take to release its lock.
+/// How long a canceled backup process may take to release its repository lock.
 pub(super) const CANCEL_GRACE: Duration = Duration::from_secs(5);
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Job {
     pub(super) password: String,
-    /// `None` if the daemon provides the storage.
+    /// The S3 connection settings, or `None` if the process accesses the repository through the daemon.
     pub(super) s3: Option<S3Settings>,
     pub(super) operation: Operation,
 }
@@ -79,7 +79,8 @@ struct SnapshotFields {
 #[serde(remote = "WallTime")]
 struct WallTimeFields(u64);
 
-/// A part of a tree, or a job or an outcome as JSON. An empty frame ends an upload.
+/// One message between the daemon and the backup process: either a file change, or a job or outcome encoded as JSON. An
+/// empty frame ends an upload.
 #[derive(Message)]
 #[prost(skip_debug)]
 pub(super) struct Frame {

@@ -1,5 +1,5 @@
-//! The operations on the repository of a volume or of the cluster in one destination. Dropping a future cancels its
-//! operation. Errors do not name the destination.
+//! Operations on one backup repository, which holds the snapshots of a volume or of the cluster at one destination.
+//! Dropping a future cancels its operation. Errors do not name the destination.
 
 use super::files::{self, LocalRepositories, STORE_DIR, VOLUMES_DIR, repository_path};
 pub use super::process::Progress;
@@ -19,10 +19,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::Semaphore;
 
-/// Limits the processes that list snapshots, each of which needs tens of megabytes to derive its key.
+/// Limits how many processes list snapshots at once, because each needs tens of megabytes to derive the repository key.
 static LISTING_PERMITS: Semaphore = Semaphore::const_new(8);
 
-/// How this machine reaches destinations.
+/// The means to reach backup destinations: this machine's own backup directory and, in a cluster, a dialer for other
+/// nodes.
 #[derive(Clone)]
 pub struct Access {
     local_store_dir: PathBuf,
@@ -38,18 +39,18 @@ pub struct NewSnapshot {
     pub generation: u64,
 }
 
-/// One repository, which need not exist yet.
+/// A handle to a backup repository, which need not exist yet.
 #[derive(Clone)]
 pub struct Repository {
     access: Access,
     destination: pb::BackupDestination,
     volume: String,
-    /// The time of the snapshot that was uploaded, from which retention counts.
+    /// The time of the uploaded snapshot. The retention policy measures the age of snapshots from this time.
     uploaded_at: OnceLock<WallTime>,
 }
 
 impl Access {
-    /// `member` is `None` on a machine that is in no cluster.
+    /// `member` is this node's ID and dialer, or `None` if the machine is not part of a cluster.
     pub fn new(state_dir: &Path, member: Option<(NodeId, Arc<Dialer>)>) -> Self {
         Self { local_store_dir: state_dir.join(STORE_DIR), member }
     }
@@ -148,7 +149,8 @@ impl Repository {
             _ => repository_path(&self.volume)?,
         };
         let mut job = Job { password: String::new(), s3: None, operation };
-        // The backups of volumes on a node are as unprotected as the volumes themselves.
+        // Only S3 and cluster backups need a password. Volume backups stored on a node have none, because the volumes
+        // themselves are not encrypted either.
         if store.is_none() || self.volume.is_empty() {
             let credentials = Credentials::parse(&self.destination.credentials)?;
             ensure!(!credentials.password.is_empty(), "the credentials have no RESTIC_PASSWORD");
@@ -158,13 +160,14 @@ impl Repository {
         Box::pin(run_job(job, store, &self.volume, tree)).await
     }
 
-    /// `None` unless the destination is a directory or a node.
+    /// Returns a client for a destination that is a directory or a node, and `None` for any other destination.
     fn store_client(&self, writes: bool) -> Result<Option<StoreClient>> {
         let pb::BackupDestination { name, node, node_addr, .. } = &self.destination;
         let local =
             |root| Some(StoreClient::Local(LocalRepositories { root, thresholds: Thresholds::default() }));
         Ok(match self.access.member.as_ref().filter(|_| !node.is_empty()) {
-            // Writes go through this node's own service, which has its disk thresholds.
+            // Read this node's repositories directly. Writes still go through its `BackupStore` service, which enforces
+            // the configured disk thresholds.
             Some((own, _)) if own.to_string() == *node && !writes => {
                 local(self.access.local_store_dir.clone())
             }

@@ -7,14 +7,14 @@ use rswarm_control::backups::{self, Destination};
 use rswarm_proto::v1 as pb;
 use tonic::Status;
 
-/// The credentials file in a secret; empty without a name.
+/// Reads the backup credentials file from the named secret. Returns no bytes if the name is empty.
 pub fn credentials(state: &State, secret: &str) -> Result<Bytes, Status> {
     let file =
         backups::credentials_file(state, secret).map_err(|error| Status::not_found(error.to_string()))?;
     Ok(Bytes::copy_from_slice(file))
 }
 
-/// Resolves a destination as a user wrote it. A node that is down is an error.
+/// Parses a user-supplied backup destination and, if it is a node, looks up its address. Fails if that node is down.
 pub fn destination(
     state: &State,
     destination: &str,

@@ -19,9 +19,11 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Code, Request, Response, Status};
 
-/// Long enough for a new leader to take over, and for a canceled backup to release its lock.
+/// How long a repository grant lasts without renewal: long enough for a new leader to take over, and for a canceled
+/// backup to release its lock.
 const GRANT_LIFETIME: Duration = Duration::from_secs(90);
-/// Short, because a node forgets its grants when its daemon restarts.
+/// How often a repository grant is renewed. The interval is short, because a node loses its grants when its daemon
+/// restarts.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The gRPC service `BackupStore`.
@@ -48,7 +50,8 @@ pub fn server(config: &Config, roles: Arc<dyn Roles>) -> BackupStoreServer<Store
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-/// Lets `node` use a volume's repository, if the destination is a node. An unreachable one gets the grant later.
+/// Grants `node` access to a volume's repository, if the destination is a node. A destination that is unreachable now
+/// receives the grant with a later renewal.
 ///
 /// # Errors
 /// If the destination cannot store backups.
@@ -70,7 +73,7 @@ pub async fn grant(
     let renewal = crate::background::spawn(async move {
         loop {
             sleep(RENEWAL_INTERVAL).await;
-            // The node that uses the grant reports a lasting failure.
+            // Ignore errors: if renewals keep failing, the node that uses the grant reports the failure.
             let _ = timeout(RENEWAL_INTERVAL, client.grant_repository(grant.clone())).await;
         }
     });

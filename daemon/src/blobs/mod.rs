@@ -31,7 +31,8 @@ const MANAGERS_MAX: usize = 3;
 const FAILED_MANAGER_COOLDOWN: Duration = Duration::from_secs(10);
 /// How long a node may take to report whether it has a blob.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the other nodes may still take once one has the blob, so that an unresponsive node delays no download.
+/// How long to wait for more responses after the first node reports that it has the blob, so that an unresponsive node
+/// does not delay the download.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(50);
 /// The maximum number of nodes from which a blob is requested.
 const HOLDERS_MAX: usize = 3;
@@ -135,7 +136,7 @@ impl BlobPeers for PeerNodes {
                 unresponsive.retain(|_, since| since.elapsed() < FAILED_MANAGER_COOLDOWN);
                 managers.retain(|manager| !unresponsive.contains_key(&manager.node));
             }
-            // All nodes ask the same manager first.
+            // Order the managers by rendezvous hashing, so that all nodes ask the same manager first for a given blob.
             managers.sort_by_cached_key(|manager| rendezvous_rank(digest, &manager.node));
             for manager in managers.iter().take(MANAGERS_MAX) {
                 match self.request_permit(manager, digest, except).await {

@@ -18,7 +18,8 @@ use tokio_util::sync::CancellationToken;
 
 /// The delay after a change, so that several changes are handled together.
 const DEBOUNCE: Duration = Duration::from_millis(300);
-/// How long to look for a new image. A node that has just restarted is not offered as a source until it is ready.
+/// How long to keep looking for a peer that has a new image. A node that has just restarted is not offered as a source
+/// until it is ready.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often a worker checks whether it has become a manager.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -198,7 +199,7 @@ impl ImageReplicator {
                 too_large.notify_one();
             }
         };
-        // The tag must keep pointing to the image that services currently use.
+        // Fetch older images by digest only, so that the tag keeps pointing to the image that services currently use.
         let digest = wanted.reference.digest().cloned();
         let reference = match digest {
             Some(digest) if !wanted.is_referenced_by_tag => wanted.reference.with_digest_only(digest),
@@ -266,7 +267,8 @@ pub fn parse_reference(image: &RetainedImage) -> Option<Reference> {
     }
 }
 
-/// The image to copy, if it has a digest, with a platform on which it can run.
+/// Describes the image to replicate, preferring this machine's platform if the image supports it. Returns `None` for
+/// built-in images and images without a digest.
 fn wanted_image(image: &RetainedImage) -> Option<WantedImage> {
     let reference = parse_reference(image).filter(|reference| reference.digest().is_some())?;
     let host_platform = Platform::host();

@@ -44,9 +44,9 @@ pub struct DownloadPermit {
     node: NodeId,
     /// The nodes that have the blob; empty if none is known.
     pub holders: Vec<NodeId>,
-    /// The node has the whole blob now.
+    /// Whether the node has finished downloading the blob.
     pub is_complete: bool,
-    /// The node has the start of the blob, and relays the rest as it arrives.
+    /// Whether the node serves the blob to other nodes while it is still downloading it.
     is_relaying: bool,
 }
 

@@ -31,7 +31,8 @@ const QUEUE_CAPACITY: usize = 4;
 /// keepalive.
 const BATCH_WINDOW: Duration = Duration::from_millis(10);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3);
-/// Limits on digests per call, on excluded nodes, and on the nodes suggested for a blob with no known holder.
+/// Size limits: digests per `Have` call, nodes that a request may exclude, and nodes suggested as sources when no node
+/// is known to have the blob.
 const DIGESTS_MAX: usize = 1024;
 const EXCLUDED_NODES_MAX: usize = 1024;
 const CANDIDATES_MAX: usize = 64;
@@ -136,7 +137,8 @@ impl pb::blobs_server::Blobs for Blobs {
         let images = self.images.clone();
         let open = move || match images.open_blob(&digest) {
             Ok(file) => Ok(LocalBlob::Complete(file)),
-            // The blob may have become complete between the two checks.
+            // If the blob is not being downloaded either, try to open it again: the download may have completed between
+            // the two checks.
             Err(error) => match images.incoming_blob(&digest) {
                 Some(arriving) => Ok(LocalBlob::Incoming(arriving)),
                 None => images.open_blob(&digest).map(LocalBlob::Complete).map_err(|_| error),
@@ -260,8 +262,8 @@ fn blob_sources(
     let mut other_nodes: Vec<_> =
         ready.filter(|node| node.id != local_node && !except.contains(&node.id)).collect();
     if other_nodes.len() > CANDIDATES_MAX {
-        // A manager or a node that builds images may have the only copy. The rest of the selection differs for each
-        // blob, so that no other node is asked for all blobs.
+        // Prefer managers and nodes that built images, because they may have the only copy. The rest of the selection
+        // differs for each blob, so that no other node is asked for all blobs.
         let labels = state.services().filter_map(|service| service.desired_spec().labels.get(BUILT_ON_LABEL));
         let builders: BTreeSet<NodeId> = labels.filter_map(|node| node.parse().ok()).collect();
         other_nodes.sort_by_cached_key(|node| {

@@ -22,7 +22,7 @@ pub async fn commit(
     let (builder, owner) = (host.builder.clone(), namespace.clone());
     host.builder =
         crate::background::spawn_blocking(move || builder.for_namespace(owner.as_deref())).await??;
-    // Otherwise one commit could unpause a task that another is still reading.
+    // Run one commit at a time, so that no commit unpauses a task that another is still reading.
     static IN_PROGRESS: Mutex<()> = Mutex::const_new(());
     let exclusive = IN_PROGRESS.lock().await;
     let work = crate::background::spawn(async move {

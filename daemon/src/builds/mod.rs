@@ -1,4 +1,5 @@
-//! Connects the image builder to this daemon: its startup and shutdown, the networks of its steps, and commits.
+//! Integrates the image builder with the daemon: startup and shutdown, the networks of build steps, and committing
+//! containers to images.
 
 mod commit;
 mod network;
@@ -27,11 +28,11 @@ pub async fn open(config: &Config, executor: &Executor, images: &Store) -> Resul
     Builder::open(settings, executor.clone(), images.clone()).await
 }
 
-/// Removes the running steps. Unlike tasks, they are of no use without the daemon.
+/// Removes the containers of running build steps at shutdown. Unlike tasks, they are of no use without the daemon.
 pub async fn stop(config: &Config, executor: &Executor) {
     commit::unpause_marked_task(executor, &config.run_dir).await;
     let containers = executor.list();
-    // If this fails, the step's lease expires, and the next daemon removes it.
+    // Ignore errors: the lease of a leftover build step expires, and the next daemon process removes its container.
     join_all(containers.iter().filter(|it| is_builder_owned(&it.id)).map(|step| executor.remove(&step.id)))
         .await;
     network::remove_leftovers(&config.run_dir).await;

@@ -8,11 +8,11 @@ use rswarm_netoverlay::device::netns::Netns;
 use rswarm_netoverlay::network::Sandbox;
 use std::path::{Path, PathBuf};
 
-/// The prefix of the namespaces without egress, in the run directory.
+/// The file name prefix, in the run directory, of the bind mounts that pin loopback-only network namespaces.
 const PIN_PREFIX: &str = "build-netns-";
 
-/// Creates a namespace on the overlay's node-local network.
-/// `dns_config` derives the DNS settings from the node's `/etc/resolv.conf`.
+/// Creates a network namespace attached to the overlay's node-local network. `dns_config` derives the DNS settings from
+/// the node's `/etc/resolv.conf`.
 pub async fn create_egress_network(
     overlay: &Overlay,
     dns_config: fn(&str) -> DnsConfig,
@@ -27,7 +27,7 @@ pub async fn create_egress_network(
     })
 }
 
-/// Creates a namespace with only a loopback device, which needs no cluster.
+/// Creates a network namespace with only a loopback device. This also works outside a cluster.
 pub async fn create_loopback_network(run_dir: &Path) -> Result<StepNetwork> {
     let name = format!("{PIN_PREFIX}{}", random_id());
     let namespace = run_dir.join(&name);
@@ -36,7 +36,7 @@ pub async fn create_loopback_network(run_dir: &Path) -> Result<StepNetwork> {
     Ok(StepNetwork { namespace, dns: Default::default(), addresses: Vec::new(), guard })
 }
 
-/// Removes all namespaces without egress. The overlay removes the others.
+/// Removes all loopback-only build network namespaces. The overlay cleans up the namespaces that have egress.
 pub(super) async fn remove_leftovers(run_dir: &Path) {
     let Ok(mut entries) = tokio::fs::read_dir(run_dir).await else { return };
     while let Ok(Some(entry)) = entries.next_entry().await {

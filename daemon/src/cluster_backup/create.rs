@@ -40,7 +40,8 @@ pub fn run(
                 let progress = begin_step(&report, format!("uploading to {}", destination.name));
                 let snapshot = NewSnapshot { time, cluster: cluster.clone(), generation: 0 };
                 stored.push(repository.upload(&staging.0, snapshot, progress).await?);
-                // Earlier snapshots may have what this one lacks.
+                // Keep all old snapshots after an incomplete backup, because they may contain the missing images or
+                // uploads.
                 if is_complete {
                     begin_step(&report, format!("removing old snapshots from {}", destination.name));
                     repository
@@ -56,7 +57,8 @@ pub fn run(
     })
 }
 
-/// Collects the files of the snapshot, and describes what it lacks.
+/// Collects the snapshot's files in a staging directory. Also returns a message for each image or upload that could not
+/// be included.
 async fn stage(
     member: &Member,
     spec: &BackupSpec,
@@ -89,7 +91,8 @@ fn write_state(state: &State, password: &str, time: WallTime, directory: &Path) 
         .with_context(|| format!("cannot write to {}", directory.display()))
 }
 
-/// Returns an error for each upload that a service mounts and that could not be added.
+/// Adds the retained uploads to the backup. Returns an error message for each upload that a service mounts and that
+/// could not be added.
 async fn export_uploads(member: &Member, state: &State, staging: &Staging) -> Vec<String> {
     let mut errors = Vec::new();
     for digest in uploads::retained_digests(state) {

@@ -1,4 +1,5 @@
-//! The images in a cluster backup: those of services and their earlier revisions that no registry confirms to have.
+//! Saves and restores the images in a cluster backup. An image of a current or earlier service revision is included
+//! unless a registry confirms that it has the image.
 
 use super::staging::Staging;
 use crate::background::spawn_blocking;
@@ -33,7 +34,8 @@ pub(super) async fn export(host: &HostServices, state: &State, staging: &Staging
     let (mut saved, mut errors) = (Vec::new(), Vec::new());
     staging.blocking(|directory| Ok(fs::create_dir(directory.join(BLOBS_DIR))?)).await?;
     for (image, reference) in not_in_registries(host, state, retained_images(state)).await {
-        // The tag must point to the image that services currently use.
+        // Save older images by digest only, so that after a restore the tag points to the image that services currently
+        // use.
         let reference = match reference.digest() {
             Some(digest) if !image.is_newest => reference.with_digest_only(digest.clone()),
             _ => reference,
@@ -63,7 +65,7 @@ async fn export_one(
         staging.blocking(move |directory| Ok(images.export_blobs(&reference, &directory.join(BLOBS_DIR))))
     };
     match export().await? {
-        // The image may not have been replicated to this manager yet.
+        // Copy the image from another node and retry, because it may not have been replicated to this manager yet.
         Err(Error::NotFound(_)) if reference.digest().is_some() => {
             let copied = images.pull_from_peers(&Platform::host(), reference, &host.registries, drop).await;
             copied.context("cannot get the image from a registry or a node")?;

@@ -25,7 +25,7 @@ const UPLOADS_DIR: &str = "uploads";
 /// Receives the progress of a backup or a restore.
 pub type Report = Arc<dyn Fn(pb::BackupProgress) + Send + Sync>;
 
-/// Reports the start of a step, and returns the callback for its bytes.
+/// Reports the start of a backup or restore step, and returns a callback that reports the step's progress in bytes.
 fn begin_step(report: &Report, step: impl Into<String>) -> Progress {
     let (report, step) = (report.clone(), step.into());
     let progress: Progress = Arc::new(move |bytes, total_bytes| {

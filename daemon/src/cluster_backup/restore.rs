@@ -17,7 +17,7 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::Path;
 
-/// Adds the images and uploads of a snapshot to this machine, and returns its state.
+/// Downloads a snapshot, imports its images and uploads into this machine, and returns the saved cluster state.
 pub async fn download(
     host: &HostServices,
     source: pb::BackupSource,
@@ -51,7 +51,7 @@ fn unpack(host: &HostServices, password: &str, directory: &Path) -> Result<(Back
     let (header, state) = backup::read(&mut preamble.bytes.as_slice().chain(file), &key)?;
     for digest in uploads::retained_digests(&state) {
         match host.uploads.import_blobs(&digest, &directory.join(UPLOADS_DIR)) {
-            // `missing` reports it.
+            // Skip an upload that the backup lacks. Missing files are reported to the user separately.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             imported => imported.context("cannot store the files of a relative mount")?,
         }

@@ -1,14 +1,14 @@
-//! The setting `egress-target`.
+//! The `egress-target` setting: the destination of the probe that checks outbound connectivity from containers.
 
 use anyhow::{Result, ensure};
 use std::str::FromStr;
 
-/// Where the probe sends its packet.
+/// The destination of the probe that checks outbound connectivity from containers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EgressTarget {
     /// The host's DNS server, or else another node.
     Automatic,
-    /// Nothing is sent.
+    /// The probe is disabled.
     None,
     /// `HOST:PORT`: a DNS query for port 53, and otherwise a TCP connection.
     Address(String),

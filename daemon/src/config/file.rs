@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// A key, as the manual describes it.
+/// A key of `rswarm.toml`, with its documentation for the generated reference.
 #[derive(Clone, Debug)]
 pub struct ConfigKey {
     /// The key's name in the file.
     pub name: String,
-    /// A TOML value in backticks, or a phrase.
+    /// The default as shown in the manual: a TOML value in backticks, or a short description.
     pub default: &'static str,
     /// The key's description, with code in backticks.
     pub description: &'static str,
@@ -27,7 +27,8 @@ pub fn documented_tables() -> [(Option<&'static str>, Vec<ConfigKey>); 4] {
     ]
 }
 
-/// Declares a table. The text after `=` only describes a key's default, which `Config::new` applies.
+/// Declares the struct for a TOML table. The text after `=` only documents a key's default; `Config::new` applies the
+/// actual default.
 macro_rules! table {
     ($(#[$meta:meta])* $visibility:vis struct $table:ident {
         $($(#[doc = $doc:literal])+ $(#[serde($($serde:tt)+)])? $key:ident: $type:ty = $default:literal,)+

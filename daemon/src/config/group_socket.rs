@@ -1,4 +1,4 @@
-//! The second Unix socket, which gives the members of a Unix group a lesser role.
+//! The second API socket, which gives the members of a Unix group a restricted role.
 
 use super::file::GroupSocketTable;
 use anyhow::{Context, Result, ensure};
@@ -8,11 +8,11 @@ use std::path::PathBuf;
 /// The settings in `[group-socket]`.
 #[derive(Clone, Debug)]
 pub struct GroupSocket {
-    /// Where the daemon listens.
+    /// The path of the Unix socket.
     pub path: PathBuf,
     /// The name or ID of the group that owns the socket.
     pub group: String,
-    /// What its clients may do.
+    /// The role and namespace granted to the socket's clients.
     pub grant: Grant,
 }
 

@@ -35,7 +35,7 @@ pub(crate) fn missing_controllers(executor: &Executor) -> Vec<&'static str> {
     }
 }
 
-/// The condition of a node that cannot enforce some limits.
+/// Returns a node condition if some resource limits cannot be enforced.
 pub(crate) fn cgroup_condition(executor: &Executor) -> Option<NodeCondition> {
     let reason = executor.unenforced_limits_reason()?;
     if !executor.missing_controllers().is_empty() {

@@ -22,7 +22,8 @@ pub(super) fn check() -> Check {
     match clock_skew_condition(clock::offset_ms()) {
         Some(condition) => failed_check(CHECK_NAME, condition),
         None if wall_clock::is_synchronized() => passed_check(CHECK_NAME, "synchronized with a time server"),
-        // Some time daemons and all hypervisors keep the clock right without telling the kernel.
+        // This still passes, because hypervisors and some time daemons keep the clock correct without telling the
+        // kernel.
         None => passed_check(CHECK_NAME, "plausible, but not known to be synchronized; see `timedatectl`"),
     }
 }

@@ -48,7 +48,7 @@ pub(super) async fn run_checks(config: &Config, was_full: bool) -> Vec<Check> {
 pub(crate) async fn measure_disks(config: &Config) -> Vec<(PathBuf, DiskUsage)> {
     let state_dir = config.state_dir.clone();
     let measured = crate::background::spawn_blocking(move || {
-        // Before the first start, the state directory does not exist yet.
+        // Measure the nearest existing ancestor, because the state directory does not exist before the first start.
         let nearest = state_dir.ancestors().find(|path| path.exists()).map(Path::to_path_buf);
         let mut devices = BTreeSet::new();
         let paths = nearest.into_iter().chain(STATE_SUBDIRECTORIES.map(|part| state_dir.join(part)));
@@ -70,7 +70,7 @@ pub(crate) fn disk_usage(path: &Path) -> Option<DiskUsage> {
     })
 }
 
-/// The condition of a node whose disk at `path` is under pressure.
+/// Returns a node condition if the disk that holds `path` is low on space or inodes.
 pub(crate) fn pressure_condition(
     path: &Path,
     usage: DiskUsage,

@@ -60,7 +60,8 @@ pub(crate) async fn probe(target: &EgressTarget, peers: &[SocketAddr]) -> ProbeR
     }
 }
 
-/// Probes an address. `is_user_configured` means that the user configured it, so it is expected to be reachable from the host.
+/// Probes an address. `is_user_configured` means that the user chose the address, so it is a failure if even the host
+/// cannot reach it.
 async fn probe_address(addr: SocketAddr, is_user_configured: bool) -> ProbeResult {
     // Spawned, so that the probe removes its network even if the caller is canceled.
     let Ok(result) = crate::background::spawn(host::probe_egress(addr, TIMEOUT)).await else {

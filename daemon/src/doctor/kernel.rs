@@ -16,7 +16,8 @@ pub(super) async fn run_checks() -> Vec<Check> {
         let release = rustix::system::uname().release().to_string_lossy().into_owned();
         return vec![passed_check(CHECK_NAME, format!("Linux {release} has all required features"))];
     }
-    // In a user namespace, as in a lab without root, a node is useful with some features missing.
+    // Inside a user namespace (a rootless lab, for example), missing features are only warnings, because the node is
+    // still useful there.
     let is_strict = is_initial_user_namespace();
     let check = |(condition, is_required)| match is_required && is_strict {
         true => failed_check(CHECK_NAME, condition),

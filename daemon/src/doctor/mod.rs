@@ -25,7 +25,7 @@ use std::sync::Arc;
 /// The result of one check.
 pub(crate) type Check = pb::MachineCheck;
 
-/// The facts about a member of a cluster that the checks need.
+/// Information that the checks need about a node that has joined a cluster.
 pub(crate) struct NodeFacts {
     pub hostname: String,
     /// The port on which the daemon listens.
@@ -39,7 +39,7 @@ pub(crate) struct NodeFacts {
     pub gateway: PortStatus,
     /// The networks known to the node. A worker knows only its own tasks' networks.
     pub networks: Vec<Arc<Network>>,
-    /// The problems that the node has found by itself.
+    /// The conditions that the node's own monitoring has already detected.
     pub conditions: Vec<NodeCondition>,
 }
 
@@ -102,7 +102,7 @@ pub(crate) async fn preflight(
     Ok(checks)
 }
 
-/// The condition of a node on which containers lack their AppArmor profile.
+/// Returns a node condition if containers run without an AppArmor profile.
 pub(crate) fn apparmor_condition(executor: &Executor) -> Option<NodeCondition> {
     let message = format!("containers run without an AppArmor profile: {}", executor.apparmor_problem()?);
     Some(NodeCondition::new(

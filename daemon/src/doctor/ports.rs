@@ -36,7 +36,7 @@ pub(super) async fn check_firewall_before_joining(listen: SocketAddr) -> Vec<Che
     };
     let local = Some(listen.ip()).filter(|ip| !ip.is_unspecified());
     match blocked_cluster_port(&firewall, listen.port(), local) {
-        // A cluster of one node works without the port.
+        // Only warn, because a single-node cluster works even if the port is blocked.
         Some(condition) => vec![warning_check(FIREWALL_CHECK, condition)],
         None => vec![port_not_blocked_check(&firewall, listen.port())],
     }

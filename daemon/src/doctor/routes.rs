@@ -43,7 +43,7 @@ pub(super) async fn check_member(member: &NodeFacts) -> Vec<Check> {
     overlaps.into_iter().map(|condition| failed_check(CHECK_NAME, condition)).collect()
 }
 
-/// The networks that overlap these routes.
+/// Returns a node condition for each container network that overlaps one of the host's routes.
 pub(crate) fn overlap_conditions(member: &NodeFacts, routes: &[Subnet]) -> Vec<NodeCondition> {
     let overlaps = member.networks.iter().filter_map(|network| {
         let route = routes.iter().find(|route| route.overlaps(network.subnet))?;

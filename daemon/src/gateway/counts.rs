@@ -1,4 +1,5 @@
-//! The counters of this node's gateway, served on separate sockets so that queries never wait for a table update.
+//! The request counters of this node's HTTP gateway. They are served on separate sockets, so that queries never wait
+//! for a routing table update.
 
 use super::{frames, socket_directory};
 use rswarm_gateway::{Gateway, LATENCIES_MS, LoadCounts, RequestCounts};
@@ -14,9 +15,9 @@ use std::time::Duration;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::{sleep, timeout};
 
-/// The socket, in the gateway's directory.
+/// The name of the socket that serves the request counts, in the gateway's socket directory.
 pub(super) const SOCKET: &str = "counts.sock";
-/// The socket with the counts for canaries and autoscaling.
+/// The name of the socket that serves the load counters used by canaries and autoscaling.
 pub(super) const LOAD_SOCKET: &str = "load.sock";
 /// The timeout for a query.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);

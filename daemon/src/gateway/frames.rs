@@ -6,7 +6,7 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
-/// The maximum message size. A table of 10,000 services with their labels is about 20 MB.
+/// The maximum message size. A routing table of 10,000 services with their labels is about 20 MB.
 const BYTES_MAX: usize = 256 << 20;
 
 /// Sends a message.

@@ -1,4 +1,5 @@
-//! Relays wake calls and webhook requests from the gateway, which has no credentials, to the leader.
+//! Relays webhook requests, and requests to wake services that are scaled to zero, from the gateway to the leader. The
+//! gateway has no credentials to call the leader itself.
 
 use crate::identity::ManagerAddr;
 use crate::rpc::dial::{Dialer, Purpose};
@@ -14,10 +15,12 @@ use tokio::net::UnixStream;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-/// How many webhook requests a node holds, and how many of them it sends to the leader at once. They are anonymous.
+/// The maximum number of webhook requests that a node queues, and that it sends to the leader concurrently. Both are
+/// limited because the requests are not yet authenticated.
 const QUEUED_WEBHOOKS_MAX: usize = 128;
 const DELIVERIES_MAX: usize = 2;
-/// How long a delivery may take. This covers an election, because GitHub does not retry.
+/// How long to keep trying to deliver a webhook request to the leader. Long enough for a leader election, because
+/// GitHub does not retry.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(8);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -32,7 +35,8 @@ pub struct LeaderLink {
 }
 
 impl LeaderLink {
-    /// Creates a link. `managers` lists the leader first, and `wake` queues a call on the node's session.
+    /// Creates a link to the leader. `managers` must list the leader first, and `wake` queues a wake request on the
+    /// node's agent session.
     pub fn new(
         dialer: Arc<Dialer>,
         managers: impl Fn() -> Vec<ManagerAddr> + Send + Sync + 'static,
@@ -68,7 +72,7 @@ impl LeaderLink {
 
     async fn call_leader(&self, call: pb::WebhookCall) -> Result<bool> {
         let leader = (self.managers)().into_iter().next().context("no manager is known")?;
-        // Large bodies must not delay the session's heartbeats.
+        // Use the bulk connection, so that large bodies do not delay the agent session's heartbeats.
         let mut client =
             WebhooksClient::new(self.dialer.channel(&leader.node, &leader.addr, Purpose::Bulk)?);
         Ok(timeout(ATTEMPT_TIMEOUT, client.deliver(call)).await??.into_inner().is_accepted)

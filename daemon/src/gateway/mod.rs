@@ -56,13 +56,13 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay after a failure, or after a gateway exited immediately.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// The inputs from which the gateway's table is built.
+/// The inputs from which the gateway's routing table is built.
 pub struct TableInputs {
-    /// The routes of the current table.
+    /// The routes from the node's current endpoint table.
     pub table: RouteReceiver,
-    /// The assignment, which names the certificates.
+    /// The node's assignment from the leader, which lists the certificates to serve.
     pub assignment: watch::Receiver<Arc<Assignment>>,
-    /// Reads a certificate, or a file of a route.
+    /// Reads the payload of a secret or config: a certificate, or a route's password file or maintenance page.
     pub read: Box<dyn Fn(PayloadId) -> Option<String> + Send>,
 }
 
@@ -103,7 +103,7 @@ pub async fn stop_gateways(run_dir: &Path, cgroup_parent: &str) {
     {
         tracing::warn!("the gateway did not stop in time: {error:#}");
     }
-    // Previous gateways may still be draining connections, and the cgroup outlives them all.
+    // Remove the cgroup, which also kills any replaced gateways that are still draining connections.
     let _ = tokio::task::spawn_blocking(move || sandbox::remove_cgroup(&reconciler.cgroup_path)).await;
     let _ = std::fs::remove_dir_all(socket_directory(run_dir));
 }
@@ -167,7 +167,8 @@ impl GatewayReconciler {
             if !assignment.route_files.webhooks.is_empty() || !assignment.route_files.ui_host.is_empty() {
                 routes.ports.clone_from(&wanted.allowed_ports);
             }
-            // A load balancer must not send clients here before the certificates have arrived.
+            // Keep the TLS port closed until the certificates have arrived, so that a load balancer does not send
+            // clients here too early.
             routes.ports.retain(|port| is_assigned || *port != TLS_PORT);
             let apply_result = self.apply_routes(routes, certificates, &assignment).await;
             match &apply_result {
@@ -233,7 +234,8 @@ impl GatewayReconciler {
             running.hello == Hello::new(&open) && is_wanted && new.is_empty()
         };
         if !self.running.as_ref().is_some_and(is_current) || wanted.ports.is_empty() {
-            // The old gateway's queued requests need the current tasks, but another version might reject the table.
+            // Update the old gateway before replacing it, because its queued requests need the current tasks. A gateway
+            // of another version may reject the table; in that case, reconnect to it.
             if let Some(process) = &mut self.running
                 && process.send_table(&table).await.is_err()
             {
@@ -257,7 +259,7 @@ impl GatewayReconciler {
         running.send_table(&table).await
     }
 
-    /// Opens ports. Those that are in use are skipped and retried later.
+    /// Binds the wanted ports that are not open yet. Ports that are in use are skipped and retried later.
     fn bind(&mut self, wanted: &BTreeSet<u16>, open: &BTreeSet<std::net::SocketAddr>) -> Listeners {
         let (listeners, status) = ports::open_missing(wanted, open);
         self.port_status.send_replace(status);
@@ -297,7 +299,8 @@ impl GatewayReconciler {
         let mut command = Command::new("/proc/self/exe");
         command.arg0("rswarm").arg(process::COMMAND).arg(&self.directory).arg(&self.cgroup_path);
         command.stdin(input).stdout(Stdio::null()).process_group(0);
-        // The daemon's environment may contain passwords, such as proxy credentials.
+        // Pass only the logging variables, because the daemon's environment may contain passwords, such as proxy
+        // credentials.
         let inherited = ["JOURNAL_STREAM", "NO_COLOR", "RUST_LOG"].into_iter();
         command.env_clear().envs(inherited.filter_map(|name| Some((name, std::env::var_os(name)?))));
         // Tokio reaps the child when it exits.
@@ -316,7 +319,7 @@ async fn serve_tasks(directory: PathBuf, overlay: Overlay, leader: Arc<LeaderLin
 }
 
 impl RunningGateway {
-    /// Sends a table, and waits until the gateway has applied it.
+    /// Sends a routing table, and waits until the gateway has applied it.
     async fn send_table(&mut self, table: &Table) -> Result<()> {
         let sent = async {
             frames::send(&mut self.stream, table).await?;

@@ -25,13 +25,14 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-/// The command that runs a gateway.
+/// The subcommand that makes this binary run as the gateway process.
 pub const COMMAND: &str = "serve-http";
 /// The socket at which the daemon finds its gateway, in the gateway's directory.
 pub const CONTROL_SOCKET: &str = "control.sock";
 /// The socket on which the gateway requests connections to tasks from the daemon.
 pub const TASKS_SOCKET: &str = "tasks.sock";
-/// The daemon's final message to a gateway that must also close its connections.
+/// The byte that tells a gateway, after it has returned its listeners, to close its connections instead of draining
+/// them.
 pub const STOP_MESSAGE: u8 = 1;
 /// The UID and GID of gateways, which belong to no account.
 const GATEWAY_UID: u32 = 64_937;
@@ -89,7 +90,8 @@ pub fn dispatch() -> Option<ExitCode> {
 }
 
 fn run(directory: &Path, group: &str) -> Result<()> {
-    // After dropping privileges, the process may be unable to traverse the parent directories.
+    // Change to the socket directory now, because the process may be unable to traverse its parents after dropping
+    // privileges.
     std::env::set_current_dir(directory).context("cannot enter the gateway directory")?;
     let (names, sockets) =
         handover::receive_with_fds(io::stdin().as_fd()).context("the daemon did not send any sockets")?;
@@ -106,7 +108,8 @@ fn run(directory: &Path, group: &str) -> Result<()> {
     drop_privileges().context("cannot drop privileges")?;
     let sockets = names.split('\n').map(str::to_owned).zip(sockets).collect();
     let workers = Workers::start(threads).context("cannot start the worker threads")?;
-    // Tables are applied on this thread, so that a large one delays no request.
+    // Routing tables are applied on this thread rather than on the workers, so that a large table does not delay
+    // requests.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     if let Err(error) = sandbox::apply_seccomp(true) {
         tracing::warn!("the gateway runs without a seccomp filter: {error:#}");
@@ -149,7 +152,7 @@ fn reset_oom_and_core_limits() {
 
 /// Permanently switches to an unprivileged user. This must happen before the process starts threads.
 fn drop_privileges() -> Result<()> {
-    // `uid_map` is inaccessible after the chroot.
+    // Look up the UID first, because `/proc/self/uid_map` is inaccessible after the chroot.
     let user = gateway_uid();
     if let Err(error) = sandbox::isolate() {
         tracing::warn!("cannot isolate the gateway from other local processes: {error:#}");
@@ -187,7 +190,8 @@ async fn serve(
         let served = gateway.clone().serve_on(workers.clone(), listener, port == TLS_PORT, closing.clone());
         let (configured, closing) = (configured.clone(), closing.clone());
         tokio::spawn(async move {
-            // Clients wait in the backlog until the first table, which brings the services and certificates.
+            // Do not accept connections until the first routing table has provided the services and certificates.
+            // Clients wait in the listen backlog.
             tokio::select! {
                 biased;
                 () = closing.cancelled() => return,
@@ -212,7 +216,7 @@ async fn serve(
     drop((control, listeners));
     closing.cancel();
     let stopped = async {
-        // A daemon that only takes the listeners back sends nothing more.
+        // Without a stop message, the daemon has only reclaimed the listeners, so keep draining connections.
         if daemon.read_u8().await.ok() != Some(STOP_MESSAGE) {
             std::future::pending::<()>().await;
         }
@@ -227,7 +231,8 @@ async fn serve(
     Ok(())
 }
 
-/// Applies tables from the daemon until the daemon reclaims the listeners. Cancels `configured` on the first table.
+/// Applies routing tables from the daemon until the daemon reclaims the listeners. Cancels the `configured` token to
+/// signal that the first table has been applied.
 async fn apply_tables(
     gateway: &Arc<Gateway>,
     stream: &mut UnixStream,

@@ -1,5 +1,5 @@
-//! Adds the passwords and maintenance pages of routes to the gateway's table. They arrive with the assignment rather
-//! than the overlay table, because that table is cached on the node's disk.
+//! Adds basic auth passwords and maintenance pages to the gateway's routing table. They arrive with the node's
+//! assignment rather than with the overlay's endpoint table, because that table is cached on the node's disk.
 
 use rswarm_control::assignment::RouteFiles;
 use rswarm_control::ids::PayloadId;
@@ -7,7 +7,8 @@ use rswarm_gateway::table::Service;
 use rswarm_routes::{Middleware, htpasswd};
 use std::collections::BTreeMap;
 
-/// The last known content of each file, kept because the assignment can drop a file before the table drops its route.
+/// Caches password files and maintenance pages, because a file can disappear from the node's assignment before its
+/// route disappears from the routing table.
 #[derive(Default)]
 pub(super) struct FileCache {
     passwords: BTreeMap<String, String>,

@@ -9,7 +9,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// How long a table waits for the gateway. An unresponsive gateway must not block table updates to the overlay.
+/// How long the agent waits for the gateway to apply new routes. An unresponsive gateway must not block endpoint table
+/// updates to the overlay.
 const ACK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The sending half of the channel, held by the agent.
@@ -44,7 +45,7 @@ impl RouteSender {
         self.routes.send_replace(routes.clone());
         if was_current {
             let mut acknowledged = self.applied.clone();
-            // Without a reconciler, there is nothing to wait for.
+            // The wait also ends if the gateway reconciler has stopped and closed the channel.
             let applied = async {
                 acknowledged.wait_for(|acknowledged| Arc::ptr_eq(acknowledged, &routes)).await.is_ok()
             };
@@ -65,7 +66,7 @@ impl RouteSender {
     pub fn wait_for_challenges(&self) -> impl Future<Output = ()> + use<> {
         let (latest, mut acknowledged) = (self.routes.borrow().clone(), self.applied.clone());
         async move {
-            // Without a reconciler, there is nothing to wait for.
+            // An error means that the gateway reconciler has stopped, so there is nothing to wait for.
             let _ = acknowledged.wait_for(|acknowledged| acknowledged.has_challenges_of(&latest)).await;
         }
     }

@@ -1,4 +1,4 @@
-//! The part of a node's table that its gateway needs.
+//! Extracts the routes that the HTTP gateway needs from the node's endpoint table.
 
 use rswarm_control::endpoints::{
     EndpointTable, GATEWAY_SERVICE_ID, NetworkTable, Route, RoutedService, compile_routes,
@@ -29,7 +29,7 @@ pub struct Routes {
 }
 
 impl Routes {
-    /// The routes in the table of node `local_node`.
+    /// Builds the gateway's routes from the endpoint table of `local_node`.
     pub fn new(table: &EndpointTable, local_node: NodeId) -> Self {
         let local_addresses = gateway_addresses(table, local_node);
         let service = |(routed, routes): (&RoutedService, _)| Service {
@@ -86,7 +86,7 @@ impl Routes {
         for service in routes.services.iter_mut().filter(|_| !unreachable.is_empty()) {
             let mut tasks: Vec<_> =
                 service.tasks.iter().copied().zip(service.versions.iter().copied()).collect();
-            // A canary without a share cannot stand in for unreachable tasks.
+            // Exclude canary tasks that get 0% of the traffic, because they cannot take over from unreachable tasks.
             tasks.retain(|&(_, version)| service.split != Some(Split { version, percent: 0 }));
             (service.tasks, service.versions) =
                 balance::usable_backends(&tasks, unreachable, node_of).into_iter().unzip();

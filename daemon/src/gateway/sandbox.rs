@@ -78,7 +78,7 @@ pub(super) fn isolate() -> Result<()> {
 /// needs would be enough to reconnect it.
 pub(super) fn forbid_connect(socket: BorrowedFd<'_>) {
     match dial_filter::forbid_connect(socket) {
-        // A previous gateway already used this listener.
+        // The listener was already restricted for a previous gateway.
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
         Err(error) => tracing::debug!(%error, "cannot prevent a gateway socket from being reconnected"),
         Ok(()) => {}
@@ -101,7 +101,7 @@ pub(crate) fn apply_seccomp_with(mut rules: Vec<Value>, all_threads: bool) -> Re
         allow("ioctl", argument_equals(1, FIONBIO)),
         allow("prctl", argument_equals(0, PR_SET_NAME)),
         allow("prctl", argument_equals(0, PR_SET_VMA)),
-        // Limits may be read, but not set.
+        // Allow reading resource limits but not setting them: `new_limit` must be null.
         allow("prlimit64", argument_equals(2, 0)),
     ]);
     let policy = json!({ "defaultAction": "SCMP_ACT_ERRNO", "syscalls": rules });

@@ -24,9 +24,10 @@ pub const CHUNK_BYTES: usize = 16 << 10;
 /// How many requests a node relays at once: in total, and for one client address.
 const REQUESTS_MAX: usize = 1024;
 const SOURCE_REQUESTS_MAX: usize = 256;
-/// How long a request waits for a manager. This covers an election or a restart.
+/// How long a web UI request waits for a manager to become available. Long enough for a leader election or a restart.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(25);
-/// A busy leader is worth waiting for, because the other managers lack its plans and shells.
+/// How long to wait for one manager before trying the next. A busy leader is worth waiting for, because only its web UI
+/// process has the browser's pending plans and open shells.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
@@ -34,7 +35,8 @@ static OPEN_REQUESTS: Mutex<Vec<Weak<Source>>> = Mutex::new(Vec::new());
 
 type Tunnel = (mpsc::Sender<WebUiChunk>, Streaming<WebUiChunk>);
 
-/// Returns when either side closes. After an error, the gateway responds with 503.
+/// Relays a web UI connection between the gateway and a manager until either side closes it. After an error, the
+/// gateway responds with 503.
 pub async fn relay_to_manager(link: &LeaderLink, mut gateway: UnixStream, request: UiRequest) -> Result<()> {
     let Some(_permit) = try_acquire_permit(source_of(&request.browser.to_string())) else {
         return Ok(gateway.write_u8(REFUSED).await?);
@@ -46,7 +48,8 @@ pub async fn relay_to_manager(link: &LeaderLink, mut gateway: UnixStream, reques
     let upload = async {
         let mut chunks = ReaderStream::with_capacity(reader, CHUNK_BYTES);
         while let Some(Ok(data)) = chunks.next().await {
-            // The web UI may reject a request without reading its body, and that response must still arrive.
+            // Ignore send errors: the web UI may reject a request without reading its body, and that response must
+            // still reach the browser.
             let _ = sender.send(WebUiChunk { data }).await;
         }
     };
@@ -62,7 +65,8 @@ pub async fn relay_to_manager(link: &LeaderLink, mut gateway: UnixStream, reques
     }
 }
 
-/// Counts a request until the result is dropped; `None` at a limit.
+/// Acquires a permit for one relayed request, which is released on drop. Returns `None` if the total or per-client
+/// limit is reached.
 fn try_acquire_permit(source: Source) -> Option<Arc<Source>> {
     let mut open = OPEN_REQUESTS.lock().unwrap_or_else(PoisonError::into_inner);
     open.retain(|it| it.strong_count() > 0);
@@ -73,7 +77,8 @@ fn try_acquire_permit(source: Source) -> Option<Arc<Source>> {
     Some(permit)
 }
 
-/// Nothing has been sent yet, so trying another manager never repeats a request.
+/// Tries the managers in turn until one opens a tunnel to its web UI. Retrying is safe, because no request data has
+/// been sent yet.
 async fn find_ui_manager(link: &LeaderLink) -> Tunnel {
     loop {
         let managers = (link.managers)();

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
-/// How long a node must be suspect to count as unreachable. A daemon restart is shorter, and must not move sticky
-/// sessions.
+/// How long the overlay must suspect a node before it is treated as unreachable. This is longer than a daemon restart,
+/// which must not move sticky sessions.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(2);
 
 /// The nodes that the overlay suspects are down, each with the time at which it will count as unreachable.

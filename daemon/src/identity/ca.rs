@@ -34,7 +34,7 @@ impl RootCa {
     /// Generates the next root CA and a cross-signed certificate for it. The cross-signed certificate lets nodes that
     /// know only the current root trust certificates issued by the next root.
     pub fn next(&self, cluster: &str, now: SystemTime) -> Result<(Self, String)> {
-        // The name distinguishes this root from earlier ones.
+        // A random suffix in the common name distinguishes this root CA from earlier ones.
         let number = u32::from_le_bytes(rswarm_proto::secret::random_bytes());
         let common = format!("rswarm root {number:08x}");
         let next = Self::with_common_name(&common, cluster, now)?;
@@ -109,7 +109,7 @@ pub fn server_name(node: &str, cluster: &str) -> String {
     format!("{node}.{cluster}.rswarm")
 }
 
-/// Replaces the node ID in a server name when any node of the cluster is acceptable.
+/// The placeholder for the node ID in a TLS server name, used when any node of the cluster is acceptable.
 pub const ANY_NODE: &str = "node";
 
 /// A name in every certificate of the cluster, for connections that are not meant for a specific node.

@@ -1,7 +1,8 @@
-//! The keys of autolock.
+//! The encryption keys used by autolock.
 //!
-//! Each manager has a random *disk key*, which encrypts its private key, its log's key and its registry logins. Only
-//! the disk key is encrypted with the cluster's unlock key, so a rotation is one atomic write of `identity.json`.
+//! Each manager has a random *disk key*, which encrypts its private key, its Raft log's encryption key and its registry
+//! logins. Only the disk key is encrypted with the cluster's unlock key, so rotating the unlock key is one atomic write
+//! of `identity.json`.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -33,24 +34,25 @@ fn derive(key: &SecretString, purpose: &str) -> WrappingKey {
 /// The keys of an unlocked manager, which exist only in memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiskLock {
-    /// The key that this manager needs after a restart.
+    /// The key that unlocks this manager after a restart.
     pub unlock_key: SecretString,
     /// The key that encrypts this manager's other keys.
     pub disk_key: WrappingKey,
 }
 
 impl DiskLock {
-    /// A lock with a new disk key.
+    /// Generates a random disk key, to be protected by `unlock_key`.
     pub fn new(unlock_key: SecretString) -> Self {
         Self { unlock_key, disk_key: WrappingKey(random_bytes()) }
     }
 
-    /// A new lock for the key that the leader has sent, which is empty without autolock.
+    /// Creates a lock for the unlock key that the leader sent. Returns `None` if the key is empty, which means that
+    /// autolock is off.
     pub fn from_leader(key: &str) -> Option<Self> {
         (!key.is_empty()).then(|| Self::new(SecretString(key.to_owned())))
     }
 
-    /// The stored form of the disk key and a private key.
+    /// Encrypts the disk key with the unlock key, and `key_pem` with the disk key, and encodes both for storage.
     pub(super) fn seal(&self, key_pem: &str) -> String {
         let disk_key = derive(&self.unlock_key, DISK_KEY_LABEL).wrap(DISK_KEY_LABEL, &self.disk_key.0);
         [disk_key, self.disk_key.wrap(PRIVATE_KEY_LABEL, key_pem.as_bytes())]

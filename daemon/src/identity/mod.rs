@@ -1,4 +1,4 @@
-//! A node's identity: its certificate, the cluster's root, and the file that holds them.
+//! A node's identity: its certificate, the cluster's root CA certificate, and the file that stores them.
 
 pub mod ca;
 pub mod lock;
@@ -22,7 +22,7 @@ use std::path::Path;
 pub struct ManagerAddr {
     /// The manager's node id.
     pub node: String,
-    /// The "ip:port" of its control port.
+    /// The "ip:port" of the manager's control port.
     pub addr: String,
     /// The manager's id in the Raft group.
     pub raft_id: u64,
@@ -80,7 +80,7 @@ fn first_epoch() -> u64 {
 
 const FILE: &str = "identity.json";
 const FORMAT: u32 = 1;
-/// The format in which `key_pem` is encrypted.
+/// The format version of an identity file whose `key_pem` is encrypted by autolock.
 const LOCKED_FORMAT: u32 = 2;
 
 /// The error of [`Identity::load`] for a manager with autolock.
@@ -129,7 +129,7 @@ impl Identity {
         Ok(Some(identity))
     }
 
-    /// Checks that every field can be used.
+    /// Checks that the certificates, key, IDs and addresses can all be parsed.
     pub(crate) fn check(&self) -> Result<()> {
         tls::Credentials::from_identity(self)?;
         self.node.parse::<NodeId>().context("invalid node ID")?;
@@ -140,7 +140,7 @@ impl Identity {
         Ok(())
     }
 
-    /// The key that wraps the log's key, on a manager with autolock.
+    /// The key that wraps the Raft log's encryption key; `None` without autolock.
     pub fn disk_key(&self) -> Option<rswarm_raft::WrappingKey> {
         self.lock.as_ref().map(|lock| lock.disk_key.clone())
     }

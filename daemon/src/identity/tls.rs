@@ -40,7 +40,7 @@ impl Credentials {
         Ok(Arc::new(Self { certified_key, trust }))
     }
 
-    /// The credentials of a member.
+    /// Builds TLS credentials from a node's identity.
     pub fn from_identity(identity: &Identity) -> Result<Arc<Self>> {
         let certified_key = ArcSwap::new(certified_key_of(identity)?);
         Ok(Arc::new(Self { certified_key, trust: TrustStore::new(identity.roots())? }))
@@ -123,13 +123,13 @@ fn server_config(
         .context("TLS 1.3 is not available")?
         .with_client_cert_verifier(credentials.trust.client_verifier(allows_anonymous, expiry))
         .with_cert_resolver(credentials);
-    // A resumed session would keep the certificate of its first handshake.
+    // Disable session resumption, because a resumed session would keep the certificate of its first handshake.
     config.send_tls13_tickets = 0;
     config.alpn_protocols = vec![alpn.to_vec()];
     Ok(Arc::new(config))
 }
 
-/// A configuration for connecting to a node, which must have the requested name.
+/// Builds the TLS configuration for connecting to another node, whose certificate must match the requested server name.
 pub fn client(credentials: Arc<Credentials>, alpn: &[u8]) -> Result<Arc<ClientConfig>> {
     client_config(credentials, ExpiryPolicy::Rejected, alpn)
 }

@@ -43,13 +43,14 @@ pub struct Cluster {
 pub struct StateView {
     state: Arc<ArcSwap<State>>,
     index: watch::Receiver<u64>,
-    /// The client to which the handle is bound; `None` for the manager itself.
+    /// The client whose permissions filter the state; `None` for the manager's own unrestricted view.
     caller: Option<Arc<Caller>>,
     views: Arc<ViewCache>,
 }
 
 impl StateView {
-    /// The state as of the last applied entry, or the caller's view of it.
+    /// Returns the state as of the last applied entry. If this handle is bound to a caller, it contains only what the
+    /// caller may see.
     pub fn state(&self) -> Arc<State> {
         let state = self.state.load_full();
         match &self.caller {
@@ -130,7 +131,7 @@ impl From<WriteError> for Status {
             WriteError::Propose(ProposeError::Full(full)) => {
                 Status::resource_exhausted(disk_full_message(&full))
             }
-            // Clients retry on `Unavailable`, and this would never succeed.
+            // Do not return `Unavailable`: clients would retry, and an oversized change can never succeed.
             WriteError::Propose(ProposeError::TooLarge { bytes }) => Status::invalid_argument(format!(
                 "the change is too large: {} KiB (maximum {} KiB); change fewer objects at a time, and store \
                  large values in configs",
@@ -159,7 +160,7 @@ pub fn rejection_status(rejected: &Rejection) -> Status {
 }
 
 impl Cluster {
-    /// Combines a log with the view of its state machine.
+    /// Creates a handle from the Raft log and a read-only view of its state machine.
     pub fn new(log: Arc<Log>, view: StateView) -> Self {
         let object_locks = Arc::new(std::array::from_fn(|_| Mutex::default()));
         Self { log, view, id_allocation_lock: Arc::default(), object_locks, load: Arc::default() }
@@ -172,12 +173,12 @@ impl Cluster {
         bound
     }
 
-    /// A caller's view of a state, which is cached while the state is current.
+    /// Filters `state` down to what `caller` may see. The result is cached while that state is current.
     pub fn view_for(&self, state: Arc<State>, caller: &Caller) -> Arc<State> {
         self.view.views.view(state, caller)
     }
 
-    /// The manager's own handle, which reads and changes everything.
+    /// Returns a handle that is not bound to a caller, and so bypasses access control.
     pub fn unrestricted(&self) -> Self {
         let mut unbound = self.clone();
         unbound.view.caller = None;
@@ -224,7 +225,7 @@ impl Cluster {
                 let help = "use `rswarm --stale` with a list or inspect command to show the last known state";
                 return Err(Status::unavailable(format!("{NO_QUORUM}\nhelp: {help}")));
             }
-            // The leader may just have come back, and this manager may not know it yet.
+            // Retry, because the leader may just have come back without this manager knowing yet.
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         Ok(self.state())
@@ -325,7 +326,7 @@ const APPLIED: u8 = 1;
 const STALE: u8 = 2;
 const UNREADABLE: u8 = 3;
 
-/// The state machine of the log.
+/// The Raft state machine, which applies log entries to the cluster state.
 pub struct Fsm {
     state: State,
     published: Arc<ArcSwap<State>>,

@@ -1,5 +1,6 @@
-//! During an upgrade, the Raft log cannot yet store a report's newer fields. Nodes do not resend reports, so the leader
-//! keeps each report until the cluster's feature level is raised. A new leader receives all reports again.
+//! Holds task status reports whose newer fields the Raft log cannot store during an upgrade. Nodes do not resend
+//! reports, so the leader keeps each one until the cluster's feature level is raised. A new leader receives all reports
+//! again.
 
 use rswarm_control::ids::TaskId;
 use rswarm_control::state::Report;
@@ -14,7 +15,8 @@ impl DeferredReports {
         self.0.is_empty()
     }
 
-    /// The part of a report that can be recorded at this feature level.
+    /// Returns the part of a report that can be recorded at this feature level. If anything was left out, keeps the
+    /// full report for later.
     pub(super) fn reduce_to_level(&mut self, report: Report, level: u32) -> Report {
         let reduced = report.clone().downgrade_to_level(level);
         match reduced == report {

@@ -12,9 +12,11 @@ const BYTES_PER_SECOND: u64 = 100_000_000;
 const MESSAGE_OVERHEAD_BYTES: u64 = 100_000;
 /// The maximum delay of a delta.
 const DELAY_MAX: Duration = Duration::from_millis(1500);
-/// The maximum delay of an urgent delta. A delta is urgent if it stops traffic to a task, or a certificate waits for it.
+/// The maximum delay of an urgent table delta: one that stops traffic to a task, or that a certificate order is waiting
+/// for.
 const URGENT_DELAY_MAX: Duration = Duration::from_millis(50);
-/// The same for each session, in a cluster that needs longer to send a delta to all.
+/// In large clusters, where a broadcast takes longer, the maximum delay of an urgent delta is this value times the
+/// number of sessions.
 const URGENT_DELAY_PER_SESSION: Duration = Duration::from_micros(200);
 /// The delay between targeted deltas, which are sent immediately to only a few nodes.
 const TARGETED_DELAY: Duration = Duration::from_millis(20);
@@ -22,10 +24,12 @@ const TARGETED_DELAY: Duration = Duration::from_millis(20);
 const ACK_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How many nodes may lag behind without delaying the next delta. Clusters up to this size never wait.
 const LAGGING_NODES_ALLOWED: usize = 16;
-/// The node count divided by this value is also allowed to lag, if that exceeds `LAGGING_NODES_ALLOWED`.
+/// In large clusters, `node count / LAGGING_NODES_DIVISOR` nodes may lag without delaying the next delta, if that
+/// exceeds `LAGGING_NODES_ALLOWED`.
 const LAGGING_NODES_DIVISOR: usize = 8;
 
-/// How many of these sessions count as a few.
+/// Returns how many of `sessions` may lag behind without delaying the next delta. This also limits how many nodes may
+/// receive a targeted delta.
 pub(super) fn lagging_max(sessions: usize) -> usize {
     LAGGING_NODES_ALLOWED.max(sessions / LAGGING_NODES_DIVISOR)
 }
@@ -51,7 +55,7 @@ impl Default for DeltaRate {
 }
 
 impl DeltaRate {
-    /// The rate limit after deltas of `size` bytes have been announced to all `sessions`.
+    /// Computes when the next delta may be published, after `size` bytes of deltas were announced to all `sessions`.
     pub(super) fn after_broadcast(size: u64, sessions: usize) -> Self {
         let sent = (size + MESSAGE_OVERHEAD_BYTES) * sessions as u64;
         let delay = match size {

@@ -21,8 +21,9 @@ use tokio::time::Instant;
 
 /// How many deltas are retained for lagging sessions. A session that falls further behind does a full resync.
 const RETAINED_MAX: usize = 32;
-/// More deltas are retained up to this age and total size. One round over thousands of sessions can outlast many small
-/// deltas, and if each session then needed a full resync, the next round would take even longer.
+/// Deltas beyond `RETAINED_MAX` are retained up to this age and total size in bytes. Many small deltas can be published
+/// during one round over thousands of sessions, and if each session then needed a full resync, the next round would
+/// take even longer.
 const RETENTION_LIMITS: (Duration, usize) = (Duration::from_secs(30), 16 << 20);
 /// The maximum number of nodes that receive a large message concurrently.
 const LARGE_SENDS_MAX: usize = 16;
@@ -65,9 +66,9 @@ struct DeltaLog {
     /// The sequence number of the last discarded delta that changed tables.
     last_dropped: u64,
     latest: LatestState,
-    /// A log index that all nodes should get soon.
+    /// The Raft log index up to which changes must be published urgently to all nodes.
     requested_index: u64,
-    /// A log index for which a new session waits.
+    /// The highest Raft log index that a newly opened session is waiting to see published.
     awaited_index: u64,
     /// The size of the retained deltas.
     retained_bytes: usize,
@@ -81,7 +82,7 @@ pub struct TableDelta {
     published_at: Instant,
     /// The nodes whose assignment may differ.
     pub affected: AffectedNodes,
-    /// The encoded table changes, keyed by directory part.
+    /// The encoded changes to the nodes' endpoint tables, keyed by the part of the endpoint directory that they affect.
     pub parts: BTreeMap<DirectoryPart, Bytes>,
 }
 
@@ -92,7 +93,7 @@ pub struct LatestState {
     pub sequence: u64,
     /// The cluster state.
     pub state: Arc<State>,
-    /// Whether any port is published.
+    /// Whether any service publishes a port.
     pub is_published: bool,
     encoded_parts: Arc<Mutex<BTreeMap<DirectoryPart, Arc<OnceCell<Bytes>>>>>,
 }
@@ -103,8 +104,8 @@ impl LatestState {
         Self { sequence: number, state, is_published, encoded_parts: Arc::default() }
     }
 
-    /// A whole part of the directory, encoded. It may be large, so it is encoded only once, on a blocking
-    /// thread.
+    /// Returns an encoded full snapshot of one part of the endpoint directory. It may be large, so it is encoded only
+    /// once, on a blocking thread.
     pub async fn encode_full_part(&self, part: DirectoryPart) -> Result<Bytes, JoinError> {
         let cell = {
             let mut cache = self.encoded_parts.lock().unwrap_or_else(PoisonError::into_inner);
@@ -150,7 +151,7 @@ impl DeltaPublisher {
         }
     }
 
-    /// The latest delta, with its state.
+    /// Returns the cluster state and sequence number as of the latest delta.
     pub fn latest(&self) -> LatestState {
         self.lock_deltas().latest.clone()
     }
@@ -189,14 +190,15 @@ impl DeltaPublisher {
         }
     }
 
-    /// Waits for a delta that includes the log entry `index`. Other sessions are not woken for it any sooner.
+    /// Waits until a delta that includes the Raft log entry `index` is published, without triggering an early broadcast
+    /// to the other sessions.
     pub async fn wait_for_index(&self, index: u64) {
         {
             let mut deltas = self.lock_deltas();
             deltas.awaited_index = deltas.awaited_index.max(index);
         }
         self.delta_requested.notify_one();
-        // The sender is part of `self`.
+        // This cannot fail, because `self` owns the channel's sender.
         let _ = self.published_index.subscribe().wait_for(|published| *published >= index).await;
     }
 
@@ -300,7 +302,8 @@ impl DeltaPublisher {
         };
         let mut hurried = std::mem::take(&mut due.urgent_nodes);
         if hurried.len() > super::delta_rate::lagging_max(session_progress.session_count()) {
-            // So many would bypass the limits on concurrent messages.
+            // With this many urgent nodes, prioritize none, because they would all bypass the limits on concurrent
+            // messages.
             hurried.clear();
         }
         tracing::debug!(

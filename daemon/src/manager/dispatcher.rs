@@ -120,7 +120,7 @@ pub async fn propose_reports(cluster: Cluster, reports: PendingReports, stop: Ca
         loop {
             let batch = reports.take();
             let is_last_batch = batch.len() < BATCH_MAX;
-            // Reports that change nothing do not belong in the log.
+            // Drop reports that would not change the state, to keep them out of the Raft log.
             let state = cluster.state();
             let batch: Vec<Report> = batch
                 .into_iter()
@@ -176,7 +176,8 @@ impl Dispatcher {
 /// The messages to a node on its session.
 pub type Stream = rpc::Stream<pb::ToNode>;
 
-/// The messages are boxed, because a channel allocates room for 32 of them at a time.
+/// The sender of messages to a node's session. Messages are boxed to save memory, because Tokio's channel allocates 32
+/// slots at a time.
 type SessionSender = mpsc::Sender<Result<Box<Down>, Status>>;
 
 #[tonic::async_trait]
@@ -291,7 +292,8 @@ async fn open(
                 "this node was removed from the cluster",
             )));
         }
-        // A leader that has been deposed without noticing may not know the node.
+        // Return a retryable error, because this manager's state may be stale if it has lost leadership without
+        // noticing.
         None => return Err(Status::unavailable("this manager does not know the node yet")),
     };
     let addr = if hello.addr.is_empty() { existing.addr.clone() } else { hello.addr.clone() };
@@ -430,7 +432,7 @@ struct Session {
     start_index: u64,
     /// `true` if the node receives deltas, `false` if it receives full tables.
     accepts_deltas: bool,
-    /// The node could not apply a delta, and needs the full directory.
+    /// Set when the node could not apply a delta and needs a full resync of the endpoint directory.
     missed_delta: AtomicBool,
     /// The generation of the table that the node has applied.
     applied_generation: watch::Sender<u64>,

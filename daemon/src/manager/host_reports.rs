@@ -1,4 +1,4 @@
-//! Records the routes and conditions that a node reports about its machine.
+//! Records the IP routes and node conditions that a node reports about its host.
 
 use super::cluster::Cluster;
 use crate::clock;
@@ -24,7 +24,8 @@ pub async fn record(cluster: &Cluster, node: NodeId, mut reports: watch::Receive
             let reported: Vec<NodeCondition> = reported.filter_map(|wire| wire.try_into().ok()).collect();
             let state = cluster.state();
             let now = clock::cluster_time_after(state.cluster_time());
-            // The result also depends on the feature level and peer status, which change without a new report.
+            // Keep re-evaluating the report if the outcome depends on the feature level or on a peer's status, which
+            // can change without a new report.
             let may_change = state.feature_level() < level::NODE_CONDITIONS
                 || reported.iter().any(|condition| condition.peer.is_some());
             let mut changes =

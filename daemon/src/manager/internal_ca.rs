@@ -30,11 +30,11 @@ pub struct InternalRootCa {
 }
 
 impl InternalRootCa {
-    /// The cluster's root, which the first call creates.
+    /// Returns the cluster's internal root CA, creating it on first use.
     pub async fn get_or_create(cluster: &Cluster) -> Result<Self> {
         if certificates::internal_ca(&cluster.state()).is_none() {
             let created = create(cluster).await;
-            // A concurrent caller may have created it first.
+            // Ignore the error if a concurrent caller created the CA first.
             if certificates::internal_ca(&cluster.state()).is_none() {
                 created?;
             }
@@ -46,10 +46,12 @@ impl InternalRootCa {
             .with_context(|| format!("secret {INTERNAL_CA_SECRET} is not usable as the internal CA"))
     }
 
-    /// Parses the secret's data, and checks that it can issue certificates. No error quotes the data.
+    /// Parses the CA's secret, and checks that it can issue certificates. Error messages never include the secret's
+    /// data.
     pub fn parse(bytes: &[u8]) -> Result<Self> {
         let parts = str::from_utf8(bytes).ok().and_then(|pem| Some(pem.split_at(pem.find(KEY_BEGIN)?)));
-        // Any user can read the first part, so it must not have a key in another format.
+        // Every user can read the certificate part, so reject it if it contains a private key in a format other than
+        // PKCS#8.
         let (cert_pem, key_pem) = parts
             .filter(|(cert_pem, _)| !cert_pem.contains("PRIVATE KEY"))
             .context("the secret must hold a CA certificate followed by its PKCS#8 key, in PEM")?;

@@ -17,12 +17,13 @@ pub fn check(state: &State, changes: &[Change], now: Timestamp) -> Result<(), Re
     interpreted_secrets::check_changes(state, changes, now, &validate)
 }
 
-/// The stored secrets that are unusable.
+/// Returns a problem for each stored secret that rswarm itself reads but cannot use.
 pub fn problems(state: &State) -> Vec<Problem> {
     interpreted_secrets::problems(state, &validate)
 }
 
-/// The parsers' own errors are omitted, because they may quote the data.
+/// Checks that a secret's data has the expected format. Parser errors are omitted from the message, because they may
+/// quote the secret.
 fn validate(format: Format, bytes: &[u8]) -> Result<(), String> {
     let (is_valid, expected) = match format {
         Format::InternalCa => return InternalRootCa::parse(bytes).map(drop).map_err(|it| it.to_string()),

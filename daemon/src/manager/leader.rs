@@ -35,9 +35,11 @@ const FAST_PASS_MAX: Duration = Duration::from_millis(5);
 /// The longest that a node searching for the leader takes to retry this manager: one timed-out attempt at an
 /// unresponsive manager, plus the backoff.
 const RECONNECT_GRACE: Duration = Duration::from_secs(3);
-/// The number of nodes that find a new leader within the ordinary timeouts, and the time for each further one.
+/// How fast nodes reconnect to a new leader: the number of nodes that the normal timeouts allow for, and the extra time
+/// allowed for each additional node.
 const RECONNECT_RATE: (usize, Duration) = (500, Duration::from_millis(2));
-/// After this time without a leader, nodes also try unresponsive managers. Longer than a normal election.
+/// After this long without a leader, nodes also try unresponsive managers, so a new leader gives them extra time to
+/// reconnect. Longer than a normal election.
 const LEADERLESS_THRESHOLD: Duration = Duration::from_secs(2);
 /// How long a new manager may take to catch up before another attempt.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -71,7 +73,7 @@ impl HeartbeatMonitor {
         last_heartbeats.record_heartbeat(node, now);
         drop(last_heartbeats);
         if is_new {
-            // Waiting tasks may be placed on the new node.
+            // Wake the control loop, because pending tasks may fit on the new node.
             self.wake();
         }
     }
@@ -151,7 +153,8 @@ pub async fn run_leader(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, sto
             tracing::info!("quorum restored; waiting for redirected nodes to reconnect");
             heartbeats.record_resume(now.after(RECONNECT_GRACE));
         }
-        // Runs on another thread, because it may take long and other calls must be served.
+        // Clone the heartbeats for the reconcile pass, which runs on another thread because it may be slow and must not
+        // block other calls.
         let last_heartbeats = {
             let mut last_heartbeats = heartbeats.lock_and_record_leader_clock(&cluster, now);
             last_heartbeats.retain_members(&state);
@@ -219,7 +222,7 @@ pub async fn run_leader(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, sto
     }
 }
 
-/// Commits a plan's entries in order, up to the first stale one.
+/// Commits a plan's log entries in order, and stops at the first one that is rejected as stale.
 async fn commit_plan(cluster: &Cluster, plan: Plan, now: Timestamp) -> Result<(), WriteError> {
     for changes in plan.into_entries() {
         if cluster.commit(changes, now).await?.is_none() {
@@ -237,7 +240,7 @@ pub(super) async fn wait_for_change(cluster: &Cluster, mut previous: Arc<State>)
         if current.differs_outside_tasks(&previous) {
             return;
         }
-        // An older state would keep its tasks in memory.
+        // Keep only the newest state, because holding an older one would keep its tasks in memory.
         previous = current;
         if watch.changed().await.is_err() {
             return;

@@ -1,5 +1,6 @@
-//! The leader lease: the time at which a quorum last confirmed this manager's leadership. Fenced tasks depend on it.
-//! A leader that has been deposed without noticing acknowledges no heartbeats.
+//! The leader lease: the time at which a quorum last confirmed this manager's leadership. Only heartbeats received
+//! before that time are confirmed to nodes, so a leader that was deposed without noticing cannot keep fenced tasks
+//! running.
 
 use super::cluster::Cluster;
 use rswarm_control::state::State;

@@ -1,5 +1,5 @@
-//! The leader's loop for decisions that depend on load: it collects the nodes' reports, judges canaries and scales
-//! services. It sleeps while no service uses either feature.
+//! The leader's loop for canary analysis and autoscaling, based on the nodes' load reports. It sleeps while no service
+//! uses either feature.
 
 use super::cluster::Cluster;
 use super::leader::{HeartbeatMonitor, wait_for_change};
@@ -17,10 +17,11 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 const EVALUATION_INTERVAL: Duration = Duration::from_secs(1);
-/// The most services that can wait to be woken. Gateways repeat their requests.
+/// The maximum number of pending requests to scale a service up from zero. Excess requests are dropped, because
+/// gateways repeat them.
 const WAKE_REQUESTS_MAX: usize = 10_000;
 
-/// The load of the cluster, as far as this manager has learned it as leader.
+/// The load reports and autoscaler state that this manager has collected as leader.
 #[derive(Default)]
 pub struct LoadMonitor {
     load_state: Mutex<LoadState>,
@@ -33,7 +34,7 @@ struct LoadState {
     autoscaler: Autoscaler,
     /// The cluster time of the last evaluation.
     cluster_time: Timestamp,
-    /// The services with a waiting request, and its client.
+    /// The services to scale up from zero, each with the IP address of a client whose request is waiting.
     wake_requests: BTreeMap<ServiceId, String>,
 }
 
@@ -45,7 +46,7 @@ impl LoadMonitor {
         load_state.reports.record(node, report, now);
     }
 
-    /// Requests a task for an idle service.
+    /// Requests that an idle service be scaled up from zero, because `client` is waiting for it.
     pub fn wake(&self, service: ServiceId, client: String) {
         let mut load_state = self.lock();
         if load_state.wake_requests.len() < WAKE_REQUESTS_MAX {
@@ -82,10 +83,10 @@ impl LoadState {
     }
 }
 
-/// Runs for one term.
+/// Evaluates canaries and autoscaling for one term as leader.
 pub(super) async fn run(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>) {
     let monitor = cluster.load();
-    // Another leader may have scaled since this manager's last term.
+    // Reset the autoscaler's history, because another leader may have scaled services since this manager's last term.
     monitor.lock().autoscaler = Autoscaler::default();
     let mut due = Instant::now();
     loop {
@@ -112,7 +113,8 @@ pub(super) async fn run(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>) {
     }
 }
 
-/// Proposes decisions separately, so that a stale one does not hold up the others. The next evaluation repeats it.
+/// Commits each change as its own log entry, so that a stale change does not block the others. The next evaluation
+/// retries any that were not applied.
 async fn commit_each(cluster: &Cluster, decide: impl FnOnce(&State, Timestamp) -> Vec<Change>) {
     let state = cluster.state();
     let now = clock::cluster_time_after(state.cluster_time());

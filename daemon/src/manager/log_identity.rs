@@ -11,7 +11,7 @@ use rswarm_raft::OpenError;
 use std::io::ErrorKind;
 use std::path::Path;
 
-/// The file with the log's member ID, followed by `begun` once a log has been started.
+/// The marker file that holds the Raft log's member ID, followed by the word `begun` once the log has been opened.
 const MARKER_FILE: &str = "raft.seat";
 const OPENED_MARKER: &str = "begun";
 
@@ -50,7 +50,8 @@ pub fn check_before_open(state_dir: &Path, member_id: u64) -> Result<()> {
     Ok(())
 }
 
-/// Call after opening the log of `member_id`, and before the member sends any Raft message.
+/// Records that the Raft log of `member_id` exists, so that its loss can be detected. Call this after opening the log
+/// and before sending any Raft message.
 pub(super) fn mark_opened(state_dir: &Path, member_id: u64) -> Result<()> {
     if read_marker(state_dir) != Some((member_id, true)) {
         write_atomically(&state_dir.join(MARKER_FILE), format!("{member_id} {OPENED_MARKER}").as_bytes())?;

@@ -20,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ManagerList {
     managers: Vec<pb::Manager>,
-    /// The Raft member IDs of the voters, by node.
+    /// The Raft member IDs of the voters, keyed by node ID.
     voters: BTreeMap<String, u64>,
     leader: String,
     epoch: u64,
@@ -58,8 +58,8 @@ impl ManagerList {
         }
     }
 
-    /// The manager list for a node, including the node's role. A demoted voter stays a manager until it is removed from
-    /// the Raft group, because the removal might need its vote.
+    /// Builds the manager list to send to a node, including that node's role. A demoted voter stays a manager until it
+    /// is removed from the Raft group, because the removal might need its vote.
     pub fn for_node(&self, name: &str, node: Option<&Node>) -> pb::ManagerList {
         let (role, member_id) = match self.voters.get(name) {
             Some(member_id) => (Role::Manager, *member_id),

@@ -67,7 +67,7 @@ pub struct LogLocation {
 }
 
 impl LogLocation {
-    /// The settings of the log.
+    /// Builds the Raft configuration for this log.
     pub fn config(&self) -> Config {
         let defaults =
             Config::new(raft_dir(&self.state_dir), RaftId(self.member_id), ClusterTag(self.cluster.0));
@@ -94,7 +94,7 @@ pub struct Leadership {
     /// The progress of the nodes' sessions: which have changes to send, and which nodes have confirmed their
     /// tables.
     pub session_progress: Arc<session_progress::SessionProgress>,
-    /// Held while a session is recorded in the log.
+    /// Limits how many node sessions are being recorded in the Raft log at once.
     session_permits: tokio::sync::Semaphore,
     /// The table deltas that the sessions send.
     pub tables: Arc<deltas::DeltaPublisher>,
@@ -139,7 +139,8 @@ impl Manager {
 
     fn run(log: Arc<Log>, view: StateView, dialer: Arc<Dialer>, threads: &Handle) -> Arc<Self> {
         let (stop, tracker) = (CancellationToken::new(), TaskTracker::new());
-        // A connection is bound to the async runtime that created it.
+        // Open the Raft connections on the Raft log's runtime, because a connection is bound to the runtime that
+        // created it.
         let (to, task_dialer, until) = (log.clone(), dialer.clone(), stop.clone());
         let warm =
             move |purpose| keep_alive::keep_alive(to.clone(), task_dialer.clone(), purpose, until.clone());

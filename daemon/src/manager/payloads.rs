@@ -1,5 +1,5 @@
-//! Delivers the payloads of secrets, configs and credentials to nodes whose version supports payloads. A session sends
-//! each payload before the assignment that references it.
+//! Delivers the data (payloads) of secrets, configs and registry credentials to nodes that are new enough to support
+//! them. A session sends each payload before the assignment that references it.
 
 use bytes::Bytes;
 use rswarm_control::ids::NodeId;
@@ -17,7 +17,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// How often a session's queue is polled while a large chunk is in it.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// The payloads that `node` needs for a message about its assignment.
+/// Returns the secret and config payloads that must be sent to `node` before this assignment message.
 pub fn required_payloads(message: &Down, state: &State, node: NodeId) -> Vec<Arc<Payload>> {
     let ids = match message {
         Down::Assignment(assignment) => &assignment.payloads,
@@ -30,11 +30,11 @@ pub fn required_payloads(message: &Down, state: &State, node: NodeId) -> Vec<Arc
     {
         return Vec::new();
     }
-    // A payload that has been removed meanwhile belongs to a task that has stopped.
+    // Skip payloads that no longer exist: the tasks that used them have stopped.
     ids.iter().filter_map(|id| state.payload(id.parse().ok()?).cloned()).collect()
 }
 
-/// The number of messages for a payload.
+/// Returns the number of chunks in which a payload is sent.
 pub fn count(payload: &Payload) -> usize {
     payload.bytes.0.len().div_ceil(CHUNK_BYTES).max(1)
 }

@@ -10,10 +10,10 @@ const LAG_THRESHOLD: Duration = Duration::from_secs(3);
 /// A manager that has not responded for longer than this is not replicating.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Observations of the followers, in milliseconds of the wall clock.
+/// Tracks when each Raft follower was last caught up, in Unix milliseconds.
 #[derive(Debug, Default)]
 pub struct ReplicationLag {
-    /// The last committed entry at the previous check.
+    /// The commit index at the previous check, which a follower must have reached to count as caught up.
     target_index: u64,
     last_caught_up_ms: BTreeMap<RaftId, u64>,
 }

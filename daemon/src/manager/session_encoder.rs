@@ -29,10 +29,11 @@ const SESSION_METHOD: &str = "/rswarm.v1.Dispatcher/Session";
 /// Field numbers: `ToNode.update` and `TableUpdate.parts`.
 const UPDATE_FIELD: u32 = 7;
 const PARTS_FIELD: u32 = 3;
-/// Directory parts smaller than this are copied, which is cheaper than sending them as separate buffers.
+/// Encoded parts of the endpoint directory that are smaller than this are copied, which is cheaper than sending them as
+/// separate buffers.
 const COPY_THRESHOLD_BYTES: usize = 1 << 10;
-/// Consecutive buffers are joined up to this size. Each frame costs a system call, and a slot in a queue of the
-/// connection that never shrinks.
+/// Consecutive small buffers are joined into one frame up to this size, because each frame costs a system call and a
+/// slot in the connection's send queue, which never shrinks.
 const JOINED_BYTES_MAX: usize = 48 << 10;
 /// The initial buffer of each session for messages from its node, in bytes. Most of these are heartbeats; the
 /// buffer grows for others.
@@ -41,7 +42,8 @@ const RECEIVE_BUFFER_BYTES: usize = 1 << 10;
 /// "Length-Prefixed-Message").
 const PREFIX_LEN: usize = 5;
 
-/// The gRPC service `Dispatcher`, for a router.
+/// The gRPC service `Dispatcher` as a Tower service. It encodes `Session` responses itself, and passes all other
+/// methods to tonic's generated server.
 #[derive(Clone)]
 pub struct SessionService {
     dispatcher: Arc<Dispatcher>,
@@ -113,7 +115,8 @@ fn encode_frames(responses: Stream) -> impl futures_util::Stream<Item = Result<F
         })
 }
 
-/// Joins lazily, so that a slow node does not hold a copy of a whole message.
+/// Joins consecutive small buffers into larger ones. It does so lazily, so that a slow node's session does not hold a
+/// copy of a whole message.
 fn join_small_chunks(chunks: Vec<Bytes>) -> impl Iterator<Item = Bytes> {
     let mut chunks = chunks.into_iter();
     std::iter::from_fn(move || {
@@ -141,7 +144,8 @@ fn status_trailers(status: &Status) -> HeaderMap {
     trailers
 }
 
-/// A message with its prefix, as consecutive buffers.
+/// Encodes a message with its gRPC length prefix as a list of buffers, sharing large table parts instead of copying
+/// them.
 fn encode_chunks(message: &pb::ToNode) -> Vec<Bytes> {
     let Some(What::Update(update)) = &message.what else {
         let mut buffer = length_prefix(message.encoded_len());

@@ -10,9 +10,11 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-/// How long a stopping task waits for nodes that are unresponsive, or have not found this leader yet.
+/// How long a task's stop is delayed for route acknowledgments from nodes that are unresponsive or have not found this
+/// leader yet.
 const ACK_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a stopping task waits for nodes that are alive but busy: about the length of a generous client timeout.
+/// How long a task's stop is delayed for route acknowledgments from nodes that are alive but busy: about the length of
+/// a generous client timeout.
 const LIVE_NODE_ACK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long non-urgent work waits for live nodes to find a new leader.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -40,7 +42,7 @@ struct Sessions {
     /// Nodes that are expected to open a session soon, with a deadline for each. Until they connect, they keep using
     /// the routes that they last received.
     expected: BTreeMap<NodeId, Instant>,
-    /// The last index for which the affected nodes are known.
+    /// The Raft log index of the latest announced delta. The affected nodes are known up to this index.
     announced_index: u64,
 }
 
@@ -85,11 +87,11 @@ impl SessionWaker {
 struct NodeProgress {
     session: u64,
     wake: Arc<SessionWaker>,
-    /// The last index that affects the node.
+    /// The Raft log index of the latest delta that affects the node.
     affected_index: u64,
-    /// The last index for which the session was woken.
+    /// The latest Raft log index for which the session was woken.
     woken_index: u64,
-    /// The last index for which the node's table has been checked.
+    /// The latest Raft log index at which the session checked the node's endpoint table for changes.
     checked_index: u64,
     /// The generation of the last table sent to the node.
     sent_generation: u64,
@@ -163,7 +165,7 @@ impl Sessions {
 }
 
 impl SessionProgress {
-    /// The sessions of a new term. The `expected` nodes are alive, and will open a session soon.
+    /// Creates the tracker for a new term as leader. The `expected` nodes are alive, and should open a session soon.
     pub fn new(expected: impl IntoIterator<Item = NodeId>) -> Self {
         let until = Instant::now() + ACK_TIMEOUT;
         let expected = expected.into_iter().map(|node| (node, until)).collect();
@@ -193,8 +195,8 @@ impl SessionProgress {
         wake
     }
 
-    /// Closes a session. The node may only be reconnecting, and keeps its routes until it has another
-    /// session.
+    /// Closes a session, but briefly keeps waiting for the node: it may only be reconnecting, and uses its old routes
+    /// meanwhile.
     pub fn close(&self, node: NodeId, session: u64) {
         self.update_sessions(|sessions| {
             if sessions.by_node.get(&node).is_some_and(|progress| progress.session == session) {
@@ -301,7 +303,8 @@ impl SessionProgress {
         if tokio::time::timeout_at(since + ACK_TIMEOUT, wait).await.is_ok() {
             return;
         }
-        // Every session may poll this, so it must not list all lagging nodes.
+        // Stop at the first responsive lagging node instead of collecting them all, because every session may poll
+        // this.
         let is_awaited =
             || self.lock().busy.range(..(index, NodeId(0))).any(|(_, node)| is_responsive(*node));
         while since.elapsed() < LIVE_NODE_ACK_TIMEOUT && is_awaited() {

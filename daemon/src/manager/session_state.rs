@@ -21,7 +21,7 @@ pub struct SessionState {
     pub table_version: u64,
     /// The generation of the node's table.
     generation: u64,
-    /// The parts of the directory that the node is subscribed to.
+    /// The parts of the endpoint directory that the node is subscribed to.
     subscribed_parts: BTreeSet<DirectoryPart>,
     /// The full table, for a node that does not support deltas.
     table: Option<endpoints::EndpointTable>,
@@ -102,8 +102,9 @@ impl SessionState {
         (!changes.is_empty()).then(message)
     }
 
-    /// The directory changes for a node that supports deltas, based on its current
-    /// [assignment](Self::assignment_update). Returns the full directory if the missed `deltas` are not available.
+    /// Builds the endpoint directory update for a node that supports deltas, based on its current
+    /// [assignment](Self::assignment_update). If `deltas` is `None`, the update has a full snapshot of each part that
+    /// the node needs.
     pub async fn update(
         &mut self,
         latest: &LatestState,

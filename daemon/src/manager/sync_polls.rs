@@ -1,24 +1,25 @@
-//! What a leader knows about the polls of syncs. It is not replicated, because a new leader polls immediately.
+//! The leader's in-memory polling status for each Git sync. It is not replicated, because a new leader polls every
+//! repository immediately.
 
 use std::collections::BTreeMap;
 use tokio::sync::watch;
 
-/// The status of each sync's polls, by name.
+/// The polling status of each Git sync, keyed by the sync's name.
 #[derive(Debug, Default)]
 pub struct SyncPolls(watch::Sender<BTreeMap<String, PollStatus>>);
 
-/// The polls of one sync.
+/// The polling status of one Git sync.
 #[derive(Clone, Debug, Default)]
 pub struct PollStatus {
     /// Whether a webhook has arrived since the last poll began.
     pub has_webhook: bool,
     /// How many polls users have requested.
     pub requested: u64,
-    /// How many of those have completed.
+    /// How many of the polls that users requested have completed.
     pub completed: u64,
-    /// When the last poll ended.
+    /// When the last poll finished, in Unix milliseconds.
     pub last_ms: Option<u64>,
-    /// When the next one begins.
+    /// When the next poll is due, in Unix milliseconds.
     pub next_ms: Option<u64>,
     /// Why the last poll failed.
     pub error: String,
@@ -38,11 +39,11 @@ impl SyncPolls {
 
     /// Waits until the status meets a condition, or has been removed.
     pub async fn wait_for(&self, name: &str, is_met: impl Fn(&PollStatus) -> bool) {
-        // This cannot fail while the sender is borrowed.
+        // This cannot fail, because `self` keeps the channel's sender alive.
         let _ = self.0.subscribe().wait_for(|polls| polls.get(name).is_none_or(&is_met)).await;
     }
 
-    /// Forgets a sync.
+    /// Removes a sync's polling status.
     pub fn remove(&self, name: &str) {
         self.0.send_modify(|polls| drop(polls.remove(name)));
     }

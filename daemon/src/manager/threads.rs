@@ -11,36 +11,40 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::JoinError;
 
-/// The `nice` value of threads with priority.
+/// The `nice` adjustment for high-priority threads.
 const NICE: i32 = -5;
 
-/// Two threads: one may be busy with large entries while the other sends heartbeats.
+/// The runtime for the Raft log. It has two threads, so that one can send heartbeats while the other is busy with large
+/// entries.
 static LOG_RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| build_priority_runtime("log", 2));
 static LEADER_RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| build_priority_runtime("leader", 1));
-/// One thread per CPU.
+/// The runtime that serves other nodes on the control port, with one thread per CPU.
 static PORT_RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
     idle_memory::watch(&mut Builder::new_multi_thread()).thread_name("port").enable_all().build()
 });
 
 fn build_priority_runtime(name: &str, threads: usize) -> io::Result<Runtime> {
     let started = AtomicUsize::new(0);
-    // On Linux, each thread has its own value, and the process ID names the main thread.
+    // Use the main thread's nice value as the baseline. On Linux, the value is per thread, and the process ID refers to
+    // the main thread.
     let normal = getpriority_process(Some(getpid()))?;
     idle_memory::watch(&mut Builder::new_multi_thread())
         .worker_threads(threads)
         .thread_name(name)
         .on_thread_start(move || {
-            // Later threads are blocking threads for disk I/O, applying entries and snapshots, which are not urgent.
-            // They would inherit the priority of the thread that starts them, and starve those that serve heartbeats.
+            // Only the worker threads, which start first, get a higher priority. Later threads do non-urgent blocking
+            // work (disk I/O, applying entries, snapshots). Reset their inherited priority, or they could starve the
+            // threads that serve heartbeats.
             let is_worker = started.fetch_add(1, Ordering::Relaxed) < threads;
-            // Fails without the privilege, which is harmless.
+            // Raising the priority fails without `CAP_SYS_NICE`, which is harmless.
             let _ = setpriority_process(None, if is_worker { normal + NICE } else { normal });
         })
         .enable_all()
         .build()
 }
 
-/// Runs work that all nodes wait for on a blocking thread, with priority over the work for single nodes.
+/// Runs `work` on a blocking thread with raised OS priority. Meant for work that all nodes wait for, which should take
+/// precedence over work for a single node.
 pub async fn run_with_priority<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {

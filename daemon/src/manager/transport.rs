@@ -1,5 +1,5 @@
-//! Carries the log's frames between managers over gRPC: votes and appended entries on one connection, snapshots
-//! on another.
+//! Carries Raft messages between managers over gRPC: votes and appended entries on one connection, snapshots on
+//! another.
 
 use super::Manager;
 use crate::rpc::access::Peer;

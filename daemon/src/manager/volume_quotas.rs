@@ -1,4 +1,5 @@
-//! Measures volumes while a namespace has a `volume-bytes` quota. Only crossing the quota is written to the log.
+//! Periodically measures volume sizes while any namespace has a `volume-bytes` quota. The Raft log is written only when
+//! a namespace's usage crosses its quota.
 
 use super::cluster::Cluster;
 use crate::clock;

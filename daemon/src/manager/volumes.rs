@@ -8,7 +8,7 @@ use rswarm_proto::v1 as pb;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The delay after a failed write, and while some managers do not support the change.
+/// The retry delay after a failed write, or while the cluster's feature level is too low to record volumes.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Records a node's volumes whenever they change. Ends with the session.

@@ -1,4 +1,4 @@
-//! Keeps this node's files in line with the cluster's unlock key.
+//! Encrypts or decrypts this node's files to match the cluster's autolock setting and unlock key.
 //!
 //! **Invariant:** `identity.json` has the disk key for as long as any file needs it. It is written first when autolock
 //! is turned on and last when it is turned off, so every step can be repeated after a crash.
@@ -23,12 +23,12 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The delay after a failed write. An attempt may restart the manager.
+/// The retry delay after applying the unlock key has failed. It is long because each attempt may restart the manager.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
-/// How long a manager waits for each of the managers that replace their keys before it.
+/// Managers re-encrypt their Raft logs one at a time. This is how long a manager waits for each one ahead of it.
 const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Encrypts this machine's registry logins with a lock, or decrypts them.
+/// Encrypts this machine's registry logins with the disk key in `lock`, or decrypts them if `lock` is `None`.
 pub async fn set_login_encryption(host: &HostServices, lock: Option<DiskLock>) -> Result<()> {
     let Some(file) = host.registries.login_file.clone() else { return Ok(()) };
     let encryption = host.registries.login_encryption.clone();
@@ -38,7 +38,7 @@ pub async fn set_login_encryption(host: &HostServices, lock: Option<DiskLock>) -
         .context("cannot rewrite the registry logins")
 }
 
-/// The fingerprint of the unlock key, if it protects the log too.
+/// Returns the unlock key's fingerprint, or an empty string if there is no key or it does not protect the Raft log yet.
 pub(super) async fn effective_key_id(state_dir: &Path, lock: Option<&DiskLock>) -> String {
     match lock {
         Some(lock) if is_log_locked(state_dir).await => fingerprint(&lock.unlock_key),
@@ -52,7 +52,7 @@ async fn is_log_locked(state_dir: &Path) -> bool {
 }
 
 impl Member {
-    /// Locks and unlocks this node's files whenever the key or the node's role changes.
+    /// Encrypts or decrypts this node's files whenever the unlock key or the node's role changes.
     pub(super) async fn follow_unlock_key(self: Arc<Self>) {
         let mut roles = self.agent.assigned_role();
         loop {
@@ -79,7 +79,8 @@ impl Member {
         }
     }
 
-    /// Returns `false` if the node has to wait for its new role or for a leader.
+    /// Encrypts or decrypts this node's files to match the cluster's unlock key. Returns `false` if the node must first
+    /// wait for its role change or for a leader.
     async fn apply_unlock_key(&self, list: &pb::ManagerList) -> Result<bool> {
         let announced = Some(SecretString(list.unlock_key.clone())).filter(|key| !key.0.is_empty());
         let is_current = self.identity().lock.map(|lock| lock.unlock_key) == announced
@@ -94,7 +95,8 @@ impl Member {
                 if announced.is_some() && !is_log_locked(&self.state_dir).await {
                     self.wait_for_predecessors(&manager).await;
                 }
-                // A deposed leader, or a log that is being replayed, has an earlier key.
+                // Confirm the key with a linearizable read, because a deposed leader or a log that is still being
+                // replayed may have an outdated key.
                 manager.cluster().read_linearizable().await
             });
             let Some(Ok(state)) = confirmed.await else { return Ok(false) };
@@ -113,7 +115,8 @@ impl Member {
         Ok(true)
     }
 
-    /// Managers close their logs one after another, so that the others keep a quorum.
+    /// Waits for the managers with lower node IDs to apply the key. Each must close its Raft log to re-encrypt it, so
+    /// they take turns to preserve the quorum.
     async fn wait_for_predecessors(&self, manager: &Manager) {
         let count = || {
             let state = manager.cluster().state();
@@ -121,7 +124,7 @@ impl Member {
                 .filter(|(node, _)| node.id < self.node && node.status == NodeStatus::Ready)
                 .count()
         };
-        // The response with the new key must reach the client first.
+        // Pause first, so that the response with the new unlock key reaches the client before this manager restarts.
         sleep(POLL_INTERVAL).await;
         let _ = timeout(PREDECESSOR_TIMEOUT * count() as u32, async {
             while count() > 0 {

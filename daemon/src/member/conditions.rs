@@ -19,7 +19,7 @@ use std::time::Duration;
 
 /// The interval of checks that only read memory or one counter.
 const FAST_INTERVAL: Duration = Duration::from_secs(1);
-/// The interval of checks that read tables of the kernel, and of probes after a failure.
+/// The interval of checks that read the kernel's routing and firewall tables, and of egress probes after a failure.
 const SLOW_INTERVAL: Duration = Duration::from_secs(10);
 /// The interval of egress probes, which send a packet.
 const PROBE_INTERVAL: Duration = Duration::from_secs(60);
@@ -41,7 +41,7 @@ impl Member {
         self.conditions.findings().by_source.values().flatten().cloned().collect()
     }
 
-    /// Replaces the conditions of one source.
+    /// Replaces the node conditions reported by the check or component named `source`.
     pub(crate) fn set_conditions(&self, source: &'static str, conditions: Vec<NodeCondition>) {
         publish(self, source, conditions);
     }
@@ -52,7 +52,7 @@ impl Member {
         send_host_report(self);
     }
 
-    /// The networks that overlap the routes of this machine.
+    /// Returns a condition for each container network that overlaps one of this machine's routes.
     pub fn subnet_overlaps(&self) -> Vec<NodeCondition> {
         let routes = self.conditions.findings().routes.clone();
         routes::overlap_conditions(&self.facts(), &routes)
@@ -68,7 +68,7 @@ impl Member {
         );
     }
 
-    /// The facts about this node that the checks of its machine need.
+    /// Collects the information about this node that the `doctor` checks need.
     pub(crate) fn facts(&self) -> NodeFacts {
         let (identity, state) = (self.identity(), self.manager().map(|manager| manager.cluster().state()));
         let other_managers =
@@ -139,7 +139,8 @@ pub(super) async fn monitor_conditions(member: Arc<Member>) {
 
 async fn check_disks(member: &Member) {
     let config = &member.host_services().config;
-    // After a daemon restart, only the cluster state records that the node was under disk pressure.
+    // Also consult the cluster state, because after a daemon restart it is the only record that the node was under disk
+    // pressure.
     let state = member.manager().map(|manager| manager.cluster().state());
     let recorded = state.as_ref().and_then(|state| state.node(member.identity().node.parse().ok()?));
     let was_full = recorded.is_some_and(|node| node.has_disk_pressure())
@@ -159,7 +160,8 @@ async fn watch_daemon(member: &Member) {
         let exports =
             member.host_services.export_problems.borrow().iter().map(|it| export_condition(it)).collect();
         publish(member, "otlp", exports);
-        // A heartbeat delayed by a pause of this process looks like clock skew, but only in one sample.
+        // Report clock skew only if two consecutive samples agree, because a heartbeat delayed by a pause of this
+        // process looks like skew in one sample.
         let skew = clock_skew_condition(clock::offset_ms());
         if skew == last_skew {
             publish(member, "clock", skew.iter().cloned().collect());
@@ -180,7 +182,8 @@ async fn watch_host(member: &Member) {
         }
         publish(member, "firewall", ports::firewall_conditions(&member.facts()).await);
         sleep_coalesced(SLOW_INTERVAL).await;
-        // Skipped at daemon startup, when clients are waiting.
+        // Check the kernel's features only after the first sleep, to avoid slowing down daemon startup while clients
+        // are waiting.
         if !is_kernel_complete {
             let missing: Vec<_> =
                 kernel::missing_features().await.into_iter().map(|(condition, _)| condition).collect();
@@ -204,7 +207,7 @@ async fn watch_egress(member: &Member) {
             },
             false => None,
         };
-        // A single lost packet is not reported.
+        // Report only after two consecutive failures, so that a single lost packet is ignored.
         let had_failed = std::mem::replace(&mut has_failed, failure.is_some());
         publish(member, "egress", failure.into_iter().filter(|_| had_failed).collect());
         if is_needed && !has_failed {

@@ -58,7 +58,8 @@ pub async fn run(member: Arc<Member>) {
     member.stop_token().run_until_cancelled(join(watch, watch_namespaces(&member))).await;
 }
 
-/// On a manager, deletes the images and build caches of removed namespaces, which a new one would otherwise inherit.
+/// On a manager, deletes the images and build caches of removed namespaces, which a new namespace with the same name
+/// would otherwise inherit.
 async fn watch_namespaces(member: &Member) {
     let mut checked = None;
     loop {
@@ -94,7 +95,7 @@ async fn remove_orphaned_images(member: &Member) -> Result<()> {
     if stored.is_empty() {
         return Ok(());
     }
-    // A manager that is replaying its log does not know all namespaces yet.
+    // Use a linearizable read, because a manager that is still replaying its Raft log does not know all namespaces yet.
     let manager = member.manager().context("this node is no longer a manager")?;
     let state = timeout(LEADER_TIMEOUT, manager.cluster().read_linearizable()).await??;
     stored.retain(|namespace| !state.has_namespace(namespace));
@@ -152,7 +153,8 @@ async fn collect(member: &Member, is_out_of_space: bool) -> Result<usize> {
             && id.and_then(|id| assignment.tasks.get(&id.task)).is_none_or(|task| !task.is_terminal)
     };
     let find = move || {
-        // An exited container is kept for its logs, but must not also pin the image of an old revision.
+        // Release the image leases of exited containers. They are kept for their logs, but must not pin the images of
+        // old revisions.
         for exited in containers.iter().filter(|it| matches!(it.state, State::Exited(_)) && !may_restart(it))
         {
             images.release(&image_lease_holder(&exited.id))?;
@@ -183,7 +185,8 @@ async fn collect(member: &Member, is_out_of_space: bool) -> Result<usize> {
                 "removed an unused image to free disk space"
             );
         }
-        // File deletion is deferred during a pull, so disk usage cannot show yet whether enough was freed.
+        // Stop for now if file deletion was deferred by a running pull, because disk usage cannot show yet whether
+        // enough was freed.
         if swept.is_deferred && !is_out_of_space {
             break;
         }
@@ -214,7 +217,8 @@ async fn can_be_pulled_again(member: &Member, store: &Store, candidate: &Evictab
     }
     let registries = crate::registry_credentials::for_namespace(&host.registries, store.namespace());
     for name in &candidate.user_names {
-        // Anyone can tag an image with the name of a registry that the namespace may not contact.
+        // For a namespace's private image, query only a repository that it has a digest from: anyone can tag an image
+        // with a registry that the namespace may not contact.
         if store.namespace().is_some()
             && candidate.image.repo_digests.iter().all(|it| it.name() != name.name())
         {

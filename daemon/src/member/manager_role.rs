@@ -19,7 +19,7 @@ use std::time::Duration;
 /// elections.
 const LEADERLESS_HEARTBEATS: u32 = 40;
 
-/// The state of the node's Raft membership, for the leader.
+/// Builds the Raft membership status that this node reports to the leader.
 pub(super) fn member_status(identity: &Identity, lost: bool) -> MemberStatus {
     let member_id = identity.raft_id.unwrap_or(0);
     MemberStatus { epoch: ClusterEpoch(identity.epoch), member_id, is_log_lost: lost }
@@ -201,13 +201,15 @@ impl Member {
         let should_manage = list.role() == pb::Role::Manager && list.raft_id != 0;
         let lost = self.log_loss_reason().is_some();
         if before.superseded.is_some() || lost && should_manage && before.raft_id == Some(list.raft_id) {
-            // The log of that member ID is outdated or lost.
+            // Do not start a manager whose Raft log is lost or from an earlier cluster epoch. It needs a new member ID
+            // or `rswarm rejoin` first.
             return Ok(());
         }
         let identity = self.change_identity(|identity| {
             identity.raft_id = should_manage.then_some(list.raft_id);
             if should_manage && !is_managing && identity.lock.is_none() {
-                // The log of a promoted node is locked from its first entry.
+                // Create the disk key before the manager starts, so that autolock protects a promoted node's Raft log
+                // from its first entry.
                 identity.lock = DiskLock::from_leader(&list.unlock_key);
             }
             identity.epoch = identity.epoch.max(list.epoch);
@@ -223,7 +225,7 @@ impl Member {
         }
         if changes_member_id || should_manage && !is_managing {
             tracing::info!(member_id = list.raft_id, "becoming a manager");
-            // An existing log belongs to an earlier, abandoned member ID of this node.
+            // This removes any Raft log left over from an earlier member ID of this node.
             log_identity::claim_directory(&self.state_dir, list.raft_id)?;
             self.set_log_lost(None);
             self.start_manager(&identity, list.raft_id).await?;

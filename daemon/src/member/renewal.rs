@@ -20,7 +20,7 @@ const ISSUE_TIMEOUT: Duration = Duration::from_secs(10);
 impl Member {
     /// Renews the certificate whenever it is due.
     pub(super) async fn renew(self: Arc<Self>) {
-        /// How often the due time is checked, because clocks may be corrected.
+        /// How often the renewal time is recomputed, in case the clock has been corrected.
         const POLL_INTERVAL: Duration = Duration::from_secs(10);
         /// The initial retry delay, which doubles each time. A failure usually means that the leader was just lost.
         const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
@@ -30,7 +30,7 @@ impl Member {
         let mut backoff = RETRY_DELAY_MIN;
         loop {
             let wait = match time_until_renewal(&self.identity()) {
-                // Renew soon, but leave time for a leader to be known.
+                // A test failpoint forces a renewal. Wait briefly, so that the node can find the leader first.
                 Ok(_) if failpoint::forces_renewal() => Duration::from_secs(2),
                 Ok(wait) => wait,
                 Err(error) => {

@@ -15,7 +15,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const ROOTS_MAX: usize = 16;
 
 impl Denial {
-    /// The error for a node that has missed the end of a rotation.
+    /// The error for a node that was offline when a root CA rotation finished.
     pub(super) fn missed_root_rotation() -> Self {
         Self {
             message: "the managers present certificates from a root CA that this node does not trust: the cluster's root \
@@ -85,7 +85,8 @@ impl Member {
     }
 }
 
-/// The node's certificate and trusted roots, for the leader.
+/// Builds the report for the leader: the digests of the root CAs that this node trusts, and of the one that issued its
+/// certificate.
 fn certificate_report(identity: &Identity) -> Result<pb::Papers> {
     let digest = |root: &str| Ok(token::digest(&ca::pem_to_der(root)?));
     Ok(pb::Papers {

@@ -80,7 +80,7 @@ async fn collect(member: &Member) -> Result<()> {
         Some(manager) => {
             uploads::retained_digests(&*manager.cluster().read_linearizable().await.map_err(remote_error)?)
         }
-        // A manager that has lost its log may still have the last copy of an upload.
+        // Remove nothing on a manager that has lost its Raft log, because it may have the last copy of an upload.
         None if member.identity().raft_id.is_some() => return Ok(()),
         None => BTreeSet::new(),
     };

@@ -9,14 +9,15 @@ use serde_json::Value;
 
 const TOKEN_BYTES_MAX: usize = 48 << 10;
 const LEEWAY_SECONDS: f64 = 60.0;
-/// A user must not be able to keep logging in with the groups in an old token.
+/// The maximum age of an ID token, so that a user cannot keep logging in with the group memberships in an old one.
 const AGE_SECONDS_MAX: f64 = 600.0;
 
 /// The nonce that a token must have.
 #[derive(Clone, Copy)]
 pub(super) enum Nonce<'a> {
     Required(&'a str),
-    /// Many providers omit it in the device flow, where the token comes straight from them for a single-use code.
+    /// The nonce is checked only if present. Many providers omit it in the device flow, where the token is fetched
+    /// directly from the provider with a single-use code.
     Optional(&'a str),
 }
 

@@ -31,16 +31,17 @@ pub enum OidcError {
     Pending { slow_down: bool },
 }
 
-/// The name of a user, and what the provider states about them.
+/// A user's name, and the issuer, display name and groups that the OIDC provider has asserted.
 pub type VerifiedUser = (String, LoginCredential);
 
-/// The SHA-256 in base64url, for nonces and PKCE challenges.
+/// Returns the base64url-encoded SHA-256 hash of `text`, for nonces and PKCE challenges.
 pub fn s256(text: &str) -> String {
     BASE64.encode(digest(&SHA256, text.as_bytes()))
 }
 
 impl Provider {
-    /// Begins a login. `is_for_ui` says that the redirect URI is the web UI's.
+    /// Starts an authorization code or device login. `is_for_ui` means that the redirect URI belongs to the web UI, and
+    /// so need not be a loopback address.
     pub async fn start_login(
         &self,
         request: &pb::StartOidcLoginRequest,
@@ -57,7 +58,7 @@ impl Provider {
         ];
         let response = pb::StartOidcLoginResponse { code_verifier, ..Default::default() };
         if !request.device {
-            // RFC 8252, section 7.3.
+            // Native clients must use a loopback redirect URI (RFC 8252, section 7.3).
             let is_loopback =
                 request.redirect_uri.starts_with("http://") && is_secure_url(&request.redirect_uri);
             if !is_loopback && !is_for_ui {
@@ -78,7 +79,7 @@ impl Provider {
         else {
             return Err(anyhow::anyhow!(provider_error(&device)).into());
         };
-        // Google calls it `verification_url`.
+        // Google uses the nonstandard key `verification_url` instead of `verification_uri`.
         let key =
             ["verification_uri_complete", "verification_url"].into_iter().find(|key| device[key].is_string());
         let seconds =
@@ -93,7 +94,7 @@ impl Provider {
         })
     }
 
-    /// Redeems the request's code, or verifies its ID token.
+    /// Completes a login by redeeming the request's authorization or device code, or by verifying its ID token.
     pub async fn finish_login(&self, request: &pb::LogInRequest) -> Result<VerifiedUser, OidcError> {
         use pb::log_in_request::Credential;
         let hash = s256(&request.csr_pem);
@@ -129,7 +130,8 @@ impl Provider {
             (_, Some("slow_down")) => return Err(OidcError::Pending { slow_down: true }),
             _ => return Err(OidcError::Rejected(provider_error(&tokens))),
         };
-        // Providers that follow OpenID Connect Core, section 5.4, leave the scopes' claims out of the ID token.
+        // Fetch the groups from the UserInfo endpoint, because providers that follow OpenID Connect Core, section 5.4,
+        // omit scope claims from the ID token.
         if self.groups_claim(&claims).is_null()
             && metadata["userinfo_endpoint"].is_string()
             && let Some(token) = tokens["access_token"].as_str()
@@ -164,7 +166,8 @@ impl Provider {
         scopes.join(" ")
     }
 
-    /// The claim with the configured name, or else at that dotted path.
+    /// Returns the claim that lists the user's groups. The configured name is tried as a top-level key first, and then
+    /// as a dotted path.
     fn groups_claim<'a>(&self, claims: &'a Value) -> &'a Value {
         let name = if self.settings.groups_claim.is_empty() { "groups" } else { &self.settings.groups_claim };
         claims.get(name).unwrap_or_else(|| name.split('.').fold(claims, |value, key| &value[key]))

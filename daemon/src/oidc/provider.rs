@@ -23,11 +23,11 @@ use url::{Url, form_urlencoded};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const CONCURRENT_REQUESTS_MAX: usize = 16;
 const KEYS_TTL: Duration = Duration::from_secs(3600);
-/// The minimum time between two refreshes for a token that no cached key verifies.
+/// The minimum time between two JWKS refreshes triggered by tokens that no cached key verifies.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 const KEYS_MAX: usize = 64;
 
-/// A client of the cluster's provider.
+/// An HTTP client for the cluster's OIDC provider.
 pub struct Provider {
     pub(super) settings: OidcSettings,
     client: HttpsClient,
@@ -72,7 +72,8 @@ impl Provider {
         Ok(metadata)
     }
 
-    /// The provider's keys (RFC 7517). They are refreshed early unless they are sufficient.
+    /// Returns the provider's signing keys (JWKS, RFC 7517). If `are_sufficient` rejects the cached keys, they are
+    /// refreshed before they expire, subject to a rate limit.
     pub(super) async fn signing_keys(
         &self,
         are_sufficient: impl Fn(&[Value]) -> bool,
@@ -163,7 +164,7 @@ pub fn parse_roots(pem: &str) -> Result<RootCertStore> {
     Ok(roots)
 }
 
-/// A URL in one of the provider's documents.
+/// Reads the URL in field `name` of a JSON document from the provider, and rejects it if it is insecure.
 pub(super) fn endpoint(document: &Value, name: &str) -> Result<Url> {
     let url = document[name].as_str().with_context(|| format!("the OIDC provider offers no {name}"))?;
     let url = Url::parse(url).ok().filter(|url| is_secure_url(url.as_str()));

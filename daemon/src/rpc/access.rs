@@ -45,9 +45,9 @@ pub trait Roles: Send + Sync + 'static {
     fn is_manager(&self, node: NodeId) -> bool;
     /// Whether the node is a member of the Raft group, or is about to become one.
     fn is_raft_member(&self, node: NodeId) -> bool;
-    /// The whole state, if this node is a manager.
+    /// The unfiltered cluster state, if this node is a manager.
     fn cluster_state(&self) -> Option<Arc<State>>;
-    /// The log, if this node is a manager.
+    /// The Raft log, if this node is a manager.
     fn raft_log(&self) -> Option<Arc<rswarm_raft::Log>>;
 }
 
@@ -57,7 +57,7 @@ pub fn layer<S>(roles: Arc<dyn Roles>) -> impl Layer<S, Service = AccessService<
     layer_fn(move |inner| AccessService { inner, roles: roles.clone(), open_calls: open_calls.clone() })
 }
 
-/// The client of a request that has passed [`layer`].
+/// Returns the authenticated caller that [`layer`] attached to the request.
 pub fn caller<T>(request: &tonic::Request<T>) -> Result<Arc<Caller>, Status> {
     request
         .extensions()
@@ -83,7 +83,7 @@ fn peer_from_extensions(extensions: &http::Extensions) -> Result<Peer, Status> {
     extensions.get().cloned().ok_or_else(|| Status::internal("the connection has no peer identity"))
 }
 
-/// A service behind [`layer`].
+/// The Tower middleware created by [`layer`], which authorizes each call before passing it to the inner service.
 #[derive(Clone)]
 pub struct AccessService<S> {
     inner: S,
@@ -145,7 +145,8 @@ where
     }
 }
 
-/// Authorizes a call, and adds its caller to the extensions. A denial that must be recorded adds its [`DenialRecorder`].
+/// Authorizes a call, and adds its caller to the request's extensions. If the call is denied and must be audited, a
+/// [`DenialRecorder`] is added too.
 async fn admit(head: &mut Parts, roles: &dyn Roles) -> Result<(Rule, Option<DenialRecorder>), Status> {
     let (uri, peer) = (head.uri.clone(), peer_from_extensions(&head.extensions)?);
     let path = uri.path();
@@ -169,7 +170,7 @@ async fn admit(head: &mut Parts, roles: &dyn Roles) -> Result<(Rule, Option<Deni
     let caller = Arc::new(caller);
     head.extensions.insert(caller.clone());
     let Some(action) = rule.action() else { return Ok((rule, None)) };
-    // The first manager that a call reaches records its denial.
+    // Forwarded calls are not audited here, because the first manager that a call reaches records any denial.
     let is_audited = !caller.is_cluster_admin() && !claims.is_forwarded() && roles.cluster_state().is_some();
     let denials = is_audited.then(|| DenialRecorder::new(caller.clone(), action, path));
     if let Err(rejection) = caller.require_in_scope(action) {
@@ -217,7 +218,8 @@ async fn authenticate(
     })
 }
 
-/// The namespace that a call selects. A home namespace is added to the headers, as if the client had selected it.
+/// Returns the namespace that a call is scoped to. If the client selected none, its default (home) namespace is added
+/// to the headers and used instead.
 fn select_scope(head: &mut Parts, identity: &Identity, rule: Rule) -> Result<Option<String>, Status> {
     if !identity.home_namespace.is_empty()
         && let Ok(home) = HeaderValue::from_str(&identity.home_namespace)
@@ -229,7 +231,8 @@ fn select_scope(head: &mut Parts, identity: &Identity, rule: Rule) -> Result<Opt
         Some(name) if !is_namespace_name(name) => Err(Status::invalid_argument(
             "the selected namespace is invalid: its name must be a lowercase DNS label that begins with a letter",
         )),
-        // The removal of a node, for example, must warn about the volumes of all namespaces.
+        // Cluster-wide actions ignore the selected namespace. Removing a node, for example, must warn about the volumes
+        // of all namespaces.
         Some(_) if rule.action().is_some_and(|action| action.is_cluster_wide()) => Ok(None),
         Some(name) => Ok(Some(name.to_owned())),
     }
@@ -240,7 +243,8 @@ async fn check_namespace_exists(namespace: &str, roles: &dyn Roles) -> Result<()
     if !is_missing() {
         return Ok(());
     }
-    // It may just have been created through another manager.
+    // Catch up with the leader and check again, because the namespace may just have been created through another
+    // manager.
     freshness::ensure_current_state(roles).await?;
     if is_missing() {
         let help = "`rswarm --namespace '*' namespace ls` lists the namespaces";

@@ -67,7 +67,7 @@ impl Addresses {
         nodes.entry(node.to_owned()).or_default().update_recorded(addr);
     }
 
-    /// Records that a node has moved to `new_addr` from `recorded_addr`, its address in the cluster state. The override lasts
+    /// Records that a node is now at `new_addr`, although the cluster state has `recorded_addr`. The override lasts
     /// until the cluster state records another address.
     pub fn record_move(&self, node: &str, recorded_addr: &str, new_addr: &str) {
         let mut nodes = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);

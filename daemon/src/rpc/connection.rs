@@ -1,4 +1,4 @@
-//! Connections whose other end is known.
+//! Connections tagged with the identity of their peer.
 
 use rswarm_control::ids::{ContainerId, NodeId};
 use rswarm_control::model::Identity;
@@ -25,7 +25,8 @@ pub type Incoming<IO> = ReceiverStream<io::Result<IdentifiedConnection<IO>>>;
 pub enum Peer {
     /// A client whose identity a listener has established. It may send an API token with each call.
     Client(Arc<Identity>),
-    /// A server in the daemon's own process, such as the Docker API. It may name the address of its client.
+    /// A front end in the daemon's own process, such as the Docker API. It is trusted to report its client's address in
+    /// a header.
     OwnProcess(Arc<Identity>),
     /// A client in a container, on the container's own API socket.
     Container { task: ContainerId, identity: Arc<Identity> },
@@ -42,13 +43,13 @@ pub struct Connector {
 }
 
 impl Connector {
-    /// Also returns the connections, for the daemon to serve.
+    /// Creates a connector, and the stream of incoming connections that the daemon's gRPC server must serve.
     pub fn new(hostname: &str) -> (Self, Incoming<UnixStream>) {
         let (sender, incoming) = mpsc::channel(ACCEPT_BACKLOG);
         (Self { sender, hostname: hostname.into() }, ReceiverStream::new(incoming))
     }
 
-    /// The name of this machine, which is the address of the clients of its sockets.
+    /// This machine's hostname, which is recorded as the address of clients that connect over a Unix socket.
     pub fn hostname(&self) -> &str {
         &self.hostname
     }
@@ -68,7 +69,7 @@ impl Connector {
         Ok(local_end)
     }
 
-    /// Hands over a connection from a Unix socket.
+    /// Passes an accepted Unix socket connection to the daemon's gRPC server.
     pub(super) async fn accept(&self, stream: UnixStream, peer: Peer) {
         // This only fails when the daemon is stopping.
         let _ = self.sender.send(Ok(IdentifiedConnection::new(stream, peer))).await;

@@ -25,15 +25,15 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Purpose {
-    /// Requests and sessions.
+    /// Ordinary RPCs and agent sessions.
     Calls,
     /// Votes, heartbeats and appended entries.
     Raft,
-    /// Snapshots.
+    /// Raft snapshot transfers.
     Snapshots,
     /// Files that are copied to and from tasks.
     Bulk,
-    /// Blobs of images.
+    /// Image blob transfers between nodes.
     Blobs,
     /// Volumes that move to this node.
     Volumes,
@@ -41,7 +41,7 @@ pub enum Purpose {
     Backups,
     /// Certificate requests.
     Certificates,
-    /// The requests of browsers, which may be anonymous.
+    /// Browser requests relayed to the web UI, which may be unauthenticated.
     WebUi,
 }
 
@@ -117,7 +117,8 @@ impl Dialer {
         let channel = match purpose.allows_expired_certificates() {
             true => lazy_channel(addr.to_owned(), name, self.expiry_tolerant_config.clone()),
             false => {
-                // The peer would treat the certificate as expired for the lifetime of the connection.
+                // Do not connect while this node's certificate is expired: the peer would treat it as expired for the
+                // connection's lifetime, even after a renewal.
                 let credentials = self.credentials.clone();
                 let ready = move || match credentials.is_expired() {
                     true => Err(std::io::Error::other(CERTIFICATE_EXPIRED)),
@@ -157,7 +158,7 @@ impl Dialer {
     pub async fn probed_channel(&self, node: &str, addr: &str, purpose: Purpose) -> Result<Channel> {
         let channel = self.channel(node, addr, purpose)?;
         for _ in 0..2 {
-            // If the node is down, the call itself reports that.
+            // Ignore probe failures: if the node is down, the caller's actual request reports the error.
             if let Ok(Ok(())) = tokio::time::timeout(CONNECT_TIMEOUT, self.warm_up(node, addr, purpose)).await
             {
                 break;
@@ -209,7 +210,7 @@ pub fn lazy_channel(addr: String, name: ServerName<'static>, config: Arc<ClientC
 
 fn endpoint() -> Endpoint {
     Endpoint::from_static("http://rswarm")
-        // The connector times out first, with a more specific error.
+        // Longer than the connector's own timeout, so that its more specific error is reported.
         .connect_timeout(CONNECT_TIMEOUT + Duration::from_secs(1))
         .http2_keep_alive_interval(Duration::from_secs(5))
         .keep_alive_timeout(Duration::from_secs(5))

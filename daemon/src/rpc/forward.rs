@@ -32,7 +32,8 @@ pub const HOP_HEADER: &str = "rswarm-hop";
 /// manager.
 pub const CALLER_HEADER: &str = "rswarm-caller";
 
-/// Services and methods whose requests are a single message, which is buffered until there is a response.
+/// The gRPC services and methods with single-message requests, which are buffered so that they can be retried after a
+/// leader change.
 const BUFFERED_SERVICES: &[&str] = &[
     "/rswarm.v1.Accounts/",
     "/rswarm.v1.Alerts/",
@@ -121,7 +122,7 @@ pub fn layer<S>(finder: Arc<dyn FindLeader>) -> impl Layer<S, Service = Forwardi
     layer_fn(move |inner| Forwarding { inner, finder: finder.clone() })
 }
 
-/// A service behind [`layer`].
+/// The Tower middleware created by [`layer`], which forwards leader-only calls to the leader.
 #[derive(Clone)]
 pub struct Forwarding<S> {
     inner: S,
@@ -152,7 +153,8 @@ where
         }
         let caller = request.extensions().get::<Arc<Caller>>();
         let is_from_worker = caller.is_some_and(|caller| caller.identity.kind == IdentityKind::Node);
-        // Managers serve such a call with the worker's permissions, which a restricted client must not gain.
+        // A worker forwards masked reads only for cluster admins, because managers serve them with the worker's
+        // permissions, which a restricted client must not gain.
         let may_be_masked = request.headers().contains_key(MASKED)
             && is_open_to_workers(request.uri().path())
             && caller.is_some_and(|caller| caller.is_cluster_admin());
@@ -165,7 +167,8 @@ where
             }
             return Box::pin(self.inner.call(request));
         }
-        // The handlers need the worker's own connection, to tell which tasks run there.
+        // Handle a worker's call here instead of forwarding it, because the handlers need the worker's own connection
+        // to tell which tasks run on it.
         if is_from_worker {
             return Box::pin(self.inner.call(request));
         }
@@ -232,8 +235,8 @@ where
                         let mut ready = inner.clone();
                         std::future::poll_fn(|cx| ready.poll_ready(cx)).await?;
                         let response = ready.call(call.to_request(false)).await?;
-                        // This manager has lost leadership during the call. The next leader knows whether the
-                        // call was carried out.
+                        // `Unavailable` means that this manager may have lost leadership during the call. Retry if
+                        // possible: the next leader knows from the request ID whether the call was applied.
                         if !call.can_retry(&*finder, started_at) || !is_unavailable(&response) {
                             return Ok(response);
                         }
@@ -253,7 +256,8 @@ fn ensure_request_id(request: &mut http::Request<Body>) {
     }
 }
 
-/// Whether no leader was reached, or the result of the call is unknown. Such a response has no body.
+/// Whether a response has the gRPC status `Unavailable`: no leader was reached, or the call's outcome is unknown. Such
+/// a response has no body, so the status is in its headers.
 fn is_unavailable(response: &http::Response<Body>) -> bool {
     let status = response.headers().get("grpc-status");
     status.is_some_and(|code| code.as_bytes() == (tonic::Code::Unavailable as i32).to_string().as_bytes())
@@ -297,7 +301,7 @@ async fn forward_to_leader(
         // A machine that loses power closes no connections, so stop waiting on a new leader or a timeout.
         let replaced = async {
             finder.wait_for_leader_change(&node).await;
-            // The former leader may still respond, and this call cannot be retried.
+            // If the call cannot be retried, give the former leader a little longer to respond.
             if !call.can_retry(finder, started_at) {
                 tokio::time::sleep(FORMER_LEADER_GRACE).await;
             }

@@ -53,7 +53,7 @@ pub fn accept_tls(
                 accepted = listener.accept() => accepted,
             };
             let (stream, addr) = match accepted {
-                // A dual-stack socket shows IPv4 clients as ::ffff:A.B.C.D.
+                // Canonicalize the address, because a dual-stack socket reports IPv4 clients as `::ffff:A.B.C.D`.
                 Ok((stream, addr)) => (stream, SocketAddr::new(addr.ip().to_canonical(), addr.port())),
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a connection");

@@ -1,19 +1,20 @@
-//! Who may make each call. Calls that are not listed here are rejected.
+//! The authorization rule for each gRPC method. Methods that are not listed here are rejected.
 //!
-//! An action here is the least that a call needs in its namespace. Handlers and admission check the objects themselves.
+//! The action listed here is the minimum permission that a call needs in its namespace. Handlers and admission also
+//! check access to the individual objects.
 
 use rswarm_control::access::Action;
 
 /// The clients that may make a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
-    /// A call about this machine, from its own clients.
+    /// A call about this machine, allowed only for clients connected directly to this daemon.
     Local(Action),
     /// A call about the cluster, which other nodes may forward.
     Cluster(Action),
-    /// Like `Cluster`, for any authenticated client.
+    /// A forwardable call that any authenticated client may make.
     Authenticated,
-    /// Like `Cluster`, also for clients without credentials.
+    /// A forwardable call that even a client without credentials may make.
     Login,
     /// A call between nodes.
     Nodes(Nodes),
@@ -51,7 +52,7 @@ impl Rule {
         }
     }
 
-    /// The action that a client needs.
+    /// The action that the caller must be permitted to perform, if the rule requires one.
     pub fn action(self) -> Option<Action> {
         match self {
             Self::Local(action) | Self::Cluster(action) => Some(action),
@@ -78,7 +79,8 @@ fn allowed_nodes(call: (&str, &str)) -> Option<Nodes> {
         | ("BackupAgent", "RunVolumeBackup" | "CancelVolumeBackup" | "DownloadVolumeBackup")
         | ("UploadTransfer", "Compare" | "Pull" | "WasSubmitted") => Nodes::Managers,
         ("Blobs", "Turn" | "Have" | "Fetch") => Nodes::Certified,
-        // The handler further restricts this to managers, and to nodes that a manager has granted the repository.
+        // The handler further restricts this to managers, and to nodes that a manager has granted access to the
+        // repository.
         ("BackupStore", "GrantRepository" | "UseRepository") => Nodes::Certified,
         // The handler further restricts this to managers, and to nodes with a task that mounts the files.
         ("UploadTransfer", "Fetch") => Nodes::Certified,

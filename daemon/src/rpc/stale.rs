@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::Response;
 
-/// How stale the state is on a manager whose log has this status.
+/// Computes how stale this manager's state may be, from its last contact with a quorum.
 pub fn state_age(state: &State, log: &LogStatus) -> Age {
     let is_sole_voter = log.is_leader() && log.voters.len() < 2;
     let staleness = match is_sole_voter {

@@ -14,9 +14,9 @@ use std::time::Duration;
 use tokio::net::{UnixListener, UnixSocket};
 use tokio_util::sync::CancellationToken;
 
-/// The kernel caps this at `somaxconn`.
+/// The listen backlog. The kernel caps it at `somaxconn`.
 const BACKLOG: u32 = 4096;
-/// How long the name of a Unix user may take to look up. After that, the user is known by number.
+/// The timeout for looking up a Unix user's name. On timeout, the numeric UID is used instead.
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Listens on a socket with mode 0660 until `stop` is canceled, and gives its clients `grant`. A stale socket file is
@@ -61,7 +61,7 @@ fn bind_socket_file(path: &Path, group: Option<&str>) -> Result<UnixListener> {
         std::os::unix::fs::lchown(path, None, group)
             .with_context(|| format!("cannot set the group of {name}"))?;
     }
-    // Nobody can connect before this, while the file still has other permissions.
+    // Listen last, so that nobody can connect before the socket file has its final mode and group.
     socket.listen(BACKLOG).with_context(|| format!("cannot listen on {name}"))
 }
 

@@ -27,7 +27,7 @@ const EVALUATION_INTERVAL: Duration = Duration::from_millis(500);
 /// The time between checks whether this node has become a manager.
 const ROLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs the syncs during each of this member's terms as leader. Never returns.
+/// Runs all Git syncs whenever this node is the leader. Never returns.
 pub(crate) async fn run(member: Arc<Member>, checks: Arc<dyn ApplySetChecks>) {
     loop {
         if let Some(mut terms) = member.manager().map(|manager| manager.watch_leadership()) {
@@ -62,7 +62,8 @@ async fn run_term(reader: &Reader, leadership: &Leadership) {
     }
 }
 
-/// Returns the sync's name once it is removed, paused, resumed or reconfigured. That cancels a fetch or a build.
+/// Runs one Git sync until it is removed, paused, resumed or reconfigured, which cancels any fetch or build in
+/// progress. Returns the sync's name.
 async fn run_sync(reader: &Reader, leadership: &Leadership, sync: Arc<GitSync>) -> String {
     let (cluster, name, polls) = (&reader.cluster, &sync.name, &leadership.sync_polls);
     let is_same =
@@ -96,13 +97,14 @@ async fn wait_while(cluster: &Cluster, name: &str, condition: impl Fn(&GitSync) 
     let mut applied = cluster.view().watch();
     while cluster.state().sync(name).is_some_and(|sync| condition(sync)) {
         if applied.changed().await.is_err() {
-            // The manager is stopping, which ends the term.
+            // The manager is stopping, so wait for this future to be canceled along with the leader's term.
             std::future::pending::<()>().await;
         }
     }
 }
 
-/// Proposes the changes of a decision. Returns whether there were any; if so, the caller decides again.
+/// Calls `decide` on the current state and proposes the resulting changes. Returns whether there were any, in which
+/// case the caller should evaluate again.
 async fn propose(
     cluster: &Cluster,
     mut decide: impl FnMut(&State, Timestamp) -> Vec<Change>,

@@ -1,4 +1,4 @@
-//! Keeps the commit that was planned last, so that deploying it needs no second download.
+//! Caches the Git commit from the most recent sync plan, so that deploying it needs no second download.
 
 use super::source::{Commit, Head, Remote};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -10,7 +10,8 @@ const RETENTION: Duration = Duration::from_secs(120);
 
 static PLANNED_COMMIT: Mutex<Option<PlannedCommit>> = Mutex::new(None);
 
-/// All inputs of a fetch. They include the token, so a commit is never passed to a sync that could not fetch it.
+/// The cache key: all inputs of a Git fetch. It includes the access token, so that a cached commit is never given to a
+/// sync that could not have fetched it.
 #[derive(PartialEq)]
 pub(super) struct FetchKey {
     pub(super) remote: Remote,

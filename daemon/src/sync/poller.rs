@@ -15,16 +15,17 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// The number of failed polls in a row that is reported.
+/// How many consecutive polls must fail before the error is recorded in the sync's status.
 const FAILURE_REPORT_THRESHOLD: u32 = 3;
 /// The shortest time between polls that webhooks cause.
 const WEBHOOK_INTERVAL: Duration = Duration::from_secs(2);
-/// The longest time between attempts for a new commit that is waiting, or after a failure that is not reported yet.
+/// The maximum poll interval while a recently fetched commit is waiting to be deployed, or after a failure that has not
+/// been recorded yet.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// How long a commit counts as new.
+/// How long after it was fetched a commit that cannot be deployed yet is retried at the shorter [`RETRY_INTERVAL`].
 const RETRY_PERIOD: Duration = Duration::from_secs(15 * 60);
 
-/// Polls with the settings of `sync`. Never returns.
+/// Polls a sync's Git repository in a loop, and deploys new commits. Never returns.
 pub(super) async fn run(reader: &Reader, polls: &SyncPolls, sync: &GitSync) {
     let (name, mut poller) = (&sync.name, Poller { reader, name: &sync.name, fetched: None });
     let (mut failures, mut next_webhook) = (0_u32, Instant::now());
@@ -33,7 +34,8 @@ pub(super) async fn run(reader: &Reader, polls: &SyncPolls, sync: &GitSync) {
         let is_requested = status.requested > status.completed;
         let error = poller.poll(sync, is_requested).await.err();
         failures = if error.is_some() { failures.saturating_add(1) } else { 0 };
-        // An outage is recorded once, even if its message varies.
+        // Record an outage only when the failure count reaches the threshold, so that a varying message does not cause
+        // a write on every poll.
         let is_recorded = error.as_ref().is_none_or(|it| it.kind == ErrorKind::Invalid)
             || is_requested
             || failures == FAILURE_REPORT_THRESHOLD;
@@ -44,7 +46,8 @@ pub(super) async fn run(reader: &Reader, polls: &SyncPolls, sync: &GitSync) {
                 Ok(true)
             )
         {}
-        // The user reads the record next, so it must reflect a promotion that has just happened.
+        // Bring the sync's status up to date before completing a requested poll: the user reads it next, and it must
+        // reflect a canary that was just promoted.
         while is_requested
             && matches!(propose(&reader.cluster, |state, now| evaluate(state, name, now)).await, Ok(true))
         {
@@ -80,7 +83,7 @@ fn with_jitter(delay: Duration) -> Duration {
 struct Poller<'a> {
     reader: &'a Reader,
     name: &'a str,
-    /// The newest commit while it is waiting or invalid, so that it is not downloaded again.
+    /// The newest commit, cached while it is invalid or waiting to be deployed, so that it is not downloaded again.
     fetched: Option<FetchedCommit>,
 }
 
@@ -96,7 +99,7 @@ impl Poller<'_> {
         let head = reader.poll(settings).await?;
         let cached = self.fetched.take().filter(|it| it.head == head && !is_requested);
         let Some(sync) = reader.cluster.state().sync(name).cloned() else { return Ok(()) };
-        // Another sync may have given up a stack.
+        // On a manual poll, retry rejected stacks, because another sync that owned them may have released them.
         let retries_claims = is_requested && !sync.rejected.is_empty();
         if !needs_commit(&sync, &head.commit) && !retries_claims {
             return Ok(());
@@ -124,7 +127,8 @@ impl Poller<'_> {
     }
 }
 
-/// Commits one stack after another. The files of each are checked once admission has accepted its release.
+/// Deploys the stacks of a Git commit one at a time. Each stack's uploads and certificates are checked after admission
+/// accepts its release, and before the release is committed.
 async fn deploy_commit(reader: &Reader, sync: &GitSync, mut commit: Commit) -> Result<(), WriteError> {
     let mut checked = BTreeSet::new();
     loop {

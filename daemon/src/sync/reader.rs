@@ -12,18 +12,19 @@ use rswarm_proto::v1 as pb;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-/// These limit the child processes of all syncs. Each kind has its own limit, so that slow servers and builds do not
-/// hold up the rest.
+/// Limits on the concurrent child processes of all syncs. Fetches, parsers and builds have separate limits, so that
+/// slow Git servers and builds do not block other work.
 static FETCH_PERMITS: Semaphore = Semaphore::const_new(8);
 static PARSE_PERMITS: Semaphore = Semaphore::const_new(4);
 static BUILD_PERMITS: Semaphore = Semaphore::const_new(4);
-/// Each parser has its own checkout, so half as many read a commit above this size.
+/// Parsing a commit above this size takes two permits instead of one, because each parser process holds its own
+/// checkout.
 const LARGE_COMMIT_BYTES: usize = 2 << 20;
 
-/// The steps that the API takes before it admits a deployment.
+/// The checks that the API runs on a stack's apply set before admitting it, made available to Git syncs.
 #[tonic::async_trait]
 pub(crate) trait ApplySetChecks: Send + Sync {
-    /// Parses a set into `source`, and resolves its images.
+    /// Parses a stack's apply set into `source`, and resolves its images to digests.
     async fn resolve_set(
         &self,
         sync: &GitSync,
@@ -31,11 +32,12 @@ pub(crate) trait ApplySetChecks: Send + Sync {
         source: &mut StackSource,
     ) -> Result<(), Blocker>;
 
-    /// Checks the set's certificates, replicates its uploads, and looks for merge conflicts.
+    /// Validates the apply set's certificates, replicates its uploads, and checks them for conflicts with files written
+    /// by containers.
     async fn check_files(&self, sync: &GitSync, set: &DeclaredSet) -> Result<(), Blocker>;
 }
 
-/// Reads repositories.
+/// Polls and fetches Git repositories, and converts their stacks to apply sets.
 pub(crate) struct Reader {
     pub(super) cluster: Cluster,
     pub(super) checks: Arc<dyn ApplySetChecks>,
@@ -105,7 +107,8 @@ impl Reader {
         Ok(Checkout { commit, head: head.clone(), stacks })
     }
 
-    /// Reads the stacks that need the commit, or for a dry run all. Also returns the warnings of each.
+    /// Builds the apply sets of the stacks that still need this commit, or of all stacks for a dry run. Also returns
+    /// each stack's warnings.
     pub(crate) async fn read(
         &self,
         sync: &GitSync,

@@ -4,12 +4,12 @@ use crate::manager::Manager;
 use ring::hmac;
 use rswarm_proto::v1 as pb;
 
-/// Requests a poll if the call is authentic, and returns whether it is.
+/// Verifies a webhook's token or signature and, if it is valid, triggers a poll. Returns whether it was valid.
 pub fn handle(manager: &Manager, call: &pb::WebhookCall) -> bool {
     let state = manager.cluster().state();
     let secret = state.sync(&call.sync).and_then(|sync| sync.secrets.webhook.as_ref());
     let is_accepted = secret.is_some_and(|secret| is_authentic(&secret.0, call));
-    // A new leader polls anyway.
+    // If this manager has lost leadership, do nothing, because a new leader polls immediately anyway.
     if let Some(leadership) = manager.leadership().filter(|_| is_accepted) {
         leadership.sync_polls.update(&call.sync, |status| status.has_webhook = true);
     }
@@ -18,7 +18,7 @@ pub fn handle(manager: &Manager, call: &pb::WebhookCall) -> bool {
 
 fn is_authentic(secret: &str, call: &pb::WebhookCall) -> bool {
     let key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
-    // Comparing MACs takes constant time.
+    // Compare the HMACs of the token and the secret, so that the comparison takes constant time.
     let has_token =
         hmac::verify(&key, call.token.as_bytes(), hmac::sign(&key, secret.as_bytes()).as_ref()).is_ok();
     let is_signed =

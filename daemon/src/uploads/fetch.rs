@@ -23,7 +23,7 @@ pub struct Fetcher {
 }
 
 impl Fetcher {
-    /// A fetcher for node `local_node`. `managers` are tried in their order.
+    /// Creates a fetcher for node `local_node`, which tries the managers in the order that `managers` returns them.
     pub fn new(
         store: Arc<Store>,
         local_node: String,
@@ -44,7 +44,7 @@ impl Fetcher {
         &self.store
     }
 
-    /// Returns when this node has all files of an upload.
+    /// Ensures that this node has all files of an upload, fetching any missing ones from a manager.
     pub async fn ensure_present(&self, digest: &str) -> Result<()> {
         let transfer_lock = self.transfer_lock(digest);
         let _guard = transfer_lock.lock().await;

@@ -19,7 +19,7 @@ pub const MESSAGE_MAX: usize = MANIFEST_BYTES_MAX + (1 << 20);
 /// The idle timeout of a blob transfer.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Stores the blobs from a stream, keeping only blobs for which `is_wanted` returns `true`.
+/// Stores the blobs from a stream. Fails if `is_wanted` rejects any chunk.
 pub async fn receive(
     store: Arc<Store>,
     mut batches: Streaming<pb::UploadBatch>,

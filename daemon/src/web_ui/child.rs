@@ -16,15 +16,17 @@ use tokio::io::unix::AsyncFd;
 use tokio::net::UnixStream;
 
 pub(super) const COMMAND: &str = "serve-ui";
-/// The first message of a process that is confined. Any other one is an error.
+/// The first message that the web UI process sends, once it is sandboxed. Any other first message describes a startup
+/// error.
 pub(super) const READY: &str = "ready";
 /// The UID and GID of the process, which belong to no account.
 const UI_UID: u32 = 64_933;
-/// Code that is shared with the CLI looks for optional files. The root directory is empty, so it finds none.
+/// File lookup system calls, allowed because code shared with the CLI looks for optional files. The sandbox's root
+/// directory is empty, so it finds none.
 const LOOKUP_SYSCALLS: &str =
     "getcwd geteuid getuid lstat newfstatat open openat readlink readlinkat stat statx uname";
 const THREADS: usize = 2;
-/// Commands run on these threads, and need the stack of a main thread.
+/// The stack size of the worker threads. They run CLI commands, which need as much stack as a main thread.
 const STACK_BYTES: usize = 8 << 20;
 
 type ConnectToApi = Arc<dyn Fn() -> io::Result<UnixStream> + Send + Sync>;
@@ -33,7 +35,8 @@ type ServeConnection = Box<dyn Fn(UnixStream) -> BoxFuture<'static, ()>>;
 /// Runs the web UI's process, if this process was started for that purpose. The web UI's crate supplies the server.
 pub fn dispatch(server: fn(ConnectToApi) -> ServeConnection) -> Option<ExitCode> {
     std::env::args_os().nth(1).filter(|first| first == COMMAND)?;
-    // It shares the gateway's memory limit, and its OOM score makes it the one that is killed.
+    // Join the gateway's cgroup and share its memory limit. This process has the higher OOM score, so it is killed
+    // first.
     let _ = enter_cgroup(&std::env::args().nth(2)?);
     let Err(error) = serve_confined(server) else { return Some(ExitCode::SUCCESS) };
     let _ = handover::send(io::stdin().as_fd(), format!("{error:#}").as_bytes(), &[]);
@@ -61,12 +64,12 @@ fn serve_confined(server: fn(ConnectToApi) -> ServeConnection) -> Result<()> {
         }
         Ok(())
     });
-    // The daemon is gone, so running commands cannot finish.
+    // Do not wait for running commands: they cannot finish now that the daemon is gone.
     runtime.shutdown_background();
     served
 }
 
-/// Either end of the socket between the daemon and the process.
+/// One end of the Unix socket over which the daemon and the web UI process pass connections to each other.
 pub(super) struct ControlSocket(AsyncFd<OwnedFd>);
 
 impl ControlSocket {
@@ -75,12 +78,13 @@ impl ControlSocket {
         Ok(Self(unsafe { AsyncFd::register(socket) }?))
     }
 
-    /// Opens a connection to the other end.
+    /// Creates a socket pair, passes one end to the peer process, and returns the other end.
     pub(super) async fn open_when_writable(&self) -> io::Result<UnixStream> {
         self.0.async_io(Interest::WRITABLE, send_new_socket).await
     }
 
-    /// The next message, with its connection. There is none once the other end has exited.
+    /// Receives the next message and the socket attached to it, if any. The socket is also `None` once the peer process
+    /// has exited.
     pub(super) async fn receive_socket(&self) -> io::Result<(String, Option<UnixStream>)> {
         let (text, mut sockets) =
             self.0.async_io(Interest::READABLE, |it| handover::receive_with_fds(it.as_fd())).await?;

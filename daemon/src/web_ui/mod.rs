@@ -19,7 +19,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio_util::io::ReaderStream;
 use tonic::{Request, Response, Status, Streaming};
 
-/// A manager's end of the relay.
+/// The gRPC service `WebUi`, which relays browser connections from gateways to this manager's web UI process.
 pub(crate) struct WebUi {
     member: Arc<Member>,
     process: UiProcess,

@@ -18,14 +18,14 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 const REQUESTS_MAX: usize = 2048;
-/// The process needs one API connection for each active session.
+/// The maximum number of API connections from the web UI process, which needs one for each active browser session.
 const API_CONNECTIONS_MAX: usize = 512;
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const RESTART_DELAY: Duration = Duration::from_secs(2);
 
-/// A handle to the task that owns the process.
+/// A handle to the background task that starts and supervises the web UI process.
 pub(super) struct UiProcess {
     requests: mpsc::Sender<oneshot::Sender<UnixStream>>,
     permits: Arc<Semaphore>,
@@ -52,7 +52,7 @@ impl UiProcess {
     pub(super) async fn open_connection(&self) -> Result<(UnixStream, OwnedSemaphorePermit)> {
         let permit = self.permits.clone().try_acquire_owned().context("the web UI has too many requests")?;
         let (sender, stream) = oneshot::channel();
-        // A failure drops the sender.
+        // If the request cannot be queued, `sender` is dropped and the await below returns the error.
         let _ = self.requests.try_send(sender);
         Ok((stream.await.context("the web UI's process is not running")?, permit))
     }
@@ -68,7 +68,7 @@ impl Supervisor {
                 let message = format!("the web UI's process failed: {error:#}");
                 let fix = "check this node's free memory and its daemon's log";
                 self.member.set_conditions("ui", vec![NodeCondition::new(Kind::Host, &message, fix)]);
-                // Other managers serve these requests.
+                // Reject requests until the restart, so that other managers serve them instead.
                 let reject = async { while self.requests.recv().await.is_some() {} };
                 let _ = timeout(RESTART_DELAY, reject).await;
             }
@@ -113,7 +113,8 @@ impl Supervisor {
         }
     }
 
-    /// The connection has no permissions. The process may only name the addresses of its clients.
+    /// Connects a stream from the web UI process to the API as an anonymous client. The process is trusted only to
+    /// report its clients' addresses.
     fn connect_to_api(&self, mut stream: UnixStream, open: &mut JoinSet<()>) {
         let identity =
             Identity { front_end: UI_FRONT_END.into(), ..Identity::new(IdentityKind::Anonymous, "") };

@@ -25,7 +25,7 @@ const CONTENT_BYTES_MAX: u64 = 16 << 30;
 const FREE_BYTES_MIN: u64 = 256 << 20;
 const SYMLINKS_MAX: usize = 40;
 
-/// The entries by path, each with the offset of its content.
+/// The archive's entries by path, each with the offset of its data in the spool file.
 type Index = BTreeMap<Bytes, (pb::BuildContextEntry, u64)>;
 
 pub(super) struct Archive {
@@ -47,7 +47,7 @@ impl Archive {
         let received = spawn_blocking(move || {
             let contents = tempfile::tempfile_in(directory).map_err(disk_error)?;
             let index = spool(&mut input, &contents)?;
-            // The client may still be sending padding.
+            // Drain the request body, because the client may still be sending tar padding.
             io::copy(&mut input.take(1 << 20), &mut io::sink()).map_err(read_error)?;
             Ok(Self { contents: Arc::new(contents), index, _permit: permit })
         });
@@ -62,8 +62,8 @@ impl Archive {
         found.ok_or_else(|| missing_dockerfile(name))
     }
 
-    /// Completes the filtering of a classic client, which sends the Dockerfile and `.dockerignore` even if they are
-    /// ignored, and does not know `NAME.dockerignore`.
+    /// Applies the ignore rules that a classic (non-BuildKit) client leaves to the server: it sends the Dockerfile and
+    /// `.dockerignore` even if they are ignored, and does not support `NAME.dockerignore`.
     pub(super) async fn remove_ignored(&mut self, dockerfile: &str) -> Result<(), Failure> {
         let specific = format!("{dockerfile}{IGNORE_FILE}");
         if let Some(content) = self.read_text(&specific).await? {
@@ -86,7 +86,8 @@ impl Archive {
         Ok(())
     }
 
-    /// Omits the top-level directories that `paths` cannot reach, because the daemon caches all listed files.
+    /// Lists the build context's entries for the daemon. Top-level directories that `paths` cannot refer to are
+    /// omitted, because the daemon caches all listed files.
     pub(super) async fn list(&self, paths: &[String], replies: &mut Replies) -> Result<(), Failure> {
         let roots: BTreeSet<&[u8]> = paths.iter().map(|path| first_name(path.as_bytes())).collect();
         let is_reached = |entry: &pb::BuildContextEntry| roots.contains(first_name(&entry.path));
@@ -171,7 +172,8 @@ fn spool(input: &mut dyn Read, contents: &File) -> Result<Index, Failure> {
         let header = match archive.next() {
             Ok(Some(header)) => header,
             Ok(None) => break,
-            // `docker build -f -` omits the padding after the last file.
+            // Treat EOF here as the end of the archive, because `docker build -f -` omits the padding after the last
+            // file.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof && position.get() == before => break,
             Err(error) => return Err(read_error(error)),
         };
@@ -221,7 +223,7 @@ struct CountingReader<'a>(Box<dyn Read + 'a>, &'a Cell<usize>);
 
 impl Read for CountingReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        // Truncated gzip data must not look like the end of the archive.
+        // Hide `UnexpectedEof`, so that truncated gzip data is not mistaken for the end of the archive.
         let count = self.0.read(buffer).map_err(io::Error::other)?;
         self.1.set(self.1.get() + count);
         Ok(count)
@@ -233,7 +235,7 @@ fn decompress(input: &mut dyn Read) -> io::Result<Box<dyn Read + '_>> {
     input.take(2).read_to_end(&mut magic)?;
     let is_gzip = magic == [0x1f, 0x8b];
     let input = io::Cursor::new(magic).chain(input);
-    // The limit also ends an endless series of headers.
+    // Limit the decompressed size, which also stops an archive that is an endless series of tar headers.
     Ok(if is_gzip {
         Box::new(flate2::read::MultiGzDecoder::new(input).take(2 * CONTENT_BYTES_MAX))
     } else {
@@ -241,7 +243,7 @@ fn decompress(input: &mut dyn Read) -> io::Result<Box<dyn Read + '_>> {
     })
 }
 
-/// Checks that the file may grow from `size` to `new_size`. The disk is measured at most once for each MiB.
+/// Checks that the spool file may grow from `size` to `new_size`. Free disk space is measured at most once per MiB.
 fn check_space(contents: &File, size: u64, new_size: u64) -> Result<(), Failure> {
     let too_large = |limit: &str| {
         let message = format!("the build context exceeds {limit}; exclude files in {IGNORE_FILE}");

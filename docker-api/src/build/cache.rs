@@ -17,7 +17,8 @@ pub(crate) async fn prune(api: &Api, call: &Call) -> Result<Reply, Failure> {
         keep_bytes: keep_bytes(reserved, number("max-used-space")?, number("min-free-space")?)?,
         kinds: filters.values("type").iter().map(|name| parse_type(name)).collect::<Result<_, _>>()?,
     };
-    // `docker system prune` passes its label filters on, and records have no labels.
+    // A label filter matches nothing, because build cache records have no labels. It is accepted because `docker system
+    // prune` passes its filters on.
     let removed = match filters.values("label") {
         [] => api.client().builds().prune_cache(request).await?.into_inner().records,
         _ => Vec::new(),
@@ -28,7 +29,8 @@ pub(crate) async fn prune(api: &Api, call: &Call) -> Result<Reply, Failure> {
     })))
 }
 
-/// The records that a client may see. A viewer sees none, but still gets the rest of `docker system df`.
+/// Lists the build cache records. A client without permission gets an empty list, so that `docker system df` still
+/// works for viewers.
 pub(crate) async fn list(client: &Client) -> Result<Vec<pb::BuildCacheRecord>, Failure> {
     match client.builds().list_cache(pb::ListBuildCacheRequest {}).await {
         Err(status) if status.code() == tonic::Code::PermissionDenied => Ok(Vec::new()),
@@ -50,7 +52,8 @@ pub(crate) fn render(record: &pb::BuildCacheRecord) -> Json {
     })
 }
 
-/// The size to prune down to, given Docker's three limits.
+/// Converts Docker's `--reserved-space` and `--max-used-space` to the size to prune the cache down to.
+/// `--min-free-space` is rejected.
 pub(super) fn keep_bytes(reserved: u64, used_max: u64, free_min: u64) -> Result<u64, Failure> {
     if free_min > 0 {
         return Err(unsupported("--min-free-space", "use --max-used-space"));
@@ -58,7 +61,7 @@ pub(super) fn keep_bytes(reserved: u64, used_max: u64, free_min: u64) -> Result<
     Ok(reserved.max(used_max))
 }
 
-/// BuildKit's name for a kind of record.
+/// BuildKit's type name for a kind of build cache record.
 pub(super) fn type_name(kind: Kind) -> &'static str {
     match kind {
         Kind::Layer => "regular",

@@ -57,7 +57,8 @@ struct Progress {
 }
 
 impl Progress {
-    /// Steps run concurrently, so each line starts with the number of its step.
+    /// Renders a build event as JSON messages. Steps run concurrently, so each line of a step's output starts with its
+    /// number.
     fn render(&mut self, event: Event) -> Vec<Json> {
         match event {
             Event::Finished(Ok(result)) => self.render_result(&result),
@@ -86,7 +87,7 @@ impl Progress {
         name.into_iter().chain(end).map(|text| line(&format!("#{} {text}", step.id))).collect()
     }
 
-    /// The SDKs find the image's ID by matching these exact lines.
+    /// Renders a successful build's final messages. Docker's SDKs extract the image ID by matching these exact lines.
     fn render_result(&self, result: &pb::BuildResult) -> Vec<Json> {
         let mut messages = vec![json!({ "aux": { "ID": result.image_id } })];
         if self.quiet {

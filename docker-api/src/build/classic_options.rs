@@ -13,7 +13,7 @@ use rswarm_formats::short::{host_address_text, parse_extra_host};
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
 
-/// The parameters without an equivalent, and their flags.
+/// The query parameters that rswarm does not support, each with the `docker build` flag to name in the error.
 const UNSUPPORTED: [(&str, &str); 7] = [
     ("cgroupparent", "--cgroup-parent"),
     ("cpushares", "--cpu-shares"),
@@ -61,7 +61,7 @@ pub(super) fn parse(call: &Call) -> Result<pb::BuildStart, Failure> {
 }
 
 fn reject_unsupported(call: &Call) -> Result<(), Failure> {
-    // Clients also send the parameters that have their default values.
+    // Treat default values as unset, because clients also send parameters that the user did not specify.
     let is_set = |key| call.query_flag(key) && !matches!(call.query(key), "null" | "[]" | "default");
     if call.query("version") == "2" {
         return Err(unsupported("BuildKit through POST /build", "install buildx, or set DOCKER_BUILDKIT=0"));
@@ -81,7 +81,8 @@ fn reject_unsupported(call: &Call) -> Result<(), Failure> {
     }
 }
 
-/// A null value stands for a build argument that the client's environment does not define.
+/// Parses a query parameter that holds a JSON object of strings. Null values are dropped: they are build arguments that
+/// the client's environment does not define.
 fn string_map(call: &Call, key: &str) -> Result<BTreeMap<String, String>, Failure> {
     let map: BTreeMap<String, Option<String>> = match call.query(key) {
         "" | "null" => BTreeMap::new(),

@@ -2,15 +2,15 @@
 
 use rswarm_formats::terminal::push_escaped;
 
-/// A longer line is split.
+/// A buffered partial line is emitted once it exceeds this size.
 const LINE_BYTES_MAX: usize = 16 << 10;
 
-/// Holds the incomplete last line.
+/// Buffers a build step's output until a line is complete.
 #[derive(Default)]
 pub(super) struct LineBuffer(Vec<u8>);
 
 impl LineBuffer {
-    /// Returns the lines that `data` completes.
+    /// Appends `data`, and returns any lines that are now complete.
     pub(super) fn push(&mut self, data: &[u8]) -> String {
         let mut text = String::new();
         for part in data.split_inclusive(|byte| *byte == b'\n') {

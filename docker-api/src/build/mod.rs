@@ -18,13 +18,14 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 
 const IGNORE_FILE: &str = ".dockerignore";
-/// The limits for the listing of one context, which is held in memory.
+/// Limits on the number of files and the total size of their names in one build context, whose listing is held in
+/// memory.
 const ENTRIES_MAX: usize = 500_000;
 const NAME_BYTES_MAX: usize = 64 << 20;
-/// How many context archives of one socket can be on disk. Further builds wait.
+/// How many build context archives each API socket may have on disk at once. Further builds wait.
 const ARCHIVES_MAX: usize = 8;
 
-/// The state that the builds of one socket share.
+/// State shared by all builds on one Docker API socket.
 pub(crate) struct Builds {
     archives: Arc<Semaphore>,
     sessions: buildkit::Sessions,
@@ -41,7 +42,8 @@ impl Default for Builds {
     }
 }
 
-/// A daemon client that is allowed to build. An empty build asks the daemon, before a viewer can use disk or memory.
+/// Returns a daemon client after checking that the caller may build. The check starts an empty build, so that an
+/// unauthorized caller is rejected before it can use disk space or memory.
 async fn authorized_client(api: &Api) -> Result<Client, Failure> {
     let client = api.client();
     let (_, no_input) = mpsc::channel::<pb::BuildInput>(1);
@@ -54,12 +56,13 @@ async fn authorized_client(api: &Api) -> Result<Client, Failure> {
         {
             Err(status.into())
         }
-        // The real build reports any other error. If `/grpc` failed, buildx would hide the message.
+        // Leave other errors for the real build to report, because buildx hides the message if the `/grpc` request
+        // fails.
         _ => Ok(client),
     }
 }
 
-/// Enforces the limits of a context's listing.
+/// Counts the entries and name bytes in a build context's listing, and enforces their limits.
 #[derive(Default)]
 struct ListingSize {
     entries: usize,

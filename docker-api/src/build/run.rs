@@ -1,4 +1,5 @@
-//! One build on the daemon. Its requests are served in the background, and the rest of its output becomes events.
+//! Runs one build on the daemon. The daemon's requests for files and secrets are served in the background, and its
+//! other output is converted to events.
 
 use super::lines::LineBuffer;
 use super::sources::{Replies, Sources};
@@ -27,7 +28,7 @@ pub(super) struct Build {
     sources: Arc<Sources>,
     requests: JoinSet<()>,
     logs: BTreeMap<u32, LineBuffer>,
-    /// The end of a step, which follows its last line.
+    /// A step's status update, held back until the step's last buffered log line has been returned.
     pending: Option<Event>,
 }
 

@@ -10,17 +10,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
-/// A reply is sent once it has this size, which is also the most for one chunk. The daemon accepts 1 MiB.
+/// The size at which a reply batch is sent, and the maximum size of a file chunk. The daemon accepts messages of up to
+/// 1 MiB.
 pub(super) const BATCH_BYTES: usize = 256 << 10;
-/// An upper bound for the encoding of an entry or a chunk, without its names or data.
+/// An upper bound on the protobuf overhead of one entry or chunk, excluding its names and data.
 const ITEM_OVERHEAD_BYTES: usize = 80;
 
 /// Everything that a client provides to a build.
 #[derive(Default)]
 pub(super) struct Sources {
-    /// By name; the main context has an empty one.
+    /// The build contexts by name. The main context's name is the empty string.
     pub(super) contexts: BTreeMap<String, Context>,
-    /// The credentials of a classic build, by registry.
+    /// The registry credentials sent with a classic `POST /build`, by registry.
     pub(super) credentials: BTreeMap<String, Bytes>,
     /// The connection back to buildx.
     pub(super) session: Option<Session>,
@@ -38,7 +39,7 @@ impl Sources {
             replies.batch = pb::BuildReply { error: failure.message, ..Default::default() };
         }
         replies.batch.is_last = true;
-        // An error means that the build has ended.
+        // Ignore the error, which only means that the build has already ended.
         let _ = replies.flush().await;
     }
 

@@ -46,7 +46,7 @@ pub(crate) async fn commit(api: &Api, call: &mut Call) -> Result<Reply, Failure>
     Ok(Reply::json(&json!({ "Id": image.image_id })).status(StatusCode::CREATED))
 }
 
-/// Typed clients send a configuration with zero values instead of none.
+/// Whether a container configuration is null or has only zero values, which typed clients send instead of omitting it.
 fn is_unset(value: &Json) -> bool {
     match value {
         Json::Object(fields) => fields

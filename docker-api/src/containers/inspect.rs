@@ -1,4 +1,4 @@
-//! The details of a container.
+//! `docker container inspect`.
 
 use super::list::health_name;
 use super::ports::Ports;

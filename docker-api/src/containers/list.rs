@@ -68,7 +68,7 @@ pub(crate) async fn list(api: &Api, call: &Call) -> Result<Reply, Failure> {
     Ok(Reply::json(&matching.iter().map(|container| view.list_json(container)).collect()))
 }
 
-/// All containers with their sizes, as in a list.
+/// Returns all containers with their sizes, in the format of `GET /containers/json`.
 pub(crate) async fn list_all(client: &mut Client) -> Result<Vec<Json>, Failure> {
     let containers =
         Containers::request(client, pb::ListContainersRequest { sizes: true, ..Default::default() }).await?;

@@ -1,4 +1,4 @@
-//! The resources that a container uses.
+//! `docker stats`: a container's resource usage.
 
 use super::Containers;
 use crate::timestamp::now_ms;

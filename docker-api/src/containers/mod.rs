@@ -49,7 +49,7 @@ pub(crate) struct Containers {
 /// The image details needed to render a container.
 pub(crate) struct Image {
     id: String,
-    /// The settings for the container's process.
+    /// The `config` object of the OCI image configuration: entrypoint, environment and so on.
     config: Json,
     size_bytes: u64,
 }
@@ -119,7 +119,7 @@ impl Containers {
         let mut images = BTreeMap::new();
         for name in names {
             let request = pb::InspectImagesRequest { names: vec![name.clone()] };
-            // An exited container's image may have been removed.
+            // Skip images that cannot be inspected: an exited container's image may have been removed.
             let Ok(response) = client.local.inspect_images(request).await else { continue };
             let Some(details) = response.into_inner().images.pop() else { continue };
             let config: Json = serde_json::from_slice(&details.config).unwrap_or_default();

@@ -38,7 +38,7 @@ pub(crate) async fn top(api: &Api, call: &Call, name: &str) -> Result<Reply, Fai
     })))
 }
 
-/// The names and titles of the columns that the arguments select.
+/// Parses `ps` arguments into the names and titles of the selected columns.
 fn parse_columns(ps_args: &str) -> Result<Vec<(String, String)>, Failure> {
     let unsupported = |what: &str| {
         Failure::invalid(format!(
@@ -53,7 +53,7 @@ fn parse_columns(ps_args: &str) -> Result<Vec<(String, String)>, Failure> {
             match flag {
                 'f' => format = if format == USER_COLUMNS { USER_COLUMNS } else { FULL_COLUMNS },
                 'u' => format = USER_COLUMNS,
-                // All processes and whole command lines are shown anyway.
+                // Ignore these flags, because all processes and whole command lines are always shown.
                 'A' | 'a' | 'e' | 'w' | 'x' => {}
                 _ => return Err(unsupported(arg)),
             }

@@ -16,12 +16,12 @@ pub(crate) async fn wait(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
     let container = &containers.find(name)?.state;
     let until_removed = match call.query("condition") {
         "" | "not-running" => false,
-        // A container is never started again.
+        // Containers never restart, so for one that has already exited, wait for its removal instead.
         "next-exit" => container.state() == State::Exited,
         "removed" => true,
         other => return Err(Failure::invalid(format!("invalid condition: \"{other}\""))),
     };
-    // A container may be removed so soon after its exit that only the event has the code.
+    // Also watch events: a container may be removed before a poll sees its exit code.
     let mut exits =
         client.containers.watch_containers(crate::pb::WatchContainersRequest::default()).await.ok();
     let (sender, receiver) = mpsc::channel(1);

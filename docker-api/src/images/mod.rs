@@ -85,7 +85,7 @@ pub(crate) async fn tag(api: &Api, call: &Call, name: &str) -> Result<Reply, Fai
     Ok(Reply::empty(StatusCode::CREATED))
 }
 
-/// A repository with a tag or a digest.
+/// Joins a repository and a tag or digest into an image reference.
 pub(crate) fn join_reference(repository: &str, tag: &str) -> String {
     match tag {
         "" => repository.to_owned(),
@@ -99,7 +99,7 @@ pub(crate) async fn remove(api: &Api, call: &Call, name: &str) -> Result<Reply, 
     fetch_image(&mut client, name).await?;
     let request = pb::RemoveImageRequest { reference: name.to_owned(), force: call.query_flag("force") };
     let removed = client.local.remove_image(request).await.map_err(Failure::from);
-    // The image exists, so it must be in use.
+    // The image exists, so a rejection means that it is in use. Report that as a conflict.
     let removed = removed.map_err(|failure| match failure.status {
         StatusCode::BAD_REQUEST => Failure::new(StatusCode::CONFLICT, failure.message),
         _ => failure,
@@ -117,7 +117,7 @@ pub(crate) async fn prune(api: &Api, call: &Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &["dangling", "label", "label!", "until"])?;
     let request = pb::PruneImagesRequest {
         all: filters.parse_bool("dangling")? == Some(false),
-        // The daemon treats 0 as no limit.
+        // Send at least 1 if `until` is set, because the daemon treats 0 as no limit.
         before_ms: filters.until_ms()?.map_or(0, |until_ms| until_ms.max(1)),
         labels: filters.values("label").to_vec(),
         excluded_labels: filters.values("label!").to_vec(),

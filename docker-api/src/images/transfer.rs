@@ -118,7 +118,7 @@ pub(crate) async fn load(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let line = |name: &String| format!("{}\r\n", json!({ "stream": format!("Loaded image: {name}\n") }));
     let lines: String = match loaded.map_err(Failure::from) {
         Ok(loaded) => loaded.into_inner().references.iter().map(line).collect(),
-        // Docker reports a bad archive in the stream.
+        // As in Docker, report an invalid archive in the response body rather than with an error status.
         Err(failure) if failure.status == http::StatusCode::BAD_REQUEST => {
             format!("{}\r\n", error_line(&failure))
         }

@@ -95,7 +95,7 @@ struct Loader<'a> {
     budget: Budget,
     /// The cached files that `extends` refers to, by scope number and file name.
     sources: BTreeMap<(usize, String), Option<Rc<Node>>>,
-    /// The number of scopes so far.
+    /// The number of `FileScope`s created for included projects, used to number them.
     scope_count: usize,
 }
 
@@ -215,7 +215,7 @@ impl<'a> Loader<'a> {
                 return None;
             }
         };
-        // Checked before interpolation, which would report errors in a manifest's shell scripts.
+        // Detect Kubernetes manifests before interpolation, which would report errors in their shell scripts.
         let manifest = |tree: &Node| tree.get("apiVersion").and(tree.get("kind")).cloned();
         if let Some(kind) = documents.iter().find_map(manifest) {
             let text = "this is a Kubernetes manifest, not a Compose file; deploy it with `rswarm apply -f`";

@@ -36,7 +36,7 @@ pub struct Project {
     pub disabled: BTreeMap<String, Node>,
     /// The variables that the files use, with their values.
     pub variables: BTreeMap<String, Option<String>>,
-    /// Those of them that have neither a value nor a default.
+    /// The referenced variables that have neither a value nor a default.
     pub unset_variables: BTreeSet<String>,
     /// The diagnostics for the files.
     pub diagnostics: Vec<Diagnostic>,
@@ -47,7 +47,7 @@ pub struct Project {
 pub enum LoadResult {
     /// The merged project.
     Done(Box<Project>),
-    /// These files are also needed.
+    /// The caller must supply these referenced files and load the project again.
     Needs(BTreeSet<String>),
     /// The diagnostics, including at least one error.
     Rejected(Vec<Diagnostic>),

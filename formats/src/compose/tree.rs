@@ -46,7 +46,7 @@ pub enum Value {
 pub struct Key {
     /// The key.
     pub name: String,
-    /// Its location.
+    /// The key's location in the file.
     pub location: Location,
 }
 

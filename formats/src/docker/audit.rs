@@ -4,7 +4,7 @@ use super::value::{Struct, Value};
 use rswarm_control::model::AuditRecord;
 use rswarm_control::schedule::format_utc;
 
-/// The keys of a record. All values are strings, as in other lists.
+/// Renders an audit record. All values are strings, as in the output of other list commands.
 pub fn record(record: &AuditRecord) -> Struct {
     Struct::new("audit")
         .with("ID", record.sequence.to_string())

@@ -8,7 +8,8 @@ pub fn container_id(task: TaskId) -> String {
     format!("{:016x}", task.0).repeat(4)
 }
 
-/// The id of any container of a task. It differs from the others in its first digits, which clients display.
+/// The Docker ID of one of a task's containers. The IDs within a task differ in their first digits, which clients
+/// display.
 pub fn from_container(id: ContainerId) -> String {
     container_id(if id.index == 0 { id.task } else { TaskId::mint(id.task.0, id.index.into()) })
 }

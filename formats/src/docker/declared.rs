@@ -53,7 +53,7 @@ macro_rules! keys {
     ($($without_keys:tt)+) => {};
 }
 
-/// Adds the keys of one field.
+/// Adds a struct field's JSON keys to `$rendered`, as specified by the field's `[json …]` annotation.
 macro_rules! key {
     ($rendered:ident, $of:tt.$field:ident []) => {
         compile_error!(concat!("the declaration of `", stringify!($field), "` needs a note such as [json \"Key\"]"))

@@ -17,7 +17,7 @@ pub(super) struct Fields<'a> {
     field_path: FieldPath,
     /// The original keys and their values, indexed by lowercase key.
     values: BTreeMap<String, (&'a str, &'a Json)>,
-    /// The values that were taken, under their canonical keys.
+    /// The values consumed so far, with their keys in canonical case.
     taken: Map<String, Json>,
     diagnostics: &'a Diagnostics,
 }
@@ -90,7 +90,8 @@ impl<'a> Fields<'a> {
         let lower = key.to_ascii_lowercase();
         match self.values.get(&lower) {
             Some(_) if value.is_null() => {}
-            // Docker would use the last duplicate key, but the key order is not known here.
+            // Reject conflicting keys that differ only in case. Docker would use the last one, but the key order is not
+            // known here.
             Some((other, known)) if !known.is_null() && *known != value => {
                 self.reject(key, format!("specified twice, also as `{other}`"));
             }
@@ -134,7 +135,8 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// Whether values that the model cannot represent are preserved in the request's [spelling](super::spelling).
+    /// Whether values that the model cannot represent are preserved in the [spelling](super::spelling), the record of
+    /// how the client wrote the spec.
     pub(super) fn keeps_spelling(&self) -> bool {
         self.diagnostics.keeps_spelling
     }

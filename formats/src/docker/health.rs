@@ -4,7 +4,7 @@ use super::declared::{Keys as _, impl_to_value};
 use super::value::{Struct, Value};
 use rswarm_control::model::{GrpcProbe, HealthTest, HttpProbe, Probe, Readiness};
 
-// The format of Docker's API. Probes that Docker does not have are called `HTTP`, `HTTPS`, `GRPC` and `TCP`.
+// Render probes as Docker's `Test` array. Probe types that Docker lacks are named `HTTP`, `HTTPS`, `GRPC` and `TCP`.
 impl_to_value! {
     Probe => |probe| probe_to_test_args(probe);
     HealthTest => |test| match test {

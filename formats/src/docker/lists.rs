@@ -42,7 +42,7 @@ pub fn parse_inspect_files(files: &Files) -> Declared {
             }
         }
     }
-    // Services refer to networks by their ids, which mean nothing in another cluster.
+    // Replace the services' network IDs with names, because the IDs mean nothing in another cluster.
     let joined = declared.services.values_mut().flat_map(|service| &mut service.networks);
     for joined in joined {
         if let Some(name) = names.get(&joined.network) {
@@ -52,7 +52,7 @@ pub fn parse_inspect_files(files: &Files) -> Declared {
     declared
 }
 
-/// The location of an object.
+/// The location of a JSON object in a file of `inspect` output.
 struct Source<'a> {
     file: &'a str,
     lines: &'a Lines<'a>,

@@ -22,7 +22,7 @@ impl_to_value! {
     Userns => |mode| if *mode == Userns::Auto { "auto" } else { "" };
 }
 
-/// A string, like Docker's other group IDs, so that group 0 is not omitted.
+/// Renders a group ID as a string, like Docker's other group IDs, so that group 0 is not omitted as empty.
 pub(super) fn render_group(group: &Option<u32>) -> String {
     group.map(|id| id.to_string()).unwrap_or_default()
 }
@@ -56,7 +56,7 @@ pub(super) fn render_hosts(hosts: &[(String, IpAddr)]) -> Vec<String> {
     hosts.iter().map(|(name, at)| format!("{} {name}", host_address_text(*at))).collect()
 }
 
-/// Docker shows the full names of capabilities.
+/// Renders capability names with the `CAP_` prefix, as Docker does.
 pub(super) fn render_capabilities(names: &[String]) -> Vec<String> {
     names.iter().map(|name| format!("CAP_{name}")).collect()
 }
@@ -112,7 +112,8 @@ pub(super) fn render_privileges(profile: &RuntimeOptions) -> Struct {
         .with_nonempty("AppArmor", apparmor)
 }
 
-/// Renders an AppArmor profile. Docker's service spec has no key for a named profile.
+/// Returns the value of the rswarm-only `AppArmorProfile` key. It is empty for `unconfined`, which Docker's
+/// `Privileges` already expresses.
 pub(super) fn apparmor_profile(name: &str) -> &str {
     if name == RuntimeOptions::UNCONFINED { "" } else { name }
 }

@@ -64,7 +64,7 @@ pub fn sparse_spec(service_spec: &ServiceSpec) -> Struct {
     rendered
 }
 
-/// A service as its user specified it.
+/// Renders a service spec in full, including settings that have their default value.
 pub fn spec(spec: &ServiceSpec) -> Struct {
     spec.keys()
 }

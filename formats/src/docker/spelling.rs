@@ -84,7 +84,8 @@ pub fn record(
     if let Some(before) = before {
         keep_resolved_image(spec, &spelling, before);
     }
-    // Settings that this client does not know are not compared, so they stay visible.
+    // Compare the request with the spec parsed from it alone, so that existing settings unknown to this client stay
+    // visible in responses.
     let mut differences = Vec::new();
     if let Some(sent_spec) = parse_to_spec(&sent, AbsentKeys::Default) {
         collect_differences("", &to_json(sparse_spec(&sent_spec)), &sent, &mut differences);
@@ -134,7 +135,8 @@ pub fn render_service(
     rendered
 }
 
-/// An endpoint with the names of its ports, if they have any. Terraform reads them there.
+/// Adds the port names that the client sent to a rendered `Endpoint`, where Terraform reads them. Returns `None` if
+/// there are none.
 fn with_port_names(endpoint: &Struct, spelling: &Spelling) -> Option<Struct> {
     let differences: Vec<Difference> = serde_json::from_str(&spelling.differences).ok()?;
     let mut json = None;
@@ -155,7 +157,7 @@ fn render(spec: &ServiceSpec, spelling: &Spelling, view: ClientView) -> Json {
         INSERT_DEFAULTS_POINTERS.iter().filter_map(|path| Some((path, full.pointer(path)?)))
     {
         match (json.pointer_mut(path), defaults) {
-            // Terraform's provider crashes on an empty restart policy, which Docker never returns.
+            // Fill in the keys that Docker always returns: Terraform's provider crashes on an empty restart policy.
             (Some(Json::Object(given)), Json::Object(defaults)) => {
                 let is_wanted = |key: &String| view.with_defaults || SERVER_SET_KEYS.contains(&key.as_str());
                 for (key, value) in defaults.iter().filter(|(key, _)| is_wanted(key)) {
@@ -203,7 +205,8 @@ fn keep_resolved_image(spec: &mut ServiceSpec, spelling: &Spelling, before: &Ser
     }
 }
 
-/// Docker returns networks by their IDs. Old clients list them outside of the task template.
+/// Replaces network names in the request with IDs, as Docker returns them, and moves an old client's top-level
+/// `Networks` into the task template.
 fn resolve_networks(sent: &mut Json, network_id: impl Fn(&str) -> Option<NetworkId>) {
     let lists = [NETWORKS_POINTER, "/Networks"].map(|path| {
         let list = sent.pointer(path).and_then(Json::as_array).cloned().unwrap_or_default();
@@ -239,13 +242,14 @@ fn collect_differences(path: &str, model: &Json, sent: &Json, differences: &mut 
                 collect_differences(&format!("{path}/{index}"), model, sent, differences);
             }
         }
-        // An empty platform list means no platforms, which `Spelling` records with a flag.
+        // Record no difference for platforms: `Spelling::omits_platforms` covers an empty list.
         _ if path == PLATFORMS_POINTER => {}
         _ => differences.push((path.to_owned(), model.clone(), sent.clone())),
     }
 }
 
-/// Renders a spec as JSON, applying the recorded differences that are still valid.
+/// Renders a spec as the client wrote it, by applying the recorded differences from the canonical JSON that are still
+/// valid.
 fn apply_spelling(spec: &ServiceSpec, differences: &str) -> Json {
     let canonical = to_json(sparse_spec(spec));
     let mut differences: Vec<Difference> = serde_json::from_str(differences).unwrap_or_default();
@@ -255,7 +259,8 @@ fn apply_spelling(spec: &ServiceSpec, differences: &str) -> Json {
     }
     let mut respelled = canonical.clone();
     differences.into_iter().for_each(|(path, _, sent)| set_at_pointer(&mut respelled, &path, sent));
-    // A value's meaning can depend on adjacent fields, which another client may have changed.
+    // Use the client's form only if it still parses to the same spec: a value's meaning can depend on adjacent fields,
+    // which another client may have changed.
     let parse = |json| parse_to_spec(json, AbsentKeys::Kept(spec));
     if parse(&respelled).is_some_and(|sent_spec| Some(sent_spec) == parse(&canonical)) {
         respelled

@@ -11,7 +11,7 @@ use rswarm_control::model::{
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-/// A task, as Docker's API shows it. It may outlive its service and its networks.
+/// Renders a task in Docker's JSON. The task's service and networks may no longer exist.
 pub fn render_task(task: &Task, service: Option<&Service>, networks: &BTreeMap<NetworkId, Network>) -> Value {
     render_task_with(task, service, render_spec(task, service), networks, render_attached)
 }
@@ -59,8 +59,8 @@ pub(super) fn render_task_with(
         .into()
 }
 
-/// Docker's name for a task's desired state. A task in a terminal state never runs again, even if no other task
-/// replaces it.
+/// Docker's name for a task's desired state. A terminated task is never reported as `running`, because it will not run
+/// again, even if no other task replaces it.
 pub fn desired_state(task: &Task) -> &'static str {
     match task.desired {
         Desired::Running if task.observed == Observed::Completed => "complete",
@@ -88,7 +88,7 @@ fn status(task: &Task, service: Option<&Service>) -> Struct {
             .with("PID", task.status.pid.unwrap_or(0))
             .with("ExitCode", task.status.exit_code.unwrap_or(0))
     };
-    // Ports of the routing mesh belong to the service.
+    // List only host-mode ports, because ingress ports belong to the service rather than the task.
     let ports = service.filter(|_| task.observed == Observed::Running).map(|service| &service.endpoint.ports);
     let ports = ports.into_iter().flatten().filter(|port| port.mode == PortMode::Host);
     let state = state(task.observed);

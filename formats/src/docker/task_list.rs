@@ -18,14 +18,15 @@ pub struct TaskList {
 }
 
 impl TaskList {
-    /// A list of tasks on these networks.
+    /// Creates a renderer for tasks on these networks.
     pub fn new(networks: BTreeMap<NetworkId, Network>) -> Self {
         let joined =
             networks.iter().map(|(id, network)| (*id, render_attached(network).preserialize())).collect();
         Self { networks, rendered_networks: joined, specs: BTreeMap::new() }
     }
 
-    /// A task of the list. `service` is its service, if that still exists.
+    /// Renders one task, reusing cached JSON for its spec and networks. `service` is `None` if the service no longer
+    /// exists.
     pub fn render_task(&mut self, task: &Task, service: Option<&Service>) -> Value {
         let version = (task.service, task.spec_version);
         let spec = match self.specs.get(&version) {

@@ -23,9 +23,9 @@ pub struct Build {
     pub tags: Vec<String>,
     /// The settings that determine the image.
     pub spec: BuildSpec,
-    /// The section's errors and warnings. They only matter if it is built.
+    /// The errors and warnings for this `build` section. They only matter if the image is built.
     pub diagnostics: Vec<Diagnostic>,
-    /// The section's location.
+    /// The location of the `build` section, used as a template for its diagnostics.
     pub(crate) origin: Diagnostic,
 }
 
@@ -34,18 +34,18 @@ pub struct Build {
 #[allow(missing_docs, reason = "the fields are named after their Compose keys")]
 pub struct BuildSpec {
     pub context: Context,
-    /// Relative to the context.
+    /// The path of the Dockerfile, relative to the build context.
     pub dockerfile: Option<String>,
     pub dockerfile_inline: Option<String>,
     pub additional_contexts: BTreeMap<String, AdditionalContext>,
     pub target: String,
     pub args: BTreeMap<String, String>,
     pub labels: BTreeMap<String, String>,
-    /// By the ID under which steps mount them.
+    /// The build secrets, keyed by the ID that `RUN --mount=type=secret` uses.
     pub secrets: BTreeMap<String, Secret>,
     /// Agent sockets by ID; `None` for `SSH_AUTH_SOCK`.
     pub ssh: BTreeMap<String, Option<String>>,
-    /// Empty for the node's platform.
+    /// The target platform; empty for the platform of the building node.
     pub platform: String,
     /// `host`, `none`, or empty for the default.
     pub network: &'static str,
@@ -67,10 +67,10 @@ pub enum Context {
     Remote(String),
 }
 
-/// A named context.
+/// A named build context from `additional_contexts`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AdditionalContext {
-    /// Files.
+    /// A local directory or a remote URL.
     Files(Context),
     /// An image reference.
     Image(String),
@@ -83,7 +83,7 @@ pub enum AdditionalContext {
 pub enum Secret {
     /// A file on the deploying machine.
     File(String),
-    /// The value itself.
+    /// The secret's data, given inline or read from an environment variable.
     Value(RedactedBytes),
     /// The cluster's secret with this name.
     Cluster(String),
@@ -92,7 +92,8 @@ pub enum Secret {
 /// The builds that a command runs.
 #[derive(Clone, Debug, Default)]
 pub struct BuildOrder<'a> {
-    /// The builds of one round only depend on earlier rounds. Each is a group of services with identical settings.
+    /// The builds in rounds, each of which depends only on earlier rounds. Within a round, services with identical
+    /// build settings form one group.
     pub rounds: Vec<Vec<Vec<&'a Build>>>,
     /// The errors and warnings of these builds.
     pub diagnostics: Vec<Diagnostic>,
@@ -110,7 +111,7 @@ impl Build {
         [&self.image].into_iter().chain(&self.tags)
     }
 
-    /// A diagnostic at the section's line.
+    /// Creates a diagnostic that points to this `build` section.
     pub fn diagnostic(&self, outcome: Outcome, text: impl Into<String>) -> Diagnostic {
         Diagnostic { outcome, text: text.into(), ..self.origin.clone() }
     }
@@ -155,7 +156,7 @@ impl<'a> BuildOrder<'a> {
         order
     }
 
-    /// The sections in all rounds.
+    /// Iterates over all builds in dependency order.
     pub fn builds(&self) -> impl Iterator<Item = &'a Build> {
         self.rounds.iter().flatten().flatten().copied()
     }
@@ -168,7 +169,8 @@ impl<'a> BuildOrder<'a> {
         }
     }
 
-    /// Errors for names whose image would depend on which build finishes last.
+    /// Returns an error for each image name that builds with different settings share, since the result would depend on
+    /// which finishes last.
     fn name_conflicts(&self) -> Vec<Diagnostic> {
         let mut owners = BTreeMap::new();
         let names = self.builds().flat_map(|build| build.names().map(move |name| (name, build)));

@@ -1,4 +1,5 @@
-//! Whole files that declare a set of objects. Each format has a function from [`Files`] to [`Declared`].
+//! Input files, such as Compose files, and the cluster objects that they declare. Each format has a function from
+//! [`Files`] to [`Declared`].
 
 pub mod build;
 pub mod repository;
@@ -46,7 +47,7 @@ pub const MOUNTED_FILE_LABEL: &str = "rswarm.mounted-file";
 /// The objects of a cluster that earlier deployments have made for relative bind mounts.
 #[derive(Clone, Debug, Default)]
 pub struct ExistingObjects {
-    /// Whether the cluster can store uploads.
+    /// Whether the cluster supports uploading local files for relative bind mounts.
     pub supports_uploads: bool,
     /// The existing volumes by name; the value is `true` for an imported volume.
     pub volumes: BTreeMap<String, bool>,
@@ -56,7 +57,8 @@ pub struct ExistingObjects {
     pub contents: BTreeMap<String, bool>,
 }
 
-/// A relative path that services bind-mount. The mounts refer to an upload; the caller fills in its digest.
+/// A relative path that services bind-mount. Its mounts refer to an upload of the local files, whose digest the caller
+/// fills in.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MountedPath {
     /// The volume name derived from the path, whether or not the volume exists.
@@ -79,10 +81,10 @@ pub struct MountedPath {
 #[derive(Clone, Debug, PartialEq)]
 #[allow(clippy::large_enum_variant, reason = "it is returned once and never stored")]
 pub enum ReadResult {
-    /// The objects.
+    /// All files were read, and they declare these objects.
     Done(Declared),
-    /// These files are also needed, by the names that the files use. The caller adds them to [`Files::contents`] or
-    /// to [`Files::missing`], and reads again.
+    /// More files are needed, named as the input references them. The caller adds them to [`Files::contents`] or to
+    /// [`Files::missing`], and reads again.
     Needs(BTreeSet<String>),
 }
 
@@ -111,9 +113,9 @@ pub struct Declared {
     pub external: BTreeSet<(&'static str, String)>,
     /// The host paths that Compose would create if they were missing.
     pub create_paths: BTreeSet<String>,
-    /// The relative paths in bind mounts, as `./data`.
+    /// The bind-mounted relative paths, keyed by a normalized path such as `./data`.
     pub paths: BTreeMap<String, MountedPath>,
-    /// The outcome for each part of the files.
+    /// The errors and warnings, plus an entry for each declared object.
     pub diagnostics: Vec<Diagnostic>,
 }
 
@@ -158,7 +160,7 @@ impl Declared {
     }
 }
 
-/// The outcome for a part of a file, with its reason.
+/// An error, a warning or a record of a declared object, with its location in a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Diagnostic {
     /// The file's name.
@@ -167,13 +169,13 @@ pub struct Diagnostic {
     pub line: usize,
     /// The field path within the file.
     pub field_path: FieldPath,
-    /// The outcome.
+    /// Whether this part of the file was applied, ignored or rejected.
     pub outcome: Outcome,
     /// The name of the declared object, or why this part of the file was ignored or rejected.
     pub text: String,
 }
 
-/// The outcome for a part of a file.
+/// Whether a part of a file was applied, ignored with a warning, or rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// This part of the file declares an object.

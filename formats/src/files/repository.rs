@@ -1,4 +1,5 @@
-//! The stacks in a repository, as the daemon and the process that reads their files describe them to each other.
+//! Messages about the stacks in a Git repository, exchanged between the daemon and the process that reads the
+//! repository's files.
 
 use serde::{Deserialize, Serialize};
 
@@ -28,12 +29,12 @@ pub struct StackSource {
     pub name: Result<String, String>,
 }
 
-/// The stack to build a request for.
+/// The options for turning a stack in a Git repository into a deployment request.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct PrepareOptions {
-    /// As in [`StackSource`].
+    /// The stack's directory in the repository, as in [`StackSource`].
     pub directory: String,
-    /// As in [`StackSource`].
+    /// The stack's name without a namespace, as in [`StackSource`].
     pub name: String,
     /// The namespace of the stack.
     pub namespace: String,
@@ -52,23 +53,23 @@ pub struct PrepareOptions {
 pub struct SourceError {
     /// Whether another attempt can succeed.
     pub kind: ErrorKind,
-    /// The cause and the fix.
+    /// The error message for the user, with a suggested fix.
     pub message: String,
 }
 
-/// What has to change before a failed request can succeed.
+/// The category of a repository error, which indicates whether a retry can succeed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ErrorKind {
-    /// The git server, the token or the cluster.
+    /// A problem with the Git server, the access token or the cluster; a retry with the same input may succeed.
     Unavailable,
-    /// The input itself.
+    /// The input is invalid, so retrying does not help until it changes.
     Invalid,
     /// An external secret, config, network or volume has to be created.
     MissingExternal,
 }
 
 impl ErrorKind {
-    /// An error of this kind, with the causes of `error`.
+    /// Creates an error of this kind whose message is `error` with its chain of causes.
     pub fn error(self, error: impl std::fmt::Display) -> SourceError {
         SourceError { kind: self, message: format!("{error:#}") }
     }

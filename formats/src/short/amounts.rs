@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// Formats a duration such as `1h2m3s`, `1m30s`, `1.5s`, `250ms` or `0s`. Hours are the largest unit. Leading and
-/// trailing units that are zero are omitted.
+/// Formats a duration such as `1h2m3s`, `1m30s`, `1.5s`, `250ms` or `0s`. Hours are the largest unit. Leading units
+/// that are zero are omitted.
 pub fn format_duration(duration: Duration) -> String {
     let nanos = duration.as_nanos();
     if nanos == 0 {
@@ -66,7 +66,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     nanos.filter(|_| !text.is_empty()).map(Duration::from_nanos).ok_or_else(error)
 }
 
-/// `number * scale`, rounded down.
+/// Parses a decimal `number` and multiplies it by `scale`, rounding down.
 pub(super) fn parse_fixed_point(number: &str, scale: u128) -> Option<u128> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     if whole.is_empty() && fraction.is_empty() || fraction.contains('.') || fraction.len() > 18 {

@@ -1,4 +1,4 @@
-//! The weight and the size of a canary.
+//! Parses a canary rollout's traffic weight and replica count.
 
 use rswarm_control::model::CanaryConfig;
 

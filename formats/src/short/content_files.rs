@@ -34,7 +34,7 @@ pub fn parse_content_file(text: &str) -> Result<ContentFile, String> {
     Ok(file)
 }
 
-/// The effect of a new version on a running task: `restart`, `signal=HUP` or `none`.
+/// Parses what happens to a running task when its secret or config changes: `restart`, `signal=HUP` or `none`.
 pub fn on_change(text: &str) -> Result<OnChange, String> {
     match text.split_once('=') {
         None if text == "restart" => Ok(OnChange::Restart),

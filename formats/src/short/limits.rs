@@ -1,4 +1,4 @@
-//! Limits of a task's memory, disks and files, and of an update's failures.
+//! Parses resource limits (device I/O, huge pages, swap, storage) and the maximum failure ratio of an update.
 
 use super::parse_bytes;
 use rswarm_control::model::Swap;

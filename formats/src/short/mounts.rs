@@ -68,7 +68,7 @@ pub fn mount(text: &str) -> Result<Mount, String> {
     let mount = match kind {
         // As in Docker, a mount without a type is a volume.
         Some("volume") | None => {
-            // As in Docker, a volume without a name belongs to one task.
+            // As in Docker, an omitted source means an anonymous volume, which belongs to one task.
             let source = source.unwrap_or_default();
             if local_name(&source).contains('/') {
                 return Err(format!("`{source}` is not a valid volume name; a path needs type=bind"));
@@ -89,7 +89,7 @@ pub fn mount(text: &str) -> Result<Mount, String> {
     Ok(mount)
 }
 
-/// A declared scope of a volume or a host path.
+/// Parses the scope of a volume or a host path: `node` or `shared`.
 pub(crate) fn parse_scope(text: &str) -> Result<VolumeScope, String> {
     let declared =
         VolumeScope::of(text).filter(|scope| matches!(scope, VolumeScope::Node | VolumeScope::Shared));
@@ -116,7 +116,7 @@ pub(crate) struct ShortMount {
 }
 
 impl ShortMount {
-    /// `[SOURCE:]TARGET[:OPTION,…]`
+    /// Parses `[SOURCE:]TARGET[:OPTION,…]`.
     pub fn read(text: &str) -> Result<Self, String> {
         let parts: Vec<&str> = text.split(':').collect();
         let (source, target, options) = match parts[..] {
@@ -130,7 +130,7 @@ impl ShortMount {
             match option {
                 "ro" => mount.read_only = true,
                 "nocopy" => mount.no_copy = true,
-                // These apply to SELinux and to non-Linux hosts.
+                // Ignore `rw`, which is the default, and the options for SELinux and non-Linux hosts.
                 "" | "rw" | "z" | "Z" | "cached" | "delegated" | "consistent" => {}
                 other => {
                     let mode = Propagation::from_name(other);

@@ -14,7 +14,7 @@ pub fn port_range(text: &str) -> Result<Vec<PortSpec>, String> {
     let (ports, protocol) = text.split_at(text.find('/').unwrap_or(text.len()));
     let (rest, targets) = ports.rsplit_once(':').unwrap_or(("", ports));
     let (address, published) = rest.rsplit_once(':').unwrap_or(("", rest));
-    // The ports of a range share all other settings.
+    // Parse a placeholder port to get the settings that all ports of the range share.
     let template = PortSpec { host_ip: parse_host_ip(address)?, ..port(&format!("1{protocol}"))? };
     let pairs = port_pairs(published, targets)?.into_iter();
     Ok(pairs.map(|(published, target)| PortSpec { published, target, ..template.clone() }).collect())
@@ -50,7 +50,7 @@ pub(crate) fn port_pairs(published: &str, targets: &str) -> Result<Vec<(Option<u
     }
 }
 
-/// `80` or `8000-8010`
+/// Parses a port or a port range: `80` or `8000-8010`.
 fn parse_range(text: &str) -> Result<RangeInclusive<u16>, String> {
     let number = |number: &str| {
         let port = number.parse::<u16>().ok().filter(|port| *port > 0);
@@ -123,7 +123,7 @@ pub fn port(text: &str) -> Result<PortSpec, String> {
     }
 }
 
-/// `tcp` or `udp`, in either case.
+/// Parses `tcp` or `udp`, case-insensitively.
 pub(crate) fn parse_protocol(text: &str) -> Result<Protocol, String> {
     match text.to_ascii_lowercase().as_str() {
         "tcp" => Ok(Protocol::Tcp),

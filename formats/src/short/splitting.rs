@@ -1,4 +1,4 @@
-//! Splits a text into words like a shell, or into fields like a line of CSV.
+//! Splits a command line into words, as a shell does.
 
 /// Splits at spaces outside of quotes. A backslash keeps the next character as it is.
 pub fn split(text: &str) -> Result<Vec<String>, String> {

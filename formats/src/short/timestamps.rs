@@ -6,7 +6,7 @@ use jiff::civil::{Date, date};
 
 /// A time such as `2026-11-20T23:07:07.564Z`, from nanoseconds since the Unix epoch.
 pub fn format_rfc3339(nanos: u64) -> String {
-    // 64-bit nanoseconds end in the year 2554, which is in range.
+    // The conversion cannot fail: `u64` nanoseconds reach only the year 2554, which `Timestamp` supports.
     Timestamp::from_nanosecond(nanos.into()).unwrap_or(Timestamp::MAX).to_string()
 }
 

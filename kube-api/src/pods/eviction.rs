@@ -11,7 +11,8 @@ use rswarm_kubernetes::json::Json as _;
 use rswarm_proto::v1 as pb;
 use tonic::Code;
 
-/// Returns `None` for a stored Pod, after turning the request into a plain deletion.
+/// Deletes or evicts a workload's Pod. For a standalone Pod with its own manifest, rewrites the request into a plain
+/// DELETE and returns `None`.
 pub(super) async fn serve(call: &mut Call) -> Result<Option<Response>> {
     let (state, body, is_eviction) = (call.view().await?, call.json()?, call.method == Method::POST);
     let options = if is_eviction { &body["deleteOptions"] } else { &body };
@@ -34,7 +35,7 @@ pub(super) async fn serve(call: &mut Call) -> Result<Option<Response>> {
     if !call.is_dry_run() && options["dryRun"].items().is_empty() {
         let request = pb::EvictTaskRequest { task: task.id.to_string(), respects_budget: is_eviction };
         call.client.tasks.evict(request).await.map_err(|status| match status.code() {
-            // `kubectl drain` retries after this status.
+            // Report a blocked eviction as 429, which makes `kubectl drain` retry.
             Code::FailedPrecondition if is_eviction => {
                 ApiError::new(StatusCode::TOO_MANY_REQUESTS, status.message())
             }

@@ -29,7 +29,7 @@ pub(super) async fn serve(call: &mut Call) -> Result<Response> {
     let container = target::container_reference(&task, target::find_container(call, &task)?);
     let handshake = Handshake::new(call, &PROTOCOLS)?;
     let (stdin, output_flags) = (call.flag("stdin"), [call.flag("stdout"), call.flag("stderr")]);
-    // The client sends the real size in its first message.
+    // Start with a default terminal size; the client sends the real one in its first message.
     let tty = call.flag("tty").then_some(pb::WindowSize { rows: 24, columns: 80 });
     let args = Vec::from_iter(call.params("command").map(str::to_owned));
     let kind = match call.target.subresource.as_str() {
@@ -58,7 +58,7 @@ pub(super) async fn serve(call: &mut Call) -> Result<Response> {
     }))
 }
 
-/// Returns the exit code.
+/// Relays the process's output to the client, and returns its exit code.
 async fn relay_output(
     mut output: TaskOutput,
     outgoing: &mpsc::Sender<Vec<u8>>,
@@ -83,7 +83,8 @@ async fn relay_output(
     Err(ApiError::internal("the node closed the connection; the exit code is unknown"))
 }
 
-/// Returns when the client has disconnected. Staying within the credit keeps unread input from blocking other streams.
+/// Relays stdin and terminal resizes until the client disconnects. Stays within the flow-control credit, so that unread
+/// input cannot block other streams.
 async fn relay_input(
     mut incoming: mpsc::Receiver<Bytes>,
     input: mpsc::Sender<Input>,
@@ -91,7 +92,7 @@ async fn relay_input(
 ) {
     let mut sent = 0;
     while let Some(message) = incoming.recv().await {
-        // If sending fails, the output explains why.
+        // Ignore send errors: the output stream reports the cause.
         match &message[..] {
             [STDIN, ..] => {
                 let mut data = message.slice(1..);

@@ -13,7 +13,8 @@ use rswarm_formats::short::{format_rfc3339, parse_time_ms};
 use rswarm_proto::v1 as pb;
 use std::time::{Duration, UNIX_EPOCH};
 
-/// How long a followed log waits for an error from the node, which can only be reported before the response begins.
+/// How long `kubectl logs -f` waits for a first line before the response starts. After that, an error from the node can
+/// no longer be reported as an HTTP status.
 const FIRST_LINE_TIMEOUT: Duration = Duration::from_millis(200);
 
 pub(super) async fn serve(call: &mut Call) -> Result<Response> {
@@ -66,7 +67,8 @@ pub(super) async fn serve(call: &mut Call) -> Result<Response> {
     Ok(response::stream("text/plain", chunks))
 }
 
-/// Selects the output from before the last restart in place, or else that of the slot's previous task.
+/// Implements `--previous`: selects the output from before the container's last in-place restart, or else that of the
+/// slot's previous task.
 fn select_previous(call: &Call, state: &State, task: &Task, request: &mut pb::LogsRequest) -> Result<()> {
     let has_restarted =
         task.status.containers.get(target::find_container(call, task)?).is_some_and(|it| it.restarts > 0);

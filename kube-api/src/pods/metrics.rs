@@ -31,7 +31,7 @@ pub(super) async fn serve(call: &mut Call) -> Result<Response> {
         nodes: Vec::new(),
         ask: Some(pb::UseRequest { tasks: is_pod, ..Default::default() }),
     };
-    // By the ID of the node or task.
+    // Resource usage, keyed by node ID or task ID.
     let mut measured = BTreeMap::new();
     for node in call.client.diagnostics.usage(request).await?.into_inner().nodes {
         call.warnings.extend(

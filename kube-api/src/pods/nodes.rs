@@ -43,7 +43,8 @@ pub(super) async fn update(call: &mut Call) -> Result<Response> {
     Ok(response::json(StatusCode::OK, &new.0))
 }
 
-/// `own_labels` are those that a user has set; the others describe the machine.
+/// Builds the node update request from the old and new Node objects. Only `own_labels`, which users have set, can be
+/// changed or removed; the other labels describe the machine.
 fn build_update_request(old: &Object, new: &Object, own_labels: &Labels) -> Result<pb::UpdateNodeRequest> {
     for (section, writable) in
         [("metadata", ["labels", "resourceVersion"]), ("spec", ["unschedulable", "taints"])]

@@ -25,7 +25,8 @@ const CONNECTIONS_MAX: usize = 128;
 pub(super) async fn serve(call: &mut Call) -> Result<Response> {
     let state = call.view().await?;
     let task = target::find_task(call, &state)?;
-    // The leader checks each connection too, but the client should fail before it listens.
+    // Check the permission now, so that kubectl fails before it listens on a local port. The leader also checks each
+    // connection.
     call.caller.require(Action::PortForward, target::namespace(call))?;
     let (client, task) = (call.client.clone(), task.id.to_string());
     Ok(Handshake::new(call, &[PROTOCOL])?.accept(move |Messages { incoming, outgoing }| {
@@ -40,7 +41,7 @@ struct Session {
     outgoing: mpsc::Sender<Vec<u8>>,
     /// The error streams that have no data stream yet, by request ID.
     error_streams: BTreeMap<String, u32>,
-    /// By data stream.
+    /// The forwarded TCP connections, keyed by the ID of their SPDY data stream.
     connections: BTreeMap<u32, Connection>,
 }
 
@@ -51,7 +52,7 @@ struct Connection {
 }
 
 impl Session {
-    /// Returns when the client disconnects or violates the protocol.
+    /// Handles SPDY frames until the client disconnects or violates the protocol.
     async fn run(mut self, mut incoming: mpsc::Receiver<bytes::Bytes>) -> Option<()> {
         let mut codec = Codec::new();
         loop {
@@ -111,7 +112,8 @@ impl Session {
     }
 }
 
-/// Clients close a connection once its output is complete, so no half-open state follows.
+/// Relays data from the container's port until EOF. Half-close needs no handling, because clients then close the whole
+/// connection.
 async fn relay_output(mut output: TaskOutput, stream: u32, outgoing: &mpsc::Sender<Vec<u8>>) -> Result<()> {
     loop {
         match output.next().await? {

@@ -62,9 +62,10 @@ impl Codec {
         }))
     }
 
-    /// Accepts a stream, without headers.
+    /// Encodes a `SYN_REPLY` frame without headers, which accepts a stream.
     pub fn encode_reply(&mut self, stream: u32) -> Vec<u8> {
-        /// A stored block with a count of zero, and the empty block of a sync flush (RFC 1951, section 3.2.4).
+        /// An empty header list in DEFLATE: a stored block with a header count of zero, then the empty block of a sync
+        /// flush (RFC 1951, section 3.2.4).
         const NO_HEADERS: &[u8] = b"\0\x04\0\xfb\xff\0\0\0\0\0\0\0\xff\xff";
         let zlib_header: &[u8] =
             if std::mem::replace(&mut self.has_replied, true) { b"" } else { b"\x78\x01" };
@@ -76,7 +77,7 @@ impl Codec {
         if let Err(error) = self.inflater.decompress_vec(block, &mut decompressed, FlushDecompress::Sync) {
             error.needs_dictionary()?;
             self.inflater.set_dictionary(&spdy_dictionary::build()).ok()?;
-            // The zlib header and the dictionary's checksum have been read.
+            // Skip the 6 bytes that the first attempt consumed: the zlib header and the dictionary's checksum.
             self.inflater.decompress_vec(block.get(6..)?, &mut decompressed, FlushDecompress::Sync).ok()?;
         }
         let mut rest = &decompressed[..];

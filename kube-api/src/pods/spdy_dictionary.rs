@@ -1,6 +1,6 @@
 //! The zlib dictionary for SPDY/3 header blocks, a constant of the protocol.
 
-/// Strings that are each preceded by their length.
+/// The comma-separated words of the dictionary's first part, in which each word is prefixed with its length.
 const LENGTH_PREFIXED_WORDS: &str = "\
     options,head,post,put,delete,trace,accept,accept-charset,accept-encoding,accept-language,accept-ranges,a\
     ge,allow,authorization,cache-control,connection,content-base,content-encoding,content-language,content-l\

@@ -18,8 +18,8 @@ use tokio::time::timeout;
 
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
 const QUEUED_MESSAGES_MAX: usize = 4;
-/// How often an idle connection gets a pong. It reveals a lost client, and satisfies one whose pings are queued behind
-/// input that the process does not read.
+/// How often an idle connection is sent an unsolicited pong. This detects dead clients, and keeps a client from timing
+/// out while its pings are queued behind input that the process does not read.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -28,7 +28,8 @@ const CLOSE: u8 = 8;
 const PING: u8 = 9;
 const PONG: u8 = 10;
 
-/// The messages of a connection. It closes once all senders are dropped.
+/// The channels for a WebSocket's incoming and outgoing messages. The connection closes once all `outgoing` senders are
+/// dropped.
 pub(super) struct Messages {
     pub incoming: mpsc::Receiver<Bytes>,
     pub outgoing: mpsc::Sender<Vec<u8>>,
@@ -112,7 +113,8 @@ async fn run<F: Future>(
         written = writing => written?,
         () = session => {}
     }
-    // Closing with unread input would reset the connection, and the client could lose the last messages.
+    // Keep reading until the client closes: closing with unread input would reset the connection, and the client could
+    // lose the last messages.
     timeout(CLOSE_TIMEOUT, read_loop).await?
 }
 
@@ -146,7 +148,7 @@ async fn read_messages(
             _ => return Err(io::Error::other("unknown opcode")),
         }
         if is_final && opcode < CLOSE {
-            // A session that has returned needs no more input.
+            // Discard the message if the session has already finished.
             let _ = messages.send(std::mem::take(&mut message).into()).await;
         }
     }

@@ -7,7 +7,8 @@ use crate::quantity;
 use serde_json::{Value, json};
 
 impl<'a> Converter<'a> {
-    /// The first container becomes the current service, and the others become services that join its tasks.
+    /// Converts a pod's containers. The first becomes the Compose service being built, and the others become services
+    /// with `network_mode: service:NAME`.
     pub(super) fn add_containers(&mut self, name: &str, pod: &Field<'a>) {
         let (init, main) = (pod.at("initContainers").list(), pod.at("containers").list());
         let mut previous = None;
@@ -125,7 +126,8 @@ impl<'a> Converter<'a> {
         }
     }
 
-    /// Takes a field in which `$$` is an escape and `$(NAME)` a reference, which Compose lacks.
+    /// Consumes a field that supports Kubernetes' `$(NAME)` references and `$$` escapes, and escapes it for Compose.
+    /// Warns about references, which Compose does not expand.
     fn take_expanded(&mut self, field: &Field<'a>) -> Value {
         let text = self.take(field).to_string();
         if self.service["environment"].entries().any(|(name, _)| text.contains(&format!("$({name})"))) {
@@ -142,7 +144,7 @@ impl<'a> Converter<'a> {
         format!("${{{name}:?}}").into()
     }
 
-    /// Returns `None` if the mount has no counterpart.
+    /// Converts a `volumeMounts` entry. Returns `None` if it has no Compose equivalent.
     fn add_mount(&mut self, pod: &Field<'a>, mount: &Field<'a>) -> Option<()> {
         let (name, subpath) = (&mount["name"], mount["subPath"].as_str());
         let mut entry =

@@ -16,7 +16,7 @@ use crate::translate::service_name;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The Compose file for prepared objects.
+/// Renders a Compose file from objects that have been validated and given their defaults.
 pub fn to_compose(objects: &[Object], diagnostics: &mut Diagnostics) -> String {
     let mut by_kind: BTreeMap<_, Vec<_>> = BTreeMap::new();
     objects.iter().for_each(|it| by_kind.entry([it.namespace(), it.kind()]).or_default().push(it));
@@ -65,7 +65,7 @@ impl<'a> Converter<'a> {
         self.by_kind.get(&[referrer.object.namespace(), kind]).cloned().unwrap_or_default()
     }
 
-    /// The object that a field names.
+    /// Looks up the object of `kind` that the field `name` refers to, in the field's namespace.
     fn find(&self, kind: &str, name: &Field<'_>) -> Option<&'a Object> {
         self.by_name.get(&[name.object.namespace(), kind, name.text()]).copied()
     }
@@ -76,7 +76,7 @@ impl<'a> Converter<'a> {
         map_strings(field.value, &|text| text.replace('$', "$$"))
     }
 
-    /// Copies fields to the service. `pairs` lists `from=to`.
+    /// Copies fields of `parent` to the Compose service. `pairs` is a space-separated list of `from=to` paths.
     fn copy(&mut self, parent: &Field<'_>, pairs: &str) {
         self.copy_with(parent, pairs, |value| Some(value.clone()));
     }
@@ -99,7 +99,7 @@ impl<'a> Converter<'a> {
         }
     }
 
-    /// Adds an item to a list of the service.
+    /// Appends `item` to the Compose service's list at a dotted path, unless it is already there.
     fn push(&mut self, path: &str, item: impl Into<Value>) {
         let list = path.split('.').fold(&self.service, |value, key| &value[key]);
         let (mut items, item) = (list.as_array().cloned().unwrap_or_default(), item.into());
@@ -117,7 +117,7 @@ impl<'a> Converter<'a> {
         self.declare("services", name, service);
     }
 
-    /// Adds a top-level object.
+    /// Adds an entry to a top-level section of the Compose file, such as `services`.
     fn declare(&mut self, section: &str, name: &str, value: Value) {
         object_mut(&mut self.project, section)[name] = value;
     }

@@ -9,7 +9,7 @@ use serde_json::Value;
 const DESCRIPTIVE_FIELDS: &str = "apiVersion kind metadata selector revisionHistoryLimit serviceName imagePullPolicy \
     terminationMessagePath terminationMessagePolicy ingressClassName";
 
-/// Defaults that need no counterpart.
+/// Kubernetes defaults, as `field=value`, that need no Compose equivalent and cause no warning.
 const DEFAULTS: &str = "dnsPolicy=ClusterFirst schedulerName=default-scheduler sessionAffinity=None type=Opaque \
     internalTrafficPolicy=Cluster externalTrafficPolicy=Cluster allocateLoadBalancerNodePorts=true successThreshold=1 \
     progressDeadlineSeconds=600 maxSurge=25% maxUnavailable=25% maxSurge=0 maxUnavailable=1 partition=0 suspend=false \
@@ -17,7 +17,7 @@ const DEFAULTS: &str = "dnsPolicy=ClusterFirst schedulerName=default-scheduler s
     whenDeleted=Retain whenScaled=Retain pathType=Prefix pathType=ImplementationSpecific privileged=false type=";
 
 impl Converter<'_> {
-    /// Warns once for each largest part of `field` of which nothing was used.
+    /// Warns about the unconverted parts of `field`. A subtree that is entirely unconverted gets a single warning.
     pub(super) fn warn_about_unused(&mut self, field: &Field<'_>, key: &str) {
         let field_key = (field.object.key(), field.path.clone());
         if self.used.contains(&field_key) || needs_no_conversion(key, field) {

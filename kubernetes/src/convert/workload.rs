@@ -53,7 +53,8 @@ impl<'a> Converter<'a> {
     fn add_job(&mut self, spec: &Field<'a>) {
         self.set("deploy.mode", "replicated-job");
         self.copy(spec, "completions=deploy.replicas");
-        // Compose runs all of a job's replicas at once.
+        // Compose runs all of a job's replicas at once, so `parallelism` converts only if `completions` is unset or
+        // equal to it.
         if spec["completions"].is_null() || spec["completions"] == spec["parallelism"] {
             self.copy(spec, "parallelism=deploy.replicas");
         }

@@ -3,7 +3,7 @@
 use crate::json::Json;
 use serde_json::Value;
 
-/// The lines of a mapping or a list. Null entries are left out.
+/// Renders a mapping or a list as YAML, omitting null entries.
 pub(super) fn render(value: &Value) -> String {
     let entries =
         value.entries().filter(|(_, it)| !it.is_null()).map(|(key, it)| (format!("{}:", quote(key)), it));
@@ -29,7 +29,7 @@ pub(super) fn render(value: &Value) -> String {
     out
 }
 
-/// Whether a literal block without indicators preserves the text.
+/// Whether `text` can be written unchanged as a YAML literal block (`|`), without chomping or indentation indicators.
 fn fits_literal_block(text: &str) -> bool {
     text.strip_suffix('\n').is_some_and(|it| !it.is_empty() && it == it.trim())
         && text.chars().all(|it| it.is_ascii_graphic() || " \t\n".contains(it))

@@ -35,7 +35,8 @@ pub(super) fn generate(
     Ok(())
 }
 
-/// Gives an object the name that Kustomize would, so that `kubectl apply -k` finds it unchanged.
+/// Appends the same hash suffix to the object's name as Kustomize does, so that `kubectl apply -k` finds the object
+/// unchanged.
 pub(super) fn append_hash(item: &mut Item) {
     let object = &item.object.0;
     let mut hashed = json!({"kind": object["kind"], "name": "", "data": ""});

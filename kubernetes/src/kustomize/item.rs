@@ -9,9 +9,9 @@ use serde_json::Value;
 pub(super) struct Item {
     pub object: Object,
     pub source: Source,
-    /// The oldest is first.
+    /// The object's keys before each rename, oldest first.
     pub former_keys: Vec<ObjectKey>,
-    /// The prefix and suffix of each overlay that has any, from the innermost.
+    /// The `namePrefix` and `nameSuffix` of each overlay that sets either, innermost overlay first.
     pub affixes: Vec<[String; 2]>,
     pub needs_hash: bool,
 }
@@ -21,7 +21,7 @@ impl Item {
         Self { object, source, former_keys: Vec::new(), affixes: Vec::new(), needs_hash: false }
     }
 
-    /// Sets `name` or `namespace`.
+    /// Sets the metadata field `name` or `namespace`, and records the object's previous key.
     pub fn rename(&mut self, field: &str, value: &str) {
         self.former_keys.push(self.object.key());
         object_mut(&mut self.object.0, "metadata")[field] = value.into();

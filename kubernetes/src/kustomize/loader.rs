@@ -8,20 +8,20 @@ use std::path::{Path, PathBuf};
 
 /// The names of a directory's kustomization file.
 pub const FILE_NAMES: [&str; 3] = ["kustomization.yaml", "kustomization.yml", "Kustomization"];
-/// The total size of all files and of the copies that a build makes.
+/// The maximum total size of the files that a build reads and the copies that it makes.
 const BYTES_MAX: usize = 64 << 20;
-/// Added to each file's size, which limits their number.
+/// A fixed overhead charged per file, so that `BYTES_MAX` also limits the number of files.
 const FILE_COST_BYTES: usize = 4 << 10;
 
-/// The file system. Errors name the path.
+/// File system access for a Kustomize build. Error messages include the path.
 pub trait Files {
-    /// The path without links and `..`; an error if it does not exist.
+    /// Resolves symlinks and `..` in `path`. Fails if the path does not exist.
     fn canonicalize(&self, path: &Path) -> Result<PathBuf, String>;
     /// Whether the path is a directory.
     fn is_directory(&self, path: &Path) -> bool;
     /// A file's contents.
     fn read(&self, path: &Path) -> Result<Vec<u8>, String>;
-    /// The name of a path in messages.
+    /// Formats a path for use in messages.
     fn display(&self, path: &Path) -> String;
 }
 
@@ -84,7 +84,7 @@ impl<'a> Loader<'a> {
         Ok(file)
     }
 
-    /// The kustomization that an entry names, unless it names a file.
+    /// Loads the kustomization in the directory that `entry` names. Returns `None` if `entry` names a file.
     pub fn load_nested(
         &mut self,
         file: &Kustomization,
@@ -113,7 +113,8 @@ impl<'a> Loader<'a> {
         Ok(self.reader.read_values(&name, &bytes)?.into_iter().map(|(value, _)| value).collect())
     }
 
-    /// A file's name and contents. As in Kustomize, a downloaded base cannot send the user's other files to a cluster.
+    /// Reads a file and returns its display name and contents. As in Kustomize, the file must be inside the
+    /// kustomization's directory, so that a downloaded base cannot send the user's other files to a cluster.
     pub fn file(
         &mut self,
         file: &Kustomization,

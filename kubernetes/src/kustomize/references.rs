@@ -5,10 +5,10 @@ use crate::json::Json as _;
 use crate::object::{ObjectKey, join_path};
 use serde_json::Value;
 
-/// Stands for the spec of any workload's pods.
+/// A pseudo-kind in `REFERENCES` that matches the pod spec of any workload.
 const POD: &str = "PodSpec";
-/// The referring kind, the path of a mapping, its key with the name, and the kind that it names. Without the last, the
-/// mapping has its own `kind`.
+/// The fields that refer to other objects, as (referring kind, path of the mapping, key that holds the name, target
+/// kind). An empty target kind is read from the mapping's own `kind` field.
 const REFERENCES: &[(&str, &str, &str, &str)] = &[
     (POD, "containers.env.valueFrom.configMapKeyRef", "name", "ConfigMap"),
     (POD, "containers.env.valueFrom.secretKeyRef", "name", "Secret"),
@@ -95,7 +95,8 @@ fn find_target(
     };
     let had_name = |item: &&Item| item.former_keys.iter().any(|key| key.name == name && key.kind == kind);
     let mut candidates = Vec::from_iter(items.iter().filter(had_name).filter(is_visible));
-    // A base that is included several times refers to its own copy.
+    // A base that is included several times yields several candidates. Pick the referrer's own copy by its name
+    // prefixes and suffixes.
     let own = &referrer.affixes;
     if candidates.len() > 1 {
         candidates.retain(|item| item.affixes.ends_with(own) || own.ends_with(&item.affixes));

@@ -1,4 +1,4 @@
-//! The keys of a kustomization and their types, so that none is silently ignored.
+//! Validates the keys of a kustomization and their types, so that no key is silently ignored.
 
 use crate::object::Field;
 use Shape::{Any, Count, Flag, List, Map, OneOf, Struct, Text, Unsupported};
@@ -35,7 +35,7 @@ const LABELS: Shape =
 const KUSTOMIZATION: Shape = Struct(&[
     ("kind", OneOf("Kustomization Component")),
     ("apiVersion namespace namePrefix nameSuffix", Text),
-    // Objects are applied at once, so their order has no effect.
+    // `sortOptions` has no effect, because all objects are applied at once.
     ("metadata sortOptions", Any),
     ("resources bases components patchesStrategicMerge", List(&Text)),
     ("commonLabels commonAnnotations", Map),

@@ -6,11 +6,11 @@ use crate::object::Object;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
-/// The deepest set that a client may supply.
+/// The maximum nesting depth of a field set that a client supplies.
 const DEPTH_MAX: usize = 32;
-/// The longest part of a path in a message, in characters.
+/// The maximum length of one path segment in a message, in characters.
 const NAME_CHARS_MAX: usize = 300;
-/// The metadata that has owners. The rest identifies the object, or belongs to the server.
+/// The metadata fields that a field manager can own. The others identify the object or belong to the server.
 const OWNED_METADATA: [&str; 5] =
     ["f:annotations", "f:finalizers", "f:generateName", "f:labels", "f:ownerReferences"];
 
@@ -28,7 +28,7 @@ impl FieldSet {
         Self::changed(&Object::default(), object)
     }
 
-    /// The fields of `new` that `old` lacks, or in which it differs.
+    /// The fields that were added or changed between `old` and `new`.
     pub(super) fn changed(old: &Object, new: &Object) -> Self {
         Self::compare(Node::root(new), Some(&old.0), &new.0).owned_fields(new)
     }
@@ -89,7 +89,7 @@ impl FieldSet {
         }
     }
 
-    /// Up to `max` members, written as in `.spec.containers[name="web"].image`.
+    /// The paths of up to `max` fields in the set, formatted like `.spec.containers[name="web"].image`.
     pub(super) fn paths(&self, max: usize) -> Vec<String> {
         let mut paths = Vec::from_iter((self.is_member && max > 0).then(String::new));
         for (name, child) in &self.children {
@@ -140,7 +140,7 @@ impl FieldSet {
         });
     }
 
-    /// Drops the fields that nobody owns, and files a Secret's `stringData` where it is stored.
+    /// Drops the fields that cannot have an owner, and moves a Secret's `stringData` under `data`, where it is stored.
     fn owned_fields(mut self, object: &Object) -> Self {
         self.is_member = false;
         if object.kind() == "Secret"
@@ -164,7 +164,7 @@ impl FieldSet {
         for (name, child) in entries.iter().filter(|(name, _)| *name != ".") {
             let name = match name.split_at_checked(2)? {
                 ("f:", _) => name.clone(),
-                // Other encoders escape other characters.
+                // Re-encode the JSON key, because encoders differ in which characters they escape.
                 (prefix @ ("k:" | "v:"), text) => format!("{prefix}{}", text.parse::<Value>().ok()?),
                 _ => return None,
             };

@@ -13,14 +13,16 @@ pub(super) fn prune(node: Node, value: &mut Value, before: Option<&FieldSet>, ow
         (Node::List(list), Value::Array(items)) => items.retain_mut(|item| {
             let (before, owned) = child_sets(&item_name(list, item));
             prune(Node::item(list), item, before, owned);
-            // Having changed a field of an item, such as a container's image, does not keep the item.
+            // Only ownership of the list item itself keeps it; owning one of its fields, such as a container's image,
+            // does not.
             !before.is_some_and(|it| it.is_member) || owned.is_some_and(|it| it.is_member)
         }),
         (Node::Struct(_) | Node::Map(_), Value::Object(entries)) => entries.retain(|key, entry| {
             let (Some(inner), (before, owned)) = (node.entry(key), child_sets(&entry_name(key))) else {
                 return true;
             };
-            // A struct takes its defaults with it. A collection may have entries that nobody owns.
+            // A struct that is no longer owned is removed along with its defaults. A collection is kept while it may
+            // have unowned entries.
             let is_collection = inner.is_granular(entry)
                 && (!matches!(inner, Node::Struct(_)) || ["metadata", "spec"].contains(&key.as_str()));
             let is_released = owned.is_none() && (before.is_some() || is_dependent_default(node, key));
@@ -31,7 +33,7 @@ pub(super) fn prune(node: Node, value: &mut Value, before: Option<&FieldSet>, ow
     }
 }
 
-/// Sets the fields of `config`, and keeps all others. A null sets nothing.
+/// Merges the fields of `config` into `live`, keeping all other fields. Nulls in `config` are ignored.
 pub(super) fn merge(node: Node, live: Value, config: &Value) -> Value {
     match (node, config) {
         (Node::List(list), Value::Array(items)) => {
@@ -49,7 +51,8 @@ pub(super) fn merge(node: Node, live: Value, config: &Value) -> Value {
     }
 }
 
-/// Some defaults depend on another field. If nobody owns them they are derived again, so that they cannot contradict it.
+/// Whether the default of `key` depends on another field. If unowned, such a default is recomputed, so that it cannot
+/// contradict that field.
 fn is_dependent_default(node: Node, key: &str) -> bool {
     match node {
         Node::Struct("PodSpec") => ["serviceAccount", "serviceAccountName"].contains(&key),
@@ -61,7 +64,8 @@ fn is_dependent_default(node: Node, key: &str) -> bool {
     }
 }
 
-/// The applied items get the order of `config`. Each other item stays behind the applied one that it followed.
+/// Merges two lists. Applied items take their order from `config`, and every other live item stays after the applied
+/// item that it followed.
 fn merge_list(list: &'static FieldSchema, live: Vec<Value>, config: &[Value]) -> Value {
     let mut positions: BTreeMap<String, VecDeque<usize>> = BTreeMap::new();
     for (at, item) in config.iter().enumerate() {
@@ -73,7 +77,7 @@ fn merge_list(list: &'static FieldSchema, live: Vec<Value>, config: &[Value]) ->
     for item in live {
         match (positions.get_mut(&item_name(list, &item)).map(VecDeque::pop_front), last) {
             (Some(Some(at)), _) => (slots[at].0, last) = (item, Some(at)),
-            // The configuration repeats this key less often.
+            // Drop the item: its key occurs more often in the live list than in `config`.
             (Some(None), _) => {}
             (None, Some(at)) => slots[at].1.push(item),
             (None, None) => merged.push(item),

@@ -18,17 +18,17 @@ const MANAGED_FIELDS: &str = "managedFields";
 /// The default manager of `kubectl apply --server-side`, which may take over from client-side apply.
 const KUBECTL: &str = "kubectl";
 const CLIENT_SIDE_APPLY: &str = "kubectl-client-side-apply";
-/// Owns the fields of an object that had no managers when it was first applied.
+/// The placeholder manager that owns the existing fields of an object that had no managers when it was first applied.
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
-/// The most conflicts that are reported.
+/// The maximum number of conflicts reported for one apply.
 const CONFLICTS_MAX: usize = 100;
 
-/// The client that writes an object, and how.
+/// The client that writes an object, and its server-side apply options.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FieldManager {
     /// The name that the client gives itself.
     pub name: String,
-    /// Whether the object is a configuration to apply, instead of the whole new object.
+    /// Whether the write is a server-side apply rather than a replacement of the whole object.
     pub applies: bool,
     /// Whether an apply takes conflicting fields from their owners.
     pub forces: bool,
@@ -51,13 +51,14 @@ pub(crate) struct Ownership<'a> {
     /// The object before the write, with its values; null if it is new.
     live: Object,
     entries: Vec<Entry>,
-    /// The fields of the configuration, for an apply.
+    /// The fields that the applied configuration sets. Empty unless the write is a server-side apply.
     applied: FieldSet,
     now: String,
 }
 
 impl<'a> Ownership<'a> {
-    /// Starts a write. For an apply, `object` changes from the configuration to the whole new object.
+    /// Starts tracking a write. For a server-side apply, replaces the configuration in `object` with the result of
+    /// merging it into `live`.
     pub(crate) fn begin(
         manager: &'a FieldManager,
         live: Object,
@@ -66,7 +67,8 @@ impl<'a> Ownership<'a> {
     ) -> Self {
         let now = jiff::Timestamp::from_second((now.0 / 1000) as i64).unwrap_or_default().to_string();
         let supplied = remove(object_mut(&mut object.0, "metadata"), MANAGED_FIELDS).unwrap_or_default();
-        // An update can rewrite the entries, which is how clients migrate to server-side apply. `[{}]` clears them.
+        // An update can rewrite `managedFields`, which is how clients migrate to server-side apply. `[{}]` clears the
+        // entries.
         let supplied = match supplied.items() {
             _ if manager.applies || live.0.is_null() => None,
             [] => None,
@@ -82,7 +84,8 @@ impl<'a> Ownership<'a> {
         ownership
     }
 
-    /// Records the owners in the prepared object. `rendered` is what the client may have read, with its derived fields.
+    /// Writes `managedFields` into the prepared object. `rendered` is the old object as the client may have read it,
+    /// including derived fields.
     pub(crate) fn finish(
         mut self,
         object: &mut Object,
@@ -99,7 +102,7 @@ impl<'a> Ownership<'a> {
         let is_change;
         if self.manager.applies {
             is_change = !changed.is_empty() || !removed.is_empty() || own.fields != self.applied;
-            // A zero value is applied by removing the field.
+            // Count removals as changes, because applying a zero value removes the field.
             changed.add(&removed);
             changed = changed.intersection(&self.applied);
             self.check_conflicts(&changed)?;
@@ -119,7 +122,8 @@ impl<'a> Ownership<'a> {
             entry.fields.subtract(&changed);
             entry.fields.subtract(&removed);
         }
-        // If the other fields have no known owners, the next apply must find no entries, and protect them all.
+        // An update of an object without `managedFields` adds no entry, so that the next apply still assigns all
+        // existing fields to `before-first-apply`.
         self.entries.extend(is_tracked.then_some(own));
         self.entries.retain(|it| !it.fields.is_empty());
         self.entries.sort_by_cached_key(|it| (!it.applies, it.time.clone(), it.manager.clone()));
@@ -151,7 +155,8 @@ impl<'a> Ownership<'a> {
         Object(merged)
     }
 
-    /// The new annotation of an object that has one. Keeping it current lets kubectl return to client-side apply.
+    /// Computes the new last-applied-configuration annotation, if the object has one and the manager is kubectl.
+    /// Keeping it current lets kubectl return to client-side apply.
     fn update_last_applied(&self, config: &mut Object) -> Option<String> {
         let old = self.live.annotation(LAST_APPLIED).filter(|_| self.manager.name == KUBECTL)?;
         let metadata = object_mut(&mut config.0, "metadata");

@@ -1,4 +1,4 @@
-//! Where the schema divides a value into parts that can have different owners.
+//! The granularity of field ownership: which values are atomic, and which have parts that can have different owners.
 
 use crate::json::Json;
 use crate::object::Object;
@@ -10,9 +10,10 @@ use std::collections::BTreeMap;
 const ATOMIC_TYPES: &str = "ConfigMapKeySelector LabelSelector LocalObjectReference NodeSelector ObjectFieldSelector \
     ObjectReference ResourceFieldSelector RoleRef SecretKeySelector SecretReference ServiceBackendPort \
     TypedLocalObjectReference";
-/// The maps that it marks with `+mapType=atomic`.
+/// The maps that Kubernetes marks with `+mapType=atomic`.
 const ATOMIC_MAPS: [&str; 2] = ["selector", "nodeSelector"];
-/// How many levels of a value without a schema are divided. With the schema, this bounds the depth of all walks.
+/// The depth to which ownership is tracked in a value without a schema. Together with the schema, this bounds all
+/// recursion.
 const UNTYPED_DEPTH: u8 = 16;
 
 /// A position in the schema.
@@ -21,7 +22,7 @@ pub(super) enum Node {
     /// A value that is owned and replaced as a whole.
     Atomic,
     Struct(&'static str),
-    /// A map of which this many levels are divided.
+    /// A map whose entries are owned separately, down to this depth.
     Map(u8),
     /// A list whose items have keys, or a set.
     List(&'static FieldSchema),
@@ -32,7 +33,8 @@ impl Node {
         Self::Struct(table::root_type(object.api_version(), object.kind()))
     }
 
-    /// Whether a value is divided here. One of the wrong type is not, so that validation gets to see it.
+    /// Whether the parts of `value` are owned separately. A value of the wrong type is treated as atomic, so that it
+    /// reaches validation unchanged.
     pub(super) fn is_granular(self, value: &Value) -> bool {
         match self {
             Self::Atomic => false,
@@ -41,7 +43,7 @@ impl Node {
         }
     }
 
-    /// The position of a struct's field or a map's entry; `None` for an unknown field.
+    /// The schema node of a struct field or map entry; `None` for an unknown field.
     pub(super) fn entry(self, key: &str) -> Option<Self> {
         let name = match self {
             Self::Struct(name) => name,
@@ -61,7 +63,7 @@ impl Node {
         })
     }
 
-    /// The position of a list's items.
+    /// The schema node of a list's items.
     pub(super) fn item(list: &FieldSchema) -> Self {
         list.struct_name().map_or(Self::Atomic, Self::Struct)
     }
@@ -85,7 +87,8 @@ pub(super) fn entry_name(key: &str) -> String {
     format!("f:{key}")
 }
 
-/// Identifies an item. Unlike in a strategic merge patch, some lists have a second key.
+/// The `FieldsV1` name of a list item (`k:…` or `v:…`). Unlike in a strategic merge patch, some lists have a second
+/// key.
 pub(super) fn item_name(list: &FieldSchema, item: &Value) -> String {
     let key = list.merge_key;
     if key.is_empty() {

@@ -69,11 +69,11 @@ fn into_object(value: Value) -> Map<String, Value> {
     if let Value::Object(entries) = value { entries } else { Map::new() }
 }
 
-/// The work that a patch may still cause.
+/// The remaining number of bytes that a patch may contain, copy or move.
 struct Budget(usize);
 
 impl Budget {
-    /// Accounts for a value that is placed at `depth`.
+    /// Deducts the size of `value` from the budget, and checks the nesting limit for inserting it at `depth`.
     fn charge(&mut self, value: &Value, depth: usize) -> Result<(), String> {
         if depth > DEPTH_MAX {
             return Err(format!("the patch nests values more than {DEPTH_MAX} levels deep"));

@@ -52,7 +52,7 @@ fn remove(target: &mut Value, path: &str, budget: &mut Budget) -> Result<Value, 
     }
 }
 
-/// The container of the value at `path`, and its key there.
+/// The object or array that holds the value at `path`, and the value's unescaped key in it.
 fn parent<'a>(
     target: &'a mut Value,
     path: &str,
@@ -60,7 +60,7 @@ fn parent<'a>(
 ) -> Result<(&'a mut Value, String), String> {
     let (parent, key) = path.rsplit_once('/').ok_or(PATH_NOT_FOUND)?;
     let parent = target.pointer_mut(parent).ok_or(PATH_NOT_FOUND)?;
-    // Inserting or removing an item moves the others.
+    // Charge for the list's length, because inserting or removing an item shifts the others.
     budget.spend(parent.items().len())?;
     Ok((parent, key.replace("~1", "/").replace("~0", "~")))
 }

@@ -10,7 +10,7 @@ const PATCH: &str = "$patch";
 const RETAIN_KEYS: &str = "$retainKeys";
 const DELETE_FROM_LIST: &str = "$deleteFromPrimitiveList/";
 const SET_ORDER: &str = "$setElementOrder/";
-/// How often a list may repeat a key. Each repetition processes the whole item again.
+/// The maximum number of duplicate merge keys in a patch's list. Each duplicate merges the whole item again.
 const DUPLICATE_KEYS_MAX: usize = 32;
 
 /// Patches a struct or map. `type_name` is empty if it has no schema.
@@ -107,7 +107,8 @@ fn merge_list(field: &FieldSchema, old: Value, patch: &[Value], order: &[Value])
             None => items.push(merge(Value::Null)?),
         }
     }
-    // The items in `order` follow it. Each other item stays ahead of the existing ones that it preceded.
+    // Sort the items that `order` lists into that order. Every other item stays ahead of the existing items that it
+    // preceded.
     let order = positions(order);
     let ranked = items.into_iter().enumerate().map(|(at, item)| (order.get(&identify(&item)), at, item));
     let (mut ordered, unranked): (Vec<_>, Vec<_>) = ranked.partition(|it| it.0.is_some());

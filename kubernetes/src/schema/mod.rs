@@ -1,4 +1,4 @@
-//! The types of Kubernetes' fields, and what follows from them: type checks, protobuf decoding and OpenAPI documents.
+//! The schema of Kubernetes objects, used for type checks, protobuf decoding and OpenAPI documents.
 
 mod normalize;
 mod openapi;
@@ -11,7 +11,7 @@ pub use normalize::normalize;
 pub use openapi::{OPENAPI_V2_PROTOBUF, openapi_v3};
 pub use protobuf::decode_protobuf;
 
-/// The struct type of a field, or of its list items. A kind is its own type name.
+/// The struct type of a field, or of its list items. For a top-level field, `type_name` is the object's kind.
 pub fn field_type(type_name: &str, field: &str) -> Option<&'static str> {
     table::field(type_name, field)?.struct_name()
 }

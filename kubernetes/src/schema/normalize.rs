@@ -10,12 +10,13 @@ use rswarm_control::spelling::typo_hint;
 use serde_json::{Map, Value};
 use std::collections::VecDeque;
 
-/// Like Go's decoder, this accepts unused bits that are set.
+/// A base64 engine that accepts non-zero trailing bits, as Go's decoder does.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &base64::alphabet::STANDARD,
     GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true),
 );
-/// Suggestions search the schema, so only this many unknown fields of an object get one.
+/// The maximum number of unknown fields per object that get a "did you mean" hint, because each hint searches the
+/// schema.
 const HINTS_MAX: usize = 20;
 
 /// Checks types and required fields. Removes nulls, zero values, `status`, fields of the wrong type, and unknown fields,
@@ -143,7 +144,8 @@ impl Normalizer<'_> {
         self.report(severity, &join_path(path, key), &format!("unknown field{hint}"));
     }
 
-    /// The closest field with this name: in an enclosing struct, or up to three steps away.
+    /// Suggests where a misplaced field belongs: the closest field named `key` in an enclosing struct, or up to three
+    /// steps away in the schema.
     fn nearest_path(&self, key: &str) -> Option<String> {
         let ancestors = self.ancestors.iter().rev().cloned().enumerate();
         let (mut queue, mut found) = (VecDeque::from_iter(ancestors), Vec::new());
@@ -172,7 +174,8 @@ impl Normalizer<'_> {
     }
 }
 
-/// The number or boolean in a string. The reverse is an error, because `1.10` and `0644` have lost their text.
+/// Converts a quoted number or boolean to the expected type. Numbers are never converted to strings, because parsing
+/// `1.10` or `0644` loses the original text.
 fn unquote(expected: Type, value: &Value) -> Option<Value> {
     match (expected, value) {
         (Type::Bool, Value::String(text)) => text.parse::<bool>().ok().map(Value::from),

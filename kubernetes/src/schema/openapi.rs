@@ -36,7 +36,7 @@ fn operations(resource: &Resource, root: &str, gvk: &Value) -> Value {
     let responses = json!({"200": {"description": "OK", "content": {"application/json": {"schema": reference(resource.kind)}}}});
     let parameters = ["dryRun", "fieldManager", "fieldValidation"]
         .map(|name| json!({"name": name, "in": "query", "schema": {"type": "string"}}));
-    // Custom resources, which have no protobuf numbers, take no strategic merge patches.
+    // Custom resources, recognized by their lack of protobuf field numbers, do not support strategic merge patches.
     let strategic = table::field_by_number(root, 1).map(|_| "strategic-merge-patch+json");
     let formats = ["apply-patch+yaml", "json-patch+json", "merge-patch+json"].into_iter().chain(strategic);
     let content: Map<_, _> =
@@ -47,7 +47,7 @@ fn operations(resource: &Resource, root: &str, gvk: &Value) -> Value {
     })
 }
 
-/// Describes a struct, and adds those that it refers to.
+/// Returns the OpenAPI schema of a struct, and adds the structs that it references to `schemas`.
 fn struct_schema(name: &str, schemas: &mut Map<String, Value>) -> Value {
     for child in table::fields(name).filter_map(FieldSchema::struct_name) {
         if !schemas.contains_key(child) {

@@ -5,7 +5,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value};
 
-/// The most fields in an object, because two bytes can stand for a whole struct.
+/// The maximum number of fields decoded per object. It bounds memory use, because two bytes of protobuf can expand to a
+/// whole struct.
 const FIELDS_MAX: usize = 200_000;
 
 /// Converts a request body to JSON. Like an API server, it skips fields of later versions.
@@ -48,7 +49,7 @@ impl<'a> WireValue<'a> {
         std::str::from_utf8(self.bytes()?).ok()
     }
 
-    /// The fields 1 to `N` of a message.
+    /// Decodes this value as a protobuf message and returns its fields numbered 1 to `N`.
     fn fields<const N: usize>(self) -> Option<[Self; N]> {
         let (mut rest, mut fields) = (self.bytes()?, [Self::Absent; N]);
         while !rest.is_empty() {
@@ -118,14 +119,15 @@ impl Decoder {
             Type::Time => {
                 jiff::Timestamp::from_second(wire.fields::<1>()?[0].integer()?).ok()?.to_string().into()
             }
-            // Only field ownership and derived objects have such values, and neither is stored.
+            // Drop untyped values. They occur only in `managedFields` and read-only kinds, which are not stored as
+            // submitted.
             Type::Any => Value::Null,
             Type::Struct(name) => self.decode_struct(name, wire.bytes()?)?.into(),
         })
     }
 }
 
-/// Kubernetes' messages have no fixed-width or packed fields.
+/// Reads one varint or length-delimited field. Kubernetes messages have no fixed-width or packed fields.
 fn read_field<'a>(rest: &mut &'a [u8]) -> Option<(u64, WireValue<'a>)> {
     let (tag, value) = (read_varint(rest)?, read_varint(rest)?);
     let wire = match tag & 7 {

@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 
 const SCHEMA_TEXT: &str = concat!(include_str!("types.txt"), include_str!("custom_types.txt"));
 
-/// The type of a kind of which only the metadata is known.
+/// The type name for kinds whose schema is unknown, apart from `metadata`.
 pub(crate) const UNSTRUCTURED: &str = "Unstructured";
 
 static TYPES: LazyLock<BTreeMap<&str, Vec<FieldSchema>>> = LazyLock::new(|| {
@@ -80,7 +80,7 @@ impl FieldSchema {
         if let Type::Struct(name) = self.item { Some(name) } else { None }
     }
 
-    /// Whether the API server leaves this value out.
+    /// Whether the API server omits this value from its output, as Go's `omitempty` does.
     pub(crate) fn omits(&self, value: &serde_json::Value) -> bool {
         let is_zero = || {
             *value == ""
@@ -94,7 +94,7 @@ impl FieldSchema {
     }
 }
 
-/// The type of a kind in this API version, or else in the stored one.
+/// The schema type of `kind` in `api_version`, falling back to the kind's storage version.
 pub(crate) fn root_type(api_version: &str, kind: &str) -> &'static str {
     let versions = KINDS.iter().filter(|it| it[1] == kind);
     versions.min_by_key(|it| it[0] != api_version).map_or(UNSTRUCTURED, |it| it[2])

@@ -5,7 +5,7 @@ use rswarm_control::Timestamp;
 use serde_json::Value;
 use std::time::Duration;
 
-/// The values at dotted paths, which are separated by spaces. A path continues in each item of a list.
+/// Collects the values at a space-separated list of dotted paths. Lists along a path are flattened.
 pub(super) fn values<'a>(object: &'a Value, paths: &str) -> Vec<&'a Value> {
     let step = |parents: Vec<&'a Value>, key: &str| {
         let children = parents.into_iter().filter_map(|parent| parent.get(key));
@@ -24,7 +24,7 @@ pub(super) fn join(items: impl Iterator<Item = String>) -> String {
     Vec::from_iter(items).join(",")
 }
 
-/// A cell's text, without control characters.
+/// Formats a table cell: empty text becomes `<none>`, and control characters become spaces.
 pub(super) fn or_none(text: String) -> String {
     if text.is_empty() { "<none>".into() } else { text.replace(char::is_control, " ") }
 }
@@ -136,7 +136,7 @@ pub(super) fn node_roles(node: &Value, _: Timestamp) -> String {
     )
 }
 
-/// An autoscaler's targets. The current usage is not part of the state.
+/// Formats an autoscaler's metric targets. Current usage is omitted, because the cluster state does not record it.
 pub(super) fn targets(autoscaler: &Value, _: Timestamp) -> String {
     join(values(autoscaler, "spec.metrics.resource").into_iter().map(|it| {
         match it["target"]["averageUtilization"].as_u64() {

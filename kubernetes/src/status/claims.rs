@@ -11,7 +11,7 @@ use rswarm_control::volumes::list_volumes;
 use serde_json::json;
 use std::collections::BTreeSet;
 
-/// The claims of the pods of StatefulSets, and of their former pods that have left a volume.
+/// Derives the PersistentVolumeClaims of StatefulSet pods, including former pods whose volume still exists.
 pub(crate) fn stateful_set_claims(state: &State, namespace: Option<&str>, set: Option<&str>) -> Vec<Object> {
     let (mut volumes, mut claims) = (list_volumes(state), Vec::new());
     volumes.retain(|it| {
@@ -52,7 +52,8 @@ pub(super) fn fill_claim_status(state: &State, claim: &mut Object) {
     let volume = state
         .manifests_in("")
         .find(|it| it.claim == name && is_bound(&meta::stored(state, it), &name, claim));
-    // A local volume is created when its first task starts, so only a claim that names a PersistentVolume can wait.
+    // Only a claim that names a PersistentVolume can be Pending, because a local volume is created when its first task
+    // starts.
     let status = match state.manifest(claim.namespace(), CLAIM, claim.name()) {
         Some(manifest) if !manifest.blocked.is_empty() => json!({"phase": "Pending"}),
         _ => {

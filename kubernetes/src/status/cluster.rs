@@ -92,7 +92,7 @@ pub(super) fn node(state: &State, node: &Node) -> Object {
     object
 }
 
-/// The cluster's namespaces. `default` exists even without a record.
+/// The cluster's Namespace objects. `default` is always included, even if it is not stored.
 pub(super) fn namespaces(state: &State) -> impl Iterator<Item = Object> {
     let cluster_created_at = state.cluster().map(|it| it.meta.created_at).unwrap_or_default();
     let recorded = state.namespaces().map(|it| (it.name.as_str(), it.created_at, it.created_index));

@@ -82,7 +82,8 @@ pub(super) fn status(task: &Task, previous: Option<&Task>, name: &str, is_final:
     }))
 }
 
-/// A container's status. A task that does not run as a group reports only its own.
+/// The status of the container at `index`. If the task reports no per-container statuses, it is derived from the task's
+/// status.
 fn reported_status(task: &Task, index: usize) -> ContainerStatus {
     let mut status = task.status.containers.get(index).cloned().unwrap_or_else(|| ContainerStatus {
         state: match task.observed >= Observed::Starting && task.observed != Observed::Rejected {

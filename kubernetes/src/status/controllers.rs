@@ -29,7 +29,8 @@ pub(super) fn with_status(workload: &Workload<'_>) -> Object {
             "updatedNumberScheduled": updated,
             "numberMisscheduled": 0,
             "numberReady": ready.min(desired),
-            // While two pods share a node, the old one must not make the new one count as available.
+            // Subtract surge pods, so that an old pod on the same node does not make its replacement count as
+            // available.
             "numberAvailable": ready.saturating_sub(pods.saturating_sub(desired)),
             "numberUnavailable": unavailable,
         }),
@@ -38,7 +39,8 @@ pub(super) fn with_status(workload: &Workload<'_>) -> Object {
             let mut hashes =
                 workload.tasks.iter().map(|task| template_hash_of(&task.spec).unwrap_or_default());
             let current = hashes.find(|hash| *hash != latest).unwrap_or(latest);
-            // Clients take equal revisions as the end of a rollout, but a changed ConfigMap keeps the template.
+            // Clients treat equal revisions as a finished rollout. A ConfigMap change replaces pods without changing
+            // the template, so add a suffix to keep the revisions different.
             let suffix = if current == latest && updated < pods { "-outdated" } else { "" };
             json!({
                 "updatedReplicas": updated,
@@ -86,7 +88,7 @@ fn deployment_conditions(workload: &Workload<'_>, ready: usize, is_complete: boo
             paused
         }
         _ if is_complete => condition("Progressing", true, "NewReplicaSetAvailable", "", since),
-        // Clients stop waiting for no other reason.
+        // Report every failure as `ProgressDeadlineExceeded`, the only reason that makes clients stop waiting.
         Some(message) => condition("Progressing", false, "ProgressDeadlineExceeded", &message, since),
         None => condition("Progressing", true, "ReplicaSetUpdated", "", since),
     };

@@ -7,7 +7,8 @@ use rswarm_control::model::Manifest;
 use rswarm_control::state::State;
 use serde_json::Value;
 
-/// Reports the workloads that use deferred values as not yet observed, which kubectl and Helm check first.
+/// Lowers `observedGeneration` for workloads that use a ConfigMap or Secret whose change is deferred, so that kubectl
+/// and Helm keep waiting.
 pub(super) fn mark_deferred_as_unobserved(state: &State, workloads: &mut [Object]) {
     for source in state.manifests().filter(|it| it.deferred_at.is_some()) {
         for workload in workloads.iter_mut().filter(|it| it.namespace() == source.namespace) {

@@ -9,7 +9,7 @@ use rswarm_control::model::{Desired, Observed, Step, Task, TaskReason};
 use rswarm_control::state::State;
 use serde_json::json;
 
-/// The reasons of events that are not warnings.
+/// The event reasons of type `Normal`. All others are of type `Warning`.
 const NORMAL_REASONS: [&str; 6] = ["Scheduled", "Started", "Killing", "Completed", "Rollout", "Scaled"];
 
 pub(super) fn list(state: &State, scope: Scope<'_>) -> Vec<Object> {
@@ -70,7 +70,7 @@ fn add_task_events(state: &State, task: &Task, pod: &Object, events: &mut Vec<Ob
 
 fn event(involved_object: &Object, reason: &str, message: &str, (at, index): (Timestamp, u64)) -> Object {
     let identity = meta::uid(&format!("{} {reason} {message}", involved_object.0["metadata"]["uid"]));
-    // The index makes an object's events sort by time.
+    // The name includes the Raft log index, so that an object's events sort chronologically.
     let name = format!("{}.{index:010x}{identity:.8}", involved_object.name());
     let namespace =
         meta::non_empty(involved_object.namespace()).unwrap_or(rswarm_control::model::DEFAULT_NAMESPACE);

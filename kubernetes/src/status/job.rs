@@ -44,7 +44,8 @@ pub(super) fn status(workload: &Workload<'_>) -> Value {
             |it| it.message,
         );
         let since = service.expired_at.unwrap_or(ended_at);
-        // A pod that never started, or that was deleted, leaves no task to count.
+        // Report at least as many failures as the backoff limit implies, because a pod that never started or was
+        // deleted leaves no task to count.
         let policy = &service.spec.task.restart;
         let retries =
             policy.max_attempts.filter(|_| policy.shares_attempts && !policy.in_place && !is_past_deadline);
@@ -74,7 +75,8 @@ pub(super) fn is_failed_pod(task: &Task) -> bool {
     matches!(task.observed, Observed::Failed | Observed::Rejected) && task.desired != Desired::Remove
 }
 
-/// As in Kubernetes, a restarted container is not a failed pod, but a pod that the Job's failure has stopped is.
+/// Counts a Job's failed pods. As in Kubernetes, container restarts do not count, but pods stopped because the Job
+/// failed do.
 fn failed_pod_count(workload: &Workload<'_>, service: &Service, tasks: &[&Task]) -> usize {
     let failed = match service.spec.task.restart.in_place {
         true => tasks.iter().filter(|it| is_failed_pod(it)).count(),

@@ -9,7 +9,7 @@ use rswarm_control::state::State;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-/// The objects that a request asks for.
+/// The namespace and name filter of a request; `None` matches everything.
 #[derive(Clone, Copy)]
 pub(super) struct Scope<'a> {
     pub(super) namespace: Option<&'a str>,
@@ -33,7 +33,8 @@ pub(super) fn stored(state: &State, manifest: &Manifest) -> Object {
     object
 }
 
-/// A derived object with only its metadata. `identity` tells it apart from earlier objects with its name.
+/// Builds the metadata of an object that is derived from cluster state. `identity` goes into the UID, to distinguish it
+/// from earlier objects of the same name.
 pub(super) fn derived_object(
     kind: &str,
     (namespace, name): (&str, &str),
@@ -84,7 +85,7 @@ pub(super) fn raise_version(object: &mut Object, index: u64) {
     set(object, "metadata", "resourceVersion", index.to_string());
 }
 
-/// An `ObjectReference`.
+/// Builds an `ObjectReference` to an object.
 pub(super) fn reference(to: &Object) -> Value {
     without_nulls(json!({
         "apiVersion": to.api_version(),
@@ -112,7 +113,7 @@ pub(super) fn condition(kind: &str, is_true: bool, reason: &str, message: &str, 
     })
 }
 
-/// A time in whole seconds, as Kubernetes writes it.
+/// Formats a timestamp as RFC 3339 in whole seconds, as Kubernetes does.
 pub(super) fn time(at: Timestamp) -> String {
     rswarm_formats::short::format_rfc3339((at.0 / 1000).saturating_mul(1_000_000_000))
 }

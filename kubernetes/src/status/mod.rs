@@ -32,7 +32,7 @@ use meta::Scope;
 use rswarm_control::state::State;
 use workload::Workload;
 
-/// The objects of a kind in one namespace or in all, by namespace and name.
+/// Lists the objects of a kind in one namespace or in all, sorted by namespace and name.
 pub fn list(state: &State, resource: &Resource, namespace: Option<&str>) -> Vec<Object> {
     select(
         state,
@@ -41,7 +41,7 @@ pub fn list(state: &State, resource: &Resource, namespace: Option<&str>) -> Vec<
     )
 }
 
-/// One object. The namespace of a cluster-wide kind is ignored.
+/// Looks up one object. `namespace` is ignored for cluster-scoped kinds.
 pub fn get(state: &State, resource: &Resource, namespace: &str, name: &str) -> Option<Object> {
     select(
         state,
@@ -89,7 +89,7 @@ fn select(state: &State, kind: &str, scope: Scope<'_>) -> Vec<Object> {
         _ => {}
     }
     objects.retain(|it| scope.contains(it.namespace(), it.name()));
-    // The sort is stable, so a stored object hides a derived one with its name.
+    // The sort is stable, so deduplication keeps a stored object rather than a derived object of the same name.
     objects.sort_by_cached_key(Object::key);
     objects.dedup_by_key(|object| object.key());
     objects.iter_mut().for_each(|object| policies::add_status(state, object));

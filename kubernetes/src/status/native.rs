@@ -11,7 +11,7 @@ use rswarm_control::model::{local_name, namespace_of};
 use rswarm_control::state::State;
 use serde_json::{Value, json};
 
-/// The label by which a native workload selects its pods.
+/// The pod selector label of a native service, meaning one that was not created from a Kubernetes manifest.
 const SERVICE_LABEL: &str = "rswarm/service";
 
 /// The name of a task's container in its pod.
@@ -71,7 +71,7 @@ pub(super) fn workload(state: &State, service: &Service) -> Object {
     object
 }
 
-/// A cron job, unless it has a manifest.
+/// Presents a native cron job as a CronJob object. Returns `None` if the job already has a manifest.
 pub(super) fn cron_job(state: &State, job: &CronJob) -> Option<Object> {
     if manifest_of(state, &["CronJob"], &job.name).is_some() {
         return None;

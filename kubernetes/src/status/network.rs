@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-/// The most node addresses that a status lists.
+/// The maximum number of node addresses listed in a load balancer status.
 const ADDRESSES_MAX: usize = 16;
 
-/// Adds the allocated values and the status to a stored object.
+/// Fills in the status of a Service, Ingress or HTTPRoute, and a Service's allocated cluster IP.
 pub(super) fn fill_status(state: &State, object: &mut Object) {
     let status = match object.kind() {
         "Service" => fill_service_addresses(state, object),

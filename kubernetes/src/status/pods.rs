@@ -1,4 +1,4 @@
-//! Tasks as Pods.
+//! Presents tasks as Kubernetes Pods.
 
 use super::meta::{self, Scope, condition, non_empty, time};
 use super::workload::{self, Workload, is_on_lost_node, revision_name, template_hash_of};
@@ -11,7 +11,7 @@ use rswarm_control::state::State;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// The task that a pod stands for.
+/// Finds the task that backs the pod with this name.
 pub fn find_task<'a>(state: &'a State, namespace: &str, pod: &str) -> Option<&'a Arc<Task>> {
     let workloads = Workload::list(state, workload::KINDS, Scope { namespace: Some(namespace), name: None });
     workloads
@@ -50,7 +50,7 @@ pub(super) fn list(workload: &Workload<'_>, name: Option<&str>) -> Vec<Object> {
     tasks.filter_map(|task| Some(pod(workload, workload.service?, task))).collect()
 }
 
-/// A task's pod with at least its name and UID.
+/// Builds a Pod object for a task, with at least its name and UID filled in.
 pub(super) fn pod_stub(workload: &Workload<'_>, task: &Task) -> Object {
     if workload.object.kind() == "Pod" {
         return workload.object.clone();
@@ -137,7 +137,7 @@ fn previous_attempt<'a>(state: &'a State, task: &Task) -> Option<&'a Task> {
     earlier_tasks.max_by_key(|it| it.meta.number).map(|it| &**it)
 }
 
-/// Adds the spec, the labels and the controller.
+/// Fills in a pod's spec, labels, annotations and owner reference from its workload.
 fn apply_template(pod: &mut Object, workload: &Workload<'_>, service: &Service, task: &Task) {
     let (owner, name) = (&workload.object, pod.name().to_owned());
     let revision =

@@ -13,7 +13,8 @@ use rswarm_control::state::State;
 use rswarm_control::{Timestamp, convergence, namespaces};
 use serde_json::{Value, json};
 
-/// Adds the status of an object, if it has one of these kinds.
+/// Fills in the status of a Namespace, ResourceQuota, PodDisruptionBudget, CronJob or HorizontalPodAutoscaler. Other
+/// kinds are left unchanged.
 pub(super) fn add_status(state: &State, object: &mut Object) {
     let (status, version) = match object.kind() {
         "Namespace" if object.at("metadata.deletionTimestamp").is_null() => (json!({"phase": "Active"}), 0),

@@ -12,7 +12,8 @@ pub(super) fn replica_sets(workload: &Workload<'_>) -> Vec<Object> {
         let mut object = revision_object(workload, "ReplicaSet", revision);
         let pods = workload.count(|task| revision.matches_task(task));
         let ready = workload.count(|task| revision.matches_task(task) && workload.is_ready(task));
-        // A changed ConfigMap keeps the template, and Helm waits only for the latest ReplicaSet to be observed and ready.
+        // Report the latest ReplicaSet as unobserved until all its pods are updated. Otherwise Helm would not wait for
+        // a rollout caused by a ConfigMap change, which keeps the same template.
         let is_observed = age > 0 || workload.count(|task| workload.is_updated(task)) == pods;
         let replicas = if age == 0 { workload.desired_count() } else { pods };
         let spec = json!({"replicas": replicas, "selector": workload.object.0["spec"]["selector"], "template": revision.template});

@@ -21,7 +21,7 @@ enum Cell {
     Computed(fn(&Value, Timestamp) -> String),
 }
 
-/// A heading, which starts with `+` if only `-o wide` shows the column.
+/// A column's heading and cell definition. The heading starts with `+` if only `-o wide` shows the column.
 type Column = (&'static str, Cell);
 
 const NAME: Column = ("Name", Text("metadata.name"));

@@ -13,17 +13,17 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The kinds that become a service.
+/// The Kubernetes workload kinds that are translated to an rswarm service.
 pub(super) const KINDS: &[&str] =
     &["Deployment", "StatefulSet", "DaemonSet", "Job", "Pod", "ReplicaSet", "ReplicationController"];
 
-/// A stored workload, a run of a cron job, or a native service.
+/// A workload as Kubernetes clients see it: a stored manifest, a run of a cron job, or a service without a manifest.
 pub(super) struct Workload<'a> {
     pub(super) state: &'a State,
     /// The object, without a status.
     pub(super) object: Object,
     pub(super) manifest: Option<&'a Manifest>,
-    /// The service; `None` if the workload has always been blocked.
+    /// The rswarm service; `None` if a missing dependency has blocked the workload since its creation.
     pub(super) service: Option<&'a Service>,
     /// The tasks that appear as pods.
     pub(super) tasks: Vec<&'a Arc<Task>>,
@@ -98,7 +98,7 @@ impl<'a> Workload<'a> {
         Self { state, object, manifest, service, tasks, revisions }
     }
 
-    /// Why the latest spec is not in effect, if it is not.
+    /// The reason that the latest spec cannot be applied yet, if any.
     pub(super) fn blocked_reason(&self) -> Option<&'a str> {
         meta::non_empty(&self.manifest?.blocked)
     }
@@ -136,7 +136,7 @@ impl<'a> Workload<'a> {
             .unwrap_or_default()
     }
 
-    /// An object that belongs to the workload.
+    /// Builds the metadata of an object derived from this workload, such as a ReplicaSet.
     pub(super) fn child(&self, kind: &str, name: &str, created_at: Timestamp) -> Object {
         let owner = &self.object;
         meta::derived_object(
@@ -155,7 +155,7 @@ impl Revision<'_> {
     }
 }
 
-/// The hash of the pod template that a spec was translated from, if it was.
+/// The hash of the pod template that `spec` was translated from; `None` if it did not come from Kubernetes.
 pub(super) fn template_hash_of(spec: &TaskSpec) -> Option<&str> {
     spec.containers.first()?.labels.get(TEMPLATE_HASH_LABEL).map(String::as_str)
 }
@@ -185,7 +185,7 @@ fn visible_tasks<'a>(state: &'a State, service: &Service, kind: &str) -> Vec<&'a
         let is_kept = |task: &Task| kind == "Job" && super::job::is_failed_pod(task);
         visible.extend(tasks.iter().copied().filter(|task| is_kept(task)));
         let last = last.filter(|task| !is_kept(task));
-        // While a new template waits for its next attempt, its failed pod appears beside the old one.
+        // While a failed update waits to retry, show the failed new pod next to the old pod that is still running.
         let attempt = tasks.iter().copied().rfind(|task| task.spec_version == service.spec_version);
         let failed = attempt.filter(|task| {
             matches!(task.observed, Observed::Failed | Observed::Rejected)
@@ -196,7 +196,8 @@ fn visible_tasks<'a>(state: &'a State, service: &Service, kind: &str) -> Vec<&'a
         visible.extend(failed.filter(|_| {
             !tasks.is_empty() && tasks.iter().all(|task| task.spec_version != service.spec_version)
         }));
-        // These pods are named after their slot, so a successor appears once its predecessor is gone.
+        // A standalone Pod or StatefulSet pod has a fixed name, so show its replacement only after the old task is
+        // gone.
         tasks.truncate(if matches!(kind, "Pod" | "StatefulSet") { 1 } else { usize::MAX });
         visible.extend(last.filter(|_| tasks.is_empty()));
         visible.extend(tasks);

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 pub struct Context<'a> {
     /// The namespace.
     pub namespace: &'a str,
-    /// The unrestricted state. Diagnostics must not quote other namespaces from it.
+    /// The full cluster state, not filtered by permissions. Diagnostics must not leak data of other namespaces from it.
     pub state: &'a State,
     objects: BTreeMap<&'a str, BTreeMap<&'a str, &'a Object>>,
     /// The workloads and Services of other namespaces, which network policies may select.
@@ -17,7 +17,7 @@ pub struct Context<'a> {
 }
 
 impl<'a> Context<'a> {
-    /// Indexes the objects. Those of other namespaces become `foreign`.
+    /// Indexes `objects` by kind and name. Objects of other namespaces go into `foreign`.
     pub fn new(namespace: &'a str, state: &'a State, objects: impl IntoIterator<Item = &'a Object>) -> Self {
         let mut context = Self { namespace, state, objects: BTreeMap::new(), foreign: Vec::new() };
         for object in objects {
@@ -35,12 +35,12 @@ impl<'a> Context<'a> {
         self.objects.get(kind)?.get(name).copied()
     }
 
-    /// The objects of a kind, by name.
+    /// The objects of a kind, sorted by name.
     pub fn objects_of_kind(&self, kind: &str) -> Vec<&'a Object> {
         self.objects.get(kind).map(|objects| objects.values().copied().collect()).unwrap_or_default()
     }
 
-    /// All objects, by kind and name.
+    /// All objects except those of other namespaces, sorted by kind and name.
     pub fn all(&self) -> impl Iterator<Item = &'a Object> {
         self.objects.values().flat_map(|objects| objects.values().copied())
     }
@@ -50,23 +50,24 @@ impl<'a> Context<'a> {
 pub struct Workload<'a> {
     /// The Deployment, Job or other workload.
     pub object: &'a Object,
-    /// The `metadata` and `spec` of its pods.
+    /// The pod template (`metadata` and `spec`).
     pub template: Field<'a>,
     /// The service, or the template of a cron job's runs.
     pub service: DeclaredService,
     /// The schedule, for a CronJob.
     pub cron: Option<CronSpec>,
-    /// The policy of the HorizontalPodAutoscaler that targets it.
+    /// The policy of the HorizontalPodAutoscaler that targets the workload.
     pub autoscale: Option<AutoscalePolicy>,
-    /// Its pods as selectors see them, during the translation of Services and policies.
+    /// The workload's pods, grouped by the labels that selectors see. Used while translating Services and network
+    /// policies.
     pub(crate) pods: Vec<super::network::PodClass>,
 }
 
 /// A secret, config or registry credential that an object needs.
 pub struct Content<'a> {
-    /// The object whose owner declares the content.
+    /// The source object. Its owner also owns the resulting secret, config or credential.
     pub object: &'a Object,
-    /// The kind.
+    /// Whether this is a secret, a config or a registry credential.
     pub kind: ContentKind,
     /// The name within the namespace.
     pub name: String,

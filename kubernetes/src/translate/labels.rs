@@ -13,10 +13,10 @@ pub(super) const POD_INDEX: &str = "apps.kubernetes.io/pod-index";
 const TEMPLATE_HASH: &str = "pod-template-hash";
 const REVISION_HASH: &str = "controller-revision-hash";
 
-/// The labels that selectors can only test for existence.
+/// Controller-added labels whose values are unknown here, so selectors can only test whether they exist.
 pub(super) const OPAQUE_LABELS: [&str; 3] =
     ["controller-uid", "batch.kubernetes.io/controller-uid", "pod-template-generation"];
-/// Stands for an unknown value. It is not a valid label value.
+/// A placeholder for an unknown label value. It is not a valid label value, so it equals no real one.
 const UNKNOWN: &str = "?";
 
 /// The labels that the controller of a workload adds to the pod with this template hash and ordinal.
@@ -39,7 +39,8 @@ pub(crate) fn controller_labels(
     }
 }
 
-/// The labels that selectors see on a pod. Without an ordinal, it stands for the pods that no selector names.
+/// The labels that selectors see on a pod. With `ordinal` unset, they represent every pod that no selector picks
+/// individually.
 pub(super) fn selectable_labels(
     kind: &str,
     name: &str,

@@ -1,4 +1,4 @@
-//! Translates the objects of a namespace into services and contents.
+//! Translates the objects of a namespace into services, secrets, configs and registry credentials.
 
 mod context;
 pub(crate) mod labels;
@@ -21,13 +21,13 @@ use std::collections::BTreeMap;
 pub(crate) const FIELDS: &[&[Support]] =
     &[pod::FIELDS, network::FIELDS, workloads::FIELDS, placement::FIELDS, scaling::FIELDS, namespace::FIELDS];
 
-/// What the objects of a namespace declare.
+/// The result of translating a namespace's Kubernetes objects to rswarm's model.
 pub struct Translation<'a> {
     /// The services and cron jobs.
     pub workloads: Vec<Workload<'a>>,
     /// The secrets, configs and credentials.
     pub contents: Vec<Content<'a>>,
-    /// What concerns the namespace's network as a whole.
+    /// The namespace-wide network configuration.
     pub network: network::NetworkPlan,
 }
 

@@ -23,13 +23,13 @@ pub(super) const FIELDS: &[Support] = &[
     whole("RoleBinding", "subjects roleRef"),
 ];
 
-/// What the objects of a namespace declare about it.
+/// The quotas, container limits and roles that a namespace's Kubernetes objects declare.
 #[derive(Default)]
 pub(crate) struct Settings {
     quota: BTreeMap<String, u64>,
     /// The minimum, the default reservation, the default limit and the maximum of a container.
     limits: [Resources; 4],
-    /// The roles by the kind and name of their subjects.
+    /// The granted roles, keyed by subject kind and name.
     pub(crate) roles: BTreeMap<(String, String), AccessRole>,
 }
 
@@ -56,7 +56,8 @@ impl Settings {
         settings
     }
 
-    /// Applies the differences from `old`, so that other settings stay as an admin has made them.
+    /// Writes only the settings that differ from `old` to `namespace`, which preserves those that an admin set
+    /// directly.
     pub(crate) fn update(&self, old: &Self, namespace: &mut Namespace) {
         if self.quota != old.quota {
             namespace.quota.retain(|name, _| !old.quota.contains_key(name));
@@ -112,7 +113,7 @@ impl Settings {
     }
 }
 
-/// The roles that an object gives, with the kind and name of each subject.
+/// The roles that a RoleBinding grants, with the kind and name of each subject.
 pub(crate) fn granted_roles(object: &Object) -> Vec<((String, String), AccessRole)> {
     let role = match (object.kind(), object.at("roleRef.kind").text(), object.at("roleRef.name").text()) {
         ("RoleBinding", "ClusterRole", "view") => AccessRole::Viewer,

@@ -110,7 +110,8 @@ fn node_property(label: &str) -> ConstraintKey {
     }
 }
 
-/// The property that divides nodes into domains; `None` if each node is its own.
+/// The node property that a term's `topologyKey` refers to; `None` for the hostname, where each node is its own
+/// topology domain.
 fn topology_key(term: &Field<'_>) -> Option<ConstraintKey> {
     Some(node_property(term["topologyKey"].text())).filter(|key| *key != ConstraintKey::Hostname)
 }
@@ -139,7 +140,8 @@ pub(super) fn term_constraints(term: &Field<'_>) -> Result<Vec<Constraint>, &'st
         .collect()
 }
 
-/// The constraints that hold if either list holds. That is expressible if they differ in the values of one `In`.
+/// Combines two constraint lists with a logical OR. Fails unless they differ at most in the values of one `In`
+/// constraint.
 pub(super) fn union_constraints(
     mut one: Vec<Constraint>,
     other: Vec<Constraint>,
@@ -223,7 +225,8 @@ fn pod_affinity(
     affinities
 }
 
-/// The priority, and whether it preempts. Kubernetes' values reach a billion, so they are mapped logarithmically.
+/// Returns a pod's scheduling priority, and whether the pod may preempt others. Kubernetes priorities go up to a
+/// billion, so they are mapped logarithmically.
 fn priority(context: &Context<'_>, pod: &Field<'_>, diagnostics: &mut Diagnostics) -> (u32, bool) {
     let name = pod.at("priorityClassName");
     let class = match name.text() {

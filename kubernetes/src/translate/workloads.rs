@@ -48,7 +48,7 @@ pub(super) const FIELDS: &[Support] = &[
 /// The first restart delay, which doubles while a container keeps failing.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
-/// A workload with its mode, if the object is one.
+/// Starts translating a workload by setting its service's mode. Returns `None` if the object is not a workload.
 pub(super) fn begin(object: &Object) -> Option<Workload<'_>> {
     let (template, spec) = (object.pod_template()?, object.at("spec"));
     let replicas = spec["replicas"].integer();
@@ -80,7 +80,7 @@ pub(super) fn begin(object: &Object) -> Option<Workload<'_>> {
     Some(Workload { object, template, service, cron: None, autoscale: None, pods: Vec::new() })
 }
 
-/// Completes a workload whose containers have been translated.
+/// Sets a workload's labels, restart policy, update config and schedule, once its containers have been translated.
 pub(super) fn finish(context: &Context<'_>, workload: &mut Workload<'_>, diagnostics: &mut Diagnostics) {
     let Workload { object, template, service: DeclaredService { spec: service, .. }, cron, .. } = workload;
     let task = Arc::make_mut(&mut service.task);
@@ -177,7 +177,8 @@ fn update_config(spec: &Field<'_>, service: &ServiceSpec) -> UpdateConfig {
     UpdateConfig {
         order,
         parallelism,
-        // As in Kubernetes, readiness alone paces an update, and a pod that recovers lets it continue.
+        // No monitoring period: as in Kubernetes, a rollout waits only for readiness, and continues once a failing pod
+        // recovers.
         monitor: Duration::ZERO,
         failure_action: FailureAction::Pause,
         max_failure_permille: 1000,

@@ -8,7 +8,7 @@ use crate::json::{Json, items_mut, remove};
 use crate::object::{Field, Object};
 use crate::{pod_security, schema};
 
-/// Checks an object that has its defaults. `old` is the object that it replaces.
+/// Validates an object whose defaults have been filled in. `old` is the object that it replaces.
 pub(crate) fn check(object: &Object, old: Option<&Object>, diagnostics: &mut Diagnostics) {
     values::check_name(object, diagnostics);
     check_value("ObjectMeta", &object.at("metadata"), diagnostics);

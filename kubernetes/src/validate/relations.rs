@@ -1,4 +1,4 @@
-//! The rules that involve several fields.
+//! Validation rules that involve several fields.
 
 use crate::diagnostic::Diagnostics;
 use crate::json::Json;
@@ -119,7 +119,7 @@ fn check_resources(resources: &Field<'_>, diagnostics: &mut Diagnostics) {
     }
 }
 
-/// The values of a field in all items, which must differ.
+/// Collects the value at `path` from each item, and reports duplicates as errors.
 fn unique_values<'a>(items: &[Field<'a>], path: &str, diagnostics: &mut Diagnostics) -> BTreeSet<&'a str> {
     let mut seen = BTreeSet::new();
     for value in items.iter().filter_map(|item| item.at(path).present()) {

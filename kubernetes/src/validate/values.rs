@@ -1,4 +1,4 @@
-//! The valid values of single fields.
+//! Validation rules for individual fields.
 
 use crate::diagnostic::Diagnostics;
 use crate::json::Json;

@@ -1,4 +1,5 @@
-//! Binds claims to PersistentVolumes. The volume's manifest records the binding, so two writes cannot both take it.
+//! Binds claims to PersistentVolumes. The binding is recorded in the volume's manifest, so concurrent writes cannot
+//! bind the same volume.
 
 use super::{Planner, stored};
 use crate::claims::{self, CLAIM, VOLUME, is_bound, is_reserved_for, volume_name};
@@ -11,7 +12,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl Planner<'_> {
-    /// Records new bindings, and shows all of them to the translation as `volumeName` and `claimRef`.
+    /// Binds unbound claims, then sets `volumeName` and `claimRef` in `objects` for every binding, so that translation
+    /// sees them.
     pub(super) fn bind_claims(&mut self, objects: &mut Vec<Object>) {
         let [mut volumes, mut claims] =
             [VOLUME, CLAIM].map(|kind| Vec::from_iter(objects.extract_if(.., |it| it.kind() == kind)));
@@ -27,7 +29,8 @@ impl Planner<'_> {
                 it.namespace() == claim.namespace() && claims::template_of(it, claim.name()).is_some()
             });
             let bound_volume = volumes.iter().find(|it| is_bound(it, self.bound_claim_name(it), claim));
-            // A PersistentVolume that appears later must not hide the data that a claim already has.
+            // Do not bind a claim automatically if it already uses a local volume: a new PersistentVolume would hide
+            // its data.
             let is_local = || {
                 is_stateful_set_claim
                     || local.contains(&local_name)
@@ -67,7 +70,8 @@ impl Planner<'_> {
         objects.extend(volumes.into_iter().chain(claims));
     }
 
-    /// Frees a released volume that is written again, and protects a bound one.
+    /// Handles a submitted PersistentVolume: a Released volume becomes Available, and a change that would break a
+    /// binding is rejected.
     fn check_volume(&mut self, volume: &Object) {
         if !self.submitted.contains(&volume.key()) {
             return;
@@ -95,7 +99,8 @@ impl Planner<'_> {
         }
     }
 
-    /// The volume that a claim names, or that is reserved for it, or else the first that satisfies it.
+    /// Picks an unbound PersistentVolume for a claim: the one it names, else one reserved for it, else the first that
+    /// satisfies it.
     fn find_unbound_volume<'v>(&self, claim: &Object, volumes: &'v [Object]) -> Option<&'v Object> {
         let may_bind = self.caller.can(Action::WriteStack, claim.namespace());
         let free = || volumes.iter().filter(|it| may_bind && self.bound_claim_name(it).is_empty());

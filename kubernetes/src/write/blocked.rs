@@ -1,5 +1,6 @@
-//! A blocked workload keeps running its deployed template. Everything outside the template still takes effect: its
-//! replica count, schedule, autoscaler, disruption budget, NetworkPolicies, Services and routes.
+//! A workload that is blocked on a missing dependency keeps running its deployed pod template. Everything outside the
+//! template still takes effect: its replica count, schedule, autoscaler, disruption budget, NetworkPolicies, Services
+//! and routes.
 
 use super::Planner;
 use super::deploy::is_translated;
@@ -10,7 +11,8 @@ use rswarm_control::model::{ServiceSpec, qualify};
 use std::sync::Arc;
 
 impl<'a> Planner<'a> {
-    /// The blocked workloads that run an earlier template, with that template, which is what selectors must match.
+    /// Returns copies of the blocked workloads with their deployed pod template restored, because selectors must match
+    /// the pods that actually run.
     pub(super) fn deployed_objects(&self, namespace: &str, objects: &[Object]) -> Vec<Object> {
         let restore = |object: &Object| {
             let key = object.key();
@@ -31,13 +33,13 @@ impl<'a> Planner<'a> {
         objects.iter().filter(|it| it.namespace() == namespace).filter_map(restore).collect()
     }
 
-    /// The deployed spec of a workload, if it is blocked.
+    /// The deployed spec of a workload, if the workload is blocked on a missing dependency.
     pub(super) fn blocked_spec(&self, key: &ObjectKey) -> Option<&'a ServiceSpec> {
         self.manifests.get(key).filter(|it| !it.blocked.is_empty() && !it.revisions.is_empty())?;
         self.deployed_spec(key)
     }
 
-    /// The spec of a workload's service or cron job, unless the write replaces that.
+    /// The deployed spec of a workload's service or cron job; `None` if this write deletes and recreates it.
     pub(super) fn deployed_spec(&self, key: &ObjectKey) -> Option<&'a ServiceSpec> {
         let name = qualify(&key.namespace, &service_name(&key.name));
         let service = self.state.service_by_name(&name).map(|it| (it.desired_spec(), &it.declaration));
@@ -48,7 +50,7 @@ impl<'a> Planner<'a> {
     }
 }
 
-/// Gives a translation the parts of the deployed spec that come from the pod template.
+/// Copies the parts that come from the pod template (task spec and priority) from `deployed` into `spec`.
 pub(super) fn keep_template(spec: &mut ServiceSpec, deployed: &ServiceSpec) {
     spec.task = deployed.as_submitted().task.clone();
     Arc::make_mut(&mut spec.task).networks.clear();

@@ -1,5 +1,6 @@
-//! The deletions that concern data. Clients delete one object at a time and in any order, so a claim or PersistentVolume
-//! that is in use, and a namespace, are only marked at first; [`super::due`] completes or cancels their deletion.
+//! Deletions that can destroy data. Clients delete objects one at a time and in any order, so a namespace, or a claim
+//! or PersistentVolume in use, is first only marked for deletion; [`super::due`] later completes or cancels the
+//! deletion.
 
 use super::due::DELETION_TIMEOUT;
 use super::{Planner, Write, key_of, stored};
@@ -21,10 +22,10 @@ use std::time::Duration;
 
 /// How long the data of a deleted claim can be recovered.
 const RETENTION_HOURS: u64 = 24;
-/// The most names that a message lists.
+/// The maximum number of names listed in one message.
 const NAMES_MAX: usize = 10;
 
-/// Something that uses a claim or a PersistentVolume.
+/// Names a workload that uses the claim `key`, or the claim bound to the PersistentVolume `key`, if there is one.
 pub(super) fn find_storage_consumer(state: &State, key: &ObjectKey) -> Option<String> {
     if key.kind == VOLUME {
         return bound_claim(state, key).map(|it| format!("the claim {}", qualify(&it.namespace, &it.name)));
@@ -51,7 +52,7 @@ pub(super) fn find_storage_consumer(state: &State, key: &ObjectKey) -> Option<St
 }
 
 impl Planner<'_> {
-    /// Deletes an object that the write names, or marks it.
+    /// Deletes an object, or marks it for deletion if it cannot be removed yet.
     pub(super) fn request_deletion(&mut self, key: &ObjectKey) -> Result<(), Rejection> {
         let (state, write) = (self.state, self.write);
         if write.deletes_volumes && [CLAIM, "Namespace"].contains(&key.kind.as_str()) {
@@ -100,7 +101,7 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Stores the claims of the StatefulSets that are gone, because nothing else remembers their labels.
+    /// Stores the derived claims of deleted StatefulSets as manifests, because their labels would otherwise be lost.
     pub(super) fn retain_stateful_set_claims(&mut self, namespaces: &BTreeSet<String>) {
         let write = self.write;
         let before = write.baseline.as_deref().unwrap_or(self.state);
@@ -127,7 +128,8 @@ impl Planner<'_> {
         self.delete_volume(name, Duration::from_secs(RETENTION_HOURS * 3600));
     }
 
-    /// The namespace keeps its mark until its tasks have stopped and the nodes have erased its volumes.
+    /// Starts or advances the deletion of a namespace. It stays Terminating until its tasks have stopped and the nodes
+    /// have erased its volumes.
     fn delete_namespace(&mut self, key: &ObjectKey) -> Result<(), Rejection> {
         let (state, name) = (self.state, &key.name);
         self.mark_deleted(key);
@@ -152,7 +154,8 @@ impl Planner<'_> {
         let (state, name, deletions) = (self.state, &namespace.name, vec![(namespace.clone(), None)]);
         let write = Write { is_follow_up: true, deletes_volumes: true, deletions, ..Write::default() };
         let mut steps = super::plan(state, self.caller, &write, self.now, self.wall)?.steps;
-        // The service that uses a volume is a better reason than the volume.
+        // Ignore failing steps in this dry run, so that the error names the service that uses a volume rather than the
+        // volume.
         steps.iter_mut().for_each(|it| it.is_optional = true);
         match describe_removal_blockers(&preview_batch(state, self.caller, &steps, self.now)?, name).as_str()
         {
@@ -163,7 +166,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Volumes cannot outlive their namespace, so it can be deleted only once each claim with data has been.
+    /// Rejects deleting a namespace that still has claims with data, because its volumes would be erased with it.
     fn check_no_claims_with_data(&mut self, namespace: &ObjectKey) -> Result<(), Rejection> {
         let (state, name) = (self.state, &namespace.name);
         let mut volumes = list_volumes(state);

@@ -1,4 +1,4 @@
-//! The steps that make a namespace's services and contents match its translation.
+//! Plans the steps that make a namespace's services, secrets and configs match its translated Kubernetes objects.
 
 use super::blocked::keep_template;
 use super::{Planner, key_of, stored};
@@ -12,10 +12,12 @@ use rswarm_control::volumes::has_work;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The owner of the services and contents of objects that belong to no stack.
+/// The owner name for services, secrets and configs that were written through the Kubernetes API rather than by a
+/// stack.
 pub(super) const API_OWNER: &str = "kubernetes-api";
 
-/// The sets of a namespace, by their manifests' owner and whether they are deployed with an editor's permissions.
+/// A namespace's apply sets, keyed by their manifests' owner and by whether they are limited to the editor role's
+/// permissions.
 type ApplySets = BTreeMap<(String, bool), DeclaredSet>;
 
 impl Planner<'_> {
@@ -29,7 +31,8 @@ impl Planner<'_> {
             workload.service.spec.name = qualify(namespace, &workload.service.spec.name);
         }
         let mut steps = self.workload_removal_steps(namespace, &workloads);
-        // A frontend that comes or goes exchanges ports and routes with its backends, so these cannot wait.
+        // Do not defer if a pool frontend is added or removed: ports and routes move between it and its backends, so
+        // they must change together.
         let deployed =
             self.state.services().map(|it| &it.spec).filter(|it| namespace_of(&it.name) == namespace);
         let may_defer = self.write.may_defer
@@ -64,7 +67,8 @@ impl Planner<'_> {
         let desired = BTreeSet::from_iter(contents.iter().map(|it| (it.kind, qualify(namespace, &it.name))));
         for content in self.state.contents().filter(|it| is_translated(it.declaration.as_ref(), namespace)) {
             if !desired.contains(&(content.kind, content.name.clone())) {
-                // A content that a blocked workload still uses is removed by a later write.
+                // Removal is optional, because a blocked workload may still use the secret or config. A later write
+                // then removes it.
                 let request = Request::RemoveContent { kind: content.kind, content: content.id.to_string() };
                 last.push(BatchStep { is_optional: true, ..self.step(request) });
             }
@@ -85,8 +89,8 @@ impl Planner<'_> {
         services.chain(jobs.map(|it| self.cron_step(&it.name, CronAction::Remove))).collect()
     }
 
-    /// Marks the objects whose new values wait for further writes, and returns whether there are any. Helm writes
-    /// values before workloads, which would otherwise roll out twice.
+    /// Marks changed ConfigMaps and Secrets as deferred, which delays their rollout, and returns whether any are. Helm
+    /// writes them before the workloads, which would otherwise roll out twice.
     fn defer_values(&mut self, namespace: &str, may_defer: bool) -> bool {
         for old in self.state.manifests_in(namespace) {
             let Some(new) = self.manifests.get_mut(&key_of(old)) else { continue };
@@ -114,11 +118,13 @@ impl Planner<'_> {
         let baseline =
             self.write.baseline.as_deref().unwrap_or(state).manifest(&key.namespace, &key.kind, &key.name);
         let blocked_spec = self.blocked_spec(&key);
-        // The suffix makes the write that unblocks a workload deploy it.
+        // Include the blocked state in the fingerprint, so that unblocking a workload counts as a change and deploys
+        // it.
         let suffix = if blocked_spec.is_some() { " blocked" } else { "" };
         let fingerprint = stored::hash(&format!("{service:?} {cron:?} {autoscale:?}{suffix}"));
         let exists = OwnedObjects::declared_spec(state, &name).is_some();
-        // A Service's placeholder comes and goes without a change to the Service.
+        // Always create a missing placeholder (which has no template), because it can become necessary without any
+        // change to its Service.
         let is_affected = if exists {
             fingerprint != manifest.fingerprint && !is_deferring
         } else {
@@ -150,7 +156,7 @@ impl Planner<'_> {
         if let Some(current) =
             current.filter(|it| it.spec.mode.is_job() && !(is_new_template && has_work(state, it)))
         {
-            // A changed task would run the job again.
+            // Keep the job's deployed task spec, because changing it would rerun the job.
             (service.spec.task, pulls) = (current.desired_spec().as_submitted().task.clone(), false);
             Arc::make_mut(&mut service.spec.task).networks.clear();
         } else if let Some(current) = current.filter(|it| !it.spec.mode.is_job()) {
@@ -192,7 +198,8 @@ impl Planner<'_> {
             let payload = self.state.payload(current.current_version().1.payload);
             let is_same =
                 current.labels == content.labels && payload.is_some_and(|it| *it.bytes.0 == *content.bytes);
-            // Which Secret supplies a credential depends on the workloads.
+            // Always consider registry credentials for an update, because a workload change can alter which Secret
+            // supplies them.
             let is_written = kind == ContentKind::Credential
                 || self.submitted.contains(&key)
                 || self.stored(&key).is_some_and(|it| it.deferred_at.is_some());

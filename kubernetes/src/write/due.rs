@@ -1,5 +1,5 @@
-//! The work that earlier writes have left to the leader. It follows from timestamps in the manifests, so any leader
-//! can do it.
+//! Deferred work that the leader performs after a write: delayed rollouts and pending deletions. It is derived from
+//! timestamps in the manifests, so it survives a leader change.
 
 use super::deletion::find_storage_consumer;
 use super::{Write, key_of};
@@ -11,14 +11,15 @@ use rswarm_control::time::Timestamp;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long changed values wait for further writes.
+/// How long the rollout of a changed ConfigMap or Secret waits for further writes.
 const ROLLOUT_DELAY: Duration = Duration::from_secs(2);
 /// How long a deleted namespace keeps its objects, as in Kubernetes. `kubectl delete -f` still expects to find them.
 const NAMESPACE_DELETION_DELAY: Duration = Duration::from_secs(5);
-/// The deletion of an object that stays in use for this long is canceled, so that a forgotten one never takes data.
+/// How long a pending deletion waits for its object to become unused. It is then canceled, so that a forgotten deletion
+/// never destroys data.
 pub(super) const DELETION_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// What the leader does as a cluster admin. The write that led to it has been authorized for it.
+/// Deferred work that the leader performs as a cluster admin. Permissions were checked on the write that caused it.
 pub enum FollowUp {
     /// Plan and commit a write.
     Write(Box<Write>),
@@ -26,12 +27,12 @@ pub enum FollowUp {
     Request(Box<Request>),
 }
 
-/// Whether a follow-up can become due without another write.
+/// Whether any manifest has a deferred rollout or a pending deletion.
 pub fn has_follow_ups(state: &State) -> bool {
     state.manifests().any(|it| it.deferred_at.or(it.deleted_at).is_some())
 }
 
-/// The follow-ups that are due, by a description that identifies them.
+/// The deferred rollouts and deletions that are due at `now`, keyed by a unique description.
 pub fn due_follow_ups(state: &State, now: Timestamp) -> BTreeMap<String, FollowUp> {
     let mut due = BTreeMap::new();
     for manifest in state.manifests() {
@@ -77,7 +78,8 @@ fn leader_write() -> Write {
     Write { author: "rswarm".into(), is_follow_up: true, ..Write::default() }
 }
 
-/// A start that lies far ahead comes from a clock that has been corrected since.
+/// Whether `delay` has elapsed since `start`. Also true if `start` is far in the future, which means that the clock has
+/// since been set back.
 fn has_passed(start: Timestamp, delay: Duration, now: Timestamp) -> bool {
     now.since(start) >= delay || start.since(now) > delay
 }

@@ -93,7 +93,7 @@ impl Planner<'_> {
         self.plan.outcomes.push((key, existed.then_some(Done::Removed)));
     }
 
-    /// Returns the prepared object, unless it has errors.
+    /// Validates a submitted object and updates its manifest. Returns the prepared object, or `None` if it has errors.
     fn put(&mut self, mut object: Object) -> Result<Option<Object>, Rejection> {
         let (key, write) = (object.key(), self.write);
         let before = self.stored(&key);
@@ -159,7 +159,7 @@ impl Planner<'_> {
             let id = unchanged.map_or_else(|| self.payload(&bytes), |id| Ok(*id))?;
             manifest.values.insert(name, id);
         }
-        // A patch stores the derived fields that its client has read, which is no change to that client.
+        // Bump the generation only for a real spec change, not for derived fields that a patch merely writes back.
         if old.is_none_or(|old| {
             old.0["spec"] != object.0["spec"] && rendered.is_none_or(|it| it.0["spec"] != object.0["spec"])
         }) {
@@ -193,7 +193,8 @@ impl Planner<'_> {
             diagnostics
                 .error(&root, format!("the object belongs to {other}; change it there, or delete it first"));
         }
-        // The deletion of a namespace relies on that of its claims.
+        // In a terminating namespace, reject new objects and any write to a claim, which would cancel the claim's
+        // deletion.
         if (before.is_none() || key.kind == CLAIM)
             && self.state.manifest("", "Namespace", &key.namespace).is_some_and(|it| it.deleted_at.is_some())
         {
@@ -212,14 +213,15 @@ impl Planner<'_> {
         }
     }
 
-    /// An object as clients read it, if they can write it.
+    /// The object as clients read it, with its derived fields; `None` if it does not exist or is read-only.
     fn rendered_object(&self, key: &ObjectKey) -> Option<Object> {
         let is_writable = self.stored(key).is_some() || ["Namespace", CLAIM].contains(&key.kind.as_str());
         let resource = Resource::for_kind(&key.kind).filter(|_| is_writable)?;
         status::get(self.state, resource, &key.namespace, &key.name)
     }
 
-    /// What an apply is merged into. Operators scale a workload without changing its manifest.
+    /// The live object that a server-side apply merges into. It has the service's current replica count, because users
+    /// can scale a workload without changing its manifest.
     fn live_object(&self, old: Option<&Object>) -> Object {
         let mut live = old.cloned().unwrap_or_default();
         let service = self.state.service_by_name(&qualify(live.namespace(), &service_name(live.name())));
@@ -233,7 +235,8 @@ impl Planner<'_> {
         live
     }
 
-    /// Undoes what a client repeats from its read: metadata, and the count that an autoscaler has chosen.
+    /// Resets the server-managed fields that a client may send back: generated metadata, and a replica count chosen by
+    /// an autoscaler.
     fn keep_server_fields(&self, object: &mut Object, old: Option<&Object>) {
         let hex = stored::hash(&format!("{:?} {}", object.key(), self.now.0));
         let uid = [0..8, 8..12, 12..16, 16..20, 20..32].map(|it| &hex[it]).join("-");
@@ -258,8 +261,9 @@ impl Planner<'_> {
     fn record_template(&self, object: &Object, manifest: &mut Manifest) {
         let Some(template) = object.pod_template() else { return };
         let hash = template_hash(&template);
-        // An admin's patch keeps the rest of what an editor wrote, so only a stack's own files approve a workload.
-        // Anyone else's change to one that is not deployed yet has not been authorized.
+        // Track whether the workload is limited to an editor's permissions. Only an admin applying a new template from
+        // a stack's files lifts the limit, because a patch keeps the rest of what an editor wrote. A non-admin sets it
+        // by changing the template, or by changing a blocked workload, which has not been authorized yet.
         let is_new = manifest.revisions.last().is_none_or(|it| it.hash != hash);
         if self.caller.is_cluster_admin() {
             manifest.is_restricted &= !is_new || self.write.stack.is_empty();

@@ -42,61 +42,62 @@ const OBJECTS_MAX: usize = 2_000;
 pub struct Write {
     /// The objects, each with the version that it must replace, if any. Version 0 means that it must be new.
     pub objects: Vec<(Object, Option<u64>)>,
-    /// The objects to delete, likewise.
+    /// The objects to delete, each with the version that it must have, if any.
     pub deletions: Vec<(ObjectKey, Option<u64>)>,
-    /// The namespace of objects that have none.
+    /// The default namespace, for objects that do not specify one.
     pub namespace: String,
     /// The stack's name in each namespace; empty for the Kubernetes API.
     pub stack: String,
     /// Where the objects come from.
     pub origin: String,
-    /// The name that the client claims.
+    /// The author's name, as claimed by the client.
     pub author: String,
     /// Who owns the fields that the write sets. Without a manager, objects lose their `managedFields`.
     pub field_manager: Option<FieldManager>,
-    /// Whether the stack's other objects are deleted.
+    /// Whether to delete the stack's objects that this write does not include.
     pub prune: bool,
     /// Whether existing keys of Secrets keep their values.
     pub keeps_secrets: bool,
     /// Whether workloads may lose access to their volumes.
     pub abandons_data: bool,
-    /// Whether deleted claims and namespaces take their volumes with them.
+    /// Whether deleting a claim or namespace also deletes its volumes.
     pub deletes_volumes: bool,
-    /// Whether this is a [`FollowUp`].
+    /// Whether the leader issued this write as deferred work (a [`FollowUp`]).
     pub is_follow_up: bool,
-    /// What happens to unknown fields.
+    /// Whether unknown fields cause an error, a warning, or neither.
     pub validation: FieldValidation,
-    /// Whether the objects come from [`Plan::saved_objects`].
+    /// Whether the objects come from a saved plan file; see [`Plan::saved_objects`].
     pub is_saved: bool,
-    /// Whether a rollout that only changed values cause may wait for further writes.
+    /// Whether a rollout caused only by ConfigMap or Secret changes may be delayed to wait for further writes.
     pub may_defer: bool,
     /// The state before a stack's rollback or removal changed the objects of `namespace`.
     pub baseline: Option<Arc<State>>,
 }
 
-/// What a write leads to.
+/// The result of planning a write: the steps to commit, diagnostics, and the outcome for each object.
 #[derive(Default)]
 pub struct Plan {
-    /// If it has errors, nothing else is valid.
+    /// The errors and warnings. If there are errors, the rest of the plan must not be used.
     pub diagnostics: Diagnostics,
-    /// The fields that an apply may not change. If there are any, the diagnostics have an error.
+    /// The server-side apply conflicts with other field managers. If there are any, `diagnostics` has an error.
     pub conflicts: Vec<Conflict>,
-    /// The payloads to add before planning again. Until then, the steps are not valid.
+    /// The Secret and ConfigMap values that must be uploaded as payloads before planning again. Until then, `steps` is
+    /// not valid.
     pub uploads: BTreeSet<Vec<u8>>,
-    /// The steps of the batch.
+    /// The requests to commit as one batch.
     pub steps: Vec<BatchStep>,
-    /// What happens to each object; `None` if there is nothing to delete.
+    /// The outcome for each object; `None` for the deletion of an object that does not exist.
     pub outcomes: Vec<(ObjectKey, Option<Done>)>,
     /// The services whose image tags are resolved again.
     pub refreshed: BTreeSet<String>,
-    /// The namespaces that need a later write without `may_defer`.
+    /// The namespaces with a deferred rollout, which a later write without `may_defer` must start.
     pub deferred: BTreeSet<String>,
     /// The submitted objects without the values of Secrets, for a plan file.
     pub saved_objects: Vec<Object>,
 }
 
 impl Write {
-    /// Completes the namespaces of all objects, and checks that the caller may write there.
+    /// Fills in the namespace of each object, and checks that the caller may write to it.
     pub fn authorize(&mut self, caller: &Caller) -> Result<(), Rejection> {
         if self.objects.len() + self.deletions.len() > OBJECTS_MAX {
             return Err(Rejection::Invalid(format!(
@@ -153,7 +154,7 @@ impl Write {
             .collect()
     }
 
-    /// Whether all objects of a namespace are deleted now.
+    /// Whether this write deletes all objects in `namespace` immediately.
     fn empties_namespace(&self, namespace: &str) -> bool {
         (self.is_follow_up || !self.deletes_volumes)
             && self.deletions.iter().any(|(it, _)| it.kind == "Namespace" && it.name == namespace)
@@ -168,7 +169,8 @@ impl Write {
     }
 }
 
-/// Plans an [authorized](Write::authorize) write on the unrestricted state.
+/// Plans an [authorized](Write::authorize) write. `state` must be the full cluster state, not filtered by the caller's
+/// permissions.
 pub fn plan(
     state: &State,
     caller: &Caller,
@@ -208,7 +210,8 @@ impl<'a> Planner<'a> {
         self.state.manifest(&key.namespace, &key.kind, &key.name)
     }
 
-    /// The caller's payload with these bytes. If there is none yet, it joins the uploads.
+    /// Returns the ID of the caller's stored payload with these bytes. If there is none, queues the bytes in
+    /// `Plan::uploads` and returns a dummy ID.
     fn payload(&mut self, bytes: &[u8]) -> Result<PayloadId, Rejection> {
         let request = Request::AddPayload(RedactedBytes(bytes.into()));
         match admit_as(self.state, self.caller, None, &request, self.now)? {

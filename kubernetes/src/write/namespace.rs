@@ -20,7 +20,7 @@ impl Planner<'_> {
         namespaces: &BTreeSet<String>,
         objects: &[Object],
     ) -> Result<(), Rejection> {
-        // The state with the namespaces and networks so far.
+        // A preview of the state with the namespace and network changes planned so far.
         let mut prepared = self.state.clone();
         let (baseline, mut deployments) = (self.write.baseline.as_deref().unwrap_or(self.state), Vec::new());
         for name in namespaces {
@@ -76,7 +76,8 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Stores the diagnostics with their manifests, and reports those of submitted objects and new ones.
+    /// Stores each diagnostic in its manifest, and reports it to the client if it is new or concerns a submitted
+    /// object.
     fn record_diagnostics(&mut self, namespace: &str, diagnostics: Diagnostics) {
         let mut notes: BTreeMap<ObjectKey, (Option<String>, Vec<String>)> = BTreeMap::new();
         for mut diagnostic in diagnostics.0 {
@@ -91,7 +92,8 @@ impl Planner<'_> {
                 blocked.get_or_insert(text);
                 manifest.blocked.is_empty()
             };
-            // Clients of the API write one object at a time, in any order, and a deletion is always possible.
+            // A deletion must always succeed, so it only gets warnings. A missing reference is an error only for
+            // stacks, because API clients write one object at a time, in any order.
             diagnostic.severity = match diagnostic.severity {
                 _ if self.submitted.is_empty() => Severity::Warning,
                 Severity::Missing if self.write.stack.is_empty() => Severity::Warning,
@@ -146,7 +148,7 @@ impl Planner<'_> {
             };
             let request =
                 Request::ChangeAccounts(AccountAction::new(operation, &self.caller.identity, self.wall));
-            // The grant may have been revoked by other means.
+            // A revocation is optional, because the grant may already have been revoked by other means.
             steps.push(BatchStep { is_optional: is_revoked, ..self.step(request) });
         }
         steps
@@ -162,7 +164,7 @@ impl Planner<'_> {
         let changed =
             self.manifests.iter().filter(|(key, it)| self.stored(key) != Some(it)).map(|(_, it)| (it, true));
         for (manifest, is_put) in removed.chain(changed) {
-            // A binding is a write of the claim's namespace.
+            // For a non-admin, binding a cluster-scoped PersistentVolume counts as a write to the claim's namespace.
             let is_binding = !manifest.claim.is_empty() && !self.caller.is_cluster_admin();
             let namespace = if is_binding { namespace_of(&manifest.claim) } else { &manifest.namespace };
             changes.entry((namespace, is_put)).or_default().push(Manifest::clone(manifest));

@@ -11,7 +11,8 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 
 impl Planner<'_> {
-    /// Gives each port of a NodePort Service without a `nodePort` the one that it had, or a free one.
+    /// Fills in the missing `nodePort` values of a NodePort Service, reusing each port's previous number or picking a
+    /// free one.
     pub(super) fn allocate_node_ports(
         &self,
         object: &mut Object,
@@ -22,7 +23,8 @@ impl Planner<'_> {
             return;
         }
         let mut own_ports = BTreeSet::from_iter(node_ports(object));
-        // Namespaces are written concurrently, and would all choose the lowest free port.
+        // Start the search at a hashed offset. Otherwise concurrent writes to different namespaces would all pick the
+        // lowest free port.
         let hash = stored::hash(&format!("{}/{}", object.namespace(), object.name()));
         let offset = usize::from_str_radix(&hash[..4], 16).unwrap_or_default();
         let old_ports = old.map_or(&[][..], |it| it.0["spec"]["ports"].items());

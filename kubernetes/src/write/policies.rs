@@ -1,5 +1,5 @@
-//! Checks a write against the policies that only manifests can be judged by: Pod Security Standards, and the quotas on
-//! what manifests declare. What a namespace already has is never a reason to reject one.
+//! Checks a write against the policies that are evaluated on manifests: Pod Security Standards and manifest-level
+//! quotas. Existing violations alone never cause a write to be rejected.
 
 use super::{Planner, stored};
 use crate::diagnostic::{Diagnostics, Severity};
@@ -66,8 +66,9 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// A violating template cannot be submitted or given more replicas. One that was accepted before the namespace got
-    /// its label keeps running if it is deployed, and is blocked otherwise.
+    /// The severity of a workload's Pod Security violation. Submitting a violating template or scaling it up is an
+    /// error. A template accepted before the namespace was labeled keeps running if it is deployed, and is blocked
+    /// otherwise.
     fn violation_severity(&self, workload: &Object) -> Severity {
         let key = workload.key();
         let hash = |it: &Manifest| it.revisions.last().map(|it| it.hash.clone());

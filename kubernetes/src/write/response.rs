@@ -1,4 +1,4 @@
-//! What a client gets back from a write. `kubectl diff` compares the result of a dry run with the object that it reads, so
+//! Builds the response to a write. `kubectl diff` compares the result of a dry run with the object that it reads, so
 //! the two must differ only in what the write changes.
 
 use crate::json::{object_mut, remove};
@@ -9,8 +9,8 @@ use crate::stored::{entries_mut, placeholder, stored_object};
 use rswarm_control::model::Manifest;
 use rswarm_control::state::State;
 
-/// A written object with its derived fields, but without a status. A Secret has placeholders even if it is readable,
-/// because only reads are audited. Those of changed values differ from the ones that clients read.
+/// The object to return from a write, with derived fields but no status. Secret values become placeholders even if they
+/// are readable, because only reads are audited. A changed value gets a distinct placeholder.
 pub fn written_object(before: &State, after: &State, key: &ObjectKey) -> Option<Object> {
     let manifest = after.manifest(&key.namespace, &key.kind, &key.name)?;
     if key.kind != "Secret" {
@@ -30,7 +30,8 @@ pub fn written_object(before: &State, after: &State, key: &ObjectKey) -> Option<
     Some(secret)
 }
 
-/// Completes the [written object](written_object) of a dry run from the `current` one, as the client reads it.
+/// Builds a dry run's response by copying server metadata, status and unchanged Secret values from `current` into the
+/// [written object](written_object).
 pub fn dry_run_result(mut written: Object, current: &Object) -> Object {
     let key = current.key();
     for field in ["resourceVersion", "uid", "creationTimestamp"] {

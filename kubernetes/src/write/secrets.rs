@@ -10,7 +10,8 @@ use rswarm_control::PayloadId;
 use rswarm_control::model::Manifest;
 use serde_json::Value;
 
-/// Precedes a payload's ID in a plan file. It is not valid base64.
+/// The prefix of a payload ID that replaces a Secret value in a plan file. It is not valid base64, so it cannot be
+/// mistaken for a value.
 const PAYLOAD_REF_PREFIX: &str = "payload:";
 const HELM_RECORD_TYPE: &str = "helm.sh/release.v1";
 
@@ -31,7 +32,7 @@ pub(super) fn redact_last_applied(secret: &mut Object) {
     let annotations = object_mut(object_mut(&mut secret.0, "metadata"), "annotations");
     remove(annotations, LAST_APPLIED);
     if let Ok(Value::Object(mut fields)) = copy {
-        // A misspelled field may hold values too.
+        // Drop unknown fields, because a misspelled `data` field would leak secret values.
         let known_fields = ["apiVersion", "kind", "metadata", "type", "immutable", "data", "stringData"];
         fields.retain(|name, _| known_fields.contains(&name.as_str()));
         let mut copy = Value::Object(fields);
@@ -40,7 +41,7 @@ pub(super) fn redact_last_applied(secret: &mut Object) {
     }
 }
 
-/// Whether an object contains a placeholder outside its metadata.
+/// Whether an object contains the placeholder of a redacted Secret value outside its metadata.
 pub(super) fn has_placeholder(object: &Object) -> bool {
     let mut fields = object.0.entries().filter(|(name, _)| *name != "metadata").map(|(_, it)| it.to_string());
     fields.any(|it| it.contains(PLACEHOLDER) || it.contains(&BASE64_STANDARD.encode(PLACEHOLDER)))
@@ -54,7 +55,8 @@ pub(super) fn replace_values_with_payload_refs(secret: &mut Object, manifest: &M
 }
 
 impl Planner<'_> {
-    /// Fills in the values that a submitted Secret keeps or refers to.
+    /// Replaces the placeholders and payload references in a submitted Secret with the stored values. With
+    /// `keeps_secrets`, all existing keys keep their values.
     pub(super) fn resolve_values(&mut self, secret: &mut Object, old: Option<&Object>) {
         let object = secret.key();
         for (key, value) in old.iter().flat_map(|it| it.0["data"].entries()) {
@@ -71,7 +73,8 @@ impl Planner<'_> {
         for (key, value) in entries_mut(&mut secret.0, "data") {
             let id = value.text().strip_prefix(PAYLOAD_REF_PREFIX).filter(|_| self.write.is_saved);
             let payload = id.and_then(|it| it.parse::<PayloadId>().ok()).and_then(|id| state.payload(id));
-            // IDs can be guessed, so a reference must be to the key's own value or to the caller's upload.
+            // Payload IDs can be guessed, so accept only the ID of this key's stored value or of a payload that the
+            // caller uploaded.
             let stored_id = self.stored(&object).and_then(|it| it.values.get(key));
             if let Some(payload) =
                 payload.filter(|it| stored_id == Some(&it.id) || self.payload(&it.bytes.0) == Ok(it.id))

@@ -37,7 +37,7 @@ impl Labels {
     /// Adds the labels of a service, and its metrics path.
     pub(super) fn with_service(self, service: &Service) -> Self {
         let (spec, port) = (&service.spec, scrape::port(service));
-        // Prometheus has no name for jobs.
+        // Leave the mode empty for jobs, for which Prometheus's Swarm discovery has no mode name.
         let mode = if spec.mode.is_job() { "" } else { spec.mode.name() };
         let mut labels = self
             .with("service_id", service.id.to_string())

@@ -1,5 +1,5 @@
-//! Exports audit records as OTLP log records. They are not stored in the order of their times, so the export follows
-//! their sequence numbers.
+//! Exports audit records as OTLP log records. Progress is tracked by sequence number, because records are not stored in
+//! timestamp order.
 
 use super::messages::{LogRecord, Logs, Text, attributes};
 use super::{OtlpEndpoint, measured};
@@ -12,10 +12,11 @@ use rswarm_proto::v1 as pb;
 
 const SEVERITY_INFO: i32 = 9;
 const SEVERITY_WARNING: i32 = 13;
-/// The most records in one request.
+/// The maximum number of audit records per export request.
 const BATCH_MAX: usize = 500;
 
-/// The last record that this daemon has exported. It cannot know what earlier leaders exported, and so repeats that.
+/// The position of the last audit record that this daemon exported. It is not shared, so a new leader re-exports what
+/// earlier leaders sent.
 #[derive(Default)]
 pub(super) struct AuditCursor {
     cluster: String,
@@ -23,7 +24,8 @@ pub(super) struct AuditCursor {
 }
 
 impl AuditCursor {
-    /// Sends the new records, if this node is the leader. Sets `loss` if some are dropped.
+    /// Exports new audit records, if this node is the leader. Sets `loss` to a description if the collector rejects any
+    /// permanently.
     pub(super) async fn export(
         &mut self,
         metrics: &Metrics,

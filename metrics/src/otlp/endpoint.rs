@@ -18,7 +18,7 @@ pub struct OtlpEndpoint {
 }
 
 impl OtlpEndpoint {
-    /// An endpoint at `url`, such as `http://collector:4318`. Requests have these headers.
+    /// Creates an endpoint for `url`, such as `http://collector:4318`. `headers` are sent with every request.
     ///
     /// # Errors
     /// If the address or a header is malformed.
@@ -40,8 +40,8 @@ impl OtlpEndpoint {
         Ok(Self { https: HttpsClient::new()?, url: uri, headers: header_map })
     }
 
-    /// Sends a message. `kind` is `metrics`, `logs` or `traces`. An error means that it should be sent again. Returns a
-    /// description of the loss if the server has rejected the data itself, which would only happen again.
+    /// Sends an OTLP message; `kind` is `metrics`, `logs` or `traces`. Errors are retryable. Returns
+    /// `Some(description)` if the server rejected the data itself, in which case retrying is pointless.
     pub(super) async fn send(&self, kind: &str, message: Vec<u8>) -> Result<Option<String>> {
         let server = self.url.host().unwrap_or_default();
         let posted = self.post_message(kind, message).await;
@@ -70,15 +70,15 @@ impl OtlpEndpoint {
     }
 }
 
-/// A server's complaint about the data of an export.
+/// A collector's rejection of, or warning about, the exported data.
 struct DataRejection {
     reason: String,
-    /// False for a mere warning.
+    /// Whether data was dropped; false if the collector only warned.
     is_loss: bool,
 }
 
-/// Fails unless the server has accepted the data or has objected to it. OTLP would also drop the data after a status
-/// such as 401 or 404, but that is a fault of the configuration, and audit records must outlast it.
+/// Classifies a response as success, a problem with the data, or a retryable error. Unlike in the OTLP specification,
+/// statuses such as 401 and 404 are retryable, so that audit records survive a misconfiguration.
 fn check_response(status: StatusCode, body: &[u8]) -> Result<Option<DataRejection>> {
     if matches!(status.as_u16(), 400 | 413 | 422) {
         let ErrorResponse { message } = ErrorResponse::decode(body).unwrap_or_default();

@@ -71,7 +71,7 @@ pub(super) fn metrics(snapshot: &MetricsSnapshot) -> Metrics {
     metrics
 }
 
-/// The cluster as a resource.
+/// The OTLP resource that identifies the cluster.
 pub(super) fn cluster_resource(status: &pb::StatusResponse) -> Resource {
     Resource {
         attributes: attributes([("service.name", "rswarm"), ("rswarm.cluster.id", &status.cluster_id)]),

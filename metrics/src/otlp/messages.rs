@@ -117,7 +117,7 @@ pub(super) struct Point {
     pub(super) start_ns: u64,
     #[prost(fixed64, tag = "3")]
     pub(super) at_ns: u64,
-    /// Optional, so that zero is encoded too.
+    /// The value. It is an `Option` because protobuf would otherwise omit a zero.
     #[prost(double, optional, tag = "4")]
     pub(super) value: Option<f64>,
     #[prost(message, repeated, tag = "7")]
@@ -128,7 +128,7 @@ pub(super) struct Point {
 pub(super) struct LogRecord {
     #[prost(fixed64, tag = "1")]
     pub(super) at_ns: u64,
-    /// 9 for information, 17 for an error.
+    /// The OTLP severity number: 9 for INFO, 13 for WARN, 17 for ERROR.
     #[prost(int32, tag = "2")]
     pub(super) severity: i32,
     #[prost(message, optional, tag = "5")]

@@ -1,7 +1,7 @@
 //! Exports metrics, events, audit records and rollouts every minute to a user-configured OpenTelemetry endpoint.
 //!
-//! Nothing is queued. After a failure, audit records, events and rollouts are read again from the cluster's memory, and
-//! that minute's metrics are dropped. Each signal fails by itself, because a collector may accept only some.
+//! Nothing is queued. After a failure, audit records, events and rollouts are read from the cluster again, and that
+//! minute's metrics are dropped. Signals are exported independently, because a collector may accept only some of them.
 
 mod audit;
 mod endpoint;
@@ -32,7 +32,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at};
 const EXPORT_INTERVAL: Duration = Duration::from_secs(60);
 /// The delay after which events and rollouts are considered complete, since Raft log entries may still be in flight.
 const SETTLE_DELAY_MS: u64 = 5_000;
-/// How long dropped data is reported.
+/// How long a loss of exported data continues to be reported as a problem.
 const LOSS_REPORT_PERIOD: Duration = Duration::from_secs(3600);
 
 /// Exports telemetry from the daemon at `daemon` to `endpoint`, until the future is dropped. `problems` receives the
@@ -63,10 +63,10 @@ async fn export(endpoint: OtlpEndpoint, daemon: PathBuf, problems: watch::Sender
     }
 }
 
-/// The result of exporting one signal: an error if it is to be sent again, or else the loss, if there was one.
+/// The result of exporting one signal: `Err` for a retryable failure, or `Ok(Some(description))` if data was dropped.
 type ExportResult = Result<Option<String>>;
 
-/// When each kind of loss last occurred.
+/// Recent losses of exported data: each description, with the time of its last occurrence.
 #[derive(Default)]
 struct RecentLosses(BTreeMap<String, Instant>);
 
@@ -86,7 +86,7 @@ impl RecentLosses {
     }
 }
 
-/// The position of each signal that is sent again after a failure.
+/// The OTLP exporter, with a cursor for each signal that is retried after a failure.
 struct Exporter {
     metrics: Metrics,
     endpoint: OtlpEndpoint,
@@ -108,8 +108,8 @@ impl Exporter {
         let audit = self.audit.export(&self.metrics, &self.endpoint, &snapshot.status, &mut loss).await;
         outcomes.extend([audit.map(|()| None), Ok(loss)]);
         if !is_leader(&snapshot.status) {
-            // The previous leader may have sent nothing since its last round. If this node becomes the leader, some
-            // events are sent twice, but none are lost.
+            // Keep a follower's cursors one export interval in the past. If it becomes the leader, some events are sent
+            // twice, but none are lost.
             let since_ms =
                 snapshot.now_ms.saturating_sub(EXPORT_INTERVAL.as_millis() as u64 + SETTLE_DELAY_MS);
             (self.events_since_ms, self.rollouts_since_ms) = (since_ms, since_ms);

@@ -67,7 +67,8 @@ pub fn backend_order(
         round_robin_order(&backends, 0, suspects, node_of)
     };
     let Some(split) = &port.split else { return order(&port.backends) };
-    // All ports share the rotation. Multiples of the golden ratio stay evenly distributed at any stride.
+    // Scramble the round-robin counter with Fibonacci hashing. All ports share the counter, so one port may see only
+    // every nth value, and the result is evenly distributed for any n.
     let point = bucket.map_or((rotation as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15), |bucket| {
         rendezvous_weight(bucket, Ipv4Addr::UNSPECIFIED)
     });
@@ -97,8 +98,8 @@ pub fn preferred_backends(port: &PublishedPort, suspects: &BTreeSet<NodeId>) -> 
     usable
 }
 
-/// Which of the numbers below 100 select a canary at a virtual IP. They are spread out, and a greater weight only adds
-/// numbers.
+/// The values in `0..100` for which a virtual IP's load balancer picks a canary. They are spread over the range, and
+/// raising `percent` only adds values.
 pub fn canary_buckets(percent: u8) -> impl Iterator<Item = u32> {
     (0..100).filter(move |number| (number * 61 + 50) % 100 < u32::from(percent))
 }

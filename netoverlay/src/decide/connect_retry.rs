@@ -8,12 +8,12 @@ pub const ATTEMPT_DELAY: Duration = Duration::from_millis(200);
 /// The minimum time that a node gets to respond, however short the round trip is.
 const PING_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 
-/// The two parts of [`ATTEMPT_DELAY`].
+/// [`ATTEMPT_DELAY`], split into the wait before pinging a node and the wait for its reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RetryTimes {
     /// After this long without a packet, the node is pinged.
     pub ping_delay: Duration,
-    /// The timeout for that ping.
+    /// How long to wait for the reply to the ping.
     pub ping_timeout: Duration,
 }
 

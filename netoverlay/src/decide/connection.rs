@@ -31,7 +31,7 @@ pub enum Input<C> {
     Accepted(C),
     /// An authenticated packet has arrived.
     Received {
-        /// The connection.
+        /// The connection on which the packet arrived.
         on: C,
         /// Whether the packet acknowledges one of our packets, which proves that the path works in both directions.
         acknowledges: bool,
@@ -90,14 +90,14 @@ pub struct PeerState<C> {
     established: Vec<C>,
     /// The handshake in progress, and its deadline.
     dialing: Option<(C, Instant)>,
-    /// The earliest time of the next dial.
+    /// The earliest time at which to dial the peer again.
     dial_at: Instant,
     backoff: Duration,
     fault: Option<Fault>,
 }
 
 impl<C: Copy + Eq> PeerState<C> {
-    /// A peer without connections, which this node dials if `is_dialer`.
+    /// Creates the state of a peer with no connections. `is_dialer` says whether this node initiates them.
     pub fn new(is_dialer: bool, now: Instant) -> Self {
         Self {
             is_dialer,
@@ -110,7 +110,7 @@ impl<C: Copy + Eq> PeerState<C> {
         }
     }
 
-    /// Applies one input.
+    /// Advances the state machine with one input, and returns the actions for the transport to perform.
     #[must_use]
     pub fn handle(&mut self, input: Input<C>, now: Instant) -> Vec<Action<C>> {
         let mut actions = Vec::new();

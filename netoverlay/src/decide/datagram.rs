@@ -22,7 +22,7 @@ const FLAG_BARRIER_ACK: u8 = 8;
 pub struct KeyOffer {
     /// The key's number, which sealed packets carry. Later offers have higher numbers, counted modulo 2³².
     pub index: u32,
-    /// Random bytes.
+    /// A random salt for deriving the key.
     pub salt: [u8; 32],
 }
 
@@ -56,11 +56,11 @@ impl Barrier {
 pub enum Datagram<'a> {
     /// A path MTU probe, without content.
     Padding,
-    /// An offer of a key.
+    /// An offer of a key for encrypting packets outside of QUIC.
     Offer(KeyOffer),
     /// A barrier, or its acknowledgment.
     Barrier(Barrier),
-    /// A packet, not yet checked.
+    /// An IP packet that has not been validated yet.
     Packet {
         /// [`FLAG_PARTIAL_CHECKSUM`] or 0.
         flags: u8,
@@ -71,7 +71,7 @@ pub enum Datagram<'a> {
     },
 }
 
-/// The header before a packet.
+/// Encodes the four-byte datagram header that precedes a packet.
 pub fn encode_header(flags: u8, network: NetworkId) -> [u8; HEADER_LEN] {
     (u32::from(flags) << 24 | network.number()).to_be_bytes()
 }

@@ -30,7 +30,7 @@ pub struct DrainingTasks {
     tasks: BTreeMap<VipAddress, Tasks>,
     /// The tasks that are draining or have left, each with the deadline for the packets in flight to it.
     leaving: BTreeMap<DrainingTask, Instant>,
-    /// Tasks in `leaving` for which no barrier has been sent yet.
+    /// Tasks in `leaving` whose in-flight packets the caller has not yet started to flush with a barrier.
     newly_draining: Vec<(DrainingTask, Option<NodeId>)>,
     removed: BTreeMap<DrainingTask, (Option<NodeId>, Instant)>,
     updated_at: Option<Instant>,

@@ -1,5 +1,6 @@
-//! Tasks whose exit was announced by their own node before the managers reported it. These tasks get no new connections
-//! while the next table is pending. The managers are authoritative: if they keep listing the address, it is used again.
+//! Tracks tasks whose exit was announced by their own node before the managers reported it. They get no new connections
+//! while the next routing table is pending. The managers are authoritative: an address that they keep listing is used
+//! again.
 
 use std::{
     collections::BTreeMap,
@@ -42,7 +43,8 @@ impl ExitedTasks {
         });
     }
 
-    /// `table` without new connections to the exited tasks. Packets of existing connections are still routed.
+    /// Removes the exited tasks from the backends in `table`, so that they get no new connections. Packets of existing
+    /// connections are still routed.
     pub fn remove_from(&self, mut table: Table) -> Table {
         if self.0.is_empty() {
             return table;
@@ -61,7 +63,7 @@ impl ExitedTasks {
         table
     }
 
-    /// When to prune next.
+    /// When the next exit report expires.
     pub fn next_deadline(&self) -> Option<Instant> {
         self.0.values().min().copied()
     }

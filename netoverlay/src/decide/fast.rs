@@ -20,7 +20,8 @@ impl FastHasher {
 
 impl Hasher for FastHasher {
     fn finish(&self) -> u64 {
-        // The map uses the low bits, but the multiplication mixes into the high ones.
+        // Fold the high bits into the low ones: the map indexes by the low bits, but multiplication mixes the high bits
+        // best.
         self.0 ^ (self.0 >> 32)
     }
 

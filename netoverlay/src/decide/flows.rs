@@ -37,7 +37,7 @@ struct Flow<T> {
 #[derive(Debug, Default)]
 struct Source<S> {
     flows: usize,
-    /// The evictable flows, by number.
+    /// The client addresses of the evictable flows, keyed by flow number (creation order).
     evictable: BTreeMap<u64, SocketAddr>,
     value: S,
 }
@@ -107,7 +107,7 @@ impl<T, S: Default> Flows<T, S> {
         }
     }
 
-    /// Removes the flow of that number, if it still exists.
+    /// Removes the client's flow if it still has this `number`, meaning that it has not been replaced.
     pub fn remove_flow(&mut self, client: SocketAddr, number: u64) {
         if self.flows.get(&client).is_some_and(|flow| flow.number == number) {
             self.remove(client);
@@ -143,7 +143,7 @@ impl<T, S: Default> Flows<T, S> {
         });
     }
 
-    /// Updates a source and its rank. A source without flows is removed.
+    /// Applies `change` to a source address's entry, and updates its eviction rank. An entry without flows is removed.
     fn update_source(&mut self, address: IpAddr, change: impl FnOnce(&mut Source<S>)) {
         let source = self.sources.entry(address).or_default();
         let before = source.eviction_rank(address);

@@ -35,7 +35,7 @@ impl NetworkRoutes {
     }
 }
 
-/// A table, compiled for looking up packets.
+/// The overlay table, indexed for per-packet route lookups.
 #[derive(Debug, Clone, Default)]
 pub struct Routes {
     /// All nodes but this one, sorted by id.
@@ -70,7 +70,7 @@ pub enum DropReason {
 }
 
 impl DropReason {
-    /// All reasons, in the order of their numbers.
+    /// All drop reasons, in discriminant order.
     pub const ALL: [Self; 10] = [
         Self::Malformed,
         Self::UnknownNetwork,

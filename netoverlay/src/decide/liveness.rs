@@ -71,13 +71,14 @@ impl Liveness {
         Some(Change::Suspect)
     }
 
-    /// Discounts a pause of this thread from the time that the peer has been unresponsive.
+    /// Extends the peer's timeouts by `pause`, a period in which this thread was not running and could not receive
+    /// packets.
     pub fn discount_pause(&mut self, pause: Duration, now: Instant) {
         self.received_at = (self.received_at + pause).min(now);
         self.acknowledged_at = (self.acknowledged_at + pause).min(now);
     }
 
-    /// When to check again. Pings are due only while `connected`.
+    /// The time of the next ping or timeout check. Pings are due only while `connected`.
     pub fn next_deadline(&self, connected: bool) -> Option<Instant> {
         let next_ping = connected.then(|| self.ping_at());
         let suspect = (!self.suspect).then(|| self.suspect_at());

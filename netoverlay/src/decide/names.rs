@@ -1,10 +1,10 @@
-//! Resolves containers' DNS queries against the table. The container's own names take precedence, then those of its
-//! stack, then service names before task names, then its networks in order. Any other name is forwarded to the host's
-//! DNS servers.
+//! Resolves containers' DNS queries against the overlay table. The container's own names take precedence, then those of
+//! its stack, then service names before task names, then its networks in order. Any other name is forwarded to the
+//! host's DNS servers.
 //!
-//! A container resolves only the names of its own namespace. On a shared network, `web.shop` is `web` in `shop`.
-//! `web.shop.svc` and `web.shop.svc.cluster.local` also work inside `shop`. There, only named endpoints have the form
-//! `web.shop`, which may be a public domain that other services rely on.
+//! Unqualified names resolve only in the container's own namespace. On a shared network, `web.shop` means service `web`
+//! in namespace `shop`. Inside `shop`, `web.shop.svc` and `web.shop.svc.cluster.local` also work, but `web.shop` works
+//! only for named endpoints, because it could shadow a public domain.
 
 mod cname;
 mod named;
@@ -95,14 +95,14 @@ struct Owner {
     stack: Option<Arc<str>>,
 }
 
-/// A table, compiled for looking up names.
+/// The overlay table, indexed for DNS lookups.
 #[derive(Debug, Clone, Default)]
 pub struct NameTable {
     nets: HashMap<NetworkId, NetworkNames>,
 }
 
 impl NameTable {
-    /// Compiles `table`.
+    /// Builds the DNS index of the service and task names in `table`.
     pub fn new(table: &Table) -> Self {
         let mut nets: HashMap<_, _> = table
             .networks
@@ -245,7 +245,8 @@ impl NameTable {
         )
     }
 
-    /// The namespace of a container with these addresses. If its service is gone, only an unshared network shows it.
+    /// The namespace of a container with these addresses. If its service has been removed, falls back to the namespace
+    /// of an unshared network that it is on.
     fn namespace_of(&self, networks: &[(NetworkId, Ipv4Addr)]) -> Option<&str> {
         let nets = || networks.iter().filter_map(|(id, address)| Some((self.nets.get(id)?, address)));
         let known =
@@ -273,7 +274,8 @@ impl NameTable {
             let (name, namespace) = name.rsplit_once('.')?;
             let shared =
                 networks.iter().filter(|(id, _)| self.nets.get(id).is_some_and(|net| net.network.shared));
-            // The container's own names and stack have no precedence here.
+            // Pass an unspecified client address, so that the container's own names and stack get no precedence in this
+            // lookup.
             find_in(&Vec::from_iter(shared.map(|(id, _)| (*id, Ipv4Addr::UNSPECIFIED))), namespace, name)
         };
         in_own(name).or_else(|| on_shared(name)).or_else(|| {
@@ -312,7 +314,7 @@ impl NameTable {
         Some(match entries().find_map(|entry| entry.cname.clone()) {
             Some(target) => LookupResult::Cname(target),
             None => {
-                // Services can share a virtual IP.
+                // Deduplicate the addresses, because services can share a virtual IP.
                 let mut seen = HashSet::new();
                 LookupResult::Addresses(
                     entries()

@@ -16,9 +16,9 @@ mod packet;
 mod rule;
 mod xtables;
 
-/// The number of the input hook.
+/// The netfilter input hook (`NF_INET_LOCAL_IN`).
 pub const HOOK_INPUT: u32 = 1;
-/// The number of the forward hook.
+/// The netfilter forward hook (`NF_INET_FORWARD`).
 pub const HOOK_FORWARD: u32 = 2;
 
 /// An nftables table.
@@ -26,9 +26,9 @@ pub const HOOK_FORWARD: u32 = 2;
 pub struct Table {
     /// The address family: `inet`, `ip` or `ip6`.
     pub family: String,
-    /// Its name.
+    /// The table's name.
     pub name: String,
-    /// Its chains by name.
+    /// The table's chains, by name.
     pub chains: BTreeMap<String, Chain>,
     /// The table's sets and maps by name. A set that is missing here is treated as having unknown contents.
     pub sets: BTreeMap<String, Set>,
@@ -39,11 +39,11 @@ pub struct Table {
 pub struct Chain {
     /// The hook of a base chain.
     pub hook: Option<u32>,
-    /// Whether it is a NAT chain.
+    /// Whether the chain has the type `nat`.
     pub is_nat: bool,
-    /// Whether its policy is to drop.
+    /// Whether the chain's default policy is `drop`.
     pub drops_by_default: bool,
-    /// Its rules in order.
+    /// The chain's rules, in evaluation order.
     pub rules: Vec<Vec<Expression>>,
 }
 
@@ -80,7 +80,7 @@ impl<'a> ChainEvaluator<'a> {
         if let Some(outcome) = self.visited.get(name) {
             return *outcome;
         }
-        // A listing that was taken during a change may lack chains, or contain a loop.
+        // Treat a missing chain or a loop as unknown. A ruleset that was dumped during a change can have either.
         let Some(chain) = self.table.chains.get(name) else { return UNKNOWN };
         self.visited.insert(name, UNKNOWN);
         let mut outcome = ChainOutcome::default();

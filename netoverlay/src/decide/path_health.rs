@@ -32,7 +32,7 @@ pub struct PathHealth {
 }
 
 impl PathHealth {
-    /// Starts with the first sample.
+    /// Starts tracking a path, with `sample` as the baseline of the first loss window.
     pub fn new(sample: Sample, now: Instant) -> Self {
         Self { window_start: (now, sample), bad_windows: 0, mtu_too_small_since: None }
     }
@@ -42,7 +42,7 @@ impl PathHealth {
         self.mtu_too_small_since = sample.is_mtu_too_small.then(|| self.mtu_too_small_since.unwrap_or(now));
         let (started, first) = self.window_start;
         if now.saturating_duration_since(started) >= WINDOW {
-            // The counters restart with each connection.
+            // Saturate, because the counters reset when the peer reconnects.
             let (sent, lost) =
                 (sample.sent.saturating_sub(first.sent), sample.lost.saturating_sub(first.lost));
             let is_bad = lost >= LOST_PACKETS_MIN && lost * 100 >= sent * LOSS_PERCENT_MIN;

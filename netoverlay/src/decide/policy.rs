@@ -29,7 +29,8 @@ pub struct Policy {
     pub orphaned_tasks: BTreeSet<Ipv4Addr>,
     /// Whether the network denies by default, so that addresses without rules accept no connections.
     pub isolated: bool,
-    /// Whether connections to virtual IPs are checked again once their task is known, because its rules may differ.
+    /// Whether connections to virtual IPs are checked again after DNAT, because the chosen task's rules may differ from
+    /// the virtual IP's.
     pub rechecks_after_dnat: bool,
 }
 
@@ -55,21 +56,22 @@ pub fn protocol_number(protocol: Protocol) -> u8 {
 }
 
 impl Policy {
-    /// The rules of a network of the table.
+    /// Compiles the access rules of `network` from the overlay table.
     pub fn new(table: &Table, network: &Network) -> Self {
         let on = |id: NetworkId| id == network.id;
         let services = || table.services.iter().filter(|service| on(service.network));
         let endpoints = || table.endpoints.iter().filter(|endpoint| on(endpoint.network));
         let mut policy = Self { isolated: network.isolated, ..Self::default() };
         let mut listed: BTreeMap<&str, bool> = BTreeMap::new();
-        // The key of the rules for each task in a subset; `None` if it is open.
+        // Maps each task in a service subset to its key in `rules`; `None` if the task accepts all clients.
         let mut subset_keys: BTreeMap<Ipv4Addr, Option<Arc<str>>> = BTreeMap::new();
         let (mut vips, mut open_vips) = (BTreeSet::new(), BTreeSet::new());
         let mut has_shared_vip = false;
         for service in services() {
             let own = allowed_clients(&service.access, network);
             listed.insert(&service.name, own.is_some());
-            // Neither these keys nor addresses can collide with a service name, which has no dots.
+            // Rules are keyed by `SERVICE.INDEX` for a subset, or by a virtual IP. Neither can collide with a service
+            // name, which has no dots.
             for (index, subset) in service.subsets.iter().enumerate() {
                 let allowed = allowed_clients(&subset.access, network);
                 let key = allowed.map(|_| Arc::<str>::from(format!("{}.{index}", service.name)));
@@ -98,9 +100,10 @@ impl Policy {
         }
         let closed = |endpoint: &Endpoint| match &endpoint.service {
             None => network.isolated,
-            // Nothing listens on an HTTP gateway's address.
+            // An HTTP gateway's address needs no rules of its own, because nothing listens on it.
             Some(service) if **service == *GATEWAY_SERVICE => network.isolated,
-            // The rules of a service that is gone, or has left the network, are no longer known.
+            // Fail closed for a service that was removed or has left the network, because its rules are no longer
+            // known.
             Some(service) => listed.get(&**service).copied().unwrap_or(true),
         };
         let is_gone = |service: &Arc<str>| !listed.contains_key(&**service);
@@ -163,7 +166,7 @@ impl Policy {
     }
 }
 
-/// The rules for a task with this access; `None` if it is open.
+/// The allow rules for a task with this access setting; `None` if it accepts all clients.
 fn allowed_clients<'a>(access: &'a Access, network: &Network) -> Option<&'a [AllowRule]> {
     match access {
         Access::Open => network.isolated.then_some(&[]),
@@ -171,7 +174,7 @@ fn allowed_clients<'a>(access: &'a Access, network: &Network) -> Option<&'a [All
     }
 }
 
-/// The connections to a virtual IP that any of its tasks allows; `None` if it is open.
+/// The allow rules of a virtual IP, which are the union of its tasks' rules; `None` if it accepts all clients.
 fn vip_rules(
     service: &Service,
     network: &Network,
@@ -194,7 +197,7 @@ fn vip_rules(
     Some(rules)
 }
 
-/// Allow lists name container ports, but connections are checked before their port is mapped.
+/// Rewrites allow rules from container ports to virtual IP ports, because connections are checked before port mapping.
 fn rules_before_mapping(allowed: &[AllowRule], ports: &PortMap) -> BTreeSet<AllowRule> {
     let mut rules: BTreeSet<_> = allowed.iter().filter(|rule| rule.port.is_none()).cloned().collect();
     for (&(protocol, port), &target) in ports {

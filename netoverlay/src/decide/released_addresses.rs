@@ -53,7 +53,7 @@ impl ReleasedAddresses {
         });
     }
 
-    /// Forgets addresses older than [`LINGER_PERIOD`]; `false` if there are none.
+    /// Forgets addresses released more than [`LINGER_PERIOD`] ago. Returns whether any were removed.
     pub fn prune(&mut self, now: Instant) -> bool {
         let before = self.released.len();
         self.released.retain(|_, (_, until)| *until > now);
@@ -70,7 +70,7 @@ impl ReleasedAddresses {
         self.released.contains_key(key)
     }
 
-    /// When to prune next.
+    /// When the next released address expires.
     pub fn next_deadline(&self) -> Option<Instant> {
         self.released.values().map(|(_, until)| *until).min()
     }

@@ -4,12 +4,12 @@ const BITMAP_WORDS: usize = 64;
 /// The window size: how far a packet number may lag behind the highest one received.
 pub const WINDOW_SIZE: u32 = (BITMAP_WORDS as u32 - 1) * 64;
 
-/// The packets received under one key.
+/// Tracks the packet numbers received under one key, to detect replays.
 #[derive(Debug, Clone)]
 pub struct ReplayWindow {
-    /// One above the highest number received.
+    /// The highest packet number received, plus one.
     next: u32,
-    /// One bit for each number, modulo the window's size.
+    /// A ring bitmap of the packet numbers that have been received.
     seen: [u64; BITMAP_WORDS],
 }
 

@@ -57,7 +57,7 @@ impl Layout {
     }
 }
 
-/// The headers of a super-packet, from which those of its segments are built.
+/// The headers of a GSO super-packet, used as the template for its segments' headers.
 #[derive(Debug, Clone, Copy)]
 pub struct Headers<'p> {
     bytes: &'p [u8],
@@ -67,7 +67,7 @@ pub struct Headers<'p> {
     size: usize,
 }
 
-/// The lengths in a super-packet, in bytes.
+/// The header length and segment size of a GSO super-packet, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SegmentSizes {
     /// The length of the IP and transport headers.
@@ -97,7 +97,7 @@ impl<'p> Headers<'p> {
         if is_valid { Ok(Some(headers)) } else { Err(Malformed) }
     }
 
-    /// The lengths of the packet's parts.
+    /// The header length and the payload size per segment.
     pub fn sizes(&self) -> SegmentSizes {
         SegmentSizes { headers: self.bytes.len(), size: self.size }
     }
@@ -163,7 +163,7 @@ pub struct Coalescer<'p> {
     /// Payload length of all parts but the last, in bytes.
     size: usize,
     total: usize,
-    /// The sequence number that comes next.
+    /// The TCP sequence number that the next segment must have to be coalesced.
     sequence: u32,
 }
 

@@ -9,12 +9,13 @@ use tokio::io::unix::AsyncFd;
 
 use super::{Error, Result, netns::Netns};
 
-/// `NFNLGRP_NFTABLES`.
+/// The netlink multicast group for nftables changes (`NFNLGRP_NFTABLES`).
 const NETFILTER_GROUPS: &[u32] = &[7];
-/// `RTNLGRP_LINK`, `RTNLGRP_IPV4_IFADDR` and `RTNLGRP_IPV4_NETCONF`.
+/// The route netlink multicast groups `RTNLGRP_LINK`, `RTNLGRP_IPV4_IFADDR` and `RTNLGRP_IPV4_NETCONF`.
 const ROUTE_GROUPS: &[u32] = &[1, 5, 24];
 
-/// A subscription to changes. Only their occurrence is reported, so lost notifications do no harm.
+/// A netlink subscription that reports only that the network configuration changed, not how, so a buffer overflow loses
+/// nothing.
 #[derive(Debug)]
 pub struct ChangeListener([AsyncFd<OwnedFd>; 2]);
 
@@ -47,7 +48,8 @@ fn subscribe(protocol: Option<Protocol>, groups: &[u32]) -> io::Result<OwnedFd> 
 }
 
 async fn drain(socket: &AsyncFd<OwnedFd>) {
-    // An overflow of the socket's buffer is reported as an error.
+    // Also wake on errors: an overflow of the socket's buffer is reported as `ENOBUFS`, and means that something
+    // changed.
     let interest = tokio::io::Interest::READABLE | tokio::io::Interest::ERROR;
     let Ok(mut ready) = socket.ready(interest).await else { return std::future::pending().await };
     while matches!(recv(socket, &mut [0; 1], RecvFlags::empty()), Ok(_) | Err(rustix::io::Errno::NOBUFS)) {}

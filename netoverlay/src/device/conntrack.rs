@@ -71,7 +71,7 @@ pub struct Conntrack {
 }
 
 impl Conntrack {
-    /// Opens connection tracking of `netns`.
+    /// Opens a netlink socket to the conntrack table of `netns`.
     pub fn open(netns: &Netns) -> Result<Self> {
         Ok(Self { socket: Socket::open(netns, libc::NETLINK_NETFILTER)? })
     }
@@ -133,7 +133,7 @@ impl Conntrack {
 }
 
 impl Connection {
-    /// A request about this connection; `verb` names it in errors.
+    /// Builds a conntrack request for this connection; `verb` describes the operation in errors.
     fn request(&self, kind: u16, verb: &str) -> Writer {
         let family = if self.original.source.is_ipv6() { libc::AF_INET6 } else { libc::AF_INET };
         let mut request = Writer::default();

@@ -26,7 +26,7 @@ pub struct Error {
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 impl Error {
-    /// An error of `action` ("create link ov0") at `location` ("netns /run/…").
+    /// Creates the error for a failed `action` ("create link ov0") at `location` ("netns /run/…").
     pub fn new(action: impl Into<String>, location: impl fmt::Display, source: impl Into<io::Error>) -> Self {
         Self { action: action.into(), location: location.to_string(), source: source.into() }
     }
@@ -48,7 +48,7 @@ impl Error {
     }
 }
 
-/// An error with all its causes.
+/// Formats an error and its chain of sources, separated by colons.
 pub(crate) fn format_error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();

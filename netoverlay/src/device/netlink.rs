@@ -34,11 +34,11 @@ const READ_LEN: usize = 64 << 10;
 /// The maximum length of an attribute value.
 const ATTRIBUTE_LEN_MAX: usize = u16::MAX as usize - 4;
 
-/// Writes messages one after the other.
+/// Serializes a batch of netlink messages into one buffer.
 #[derive(Default)]
 pub(super) struct Writer {
     bytes: Vec<u8>,
-    /// The purpose of each message, by sequence number.
+    /// A description of each message for error reports, indexed by sequence number.
     labels: Vec<String>,
 }
 
@@ -142,7 +142,7 @@ impl Writer {
 pub(super) struct Socket {
     fd: OwnedFd,
     netns: Netns,
-    /// Held from a request to its last response.
+    /// Serializes use of the socket. Held from sending a request until its last response is read.
     request_lock: Mutex<()>,
 }
 
@@ -259,7 +259,8 @@ impl Socket {
     }
 }
 
-/// The attributes in `bytes`: kind without flags, and value. Stops at the first malformed one.
+/// Iterates over the netlink attributes in `bytes` as (type without flags, value). Stops at the first malformed
+/// attribute.
 pub(super) fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
     std::iter::from_fn(move || {
         let (header, _) = bytes.split_at_checked(4)?;
@@ -276,7 +277,7 @@ pub(super) fn attribute(bytes: &[u8], kind: u16) -> Option<&[u8]> {
     attributes(bytes).find(|(found, _)| *found == kind).map(|(_, value)| value)
 }
 
-/// A text attribute without its final zero byte.
+/// Decodes a NUL-terminated string attribute.
 pub(super) fn parse_string(value: &[u8]) -> String {
     String::from_utf8_lossy(value.strip_suffix(&[0]).unwrap_or(value)).into_owned()
 }
@@ -338,7 +339,8 @@ fn open_socket(protocol: libc::c_int) -> io::Result<OwnedFd> {
     for (force, fallback) in
         [(libc::SO_SNDBUFFORCE, libc::SO_SNDBUF), (libc::SO_RCVBUFFORCE, libc::SO_RCVBUF)]
     {
-        // Without `CAP_NET_ADMIN` on the host, the system-wide limit applies.
+        // The `*FORCE` options need `CAP_NET_ADMIN` on the host. Fall back to the plain options, which the system-wide
+        // limit caps.
         set_socket_option(&fd, libc::SOL_SOCKET, force, &BUFFER_LEN)
             .or_else(|_| set_socket_option(&fd, libc::SOL_SOCKET, fallback, &BUFFER_LEN))?;
     }

@@ -18,7 +18,7 @@ use super::{Error, Result};
 /// The magic number of the file system on which namespaces live.
 const NSFS_MAGIC: i64 = 0x6e73_6673;
 
-/// An open network namespace. It lives as long as this handle, its pin, or a process in it does.
+/// An open network namespace. It exists as long as a handle, a bind mount or a process refers to it.
 #[derive(Clone)]
 pub struct Netns {
     file: Arc<fs::File>,
@@ -70,7 +70,7 @@ impl Netns {
         Ok(Self { file: Arc::new(file), location: location.into() })
     }
 
-    /// Opens the namespace at `path`: a pin, or a `/proc/…/ns/net` link.
+    /// Opens the namespace at `path`: a bind mount, or a `/proc/…/ns/net` link.
     pub fn open(path: &Path) -> Result<Self> {
         let location = describe_location(path);
         let file =
@@ -103,8 +103,8 @@ impl Netns {
         Ok(Self { file: Arc::new(file), location: location.into() })
     }
 
-    /// Removes the pin at `path`, if any. The namespace is destroyed once nothing else references it. The kernel does
-    /// that asynchronously, so its link names may stay in use for a few more milliseconds.
+    /// Removes the namespace's bind mount at `path`, if any. The namespace is destroyed once nothing else references
+    /// it. The kernel does that asynchronously, so its link names may stay in use for a few more milliseconds.
     pub fn remove(path: &Path) -> Result<()> {
         let failed = |source: io::Error| Error::new("remove the bind mount", describe_location(path), source);
         while is_pinned(path) {

@@ -53,7 +53,7 @@ pub struct Options {
     pub persist: bool,
     /// Whether checksums and segmentation are offloaded to the reader; otherwise no packet exceeds the MTU.
     pub offload: bool,
-    /// Whether it is a TAP: Ethernet frames in place of IP packets.
+    /// Whether to open a TAP device, which carries Ethernet frames instead of IP packets.
     pub ethernet: bool,
 }
 

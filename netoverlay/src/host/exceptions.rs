@@ -38,7 +38,7 @@ pub(super) fn iptables_rules() -> [String; 2] {
     ]
 }
 
-/// Adds, moves or removes the exceptions in the filter table of `program`; `true` if anything was changed.
+/// Adds, moves or removes rswarm's accept rules using the iptables binary `program`. Returns whether anything changed.
 pub(super) fn sync_iptables(program: &str, is_needed: bool) -> io::Result<bool> {
     let mut changed = false;
     for chain in ["FORWARD", "OUTPUT"] {
@@ -56,7 +56,7 @@ pub(super) fn sync_firewalld(table: &Table, interfaces: &[Interface]) -> io::Res
     let names = interfaces.iter().map(|interface| interface.link.name.clone());
     let (mut uplinks, foreign): (BTreeSet<_>, BTreeSet<_>) =
         names.filter(|name| name.starts_with(HOST_PREFIX)).partition(|name| is_uplink(name));
-    // The wildcard saves a slow call for each network, but must not trust another program's interface.
+    // A wildcard avoids a slow `firewall-cmd` call per network. Use it only if it matches no other program's interface.
     if foreign.is_empty() && !uplinks.is_empty() {
         uplinks = BTreeSet::from([wildcard.clone()]);
     }
@@ -99,7 +99,8 @@ fn plan_commands(chain: &str, listing: &str, wanted: bool) -> Vec<String> {
             if is_needed { vec![outgoing, replies] } else { Vec::new() },
         )
     } else {
-        // Oracle's images reject the host's packets to link-local addresses, which include replies to containers.
+        // Oracle Cloud images reject outgoing packets to link-local addresses, including replies to containers, so
+        // accept those ahead of that rule.
         let filter = foreign_rules.iter().position(|rule| rule.starts_with("-d 169.254.0.0/16 "));
         (filter.unwrap_or(0), Vec::from_iter((wanted && filter.is_some()).then_some(replies)))
     };
@@ -146,7 +147,7 @@ fn run(program: &str, arguments: &str) -> io::Result<String> {
     let (sender, receiver) = mpsc::channel();
     let reader_thread = std::thread::Builder::new().name("firewall-output".into()).spawn(move || {
         let mut output = Vec::new();
-        // The exit status tells whether the output is complete.
+        // Ignore read errors: the exit status shows whether the output is complete.
         let _ = reader.take(OUTPUT_MAX_BYTES).read_to_end(&mut output);
         let _ = sender.send(String::from_utf8_lossy(&output).into_owned());
     });

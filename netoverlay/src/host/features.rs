@@ -20,18 +20,18 @@ use crate::device::{
 /// A kernel feature that does not work on this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MissingFeature {
-    /// The module that provides it.
+    /// The kernel module that provides the feature.
     pub module: &'static str,
     /// What rswarm uses the feature for.
     pub purpose: &'static str,
-    /// Whether container networks cannot work without it.
+    /// Whether container networking requires the feature.
     pub required: bool,
     /// The kernel's error.
     pub error: String,
 }
 
 impl MissingFeature {
-    /// How to get the feature.
+    /// Advice for the user on how to enable the feature.
     pub fn fix(&self) -> String {
         format!(
             "run `modprobe {}`; if that fails, reboot into the installed kernel or install its extra modules",
@@ -40,7 +40,7 @@ impl MissingFeature {
     }
 }
 
-/// The features that do not work. Fails if not even a network namespace can be created.
+/// Probes the kernel and returns the features that do not work. Fails if a network namespace cannot be created.
 pub async fn missing_features() -> Result<Vec<MissingFeature>> {
     let scratch = Netns::anonymous()?;
     let links = Links::open(&scratch)?;

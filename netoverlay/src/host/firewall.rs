@@ -45,7 +45,7 @@ impl fmt::Display for FirewallKind {
     }
 }
 
-/// Traffic that the host's firewall certainly stops.
+/// A finding that the host's firewall blocks some traffic, with the fix.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BlockedTraffic {
     /// The name of the firewall or chain that blocks the traffic.
@@ -54,7 +54,7 @@ pub struct BlockedTraffic {
     pub fix: String,
 }
 
-/// The host's packet filter at one moment.
+/// A snapshot of the host's firewall rules and interfaces.
 #[derive(Debug, Clone, Default)]
 pub struct Firewall {
     tables: Vec<Table>,
@@ -141,7 +141,8 @@ impl Firewall {
         let (table, chain) = *blocked.collect::<Option<Vec<_>>>()?.first()?;
         let fix = match firewall_kind(table, chain) {
             FirewallKind::Firewalld => {
-                // Without a zone, `firewall-cmd` may suggest the uplinks' zone, which would not help.
+                // Name the incoming interface's zone. Otherwise `firewall-cmd` may suggest the zone of rswarm's
+                // uplinks, which would not open the port.
                 let zone = firewalld_zone(table, &arrivals[0].0.link.name);
                 let zone = zone.map(|zone| format!(" --zone={zone}")).unwrap_or_default();
                 format!(
@@ -219,8 +220,8 @@ impl Firewall {
         self.has_legacy
     }
 
-    /// The interfaces on which other machines reach the host, each with one address of the family. A bridge without
-    /// the default route leads to local containers or virtual machines.
+    /// The interfaces on which other machines can reach the host, each with one address of the family. Bridges without
+    /// the default route are excluded, because they lead to local containers or VMs.
     fn external_interfaces(&self, is_ipv6: bool) -> Vec<(&Interface, IpAddr)> {
         let is_usable = |address: &IpAddr| match address {
             IpAddr::V4(address) => !is_ipv6 && !address.is_loopback(),

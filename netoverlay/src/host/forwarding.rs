@@ -63,7 +63,7 @@ pub(super) fn sync(
         let is_needed = is_wanted && is_off && (interface.is_external() || interface.is_uplink());
         match ignore_missing(host.sysctl(&forwarding_sysctl(interface)))?.as_deref() {
             Some(OWN_FORWARDING_VALUE) if is_off => marked.push(interface),
-            // A race: the interface was marked just as another program enabled host-wide forwarding.
+            // Undo a race: rswarm wrote its marker value just as another program enabled host-wide forwarding.
             Some(OWN_FORWARDING_VALUE) => {
                 ignore_missing(host.set_sysctls(&[(&forwarding_sysctl(interface), "1")]))?;
             }
@@ -117,7 +117,7 @@ fn drop_rules_for_marked(marked: &[&Interface]) -> Vec<Rule> {
     let rule = |interface: &&Interface| {
         let name = || Value::Link(interface.link.name.clone());
         let mut rule = vec![Statement::Is(Field::InputLink, name())];
-        // With br_netfilter, frames between the ports of a bridge pass this hook too.
+        // Exempt traffic within a bridge: with br_netfilter, frames between its ports also pass the forward hook.
         rule.extend((interface.link.kind == "bridge").then(|| Statement::IsNot(Field::OutputLink, name())));
         rule.push(Statement::Verdict(Verdict::Drop));
         Rule(rule)
@@ -146,7 +146,8 @@ fn build_table(mut guard: Vec<Rule>) -> Table {
     let mut table = masquerade_table(TABLE, Statement::Within(Field::IpSource, POOL.into(), POOL_PREFIX_LEN));
     if !guard.is_empty() {
         let is_reply = Statement::AnyBitSet(Field::CtState, ct::ESTABLISHED | ct::RELATED);
-        // A connection that started while another program had flushed the rules must not continue.
+        // Accept established traffic only toward the uplinks, so that other connections that slipped through during a
+        // ruleset flush are cut off.
         let to_uplink = Statement::Within(Field::IpDestination, POOL.into(), POOL_PREFIX_LEN);
         guard.insert(0, Rule(vec![to_uplink, is_reply, Statement::Verdict(Verdict::Accept)]));
         let base = Base::new(ChainKind::Filter, Hook::Forward, priority::FILTER);
@@ -155,7 +156,8 @@ fn build_table(mut guard: Vec<Rule>) -> Table {
     table
 }
 
-/// Installs the table unless it already exists. Flushing a table removes its rules but keeps its fingerprint.
+/// Installs the table unless it is already up to date. Also compares rule counts, because flushing a table removes its
+/// rules but keeps its fingerprint.
 fn ensure_table(nft: &Nft, table: Table, present: Option<&packet_filter::Table>) -> Result<()> {
     let has_rules = |chain: &Chain| {
         present

@@ -21,9 +21,9 @@ const LOCAL_TABLE: u32 = 255;
 /// An IPv4 subnet that is in use on or behind the host.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Subnet {
-    /// Its first address.
+    /// The network address.
     pub address: Ipv4Addr,
-    /// The length of its prefix in bits.
+    /// The prefix length, in bits.
     pub prefix_len: u8,
     /// The interface that leads to the subnet, if there is exactly one.
     pub interface: Option<String>,
@@ -76,7 +76,7 @@ impl Interface {
         is_uplink(&self.link.name)
     }
 
-    /// Whether it connects the host to an IPv4 network other than the overlay's.
+    /// Whether the interface connects the host to an IPv4 network other than the overlay's.
     pub fn is_external(&self) -> bool {
         self.link.name != "lo"
             && !self.is_uplink()

@@ -29,16 +29,16 @@ pub enum Egress {
     Reachable,
     /// The host cannot reach the target either, so nothing is known about egress.
     HostUnreachable {
-        /// The host's error.
+        /// The error from the host's connection attempt.
         error: String,
     },
     /// The host reaches the target, but containers do not.
     ContainersBlocked {
-        /// The container's error.
+        /// The error from the connection attempt in the test namespace.
         error: String,
         /// The firewall or chain that is responsible, if it was found.
         by: Option<String>,
-        /// A shell command if `by` is known, otherwise advice.
+        /// A shell command that allows the traffic if the blocking firewall is known, or else general advice.
         fix: String,
     },
     /// Packets to this target would not take the normal egress path.

@@ -24,7 +24,7 @@ pub struct HostRules {
 }
 
 impl HostRules {
-    /// The rules of `host`; nothing is changed before [`HostRules::sync`].
+    /// Creates a rule manager for `host`. Nothing is changed until [`HostRules::sync`] is called.
     pub fn new(host: Netns) -> Self {
         Self { host, inherited_forwarding: false, had_uplinks: false, last_synced: None }
     }

@@ -1,7 +1,7 @@
-//! Keeps the [`HostRules`] in place while other programs reload the firewall, and publishes what is still wrong.
+//! Keeps the [`HostRules`] in place while other programs reload the firewall, and publishes any remaining problems.
 //!
-//! Forwarding and firewall exceptions have a task each, so that a slow `firewall-cmd` never delays the filter that
-//! keeps the host from routing.
+//! Forwarding and firewall exceptions are maintained by separate tasks, so that a slow `firewall-cmd` never delays the
+//! filter that keeps the host from acting as a router.
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,7 +24,7 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 /// The state of the host at the last sync.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct HostState {
-    /// The firewall, after the exceptions were made.
+    /// A snapshot of the firewall, taken after rswarm's exceptions were added.
     pub firewall: Arc<Firewall>,
     /// Why forwarding or masquerading could not be set up.
     pub forwarding_error: Option<String>,

@@ -12,7 +12,7 @@ use socket2::{Domain, Socket, Type};
 
 use crate::table::{Protocol, PublishedPort};
 
-/// The kernel's default for `net.core.somaxconn`, to which it limits the backlog.
+/// The listen backlog. It equals the default of `net.core.somaxconn`, at which the kernel caps any backlog.
 const BACKLOG: i32 = 4096;
 
 /// The addresses to bind for `listen`: the IPv4 wildcard stands for both families.
@@ -47,7 +47,8 @@ fn bind(address: SocketAddr, port: &PublishedPort) -> io::Result<Socket> {
     if address.is_ipv6() {
         socket.set_only_v6(true)?;
     }
-    // The bind address exists only on some nodes, and might appear later, such as when a VPN comes up.
+    // Use `IP_FREEBIND`, because the address exists only on some nodes and might appear later, such as when a VPN comes
+    // up.
     match port.host_ip {
         Some(IpAddr::V4(_)) => socket.set_freebind_v4(true)?,
         Some(IpAddr::V6(_)) => socket.set_freebind_v6(true)?,

@@ -24,7 +24,7 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum number of concurrent measurements to this node.
 pub(super) const CONCURRENT_MAX: usize = 4;
 const CHUNK: Bytes = Bytes::from_static(&[0; 64 << 10]);
-/// The size of the result: bytes and microseconds.
+/// The size of the result message: two `u64` values, for bytes received and elapsed microseconds.
 const RESULT_BYTES: usize = 16;
 
 /// The result of a measurement.
@@ -32,7 +32,7 @@ const RESULT_BYTES: usize = 16;
 pub struct Throughput {
     /// The number of bytes that arrived.
     pub bytes: u64,
-    /// The time in which they arrived.
+    /// The duration of the measurement.
     pub elapsed: Duration,
 }
 

@@ -15,7 +15,7 @@ use tokio::{io::Interest, net::UdpSocket};
 
 use crate::peer::{ipv4_source, ipv6_source};
 
-/// The port's socket.
+/// The socket of a published UDP port, which can reply from the address that a client sent to.
 pub(super) struct PortSocket(UdpSocket);
 
 impl PortSocket {
@@ -28,7 +28,7 @@ impl PortSocket {
         Ok(Self(socket))
     }
 
-    /// The length of the next datagram, its sender, and the address it was sent to. Cancel-safe.
+    /// Receives a datagram, and returns its length, its sender and the local address that it was sent to. Cancel-safe.
     pub async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr, Option<IpAddr>)> {
         let take = || {
             let mut space = nix::cmsg_space!(libc::in6_pktinfo);

@@ -23,15 +23,16 @@ use tokio::{
     time::timeout,
 };
 
-/// A read that fills a buffer of this size starts a bulk transfer.
+/// The size of the copy buffer. A read that fills it switches the relay to splice(2).
 const BUFFER_BYTES: usize = 64 << 10;
 const PIPE_BYTES: usize = 512 << 10;
-/// A bulk transfer ends after this long without data.
+/// A splice(2) transfer releases its pipe after this long without data.
 const BULK_IDLE_TIMEOUT: Duration = Duration::from_millis(100);
 /// After one direction fails, the other gets this long to deliver what preceded the reset, such as an error response.
 const RESET_GRACE_PERIOD: Duration = Duration::from_millis(50);
 
-/// Limits the descriptors and the kernel memory of pipes. Further bulk transfers are copied.
+/// Limits the number of splice pipes, which use descriptors and kernel memory. Without a permit, data is copied
+/// instead.
 static PIPE_PERMITS: Semaphore = Semaphore::const_new(64);
 
 thread_local! {
@@ -46,8 +47,8 @@ pub(super) async fn relay(one: &mut TcpStream, other: &mut TcpStream) -> io::Res
         .map(drop)
 }
 
-/// A relay enables this until it has written a stream's end. Otherwise the kernel would close the socket normally if
-/// the daemon exits, and the receiver would take a truncated stream for a complete one.
+/// Sets whether closing the socket sends a TCP reset. Relays enable this until they have forwarded EOF, so that if the
+/// daemon exits, the receiver does not mistake a truncated stream for a complete one.
 pub(super) fn set_reset_on_close(stream: &TcpStream, enabled: bool) {
     // Fails only on a closed socket.
     let _ = socket2::SockRef::from(stream).set_linger(enabled.then_some(Duration::ZERO));
@@ -56,7 +57,8 @@ pub(super) fn set_reset_on_close(stream: &TcpStream, enabled: bool) {
 async fn forward(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, has_failed: &AtomicBool) -> io::Result<()> {
     set_reset_on_close(to.as_ref(), true);
     let result = copy_to_end(&mut from, &mut to).await;
-    // The kernel reports a reset only once. If a write got that error, reads see a normal end.
+    // Check whether the other direction failed. The kernel reports a reset only once, so if a write consumed that
+    // error, this read saw a normal EOF.
     let was_reset = has_failed.fetch_or(result.is_err(), Ordering::Relaxed);
     if result.is_ok() && !was_reset {
         set_reset_on_close(to.as_ref(), false);
@@ -112,16 +114,17 @@ impl Pipe {
     fn open() -> Option<Self> {
         let permit = PIPE_PERMITS.try_acquire().ok()?;
         let (reader, writer) = pipe_with(PipeFlags::CLOEXEC | PipeFlags::NONBLOCK).ok()?;
-        // The default size works too.
+        // Enlarging the pipe is only an optimization, so ignore a failure.
         let _ = fcntl_setpipe_size(&writer, PIPE_BYTES);
         Some(Self { reader, writer, _permit: permit })
     }
 
-    /// Moves data until `from` pauses or ends, or has urgent data, which only a read can pass.
+    /// Splices data until `from` is idle, reaches EOF, or has TCP urgent data, which splice(2) cannot get past.
     async fn transfer(self, from: &TcpStream, to: &TcpStream) -> io::Result<()> {
         let flags = SpliceFlags::NONBLOCK;
         let fill = || match splice(from, None, &self.writer, None, PIPE_BYTES, flags) {
-            // The socket must stay marked as readable in that case, because no further event may come.
+            // `EAGAIN` means no data or TCP urgent data, so peek to tell them apart. With urgent data, the socket must
+            // stay marked readable, because no further event may come.
             Err(rustix::io::Errno::AGAIN) => {
                 rustix::net::recv(from, &mut [0_u8; 1], rustix::net::RecvFlags::PEEK)?;
                 match splice(from, None, &self.writer, None, PIPE_BYTES, flags) {

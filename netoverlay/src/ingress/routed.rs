@@ -71,7 +71,7 @@ impl TaskConnectError {
     }
 }
 
-/// Whether gateways may reach a task of `node`.
+/// Whether `request` targets a task on `node` at a port that an HTTP route exposes.
 pub(super) fn is_routed_task(table: &Table, request: &Request, node: &NodeId) -> bool {
     request.protocol == Protocol::Tcp
         && node_of(table, request.network, request.target).is_some_and(|task_node| task_node == *node)
@@ -81,7 +81,7 @@ fn routed_ports(table: &Table, network: NetworkId, target_port: u16) -> impl Ite
     table.routed_ports.iter().filter(move |port| port.network == network && port.target_port == target_port)
 }
 
-/// The node of a task that gateways may reach at this port.
+/// The node that runs `task`, if an HTTP route exposes that address and port.
 fn node_of(table: &Table, network: NetworkId, task: SocketAddrV4) -> Option<NodeId> {
     let mut backends = routed_ports(table, network, task.port()).flat_map(|port| &port.backends);
     backends.find(|backend| backend.address == *task.ip()).map(|backend| backend.node.clone())

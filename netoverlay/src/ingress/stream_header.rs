@@ -11,7 +11,7 @@ use crate::{
 
 /// The response to a request whose task accepted the connection.
 pub(super) const CONNECTED: u8 = 1;
-/// The response to a request whose task is no backend in this node's table. Older nodes just close the stream.
+/// The response when the requested task is not a backend in this node's table. Older nodes just close the stream.
 pub(super) const NOT_PUBLISHED: u8 = 2;
 const VERSION: u8 = 1;
 const TCP: u8 = 6;
@@ -69,7 +69,7 @@ pub(crate) fn exit_notice(network: NetworkId, address: Ipv4Addr) -> Bytes {
     bytes.freeze()
 }
 
-/// The message that asks a peer to measure.
+/// Encodes the message that asks a peer to start a throughput measurement.
 pub(super) fn measure_request() -> Bytes {
     let mut bytes = BytesMut::zeroed(Request::LENGTH);
     bytes[0] = VERSION;

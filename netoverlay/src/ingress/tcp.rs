@@ -40,9 +40,9 @@ use crate::{
 const READ_BUFFER_BYTES: usize = 64 << 10;
 /// How long a client waits for disconnected nodes to reconnect, if no connected node has a task that accepts.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a client waits for this node and those of the tasks to agree on the backends of a port.
+/// How long a client's connection is retried while this node and a task's node disagree about a port's backends.
 const TABLE_SKEW_MAX: Duration = Duration::from_secs(2);
-/// The delay between its attempts meanwhile.
+/// The delay between retries while nodes disagree about a port's backends.
 const TABLE_SKEW_DELAY: Duration = Duration::from_millis(20);
 /// The maximum number of failovers to another task for one client.
 const FAILOVERS_MAX: usize = 8;
@@ -72,7 +72,7 @@ struct FailedAttempt {
     reason: String,
     /// Whether there was no connection to the task's node.
     was_disconnected: bool,
-    /// Whether the task's node has an older or a newer table.
+    /// Whether the task's node does not list the task as a backend, because its routing table is older or newer.
     has_table_skew: bool,
 }
 
@@ -197,7 +197,8 @@ impl Ingress {
         upstream.join(client).await;
     }
 
-    /// Whether any task other than `backend` is not excluded. If there is none, the client stays with `backend`.
+    /// Whether the client can fail over: `FAILOVERS_MAX` has not been reached, and a task other than `backend` is not
+    /// excluded.
     fn can_fail_over(&self, port: Binding, backend: &Backend, excluded: &ExcludedBackends) -> bool {
         let view = self.view.borrow();
         let mut candidates = view.port(Protocol::Tcp, port).into_iter().flat_map(balance::candidates);
@@ -261,7 +262,7 @@ impl Ingress {
         }
     }
 
-    /// Returns when this node suspects `node`.
+    /// Waits until the failure detector marks `node` as suspect.
     async fn wait_until_suspect(&self, node: &NodeId) {
         let mut view = self.view.clone();
         if view.wait_for(|view| view.suspects.contains(node)).await.is_err() {
@@ -270,7 +271,8 @@ impl Ingress {
         }
     }
 
-    /// Finds a task that accepts the connection, even while a change replaces all backends of the port at once.
+    /// Connects to a task that accepts the connection. Retries briefly while the nodes' tables disagree, as when all
+    /// backends of the port are replaced at once.
     async fn connect_any_backend(
         &self,
         addresses: ClientAddresses,
@@ -381,9 +383,9 @@ impl Ingress {
         Ok((backend, upstream))
     }
 
-    /// Waits for a disconnected node with a task for this port to come back, as after a restart. Returns `true` if the
-    /// view changes before the deadline `deadline`. If the node has already reconnected, `was_disconnected` is set or the
-    /// view has already changed.
+    /// Waits for a disconnected node with a task for this port to reconnect, as after a restart. Returns `true` if the
+    /// view changes before `deadline`. A node that has already reconnected is detected by `was_disconnected` or a
+    /// pending view change.
     async fn wait_for_reconnect(
         &self,
         port: &PublishedPort,
@@ -456,7 +458,7 @@ pub(super) async fn join(mut tcp: TcpStream, stream: Stream) {
     }
 }
 
-/// One direction was reset before its end.
+/// One direction of a relayed connection failed before EOF.
 pub(super) struct RelayError;
 
 pub(super) async fn upload(mut read: impl AsyncRead + Unpin, mut sender: Sender) -> Result<(), RelayError> {

@@ -50,7 +50,7 @@ const BYTES_PER_SOURCE_MAX: usize = QUEUED_DATAGRAM_BYTES_MAX / 8;
 /// The overhead that is charged per datagram, in addition to its length.
 const DATAGRAM_OVERHEAD_BYTES: usize = 128;
 const DATAGRAM_MAX: usize = 1 << 16;
-/// Bytes before each datagram in a stream: its length.
+/// The size of the length prefix before each datagram in a stream, in bytes.
 const LENGTH_PREFIX_LEN: usize = 2;
 
 /// The connection to a task.
@@ -126,7 +126,7 @@ impl Ingress {
         let mut flows: Flows<Flow, ByteBudget> = Flows::new(FLOW_LIMITS);
         let mut view = self.view.clone();
         let (tasks, _) = watch::channel(PortBackends::for_port(&view.borrow_and_update(), port));
-        // Each flow reports its end once.
+        // An unbounded channel is safe here, because each flow sends only one message, when it closes.
         let (closed_sender, mut closed_flows) = mpsc::unbounded_channel();
         let mut buffer = vec![0; DATAGRAM_MAX];
         loop {
@@ -192,7 +192,8 @@ impl Ingress {
             tracing::debug!(port = port.port, client = %client.address, "no task is available for the UDP flow");
             return;
         };
-        // Note whether the node is already suspect: it has just responded, so the flow stays usable.
+        // If the node is already suspect, keep the flow for as long as the task is listed, because the node has just
+        // responded.
         let suspect = self.view.borrow().suspects.contains(&task.node);
         let is_removed =
             |tasks: &PortBackends| !(if suspect { &tasks.listed } else { &tasks.usable }).contains(&task);
@@ -282,7 +283,7 @@ impl Ingress {
 #[derive(Clone, Default, PartialEq, Eq)]
 struct PortBackends {
     listed: Vec<Backend>,
-    /// The listed tasks to which a new flow would go.
+    /// The tasks in `listed` that are eligible for new flows.
     usable: Vec<Backend>,
 }
 

@@ -31,16 +31,17 @@ pub struct Vip {
     pub closed: BTreeSet<Ipv4Addr>,
     /// Whether a client's connections go to the same task as long as that task accepts any.
     pub affinity: bool,
-    /// The weight of a canary.
+    /// The traffic split between canary and stable tasks, if any.
     pub split: Option<Split>,
     /// The only ports that are accepted. `None` accepts every port and protocol unchanged.
     pub ports: Option<PortMap>,
-    /// The tasks that have another map than `ports`.
+    /// Per-task port maps that override `ports`.
     pub task_ports: BTreeMap<Ipv4Addr, PortMap>,
 }
 
 impl Vip {
-    /// Adds the tasks of another service with the same virtual IP. Tasks without a port only keep their connections.
+    /// Merges in the tasks of another service with the same virtual IP. Tasks with an empty port map are treated as
+    /// draining.
     pub(crate) fn merge(&mut self, mut other: Self) {
         for &task in other.backends.iter().chain(&other.draining).chain(&other.closed) {
             self.task_ports.extend(other.ports_of(task).map(|ports| (task, ports.clone())));
@@ -63,7 +64,7 @@ impl Vip {
     /// Whether a new connection to the same port and task would reach the same container port.
     fn port_mapping_matches(&self, task: Ipv4Addr, Connection { original, reply, .. }: &Connection) -> bool {
         let mapping = (original.protocol, original.destination_port, reply.source_port);
-        // The map of a task that has left is no longer known.
+        // Assume a match for a draining or closed task, whose port map is no longer known.
         self.ports_of(task)
             .filter(|_| !self.closed.contains(&task) && !self.draining.contains(&task))
             .is_none_or(|ports| {
@@ -74,7 +75,7 @@ impl Vip {
     }
 }
 
-/// The table of network `spec` with these services.
+/// Builds the nftables table for the network `spec` and its services.
 pub(super) fn build_table(spec: &Spec, backends: &Backends) -> Table {
     let mut table = Table::new(Family::Ip, "rswarm");
     let chain_of = |vip: &Vip| format!("vip-{}", vip.address);
@@ -113,12 +114,13 @@ pub(super) fn build_table(spec: &Spec, backends: &Backends) -> Table {
     }
     table.chains.push(reject_chain("refuse", RejectWith::PortUnreachable));
     let mut first = vec![
-        // Packets of TCP and UDP, and errors that belong to them.
+        // Mark packets for transparent sockets (TCP, UDP and related ICMP errors), so that they are delivered locally.
         Rule(vec![
             Statement::Is(Field::SocketTransparent, Value::Byte(1)),
             Statement::SetMark(TRANSPARENT_MARK),
         ]),
-        // Match only the first packet, because connections to draining tasks stay open.
+        // Reject connections to virtual IPs without backends. Match only new connections, so that those to draining
+        // tasks stay open.
         Rule(vec![
             Statement::In(vec![Field::IpDestination], "empty".to_owned()),
             Statement::AnyBitSet(Field::CtState, ct::NEW),

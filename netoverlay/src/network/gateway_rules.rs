@@ -1,5 +1,5 @@
-//! Packet filter rules for the connections that this node's gateway opens itself. The gateway holds sockets in the
-//! network and may be compromised, so they can reach only the ports of routes.
+//! Packet filter rules for the connections that this node's HTTP gateway opens itself. The gateway holds sockets inside
+//! the network, so in case it is compromised, they may reach only the target ports of HTTP routes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,12 +17,12 @@ use crate::{
     table::{self, NetworkId, NodeId},
 };
 
-/// The ports that a gateway reaches on a network.
+/// The tasks and ports that the HTTP gateway may connect to on a network.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GatewayPorts {
     /// The gateway's own address.
     pub address: Ipv4Addr,
-    /// The tasks at each port.
+    /// The addresses of the reachable tasks, by target port.
     pub tasks: BTreeMap<u16, BTreeSet<Ipv4Addr>>,
 }
 
@@ -58,8 +58,8 @@ pub(super) fn add(table: &mut Table, ports: &GatewayPorts) {
     }
     rules.push(Rule(vec![Statement::Verdict(Verdict::Drop)]));
     table.chains.push(Chain::regular("from-gateway", rules));
-    // While a table is being replaced, a packet may hit the old table's rules and find its sets empty. It then does
-    // not match as gateway traffic either, and passes.
+    // Match the gateway's address through a set too. During a table replacement, a packet can hit the old rules with
+    // all sets empty; it then passes instead of being dropped.
     table.sets.push(Set {
         name: "gateway".to_owned(),
         key: vec![Field::IpSource],
@@ -69,7 +69,7 @@ pub(super) fn add(table: &mut Table, ports: &GatewayPorts) {
         "gateways",
         Base::new(ChainKind::Filter, Hook::Output, priority::FILTER),
         vec![Rule(vec![
-            // Established connections stay open.
+            // Filter only SYN packets, so that established connections stay open.
             Statement::Is(Field::Protocol, Value::Byte(TCP)),
             Statement::AnyBitSet(Field::TcpFlags, tcp_flags::SYN),
             Statement::In(vec![Field::IpSource], "gateway".to_owned()),

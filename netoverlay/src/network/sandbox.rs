@@ -60,7 +60,7 @@ impl Sandbox {
 
     /// Removes the namespace pinned at `pin` and all its links, if it exists.
     pub async fn remove(pin: &Path) -> Result<()> {
-        // A hanging process must not keep the links, whose names the next container may need.
+        // Delete the veths explicitly, so that a hung process cannot hold link names that the next container may need.
         remove_with_links(pin, |link| link.kind == "veth").await
     }
 
@@ -69,17 +69,17 @@ impl Sandbox {
         &self.id
     }
 
-    /// Where its namespace is pinned.
+    /// The path at which the container's network namespace is bind-mounted.
     pub fn netns_path(&self) -> &Path {
         &self.netns_path
     }
 
-    /// Its namespace.
+    /// The container's network namespace.
     pub fn netns(&self) -> &Netns {
         &self.netns
     }
 
-    /// Its links.
+    /// The handle for managing links in the container's namespace.
     pub fn links(&self) -> &Links {
         &self.links
     }

@@ -10,7 +10,8 @@ use socket2::{Domain, Protocol, Socket, Type};
 
 use crate::device::netns::Netns;
 
-/// Batches double up to this size, so that a network with few connections holds few descriptors.
+/// The maximum number of sockets created at once. Batches start small and double, so that a network with few
+/// connections holds few descriptors.
 const BATCH_MAX: usize = 64;
 
 #[derive(Debug, Default)]
@@ -44,7 +45,7 @@ fn transparent_socket() -> io::Result<Socket> {
     let socket = Socket::new(Domain::IPV4, Type::STREAM.nonblocking().cloexec(), Some(Protocol::TCP))?;
     socket.set_ip_transparent_v4(true)?;
     socket.set_reuse_address(true)?;
-    // A container that is removed with unsent data sends neither FIN nor RST.
+    // Enable keepalive to detect a container that was removed with unsent data, which sends neither FIN nor RST.
     socket.set_tcp_keepalive(&super::KEEPALIVE)?;
     Ok(socket)
 }

@@ -15,7 +15,7 @@ use crate::device::{
     nft::{Base, Chain, ChainKind, Family, Field, Hook, Nft, Rule, Statement, Table, Value, priority},
 };
 
-/// The network's end of the veth.
+/// The name of the uplink veth inside the network's namespace.
 const NETWORK_SIDE_LINK: &str = "up0";
 /// The name prefix for the host's end of each veth.
 pub(crate) const HOST_PREFIX: &str = "ru";
@@ -25,7 +25,7 @@ const NETWORK_SIDE_TABLE: &str = "rswarm_uplink";
 pub(crate) const POOL: Ipv4Addr = Ipv4Addr::new(169, 254, 128, 0);
 pub(crate) const POOL_PREFIX_LEN: u8 = 19;
 
-/// The uplink of one network.
+/// The veth pair that connects one network's namespace to the host, for egress.
 #[derive(Clone, Debug)]
 pub struct Uplink {
     /// The host's namespace.
@@ -74,7 +74,7 @@ impl Uplink {
         Links::open(&self.host)?.delete(&self.link_name()).await
     }
 
-    /// The name of the host's end.
+    /// The name of the uplink's veth on the host.
     pub fn link_name(&self) -> String {
         hashed_link_name(HOST_PREFIX, &self.id)
     }

@@ -1,4 +1,4 @@
-//! The DNAT rules of one virtual IP. They match the port, pick a side of the traffic split, and then one of its tasks.
+//! The DNAT rules of one virtual IP. They match the port, choose between canary and stable tasks, and then pick a task.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,7 +29,8 @@ pub(super) fn add(table: &mut Table, vip: &Vip) -> Vec<Rule> {
                     groups.entry(*target).or_default().insert(task);
                 }
             }
-            // Each container port takes its share of the connections that the earlier rules have left.
+            // Emit one rule per container port. Each matches `count / remaining` of the connections that reach it, so
+            // all tasks get an equal share.
             let mut remaining: u32 = groups.values().map(|tasks| tasks.len() as u32).sum();
             for (target, tasks) in groups {
                 let count = tasks.len() as u32;

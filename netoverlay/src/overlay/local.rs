@@ -1,25 +1,27 @@
-//! The node-local network, for containers that need DNS and egress but belong to no service. It is in no table, so
-//! it needs no managers and has neither names nor routes to other nodes. It exists only while it has sandboxes.
+//! The node-local network, for containers that need DNS and egress but belong to no service. It is not part of the
+//! overlay table, so it needs no managers, and has no service names or routes to other nodes. It exists only while
+//! sandboxes are attached.
 
 use std::{net::Ipv4Addr, path::PathBuf};
 
 use super::{Call, Error, Overlay};
 use crate::table::{Network, NetworkId};
 
-/// The prefix of the names of its sandboxes.
+/// The name prefix of sandboxes on the node-local network.
 pub(super) const SANDBOX_PREFIX: &str = "local-";
-/// Link-local, next to the uplinks' pool: address pools cannot contain it, and routers do not forward it.
+/// The node-local network's subnet, adjacent to the uplink pool. It is link-local, so address pools cannot contain it
+/// and routers do not forward it.
 const SUBNET: Ipv4Addr = Ipv4Addr::new(169, 254, 160, 0);
 const PREFIX_LEN: u8 = 22;
-/// Small enough for any VPN that the host may use.
+/// The node-local network's MTU, small enough for any VPN that the host may use.
 const MTU: u16 = 1280;
 
 /// A sandbox on the node-local network. Dropping it removes the sandbox in the background.
 #[derive(Debug)]
 pub struct LocalSandbox {
-    /// Where its namespace is pinned.
+    /// The path at which the sandbox's network namespace is bind-mounted.
     pub netns: PathBuf,
-    /// Its address.
+    /// The sandbox's address on the node-local network.
     pub address: Ipv4Addr,
     _guard: DetachGuard,
 }
@@ -36,7 +38,7 @@ impl Overlay {
     /// sandbox does not survive a restart of the overlay.
     pub async fn attach_local(&self, id: &str) -> Result<LocalSandbox, Error> {
         let name = format!("{SANDBOX_PREFIX}{id}");
-        // Created first, so that it also cleans up after an error or a cancellation.
+        // Create the guard before attaching, so that it also cleans up after an error or a cancellation.
         let guard = DetachGuard {
             overlay: self.clone(),
             name: name.clone(),
@@ -61,7 +63,7 @@ impl Drop for DetachGuard {
     }
 }
 
-/// The node-local network, if `id` is its number.
+/// Returns the definition of the node-local network if `id` is `NetworkId::LOCAL`.
 pub(super) fn network(id: NetworkId) -> Option<Network> {
     (id == NetworkId::LOCAL).then(|| Network {
         mtu: MTU,
@@ -70,7 +72,7 @@ pub(super) fn network(id: NetworkId) -> Option<Network> {
     })
 }
 
-/// The addresses for sandboxes: all but those of the subnet, the gateway and broadcasts.
+/// The addresses available to sandboxes: the whole subnet except its network, gateway and broadcast addresses.
 pub(super) fn addresses() -> impl Iterator<Item = Ipv4Addr> {
     (2..(1_u32 << (32 - PREFIX_LEN)) - 1).map(|host| (u32::from(SUBNET) + host).into())
 }

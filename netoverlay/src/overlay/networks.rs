@@ -17,7 +17,7 @@ use crate::{
 #[derive(Debug, Default)]
 pub(super) struct Networks {
     networks: RwLock<HashMap<NetworkId, Arc<network::Network>>>,
-    /// For each address of a container, its address in the network that has its default route.
+    /// Maps each container endpoint to the same container's endpoint on the network that provides its default route.
     default_routes: RwLock<HashMap<Endpoint, Endpoint>>,
 }
 
@@ -107,8 +107,8 @@ impl Connect for Networks {
 /// The client address that a container sees.
 fn source_address(client: SocketAddr, network: &network::Network) -> SocketAddrV4 {
     match client {
-        // A loopback address has no meaning in a container: replies to it would not leave. And a client that spoofs
-        // an address of the network must not pass for a container.
+        // Keep the client's address unless it is a loopback address (replies would not leave the container) or inside
+        // the overlay subnet (the client could impersonate a container).
         SocketAddr::V4(client) if !client.ip().is_loopback() && !network.spec().contains(*client.ip()) => {
             client
         }

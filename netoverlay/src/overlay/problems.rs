@@ -1,5 +1,5 @@
-//! The problems of this node's overlay, with their fixes. Texts stay the same for as long as a problem lasts, so that
-//! they can be replicated.
+//! Detects problems in this node's overlay, and suggests fixes. A problem's text stays constant while it lasts, so that
+//! it can be replicated.
 
 use std::{
     collections::BTreeMap,
@@ -18,7 +18,7 @@ use crate::{
 
 /// A peer is reported after it has acknowledged nothing for this long: longer than a restart takes.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(5);
-/// For how long a restart of the data thread is reported.
+/// How long a restart of the data thread continues to be reported as a problem.
 const RESTART_REPORT_PERIOD: Duration = Duration::from_secs(3600);
 /// The port used to check whether the firewall blocks egress.
 const HTTPS: u16 = 443;
@@ -42,7 +42,7 @@ pub enum ProblemKind {
     PeerUnreachable { peer: NodeId },
     /// The path to a peer keeps losing packets.
     PacketLoss { peer: NodeId },
-    /// The path to a peer carries smaller packets than a network allows.
+    /// The path MTU to a peer is smaller than an overlay network's MTU.
     PathMtu { peer: NodeId },
     /// A published port could not be opened.
     PortUnavailable { protocol: Protocol, port: u16, service: String },
@@ -99,7 +99,7 @@ pub(super) struct ProblemMonitor {
     paths: BTreeMap<NodeId, PathHealth>,
     /// Cached port verdicts for one firewall snapshot, because a service can publish thousands of ports.
     verdicts: (Arc<Firewall>, PortVerdicts),
-    /// The count of restarts, and when it last grew.
+    /// The number of data thread restarts, and when the latest was observed.
     restarts: Option<(u64, Instant)>,
 }
 

@@ -39,7 +39,7 @@ use crate::{
     view::View,
 };
 
-/// Everything is compared with the kernel this often, in case another program has changed it.
+/// The interval between full reconciliations of the kernel state, which other programs may have changed.
 pub(super) const RECONCILE_INTERVAL: Duration = Duration::from_secs(30);
 /// A failed change is tried again after this long.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -91,7 +91,7 @@ pub(super) struct Reconciler {
     pub problems: BTreeMap<NetworkId, String>,
     /// A copy of `problems` after each pass, readable while this task is busy.
     pub reported_problems: watch::Sender<BTreeMap<NetworkId, String>>,
-    /// When to compare with the kernel next.
+    /// When the next full reconciliation of the kernel state is due.
     pub reconcile_at: Instant,
 }
 
@@ -115,12 +115,12 @@ impl Reconciler {
         }
         let mut part = Supervised::new("networks");
         while part.run_catching_panic(self.run_event_loop(&mut calls, &mut inbox)).await {
-            // Reconciliation completes any interrupted work.
+            // After a panic, reconcile immediately to finish any interrupted work.
             self.reconcile_at = Instant::now();
         }
         self.stop.cancel();
         let mesh = self.mesh.clone();
-        // Joins the data thread.
+        // `Mesh::stop` blocks until the data thread has exited.
         if tokio::task::spawn_blocking(move || mesh.stop()).await.is_err() {
             tracing::error!("cannot stop the overlay's data thread");
         }
@@ -164,7 +164,7 @@ impl Reconciler {
     }
 
     async fn handle_call(&mut self, call: Call) {
-        // The caller may have stopped waiting.
+        // Errors from sending a reply are ignored, because the caller may have stopped waiting.
         match call {
             Call::Apply(table, reply) => drop(reply.send(self.apply(table).await)),
             Call::Join(attach, reply) => drop(reply.send(self.join(attach, false).await)),
@@ -192,7 +192,7 @@ impl Reconciler {
     }
 
     fn emit(&self, event: Event) {
-        // The receiver is gone only while the node stops.
+        // Ignore a send error, which happens only while the node is shutting down.
         let _ = self.events.send(event);
     }
 
@@ -208,7 +208,7 @@ impl Reconciler {
         self.publish_view();
         self.reconcile().await;
         if let Some(ready) = self.ready.take() {
-            // The receiver is gone only while the overlay stops.
+            // Ignore a send error, which happens only while the overlay is shutting down.
             let _ = ready.send(());
         }
         Ok(())
@@ -288,7 +288,7 @@ impl Reconciler {
                         let mut stream = mesh.open(id.clone()).await.ok()?;
                         stream.sender.send(notice).await.ok()?;
                         stream.sender.finish().await.ok()?;
-                        // The peer ends its side when it has received the notice.
+                        // Wait for the peer to close its side of the stream, which acknowledges the notice.
                         stream.receiver.receive().await.ok()
                     };
                     tokio::select! {
@@ -309,7 +309,7 @@ impl Reconciler {
             let Some(network) = self.networks.get(id) else { continue };
             if let Err(error) = self.repair_network(id, &network).await {
                 self.record_problem(id, &error);
-                // The network is recreated, below or at the next attempt.
+                // Drop the broken network, so that the next reconciliation recreates it.
                 self.mesh.remove_device(id);
                 self.networks.remove(id);
             }
@@ -357,7 +357,7 @@ impl Reconciler {
             self.view.send_modify(|view| view.suspects = Arc::new(suspects));
             self.render().await;
         } else if matches!(event, peer::Event::Connected(_)) {
-            // Wake any component that is waiting for this change.
+            // Notify the view's watchers, which may be waiting for this peer to reconnect.
             self.view.send_modify(|_| ());
         }
         self.emit(Event::Peer(event));
@@ -396,7 +396,7 @@ impl Reconciler {
                 self.record_problem(*id, &error);
             }
         }
-        // Networks left by an earlier daemon that are no longer in the cluster.
+        // Remove networks that an earlier daemon left behind and that the cluster no longer has.
         for id in self.pinned_networks() {
             if !needed.contains(&id) && table.network(id).is_none() && table.generation != CACHED_GENERATION {
                 tracing::info!(network = %id, "removing a network left by an earlier daemon");
@@ -477,7 +477,7 @@ impl Reconciler {
     fn send_barriers(&mut self) {
         let mut by_node: BTreeMap<NodeId, Vec<draining::DrainingTask>> = BTreeMap::new();
         for (entry, node) in self.draining_tasks.take_newly_draining() {
-            // The node is unknown, so only the timeout applies.
+            // A barrier cannot be sent to an unknown node, so such a task waits for the in-flight timeout.
             let Some(node) = node else { continue };
             by_node.entry(node).or_default().push(entry);
         }
@@ -493,7 +493,7 @@ impl Reconciler {
                     () = stop.cancelled() => {}
                     settled = tokio::time::timeout(draining::IN_FLIGHT_TIMEOUT, settled) => {
                         tracing::debug!(peer = %node, ?settled, "finished waiting for packets to draining tasks");
-                        // The receiver is gone only while the overlay stops.
+                        // Ignore a send error, which happens only while the overlay is shutting down.
                         let _ = arrived.send(addresses).await;
                     }
                 }
@@ -556,7 +556,8 @@ fn backends(view: &View, address_nodes: &AddressNodes<'_>, node: &NodeId, networ
         Vip {
             address,
             task_ports: all_backends.iter().filter_map(own_ports).collect(),
-            // An unresponsive node may only be stalled: established connections wait for it, as they do elsewhere.
+            // Tasks on unresponsive nodes get no new connections but keep established ones, because the node may only
+            // be stalled.
             closed: &(&all_backends - &backends) - &draining,
             backends,
             draining,

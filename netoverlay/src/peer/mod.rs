@@ -48,7 +48,7 @@ const BARRIER_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The settings of a mesh.
 pub struct Config {
-    /// This node.
+    /// This node's ID.
     pub node: NodeId,
     /// The listen address, in the calling thread's network namespace. A wildcard of either family is dual-stack if the
     /// kernel supports it.
@@ -91,12 +91,12 @@ pub enum Event {
     Refused {
         /// The remote address.
         from: SocketAddr,
-        /// The reason.
+        /// Why the connection was rejected.
         why: String,
     },
     /// The data thread has failed and restarted: connections are reestablished, and streams are reset.
     Restarted {
-        /// The failure.
+        /// The error that caused the restart.
         why: String,
     },
 }
@@ -104,21 +104,21 @@ pub enum Event {
 /// The state of a peer, for display.
 #[derive(Debug, Clone)]
 pub struct PeerStatus {
-    /// The peer.
+    /// The peer's node ID.
     pub node: NodeId,
-    /// The address of its overlay socket.
+    /// The address of the peer's overlay socket on the underlying network.
     pub underlay: SocketAddr,
     /// Whether a connection exists.
     pub connected: bool,
-    /// Whether it is suspected to be gone.
+    /// Whether the failure detector considers the peer unresponsive.
     pub suspect: bool,
-    /// Time since its last packet.
+    /// The time since the last packet from the peer.
     pub idle_time: Duration,
-    /// Time since it last acknowledged a packet of this node.
+    /// The time since the peer last acknowledged a packet from this node.
     pub unacknowledged_for: Duration,
     /// Measured round trip, while connected.
     pub rtt: Option<Duration>,
-    /// The largest packet of a network that the path carries, in bytes, while connected.
+    /// The largest overlay packet that fits the path MTU, in bytes; `None` while disconnected.
     pub packet_max: Option<u16>,
     /// QUIC packets sent on the current connection. Excludes packets encrypted outside QUIC, which get no ACKs.
     pub packets_sent: u64,
@@ -153,7 +153,7 @@ impl Counters {
         self.dropped[reason as usize].load(Ordering::Relaxed)
     }
 
-    /// How often the data thread has failed and restarted.
+    /// The number of times that the data thread has failed and restarted.
     pub fn restarts(&self) -> u64 {
         self.restarts.load(Ordering::Relaxed)
     }
@@ -307,14 +307,14 @@ impl Mesh {
         let (reply, mut response) = mpsc::channel(1);
         loop {
             self.0.wake.send(Command::Barrier(node.clone(), reply.clone()));
-            // Earlier barriers may still be acknowledged.
+            // All retries share one reply channel, so a late acknowledgment of an earlier barrier also counts.
             if let Ok(acknowledged) = tokio::time::timeout(BARRIER_RETRY_INTERVAL, response.recv()).await {
                 return acknowledged.unwrap_or(false);
             }
         }
     }
 
-    /// The peers, sorted by id; none once stopped.
+    /// The status of each peer, sorted by node ID; empty once the mesh has stopped.
     pub async fn status(&self) -> Vec<PeerStatus> {
         let (reply, response) = oneshot::channel();
         self.0.wake.send(Command::Status(reply));

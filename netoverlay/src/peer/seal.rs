@@ -19,7 +19,7 @@ use crate::decide::{
 pub const SEALED_HEADER_LEN: usize = 9;
 /// The length of the authentication tag after the ciphertext.
 pub const TAG_LEN: usize = 16;
-/// The bytes that sealing adds to a packet of a network.
+/// The number of bytes that sealing adds to a container's packet: two headers and the authentication tag.
 pub const OVERHEAD: usize = SEALED_HEADER_LEN + HEADER_LEN + TAG_LEN;
 /// Packet kinds, in the first byte. They cannot collide with QUIC packets, which set one of the two highest bits.
 const KIND_SEALED: u8 = 1;
@@ -34,7 +34,7 @@ pub const KEY_MATERIAL_LEN: usize = 2 * KEY_LEN;
 /// The maximum number of packets per key. The cipher would allow as many as there are packet numbers (RFC 10032); a
 /// lower limit exposes fewer packets to an attacker who learns a key.
 const PACKETS_MAX: u32 = 1 << 23;
-/// The maximum lifetime of a key; a live receiver has offered another one by then.
+/// The maximum lifetime of a key; a live receiver has offered a new key by then.
 const KEY_LIFETIME: Duration = Duration::from_secs(600);
 /// After this many packets, or this long, the receiver offers a new key.
 const RENEW_PACKETS: u32 = 1 << 22;
@@ -51,23 +51,23 @@ const OFFER_ATTEMPTS_MAX: u32 = 3;
 /// A non-QUIC datagram, classified by its header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OuterPacket {
-    /// A packet sealed with the key `index`.
+    /// A packet encrypted with the key whose number is `index`.
     Sealed {
-        /// The key's number.
+        /// The number of the key that encrypted the packet.
         index: u32,
-        /// The packet's number.
+        /// The packet's sequence number, used for the nonce and for replay protection.
         packet: u32,
     },
-    /// The sender does not have the key `index`, or no longer has it. This message is not authenticated.
+    /// The peer reports that it does not have the key `index`, or no longer has it. This message is not authenticated.
     Unknown {
-        /// The key's number.
+        /// The number of the key that the peer does not have.
         index: u32,
     },
     /// A datagram that this version does not understand.
     Other,
 }
 
-/// Whether a datagram is not QUIC's.
+/// Whether a UDP datagram is not a QUIC packet, judging by the two highest bits of its first byte.
 pub fn is_non_quic(datagram: &[u8]) -> bool {
     datagram.first().is_some_and(|first| first & 0xc0 == 0)
 }
@@ -151,7 +151,7 @@ struct SealingKey {
     since: Instant,
 }
 
-/// An offer that is due.
+/// The key offer that should be sent to the peer now.
 #[derive(Debug, PartialEq, Eq)]
 pub enum DueOffer {
     /// Resend the previous offer.
@@ -166,10 +166,10 @@ pub struct PacketKeys {
     /// The keys that this side has offered, oldest first; two at most.
     opening_keys: Vec<OpeningKey>,
     sealing_key: Option<SealingKey>,
-    /// The number of the last accepted offer.
+    /// The key number in the last key offer that was accepted from the peer.
     last_accepted_offer: Option<u32>,
     offered_at: Option<Instant>,
-    /// How many offers there have been since a key was used.
+    /// The number of key offers sent since the peer last used an offered key. Determines the retry backoff.
     offer_count: u32,
     /// Whether packets have arrived that did not use the newest key.
     needs_offer: bool,
@@ -234,12 +234,13 @@ impl PacketKeys {
         false
     }
 
-    /// Forgets the key of that number, because the other side does not know it.
+    /// Discards the encryption key if its number is `index`, because the peer does not have that key.
     pub fn drop_key(&mut self, index: u32) {
         self.sealing_key.take_if(|sealing| sealing.index == index);
     }
 
-    /// Whether packets can be sealed at `now`. Until the next call, only the limit on their number is checked.
+    /// Discards the encryption key if it is expired or exhausted, and returns whether a key remains. Sealing itself
+    /// checks only the key's packet limit, not its age.
     pub fn can_seal(&mut self, now: Instant) -> bool {
         let spent =
             |key: &mut SealingKey| now.duration_since(key.since) >= KEY_LIFETIME || key.next >= PACKETS_MAX;
@@ -312,12 +313,12 @@ impl PacketKeys {
         Some(DecryptedPacket { length, replaces_key: is_newest && first && at > 0 })
     }
 
-    /// Notes that a packet has arrived as a QUIC datagram.
+    /// Records that the peer sent a packet as a QUIC datagram, which means that it needs a key offer.
     pub fn record_quic_datagram(&mut self) {
         self.needs_offer = true;
     }
 
-    /// The offer that is due now, if any.
+    /// Returns the key offer that should be sent to the peer now, if any.
     pub fn due_offer(&mut self, now: Instant) -> Option<DueOffer> {
         let newest = self.opening_keys.last()?;
         let used = newest.window.next();
@@ -344,7 +345,7 @@ impl PacketKeys {
         Some(self.opening_keys.remove(expired).offer.index)
     }
 
-    /// Permanently discards all keys; returns the numbers of the offered ones.
+    /// Permanently discards all keys, and returns the numbers of the keys that this side had offered.
     pub fn clear(&mut self) -> impl Iterator<Item = u32> {
         self.sealing_key = None;
         self.opening_keys.drain(..).map(|key| key.offer.index)
@@ -353,12 +354,12 @@ impl PacketKeys {
 
 #[cfg(test)]
 impl PacketKeys {
-    /// Advances the packet number, as if this many packets had been sealed.
+    /// Advances the packet number, as if `packets` packets had been encrypted.
     pub fn skip_to(&mut self, packets: u32) {
         self.sealing_key.as_mut().expect("there is a key").next = packets;
     }
 
-    /// The number of the key that this side seals with.
+    /// The number of the key that encrypts outgoing packets.
     pub fn sealing_key_index(&self) -> Option<u32> {
         self.sealing_key.as_ref().map(|sealing| sealing.index)
     }

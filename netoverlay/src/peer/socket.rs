@@ -26,25 +26,25 @@ pub struct Udp {
     socket: UdpSocket,
     /// Whether IPv4 addresses have to be mapped into IPv6 (RFC 4291, 2.5.5.2).
     is_ipv6: bool,
-    /// Cleared when the kernel or the device refuses to segment.
+    /// Whether UDP segmentation offload (GSO) works. Cleared when the kernel or the device rejects it.
     supports_gso: AtomicBool,
 }
 
 /// The result of one read: datagrams of `segment` bytes from one sender; the last one may be shorter.
 #[derive(Debug, Clone, Copy)]
 pub struct Received {
-    /// Bytes in the buffer.
+    /// The number of bytes that were read into the buffer.
     pub length: usize,
     /// Length of each datagram, in bytes; at least 1.
     pub segment: usize,
-    /// The sender, and the address that it has sent to.
+    /// The sender's address, and the local address to which the datagrams were sent.
     pub path: Path,
 }
 
-/// The two ends of a datagram's path.
+/// The remote and local addresses of a datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Path {
-    /// The peer.
+    /// The peer's address.
     pub remote: SocketAddr,
     /// This node's address; `None` lets the kernel choose. A node often has several addresses, especially with IPv6,
     /// and a peer accepts responses only from the address that it dialed.
@@ -90,7 +90,7 @@ impl Udp {
             )?;
             set_socket_option(&socket, libc::IPPROTO_IPV6, libc::IPV6_RECVPKTINFO, is_wildcard)?;
         }
-        // Kernels before 5.0 have neither offload; then each datagram takes its own call.
+        // Old kernels (before 5.0) may lack UDP GRO and GSO; each datagram then needs its own system call.
         let _ = set_socket_option(&socket, libc::SOL_UDP, libc::UDP_GRO, 1);
         let segments = set_socket_option(&socket, libc::SOL_UDP, libc::UDP_SEGMENT, 0).is_ok();
         socket.set_nonblocking(true)?;
@@ -102,7 +102,7 @@ impl Udp {
         })
     }
 
-    /// The address it is bound to.
+    /// Returns the address to which the socket is bound.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.socket.local_addr()
     }
@@ -197,7 +197,7 @@ impl Udp {
     fn receive_once(&self, buffer: &mut [u8]) -> io::Result<Option<Received>> {
         let mut iov = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() };
         let mut control = [0u64; CMSG_BUFFER_WORDS];
-        // SAFETY: all-zero is valid for both.
+        // SAFETY: all-zero is a valid `msghdr` and a valid `sockaddr_storage`.
         let (mut message, mut from): (libc::msghdr, libc::sockaddr_storage) = unsafe { mem::zeroed() };
         message.msg_name = (&raw mut from).cast();
         message.msg_namelen = mem::size_of::<libc::sockaddr_storage>() as libc::socklen_t;
@@ -299,7 +299,7 @@ fn to_socket_addr(from: &libc::sockaddr_storage) -> Option<SocketAddr> {
             Some(SocketAddrV4::new(ip, u16::from_be(from.sin_port)).into())
         }
         libc::AF_INET6 => {
-            // SAFETY: as above.
+            // SAFETY: with `AF_INET6`, the storage holds a `sockaddr_in6`, and is large enough for one.
             let from: &libc::sockaddr_in6 = unsafe { &*(&raw const *from).cast() };
             let ip = Ipv6Addr::from(from.sin6_addr.s6_addr);
             Some(

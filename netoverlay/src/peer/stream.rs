@@ -1,5 +1,5 @@
-//! Byte streams over a peer's connection, for the asynchronous side: two halves, each a bounded channel to the
-//! data thread. A half that is dropped early resets its direction.
+//! Async byte streams over the QUIC connection to a peer. The sending and receiving halves are each a bounded channel
+//! to the data thread. Dropping a half early resets that direction of the stream.
 
 use std::{
     sync::{
@@ -142,7 +142,7 @@ pub struct Stream {
     pub sender: Sender,
     /// The half that receives from the peer.
     pub receiver: Receiver,
-    /// The round trip to the peer, as last measured when the stream was opened.
+    /// The round-trip time to the peer, as last measured when the stream was opened.
     pub round_trip: Duration,
 }
 
@@ -238,8 +238,7 @@ impl DriverStream {
         loop {
             let mut permit = channel.try_reserve();
             if matches!(permit, Err(mpsc::error::TrySendError::Full(()))) {
-                // Set before the second attempt, so that a reader that empties the channel in between is not
-                // missed.
+                // Set the flag before retrying, so that a reader that drains the channel in between is not missed.
                 self.shared.held_back.store(true, Ordering::Release);
                 permit = channel.try_reserve();
             }

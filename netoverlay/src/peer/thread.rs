@@ -63,7 +63,7 @@ const HANDSHAKES_BEFORE_RETRY: usize = 64;
 const NICE: i32 = -10;
 /// How long peers may take to acknowledge the last bytes of streams during shutdown.
 const STOP_GRACE_PERIOD: Duration = Duration::from_millis(200);
-/// If the thread wakes more than this after its deadline, it was itself stalled.
+/// If the thread wakes this much later than its deadline, it was stalled, and the delay is not blamed on the peers.
 const STALL_THRESHOLD: Duration = Duration::from_millis(100);
 
 /// The QUIC settings for each endpoint that this thread creates.
@@ -91,9 +91,9 @@ pub(super) struct Driver {
     /// The peers, in the order of `routes.peers`.
     peers: Vec<Peer>,
     links: FastMap<ConnectionHandle, Link>,
-    /// The connection of each key that was offered.
+    /// Maps the number of each packet key that this node has offered to the key's connection.
     keys: FastMap<u32, ConnectionHandle>,
-    /// The next key's number.
+    /// The number to assign to the next packet key.
     next_key: u32,
     random: SystemRandom,
     /// When the last "unknown key" message was sent.
@@ -106,7 +106,7 @@ pub(super) struct Driver {
     incoming: Vec<u8>,
     buffer: Vec<u8>,
     out: Vec<u8>,
-    /// The sealed packets of this iteration, for one peer.
+    /// Encrypted packets for one peer that are waiting to be sent in one system call.
     batch: Batch,
     /// The buffers for the segments of a large packet.
     frames: Frames,
@@ -189,7 +189,8 @@ impl Driver {
     fn run_loop(&mut self) -> Result<(), Failure> {
         let mut now = Instant::now();
         loop {
-            // An overdue deadline is measured from the previous iteration, so that no pause is discounted twice.
+            // Clamp an overdue deadline to the time of the previous iteration, so that a stall of this thread is not
+            // reported twice.
             let alarm = if mem::take(&mut self.busy) {
                 Some(now)
             } else {
@@ -218,7 +219,7 @@ impl Driver {
             self.read_socket(now);
         }
         if self.barriers.are_due() {
-            // Packets that have arrived since the last poll are also sent before the barriers.
+            // Read every device, so that packets that arrived after the last poll are also sent before the barriers.
             self.ready.devices.clear();
             self.ready.devices.extend(self.devices.keys().copied());
         }
@@ -240,7 +241,7 @@ impl Driver {
         self.links.values_mut().all(|link| link.connection.streams().send_streams() == 0)
     }
 
-    /// When to wake even if nothing arrives.
+    /// Returns the earliest timer deadline, at which the thread must wake even without I/O.
     fn next_deadline(&mut self) -> Option<Instant> {
         let mut alarm = self.stop_deadline;
         let mut at = |deadline: Option<Instant>| alarm = alarm.into_iter().chain(deadline).min();
@@ -296,7 +297,7 @@ impl Driver {
                     self.devices.remove(&network);
                 }
                 Command::Open(node, reply) => {
-                    // If the caller is gone, the stream's halves reset themselves.
+                    // If the caller is gone, the stream is dropped, which resets it.
                     let _ = reply.send(self.open(&node));
                 }
                 Command::Stream(key) => {
@@ -447,7 +448,7 @@ impl Driver {
             self.links.remove(&handle);
             self.keys.retain(|_, owner| *owner != handle);
             self.barriers.remove_connection(handle);
-            // QUIC reuses the handle, and does not emit an event for every close.
+            // Report the close here too: Quinn reuses the handle, and does not emit an event for every close.
             self.report_closed(handle, Fault::Transport("the connection was closed".into()), now);
         }
     }

@@ -1,4 +1,4 @@
-//! The identity of a peer, and the settings of the connection to it.
+//! TLS and QUIC configuration for connections between nodes, and identification of peers by their certificates.
 
 use std::{
     any::Any,
@@ -20,15 +20,15 @@ use rustls::{CipherSuite, crypto::CryptoProvider, pki_types::CertificateDer};
 use super::Underlay;
 use crate::table::NodeId;
 
-/// Protocol name in the handshake. Changes when the meaning of datagrams or streams does.
+/// The ALPN protocol name. It must change whenever the meaning of datagrams or streams changes.
 const ALPN: &[u8] = b"rswarm-overlay/1";
 /// The maximum UDP payload until the path is probed, in bytes. Ethernet allows a little more, but there may be a
 /// tunnel on the path. A smaller MTU is detected as a black hole, and QUIC then falls back to 1200.
 const INITIAL_MTU: u16 = 1452;
 /// The granularity of MTU discovery, in bytes. It is exact, because networks use the largest MTU that fits.
 const MTU_STEP: u16 = 1;
-/// The idle timeout, after which a connection is closed and its clients are reset. The peer becomes suspect much
-/// earlier.
+/// The idle timeout, after which a connection is closed and its streams are reset. The peer is marked as unresponsive
+/// much earlier.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The QUIC keepalive interval. QUIC does not see sealed packets, so it would otherwise consider a busy connection
 /// idle, and its path measurements would be outdated.
@@ -41,7 +41,7 @@ const CONGESTION_WINDOW: u64 = 1 << 33;
 
 /// Finds the node that a certificate belongs to.
 pub trait Identity: Send + Sync + 'static {
-    /// The node named by `chain`, leaf first, whose signatures TLS has verified already.
+    /// Returns the ID of the node in the certificate `chain` (leaf first), which TLS has already verified.
     fn node_of(&self, chain: &[CertificateDer<'_>]) -> Option<NodeId>;
 }
 
@@ -51,7 +51,7 @@ impl<F: Fn(&[CertificateDer<'_>]) -> Option<NodeId> + Send + Sync + 'static> Ide
     }
 }
 
-/// The provider to build the overlay's TLS configurations with: *ring*, its fastest cipher first.
+/// Returns the crypto provider for the overlay's TLS: *ring*, preferring its fastest cipher suite (AES-128-GCM).
 pub fn crypto_provider() -> CryptoProvider {
     let mut provider = rustls::crypto::ring::default_provider();
     provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
@@ -79,7 +79,7 @@ pub(super) fn endpoint_config(secret: Option<[u8; 32]>, underlay: Underlay) -> E
     config
 }
 
-/// The caller's TLS configurations, adapted to the overlay.
+/// Builds the overlay's QUIC server and client configurations from the given TLS configurations.
 pub(super) fn quic_configs(
     server: &rustls::ServerConfig,
     client: &rustls::ClientConfig,
@@ -97,7 +97,7 @@ pub(super) fn quic_configs(
     Ok((Arc::new(server), client))
 }
 
-/// The node named by the chain that the peer has presented.
+/// Returns the node ID in the certificate chain that the peer presented.
 pub(super) fn peer_node_id(identity: &dyn Identity, presented: Option<Box<dyn Any>>) -> Option<NodeId> {
     let chain = presented?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
     identity.node_of(&chain)

@@ -12,11 +12,12 @@ use crate::{
 
 /// The Ethernet MTU, in bytes.
 const ETHERNET_MTU: u32 = 1500;
-/// The maximum MTU that is trusted, in bytes: jumbo frames. The loopback and some fabrics claim more.
+/// The upper bound on a link's MTU, in bytes: the jumbo frame size. The loopback and some fabrics report larger MTUs,
+/// which are not trusted.
 const JUMBO_MTU: u32 = 9000;
 /// The UDP payload size that every QUIC path must support (RFC 9000, section 14), in bytes.
 const PAYLOAD_MIN: u32 = 1200;
-/// The headers of IP and UDP, with IPv4 and with IPv6, in bytes.
+/// The combined size of the IP and UDP headers, for IPv4 and for IPv6, in bytes.
 const UDP_IPV4_OVERHEAD: u32 = 28;
 const UDP_IPV6_OVERHEAD: u32 = 48;
 /// The overhead of QUIC in a datagram, with the connection ids that are used here, in bytes.
@@ -51,7 +52,7 @@ impl Underlay {
         self.payload
     }
 
-    /// The largest packet of a container, in bytes.
+    /// The size of the largest container packet that fits into one overlay datagram, in bytes.
     pub fn packet_max(self) -> u16 {
         self.payload - QUIC_OVERHEAD as u16 - HEADER_LEN as u16
     }
@@ -69,7 +70,7 @@ async fn link_mtu(address: IpAddr) -> Option<u32> {
         });
         link_address.is_some_and(|link_address| link_address.ip() == address)
     })?;
-    // An address may have a label, which begins with the link's name.
+    // Strip the suffix of an address label such as `eth0:1` to get the link's name.
     let name = link.interface_name.split(':').next()?;
     let links = Links::open(&Netns::current().ok()?).ok()?;
     links.get(name).await.ok().map(|link| link.mtu)

@@ -8,11 +8,12 @@ use std::{
 
 use rustix::event::EventfdFlags;
 
-/// The queue. It is bounded by its senders: at most one entry per stream, and one per call in progress.
+/// A queue that wakes the data thread when an entry is added. Its senders bound its length: at most one entry per
+/// stream, and one per call in progress.
 #[derive(Debug)]
 pub(super) struct WakeQueue<T> {
     eventfd: OwnedFd,
-    /// `None` once the thread has exited.
+    /// The queued entries; `None` once the data thread has exited.
     queue: Mutex<Option<Vec<T>>>,
 }
 
@@ -22,7 +23,7 @@ impl<T> WakeQueue<T> {
         Ok(Self { eventfd, queue: Mutex::new(Some(Vec::new())) })
     }
 
-    /// Adds an entry and wakes the thread. If the thread has ended, the entry is dropped.
+    /// Adds an entry and wakes the data thread. If the thread has exited, the entry is dropped.
     pub fn send(&self, item: T) {
         let first = {
             let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);

@@ -39,7 +39,8 @@ impl Queue {
 }
 
 impl QueueEntry {
-    /// Waits until the query may be sent. It is in flight until the result is dropped.
+    /// Waits for a permit to send the query upstream; `None` on timeout. The query counts as in flight until the permit
+    /// is dropped.
     pub async fn acquire_permit(&self) -> Option<SemaphorePermit<'_>> {
         timeout(QUEUE_TIMEOUT, self.in_flight_permits.acquire()).await.ok()?.ok()
     }

@@ -15,10 +15,11 @@ use tokio::{
 use super::DATAGRAM_MAX;
 use crate::decide::names::Transport;
 
-/// The timeout for one server.
+/// How long to wait for one upstream DNS server to respond.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Queries `servers` in order. If all that reply return an error, this returns the first error.
+/// Queries `servers` in order, and returns the first usable response. If there are only error responses, returns the
+/// first of those.
 pub(super) async fn query_upstreams(
     servers: &[SocketAddr],
     query: &[u8],

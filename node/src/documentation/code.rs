@@ -33,7 +33,7 @@ pub fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
     found
 }
 
-/// Every page with its name.
+/// Returns the relative path and the text of every documentation page, including the README.
 pub fn pages() -> Vec<(String, String)> {
     let mut paths = files(&root().join("docs"), "md");
     paths.push(root().join("README.md"));
@@ -44,7 +44,7 @@ pub fn pages() -> Vec<(String, String)> {
     paths.iter().map(page).collect()
 }
 
-/// The code in a page.
+/// Extracts the shell commands and inline code spans from a Markdown page.
 pub fn extract(page: &str, text: &str) -> Vec<Code> {
     let mut snippets = Vec::new();
     let mut language: Option<&str> = None;

@@ -1,4 +1,5 @@
-//! Checks the commands and options in the documentation. Those in scripts are parsed as the CLI would parse them.
+//! Checks the commands and options in the documentation. Commands in shell code blocks are parsed as the CLI would
+//! parse them.
 
 use super::code::{self, Code};
 use super::nearest;
@@ -89,7 +90,7 @@ fn wrong_commands_and_options_are_found() {
 /// All commands and options that the CLI accepts.
 pub struct CliDefinition {
     root: clap::Command,
-    /// The options of all commands: `--name`.
+    /// The long options of all commands, with their dashes, such as `--name`.
     options: BTreeSet<String>,
     /// The names of all commands, including subcommands.
     commands: BTreeSet<String>,
@@ -122,7 +123,7 @@ impl CliDefinition {
 
     /// The errors in the commands and options of a code snippet.
     fn errors(&self, code: &Code) -> Vec<String> {
-        // A note such as `(node lost)` is output.
+        // Skip parenthesized notes such as `(node lost)`, which are output rather than commands.
         if code.text.starts_with('(') {
             return Vec::new();
         }
@@ -131,12 +132,12 @@ impl CliDefinition {
         let mut errors: Vec<String> = self.unknown_options(comment.split_whitespace()).collect();
         for words in commands(line, code.is_script) {
             let words: Vec<&str> = words.iter().map(String::as_str).collect();
-            // In `cargo test -p rswarm` it is the name of a package.
+            // After `-p`, as in `cargo test -p rswarm`, "rswarm" is a package name and not a command.
             let is_command = |at: &usize| words[*at] == "rswarm" && (*at == 0 || words[*at - 1] != "-p");
             let starts: Vec<usize> = (0..words.len()).filter(is_command).collect();
             errors.extend(starts.iter().filter_map(|at| self.parse_error(&words[*at..], code.is_script)));
-            // Text may leave out the program's name, and the command too. `rswarm context docker` does not make the
-            // docker command one of ours.
+            // Inline code may omit `rswarm`, and even the subcommand. Snippets that start with `docker` are skipped,
+            // even though `rswarm context docker` makes that a subcommand name.
             let is_ours = starts.is_empty() && !code.is_script;
             let Some(first) = words.first().filter(|first| is_ours && **first != "docker") else {
                 continue;
@@ -161,7 +162,7 @@ impl CliDefinition {
         match error.kind() {
             ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => return None,
             ErrorKind::UnknownArgument | ErrorKind::InvalidSubcommand => {}
-            // Only a script has to be complete. Text may leave out values, and use placeholders.
+            // Other errors count only in scripts. Inline code may omit values and use placeholders.
             _ if is_script => {}
             _ => return None,
         }
@@ -174,7 +175,7 @@ impl CliDefinition {
         Some(parts.collect::<Vec<_>>().join("; "))
     }
 
-    /// A message for each option among these words that no command has.
+    /// Returns an error message for each option in `words` that no command accepts.
     fn unknown_options<'a>(&self, words: impl Iterator<Item = &'a str>) -> impl Iterator<Item = String> {
         words.filter_map(|word| {
             let end = word.find(|c: char| c != '-' && !c.is_ascii_alphanumeric()).unwrap_or(word.len());
@@ -190,7 +191,7 @@ impl CliDefinition {
     }
 }
 
-/// A line of a script, and the comment at its end.
+/// Splits a shell line into the command and its trailing comment.
 fn split_comment(line: &str) -> (&str, &str) {
     line.match_indices('#')
         .map(|(at, _)| line.split_at(at))

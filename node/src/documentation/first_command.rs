@@ -1,4 +1,5 @@
-//! The README starts with `cargo run`, which runs this binary only if exactly one package in the workspace selects it.
+//! Checks that the README's first command, `cargo run`, runs this binary. That requires exactly one package in the
+//! workspace to set `default-run`.
 
 use std::process::Command;
 

@@ -1,15 +1,15 @@
-//! The keys of `--format` and of JSON output.
+//! Checks that the `--format` and JSON output keys mentioned in the documentation exist.
 
 use super::code;
 use super::nearest;
 use std::collections::BTreeSet;
 use std::fs;
 
-/// The sources that print objects, or declare their fields.
+/// The source directories that are searched for output keys.
 const SOURCES: [&str; 3] = ["cli/src", "control/src", "formats/src"];
-/// The second heading of tables whose rows list keys.
+/// A Markdown table lists output keys if its second column has one of these headings.
 const KEY_COLUMN_HEADINGS: [&str; 2] = ["columns", "keys"];
-/// The words between the keys in such rows.
+/// Ordinary words that may appear between the output keys in a table cell, and are ignored.
 const IGNORED_WORDS: [&str; 7] = ["also", "and", "for", "or", "their", "variants", "with"];
 
 #[test]
@@ -60,7 +60,7 @@ fn is_key_char(c: char) -> bool {
     c.is_ascii_alphanumeric()
 }
 
-/// The keys that a page names, with their lines.
+/// Returns the output keys that a page mentions, with their line numbers.
 fn keys_in_page(page: &str) -> Vec<(usize, &str)> {
     let mut found = Vec::new();
     let mut is_table_of_keys = false;

@@ -1,4 +1,4 @@
-//! Checks the links between pages, and that the book has every page.
+//! Checks the links between documentation pages, and that the table of contents lists every page.
 
 use super::code;
 use std::fs;
@@ -12,7 +12,7 @@ fn links_lead_to_existing_pages_and_headings() {
             let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
             let target = if file.is_empty() { path.clone() } else { path.with_file_name(file) };
             let has_anchor = || anchors(&fs::read_to_string(&target).expect("a page")).any(|it| it == anchor);
-            // The site has only the files in `docs/`.
+            // Links from `docs/` must stay within `docs/`, because only that directory is published on the site.
             let is_in_site = target.canonicalize().is_ok_and(|target| {
                 page == "README.md"
                     || code::root().join("docs").canonicalize().is_ok_and(|docs| target.starts_with(docs))
@@ -28,7 +28,7 @@ fn links_lead_to_existing_pages_and_headings() {
 #[test]
 fn the_table_of_contents_lists_every_page() {
     let summary = fs::read_to_string(code::root().join("docs/SUMMARY.md")).expect("the table of contents");
-    // `rswarm drill` writes the scorecard, which is not part of the repository.
+    // Exempt `scorecard.md`, which `rswarm drill` generates and which is not part of the repository.
     let listed: Vec<&str> = links(&summary).chain(["SUMMARY.md", "scorecard.md"]).collect();
     for (page, _) in code::pages() {
         let is_listed = page.strip_prefix("docs/").is_none_or(|page| listed.contains(&page));

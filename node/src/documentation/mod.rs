@@ -1,5 +1,5 @@
-//! The documentation names only commands, options and keys that exist: README.md and all pages in `docs/` are
-//! compared with this program's own definition of its command line.
+//! Tests that the documentation mentions only commands, options and output keys that exist. README.md and all pages in
+//! `docs/` are compared with the binary's own command-line definition.
 
 mod code;
 mod commands;

@@ -1,4 +1,4 @@
-//! The reference as man pages, for the packages.
+//! Renders the CLI and configuration reference as man pages, for the distribution packages.
 
 use super::{CONFIGURATION_INTRO, Page, examples, full_name, split_code_spans, usage, visible_commands};
 use anyhow::Result;
@@ -6,7 +6,7 @@ use clap::Command;
 use clap_mangen::Man;
 use clap_mangen::roff::{Inline, Roff, bold, roman};
 
-/// A page in section 1 for each command, and one in section 5 for the configuration file.
+/// Renders a section 1 man page for each command, and a section 5 page for the configuration file.
 pub fn render_pages(root: &Command) -> Result<Vec<Page>> {
     let source = format!("rswarm {}", env!("CARGO_PKG_VERSION"));
     let commands = visible_commands(root).into_iter().map(|command| command_page(command, &source));
@@ -14,7 +14,7 @@ pub fn render_pages(root: &Command) -> Result<Vec<Page>> {
 }
 
 fn command_page(command: &Command, source: &str) -> Result<Page> {
-    // The default synopsis lists every option, and some commands have more than a hundred.
+    // Override the default synopsis, which lists every option; some commands have more than a hundred.
     let man = with_title(command.clone().override_usage(usage(command)), source);
     let mut text = Vec::new();
     man.render(&mut text)?;
@@ -43,7 +43,7 @@ fn configuration_page(source: &str) -> Result<Page> {
     roff.control("SH", ["DESCRIPTION"]).text(style_code_spans(CONFIGURATION_INTRO)).control("SH", ["KEYS"]);
     for (header, keys) in rswarm::config::documented_tables() {
         if let Some(header) = header {
-            // The heading is on a line of its own, because an argument cannot contain quotes.
+            // Put the heading on its own line, because a roff macro argument cannot contain quotes.
             roff.control("SS", []).text([roman(header)]);
         }
         for key in keys {

@@ -1,4 +1,4 @@
-//! The reference as Markdown pages, for the documentation site.
+//! Renders the CLI and configuration reference as Markdown pages, for the documentation site.
 
 use super::{
     CONFIGURATION_INTRO, Page, examples, full_name, split_code_spans, subcommands, usage, visible_commands,
@@ -8,7 +8,7 @@ use clap::{Arg, ArgAction, Command};
 use rswarm_cli::parser::ALIASES;
 use rswarm_cli::parser::help::COMMAND_GROUPS;
 
-/// The index, the configuration, and a page for each top-level command.
+/// Renders the index page, the configuration page, and a page for each top-level command.
 pub fn render_pages(root: &Command) -> Vec<Page> {
     let commands = subcommands(root).map(|command| {
         let sections = visible_commands(command).into_iter().enumerate();
@@ -55,7 +55,7 @@ fn render_configuration() -> String {
     text
 }
 
-/// One command, without the details of its subcommands.
+/// Renders the section for one command. Its subcommands are only linked, not described.
 fn render_command(command: &Command, level: &str) -> String {
     let about = render_help(command.get_long_about().or(command.get_about()));
     let mut text = format!("{level} {}\n\n{about}\n\n```text\n{}\n```\n", full_name(command), usage(command));
@@ -79,7 +79,7 @@ fn render_command(command: &Command, level: &str) -> String {
     text
 }
 
-/// A command's arguments under the headings of its help. The global options are listed only once, in the index.
+/// Groups a command's arguments by help heading. Global options are omitted, because the index page lists them.
 fn argument_groups(command: &Command) -> Vec<(&str, Vec<&Arg>)> {
     let mut groups = vec![("Arguments", Vec::new()), ("Options", Vec::new())];
     for arg in command.get_arguments() {

@@ -63,7 +63,7 @@ fn visible_commands(command: &Command) -> Vec<&Command> {
     std::iter::once(command).chain(subcommands(command).flat_map(visible_commands)).collect()
 }
 
-/// The words that select a command: `rswarm service create`.
+/// Returns a command's full name, such as `rswarm service create`.
 fn full_name(command: &Command) -> &str {
     command.get_bin_name().unwrap_or(command.get_name())
 }

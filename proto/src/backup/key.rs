@@ -1,4 +1,5 @@
-//! The key of a backup: a recovery key, printed when the backup was made, or a passphrase.
+//! The encryption key of a backup. It comes from a passphrase, or from a recovery key that is printed when the backup
+//! is made.
 
 use crate::secret::{encode_base36, random_bytes};
 use crate::v1 as pb;
@@ -20,7 +21,7 @@ const MEMORY_KIB_MAX: u32 = 1 << 20;
 const PASSES_MAX: u32 = 64;
 const LANES_MAX: u32 = 64;
 
-/// 256 bits from which a backup's keys are derived. Written as text, they are a recovery key.
+/// The 256-bit master key from which a backup's keys are derived. Its text form is the recovery key.
 #[derive(Clone, PartialEq, Eq)]
 pub struct BackupKey([u8; 32]);
 
@@ -62,7 +63,7 @@ impl BackupKey {
         Ok((Self::from_passphrase(passphrase, &kdf)?, kdf))
     }
 
-    /// Derives a key from a passphrase with the parameters in a file. It is slow on purpose.
+    /// Derives a key from a passphrase, using the Argon2id parameters from a backup file. This is deliberately slow.
     ///
     /// # Errors
     /// If the passphrase is empty, or the parameters are invalid or cost too much.

@@ -49,7 +49,7 @@ pub enum InvalidBackup {
     Damaged {
         /// The position in the file.
         at: u64,
-        /// What is wrong at that position.
+        /// A description of the corruption.
         what: String,
     },
     /// The file is incomplete.
@@ -69,12 +69,12 @@ impl From<InvalidBackup> for io::Error {
     }
 }
 
-/// The part of a file before the chunks.
+/// The plaintext start of a backup file, before the encrypted chunks.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Preamble {
-    /// The header.
+    /// The decoded backup header.
     pub header: BackupHeader,
-    /// Everything up to the first chunk.
+    /// The raw bytes of the file up to the first encrypted chunk.
     pub bytes: Vec<u8>,
 }
 
@@ -145,8 +145,8 @@ fn nonce(chunk: u64) -> Nonce {
     Nonce::assume_unique_for_key(bytes)
 }
 
-/// Writes a backup of a state. Fills in the header's format, version, salt, key check value (`proof`) and state
-/// metadata. Blocks.
+/// Writes an encrypted backup of `state`, using blocking I/O. Fills in the header's format, version, salt, key check
+/// value (`proof`) and state metadata.
 ///
 /// # Errors
 /// If writing to `to` fails.
@@ -232,7 +232,7 @@ impl Write for ChunkEncryptor<'_> {
     }
 }
 
-/// Reads a backup: its header and the state. Blocks.
+/// Reads a backup's header and cluster state, using blocking I/O.
 ///
 /// # Errors
 /// [`InvalidBackup`], or an I/O error from the reader. Never panics on any input.
@@ -288,7 +288,7 @@ impl ChunkDecryptor<'_> {
         Ok(())
     }
 
-    /// Checks that nothing follows the state.
+    /// Checks that the backup has no trailing data after the snapshot.
     fn finish(&mut self) -> Result<()> {
         let reason = "unexpected data after the state";
         let at = self.reader.offset;

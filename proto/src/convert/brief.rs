@@ -1,5 +1,5 @@
-//! Brief lists, for clients that frequently read many objects. They omit previous specs, histories, and specs that
-//! were already sent with another task.
+//! Abbreviated ("brief") service and task lists, for clients that frequently read many objects. They omit previous
+//! specs, histories, and specs that were already sent with another task.
 
 use super::task::{decode_task, without_spec_and_history};
 use super::{Invalid, OnWire, field, required};
@@ -10,8 +10,8 @@ use rswarm_control::model::{PendingSpec, Service, ServiceSpec, Task, TaskSpec};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A service with the newest `previous_max` of its previous specs. With `without_tasks`, it has no previous specs and
-/// an empty task spec.
+/// Encodes a service with only its `previous_max` most recent previous specs. With `without_tasks`, it has no previous
+/// specs and an empty task spec.
 pub fn brief_service(service: &Service, previous_max: usize, without_tasks: bool) -> pb::Service {
     let Service {
         id,

@@ -1,4 +1,4 @@
-//! Parts of mounts and limits whose wire form differs from the model.
+//! Conversions for the mount options and resource limits whose wire form differs from the model.
 
 use super::{Invalid, OnWire, Problem, nested};
 use crate::v1 as pb;
@@ -65,7 +65,7 @@ impl OnWire<Option<u64>> for Swap {
     }
 }
 
-// Decoding `Resources` cannot fail.
+// `Resources` is converted by hand with `From` rather than `TryFrom`, because decoding it cannot fail.
 nested! { Resources = pb::Resources [or default]; }
 
 impl From<&Resources> for pb::Resources {

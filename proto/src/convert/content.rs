@@ -1,4 +1,4 @@
-//! Secrets, configs and credentials, and their data.
+//! Protobuf conversions for secrets, configs, registry credentials and their data.
 
 use super::{Invalid, OnWire};
 use crate::v1 as pb;

@@ -1,4 +1,5 @@
-//! Endpoint table deltas. Their lists are packed, since there may be many tasks, and every node reads them.
+//! Conversions for endpoint table deltas. Task lists are packed, because there may be many tasks and every node reads
+//! them.
 
 use super::{Invalid, OnWire, Problem, choices, field, messages, pair, required};
 use crate::v1 as pb;
@@ -31,7 +32,8 @@ messages! {
 pair!((u64, NodeEntry) = pb::TableNode { number, .. });
 pair!((ServiceId, ServiceAccess) = pb::TableService { id, .. });
 
-/// Encodes the delta of one part, in the form that is sent to all nodes.
+/// Encodes the delta for one part of the endpoint table (the nodes, one network, or the published ports), as it is sent
+/// to all nodes.
 pub fn encode_part(chunk: &PartDelta) -> Bytes {
     let payload = match chunk {
         PartDelta::Nodes(delta) => pb::table_part::What::Nodes(delta.into()),
@@ -46,10 +48,10 @@ pub fn encode_part(chunk: &PartDelta) -> Bytes {
     pb::TablePart { what: Some(payload) }.encode_to_vec().into()
 }
 
-/// Decodes all parts of a message, in order.
+/// Decodes the deltas in an endpoint table update, in order.
 ///
 /// # Errors
-/// If any part is invalid.
+/// If any delta is invalid.
 pub fn decode_parts(delta: &pb::TableUpdate) -> Result<Vec<PartDelta>, Invalid> {
     let read = |(index, bytes): (usize, &Bytes)| {
         decode_part(bytes.clone()).map_err(|error| error.within_field(format_args!("parts[{index}]")))
@@ -75,7 +77,7 @@ pub fn decode_part(bytes: Bytes) -> Result<PartDelta, Invalid> {
     }
 }
 
-/// Rows with the same properties are sent together.
+/// Task rows are encoded in groups, so that shared properties (service, network, state and so on) are sent once.
 impl OnWire<Vec<pb::TableRows>> for Vec<(NetworkAddress, TaskEntry)> {
     fn to_wire(&self) -> Vec<pb::TableRows> {
         // Each group also tracks its last address and last slot, for delta encoding.
@@ -213,7 +215,7 @@ impl OnWire<Vec<pb::TableRows>> for Vec<(NetworkAddress, TrafficState)> {
     }
 }
 
-/// Removed rows are sent as their addresses, too.
+/// Removed task rows are encoded as just their addresses.
 impl OnWire<Vec<pb::TableRows>> for Vec<NetworkAddress> {
     fn to_wire(&self) -> Vec<pb::TableRows> {
         let mut groups: BTreeMap<u32, Vec<Ipv4Addr>> = BTreeMap::new();

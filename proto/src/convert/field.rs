@@ -91,13 +91,13 @@ macro_rules! impl_wire_number {
 }
 impl_wire_number! {
     Ipv4Addr = u32: u32::from, Ipv4Addr::from;
-    // Durations beyond 584 years are sent as that maximum.
+    // Durations are sent in nanoseconds, and saturate at `u64::MAX` (about 584 years).
     Duration = u64: |time| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX), Duration::from_nanos;
     Timestamp = u64: |at| at.0, Timestamp;
     WallTime = u64: |at| at.0, WallTime;
     NodeId = u64: |id| id.0, NodeId;
     ServiceId = u64: |id| id.0, ServiceId;
-    // Zero is a missing value.
+    // For the following options, zero on the wire means `None`.
     Option<Ipv4Addr> = u32: |at| at.map_or(0, u32::from), |wire| (wire != 0).then(|| wire.into());
     Option<RaftId> = u64: |member_id| member_id.map_or(0, |member_id| member_id.0), |wire| (wire != 0).then_some(RaftId(wire));
     Option<u32> = u32: Option::unwrap_or_default, |wire| Some(wire).filter(|number| *number != 0);
@@ -190,7 +190,7 @@ impl<M: OnWire<W> + Ord, W> OnWire<Vec<W>> for BTreeSet<M> {
     }
 }
 
-/// A map as a list of messages, each with a key and its value. For small maps: it copies their entries.
+/// Encodes a map as a list of key-value messages. This clones every entry, so use it only for small maps.
 impl<K: Clone + Ord, V: Clone, W> OnWire<Vec<W>> for BTreeMap<K, V>
 where
     (K, V): OnWire<W>,

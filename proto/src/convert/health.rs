@@ -1,4 +1,4 @@
-//! Health checks, readiness probes, and their results.
+//! Protobuf conversions for health checks, readiness probes, and their results.
 
 use super::{Invalid, OnWire, field, nested, required};
 use crate::v1 as pb;
@@ -54,7 +54,8 @@ impl OnWire<(Option<pb::Probe>, bool)> for HealthTest {
     }
 }
 
-/// Tasks stored before health checks were introduced have no health value.
+/// A missing or unknown value decodes as `Unchecked`: tasks stored before health checks were introduced have no health
+/// value.
 impl OnWire<i32> for Health {
     fn to_wire(&self) -> i32 {
         let health = match self {

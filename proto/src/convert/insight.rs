@@ -1,4 +1,4 @@
-//! Explanations and events, for clients.
+//! Protobuf conversions for diagnostics: `rswarm why` explanations, events and dry-run results.
 
 use super::{Invalid, OnWire, Problem, choices, field, messages, nested, pair};
 use crate::v1 as pb;

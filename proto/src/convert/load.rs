@@ -7,7 +7,8 @@ use rswarm_control::load::{
 };
 use std::net::IpAddr;
 
-/// The largest number in a report. The leader can add up those of all nodes without overflow.
+/// The maximum value of a counter in a load report, so that the leader can sum the counters of all nodes without
+/// overflow.
 const COUNT_MAX: u64 = 1 << 40;
 
 messages! {
@@ -16,7 +17,7 @@ messages! {
     RequestLoad = wire::RequestLoad {
         service [service_id], window [window_ns], started, errors, open, idle_for [idle_ns], last_client;
         |it| {
-            // Users see this text.
+            // `last_client` is shown to users, so discard it unless it is a valid IP address.
             if it.last_client.parse::<IpAddr>().is_err() {
                 it.last_client.clear();
             }

@@ -153,7 +153,8 @@ macro_rules! choices {
 }
 pub(crate) use choices;
 
-/// Converts between a pair and a message. With `{ key, .. }`, the second value has all fields except the key.
+/// Generates conversions between a 2-tuple and a message. With `{ key, .. }`, the first element maps to the field
+/// `key`, and the second to all other fields.
 macro_rules! pair {
     (($first:ty, $second:ty) = $wire:ty { $a:ident, $b:ident }) => {
         impl $crate::convert::OnWire<$wire> for ($first, $second) {

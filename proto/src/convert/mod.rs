@@ -54,9 +54,9 @@ pub enum Problem {
     /// A number is too large.
     #[error("is {value}, but the maximum is {max}")]
     TooLarge {
-        /// The value.
+        /// The value that exceeds the maximum.
         value: u64,
-        /// The maximum.
+        /// The largest allowed value.
         max: u64,
     },
     /// Any other error, as a message.
@@ -102,7 +102,7 @@ pub(crate) fn require_at_most(max: u16, field: &str, value: impl Into<u16>) -> R
     Ok(())
 }
 
-/// Checks an object that was read from a message, or completes it.
+/// Runs `check` on a decoded value, to validate it or fill in fields.
 pub(crate) fn finish_decoding<M>(
     mut value: M,
     check: impl FnOnce(&mut M) -> Result<(), Invalid>,

@@ -38,8 +38,8 @@ impl OnWire<Option<String>> for Seccomp {
     }
 }
 
-/// Encoded as a flag that is set for an admin socket, and the name of a role that was added later. A daemon that does
-/// not know that name reads it as the viewer role.
+/// Encoded as an optional admin flag, plus a role name for the operator and editor roles, which were added later. A
+/// daemon that does not know the name falls back to the viewer role.
 impl OnWire<(Option<bool>, String)> for ApiSocket {
     fn to_wire(&self) -> (Option<bool>, String) {
         match self {

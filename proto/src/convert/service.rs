@@ -1,4 +1,4 @@
-//! Parts of services whose wire form differs from the model.
+//! Conversions for the service fields whose wire form differs from the model.
 
 use super::{Invalid, OnWire, field, pair};
 use crate::v1 as pb;
@@ -21,7 +21,7 @@ impl From<TaskCounts> for pb::ServiceStatus {
     }
 }
 
-/// Without a port, all ports and protocols are allowed.
+/// `None`, which allows all ports and protocols, is encoded as `(0, 0)`.
 impl OnWire<(i32, u32)> for Option<(u16, Protocol)> {
     fn to_wire(&self) -> (i32, u32) {
         self.map_or((0, 0), |(port, protocol)| (protocol.to_wire(), port.to_wire()))

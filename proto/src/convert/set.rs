@@ -1,4 +1,4 @@
-//! The results of applying an apply set, such as a stack.
+//! Protobuf conversions for the per-object results of deploying a stack or other apply set.
 
 use super::{OnWire, choices};
 use crate::v1::apply_set_response;

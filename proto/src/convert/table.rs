@@ -109,7 +109,7 @@ impl From<&Backend> for pb::Backend {
     fn from(backend: &Backend) -> Self {
         let Backend { slot, node, address, spec_version } = *backend;
         Self {
-            // Nodes that receive complete tables require valid ids here, but do not use them.
+            // Send placeholder IDs: nodes that receive complete tables require valid IDs here, but do not use them.
             task: TaskId(0).to_wire(),
             network: NetworkId(0).to_wire(),
             slot: slot.to_wire(),

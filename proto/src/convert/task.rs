@@ -1,4 +1,4 @@
-//! Tasks, and the task status reports that nodes send.
+//! Protobuf conversions for tasks and for the task status reports that nodes send.
 
 use super::{Invalid, OnWire, field, nested, pair, required};
 use crate::v1 as pb;
@@ -27,7 +27,7 @@ macro_rules! reason_codes {
 }
 reason_codes!(PendingReason, TaskReason);
 
-/// Sent by name, and omitted for a main container.
+/// Encoded as the role's name, or as an empty string for a main container.
 impl OnWire<String> for ContainerRole {
     fn to_wire(&self) -> String {
         if *self == Self::Main { String::new() } else { self.word().to_owned() }
@@ -193,7 +193,7 @@ impl OnWire<bool> for Actor {
     }
 }
 
-/// A report is sent without its node, which the session identifies.
+/// The node ID is not encoded, because the agent session already identifies the node.
 impl From<&Report> for pb::TaskReport {
     fn from(report: &Report) -> Self {
         let Report {

@@ -1,4 +1,4 @@
-//! Parts of changes whose conversions cannot be generated from their declarations.
+//! Handwritten conversions for the parts of state changes that cannot be generated from their declarations.
 
 use crate::convert::{Invalid, OnWire, Problem, field, messages};
 use crate::v1::store as disk;

@@ -15,7 +15,7 @@ use rswarm_control::{Proposal, Timestamp};
 /// The format version of proposals.
 pub const PROPOSAL_FORMAT: u32 = 1;
 
-/// The error for bytes that are not a proposal.
+/// An error from decoding a Raft log entry as a proposal.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum DecodeError {
     /// The bytes are not a protobuf message.

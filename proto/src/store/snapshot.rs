@@ -22,7 +22,7 @@ pub const RECORD_BYTES_MAX: usize = 16 << 20;
 
 const MAGIC: [u8; 8] = *b"RSWSNAP1";
 
-/// The error for bytes that are not a snapshot.
+/// An error from reading a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     /// The bytes could not be read.
@@ -36,7 +36,7 @@ pub enum SnapshotError {
     Damaged {
         /// The record's number, from 0.
         record: u64,
-        /// The reason.
+        /// A description of the corruption.
         why: String,
     },
     /// A record contains an invalid value.
@@ -44,7 +44,7 @@ pub enum SnapshotError {
     Invalid {
         /// The record's number, from 0.
         record: u64,
-        /// The error.
+        /// The invalid field, and what is wrong with it.
         source: Invalid,
     },
 }
@@ -106,11 +106,11 @@ pub fn write_snapshot(state: &State, to: &mut dyn Write) -> io::Result<()> {
     to.put(What::End(End { records }))
 }
 
-/// Reads a snapshot that [`write_snapshot`] has written, and no byte after it.
+/// Reads a snapshot written by [`write_snapshot`], without reading past its end.
 ///
 /// # Errors
-/// If `from` fails, or does not contain a snapshot in a known format. Never panics, and allocates only in
-/// proportion to the bytes read.
+/// If `from` fails, or does not contain a snapshot in a known format. Never panics, and allocates only in proportion to
+/// the bytes read.
 pub fn read_snapshot(from: &mut dyn Read) -> Result<State, SnapshotError> {
     let mut magic = [0; MAGIC.len()];
     from.read_exact(&mut magic)?;
@@ -145,7 +145,7 @@ macro_rules! records {
         $(#[$doc:meta])+
         $table:ident: $key:ty => $kind:ident $([record $record:ident])? $([key $field:ident])? $([put $put:ident])?,
     )+) => {
-        /// Writes the objects of all tables that have a record of their own.
+        /// Writes one record per object, for each table that declares a record type.
         fn write_objects(snapshot: &Snapshot, to: &mut RecordWriter) -> io::Result<()> {
             $($(for object in &snapshot.$table {
                 to.put(What::$record(object.to_wire()))?;

@@ -1,4 +1,4 @@
-//! The log as openraft sees it: entries are read from memory and written to the write-ahead log.
+//! Implements openraft's log storage: entries are read from memory and written to the write-ahead log.
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
@@ -194,7 +194,8 @@ impl RaftLogReader<Types> for LogStore {
     }
 }
 
-// Each write changes the memory and is queued for the disk under the same lock, so both have the same order.
+// Each write updates the in-memory log and is queued for the WAL under the same lock, so both see writes in the same
+// order.
 impl RaftLogStorage<Types> for LogStore {
     type LogReader = Self;
 
@@ -236,7 +237,8 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         let memory = self.read();
-        // The stored index may refer to entries that were truncated or replaced by a snapshot.
+        // Clamp the stored commit index to the end of the log: it may refer to entries that were truncated or replaced
+        // by a snapshot.
         Ok(memory.committed.min(memory.last_log_id()))
     }
 

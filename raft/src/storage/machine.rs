@@ -1,4 +1,4 @@
-//! The state machine as openraft sees it: applies entries in batches, and stores its snapshots as files.
+//! Implements openraft's state machine trait: applies entries in batches, and stores snapshots as files.
 
 use std::io::{self, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -42,7 +42,7 @@ impl Machine {
         Self { shared: Arc::new(Mutex::new(state)), applied: Arc::default(), snapshots }
     }
 
-    /// The index of the last applied entry, updated at once.
+    /// Subscribes to the index of the last applied entry, which is updated right after each batch.
     pub(crate) fn applied(&self) -> watch::Receiver<u64> {
         self.applied.subscribe()
     }
@@ -52,7 +52,7 @@ impl Machine {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // Panics of the state machine are caught where they occur, and recorded.
+        // Ignore lock poisoning: state machine panics are caught where they occur, and recorded in `poisoned`.
         self.shared.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 }
@@ -113,7 +113,8 @@ impl State {
 
 /// Writes a snapshot of a frozen state.
 pub(crate) struct Builder {
-    /// The lock only exists because openraft requires builders to be `Sync`; it never shares them.
+    /// The state to write. The mutex exists only because openraft requires builders to be `Sync`, although it never
+    /// shares them.
     frozen: Mutex<Option<io::Result<Box<dyn Frozen>>>>,
     meta: SnapshotMeta,
     snapshots: Snapshots,
@@ -160,8 +161,8 @@ impl RaftStateMachine<Types> for Machine {
                 responders.push(responder);
             }
             check_failpoint("apply")?;
-            // Even a small entry can take long. On a worker thread, it would hold up the tasks that this one has just
-            // woken, which other workers cannot steal, and with them the heartbeats.
+            // Apply on a blocking thread, because even a small entry can be slow. On an async worker, this would stall
+            // the tasks that it has just woken, which other workers cannot steal, and so delay the heartbeats.
             let machine = self.clone();
             let (responses, applied) = blocking(move || {
                 let mut state = machine.state();
@@ -197,7 +198,7 @@ impl RaftStateMachine<Types> for Machine {
             let restored = state
                 .run_catching_panic("restore a snapshot", |machine| machine.restore(index, &mut reader))?;
             if let Err(error) = restored {
-                // The state may be partly restored.
+                // Poison the state machine, because it may be only partly restored.
                 state.poisoned = true;
                 let path = file.path.display();
                 return Err(io::Error::new(error.kind(), format!("cannot restore {path}: {error}")));
@@ -218,7 +219,7 @@ impl RaftStateMachine<Types> for Machine {
     }
 }
 
-/// Runs a blocking operation on a thread where it delays nothing else.
+/// Runs a blocking I/O operation without blocking the async runtime. A join error is returned as an I/O error.
 pub(crate) async fn blocking<T: Send + 'static>(
     operation: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {

@@ -1,4 +1,4 @@
-//! A manager's files: its key, the log's segments and the last snapshots, in one locked directory.
+//! A manager's Raft storage: the encryption key, the log segments and the latest snapshots, in one locked directory.
 
 pub(crate) mod log;
 pub(crate) mod machine;
@@ -89,7 +89,8 @@ impl Dir {
 
     /// Unlocks the directory. Afterwards only temporary files may be written to it.
     pub(crate) fn release(&self) {
-        // Closing is not enough, because a child process shares the lock between its fork and its exec.
+        // Unlock explicitly: closing the file is not enough, because a child process shares the lock between fork and
+        // exec.
         if let Some(file) = self.lock.lock().expect("nothing panics while it holds this lock").take() {
             let _ = file.unlock();
         }

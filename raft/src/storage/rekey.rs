@@ -1,8 +1,8 @@
-//! Wraps and unwraps the log's key.
+//! Wraps (encrypts) and unwraps the key that encrypts the Raft log.
 //!
-//! A key that was once stored in plain form is replaced, not wrapped. Every file is first copied under the new key.
-//! Storing that key is the commit point: after a crash, the copies replace the files if the key is wrapped, and are
-//! deleted otherwise.
+//! A key that was ever stored in plaintext is replaced rather than wrapped. Every file is first copied and re-encrypted
+//! with the new key. Storing that key is the commit point: after a crash, the copies replace the original files if the
+//! key is wrapped, and are deleted otherwise.
 
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -44,7 +44,8 @@ pub fn wrap_new_key(config: &Config) -> Result<(), OpenError> {
         .and_then(|()| snapshot::stage_rekeyed(&old, &new).and_then(|()| sync_dir(path)).map_err(io))
         .and_then(|()| new.key.store(path, Some(wrapping)));
     committed.and(seal::finish_or_revert_rekey(path))?;
-    // Keep the old key out of the disk's free blocks, where the file system overwrites in place.
+    // Zero the old key file, so that the key does not linger in free disk blocks. This works only on file systems that
+    // overwrite in place.
     let metadata = key_file.metadata().map_err(io)?;
     if metadata.nlink() == 0 {
         key_file
@@ -55,7 +56,7 @@ pub fn wrap_new_key(config: &Config) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// Stores the key of the open log in `dir` in plain form. Blocks.
+/// Rewrites the key file of the open log in `dir` so that the key is stored in plaintext. This function blocks.
 ///
 /// # Errors
 /// If the key file cannot be read or replaced.

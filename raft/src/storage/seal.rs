@@ -21,15 +21,15 @@ pub(crate) const SALT_BYTES: usize = 16;
 pub(super) const KEY_FILE: &str = "raft.key";
 const KEY_MAGIC: &[u8; 8] = b"RSWRKEY1";
 const KEY_FILE_BYTES: usize = 8 + 4 + 32 + 12 + 48 + 4;
-/// The key is stored in plain form.
+/// Marks a key file in which the key is stored in plaintext.
 const WRAP_NONE: u32 = 0;
-/// The key is encrypted with a [`WrappingKey`].
+/// Marks a key file in which the key is encrypted with a [`WrappingKey`].
 const WRAP_AES_GCM: u32 = 1;
 
 pub(crate) struct MasterKey([u8; 32]);
 
 impl MasterKey {
-    /// The key of the fuzzer's files.
+    /// A fixed encryption key for the files that the fuzzer uses.
     #[cfg(any(test, feature = "fuzz"))]
     pub(crate) const FUZZ: Self = Self([7; 32]);
 
@@ -68,7 +68,7 @@ impl MasterKey {
             return Err(damaged("key file checksum mismatch"));
         }
         if body[8..12] != WRAP_NONE.to_le_bytes() {
-            // A wrong key must not count as damage, which makes a manager discard its log.
+            // Report a wrong wrapping key as `Locked`, not as corruption, which would make the manager discard its log.
             let wrapping = wrapping.filter(|_| body[8..12] == WRAP_AES_GCM.to_le_bytes());
             let key = wrapping.and_then(|wrapping| wrapping.decrypt(KEY_FILE, &body[44..])?.try_into().ok());
             return key.map(Self).ok_or_else(|| OpenError::Locked { file: path.to_owned() });
@@ -126,7 +126,7 @@ pub(super) fn is_wrapped(dir: &Path) -> Result<bool, OpenError> {
     }
 }
 
-/// The name of a file's copy that is encrypted with the next key.
+/// Returns the path at which a file's re-encrypted copy is staged during a key change.
 pub(super) fn staged_path(path: &Path) -> std::path::PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(".rekeyed");

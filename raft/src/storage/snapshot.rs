@@ -23,7 +23,7 @@ use crate::types::{LogId, SnapshotMeta};
 
 const MAGIC: &[u8; 8] = b"RSWRSNP\n";
 const HEADER_BYTES: usize = 64;
-/// Size of a chunk before sealing.
+/// The plaintext size of a snapshot chunk, in bytes.
 pub(crate) const CHUNK_BYTES: usize = 1 << 20;
 /// Number of complete snapshots that are kept: the newest, and one as a fallback.
 const RETAINED_MAX: usize = 2;
@@ -44,7 +44,7 @@ pub(crate) struct Snapshots {
 
 struct State {
     newest: Option<SnapshotFile>,
-    /// Set when the log shuts down: a snapshot still being written must not replace anything then.
+    /// Set when the log shuts down, after which a snapshot that is still being written must not be installed.
     closed: bool,
 }
 
@@ -165,7 +165,8 @@ impl Snapshots {
     }
 }
 
-/// Copies each snapshot under the key of `new`. A corrupt one is left behind, since it is never used.
+/// Stages a copy of each snapshot, re-encrypted with the key of `new`. Corrupt snapshots are skipped, since they are
+/// never used.
 pub(super) fn stage_rekeyed(old: &Dir, new: &Dir) -> io::Result<()> {
     for path in complete_files(&old.path)? {
         if matches!(Reader::verify(old, &path), Err(OpenError::Damaged { .. })) {
@@ -185,7 +186,7 @@ fn file_name(meta: &SnapshotMeta) -> String {
     format!("{index:016x}-{term:016x}.snapshot")
 }
 
-/// The complete files in `dir`, oldest first.
+/// Returns the paths of the complete snapshot files in `dir`, oldest first.
 fn complete_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut paths = Vec::new();
     for file in std::fs::read_dir(dir)? {
@@ -215,7 +216,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The file to which a [`Writer`] writes.
 struct SnapshotOutput {
     file: File,
-    /// The state that shows whether the log is closed, for a writer that waits for space.
+    /// If set, writes to a full disk are retried until this state says that the log is closed.
     shutdown_state: Option<Arc<Mutex<State>>>,
 }
 

@@ -1,4 +1,5 @@
-//! The hosts for which labels could get traffic or certificates, from the gateway or from Traefik itself.
+//! Finds the hosts for which a service's Traefik labels could attract traffic or certificates, from the built-in
+//! gateway or from Traefik itself.
 
 use super::rule;
 use crate::{HostRule, Rule};

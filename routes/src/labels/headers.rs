@@ -53,7 +53,8 @@ pub(super) fn read(options: &mut Options<'_>) -> Result<Vec<Middleware>, String>
 fn parse_hsts(options: &mut Options<'_>) -> Option<String> {
     let subdomains = if options.is_on("stsincludesubdomains") { "; includeSubDomains" } else { "" };
     let preload = if options.is_on("stspreload") { "; preload" } else { "" };
-    // The header is always sent; browsers ignore it without TLS (RFC 6797, section 8.1).
+    // Ignore `forceSTSHeader`, because the HSTS header is always sent; browsers ignore it without TLS (RFC 6797,
+    // section 8.1).
     options.take_raw("forcestsheader");
     let seconds = options.text("stsseconds").parse::<u64>().ok().filter(|seconds| *seconds > 0)?;
     Some(format!("max-age={seconds}{subdomains}{preload}"))

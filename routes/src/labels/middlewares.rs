@@ -1,12 +1,12 @@
-//! The middlewares among Traefik's labels: `traefik.http.middlewares.NAME.KIND.OPTION`.
+//! Parses middlewares from Traefik labels of the form `traefik.http.middlewares.NAME.KIND.OPTION`.
 
 use super::options::Options;
 use super::{Warning, access, headers};
 use crate::{Middleware, PathRewrite, Pattern, Redirect};
 
-/// The kinds that are safe to ignore, because they do not affect whether a request is allowed.
+/// The middleware kinds that are safe to ignore, because they do not affect whether a request is allowed.
 const IGNORED_KINDS: [&str; 5] = ["circuitbreaker", "contenttype", "errors", "grpcweb", "retry"];
-/// The middleware kinds that release b9d63a4a supported. That release blocked routers that used any other kind.
+/// The middleware kinds that rswarm 0.1.0 supported. That release blocked routers that used any other kind.
 const LEGACY_KINDS: [&str; 10] = [
     "addprefix",
     "basicauth",
@@ -19,7 +19,8 @@ const LEGACY_KINDS: [&str; 10] = [
     "replacepath",
     "stripprefix",
 ];
-/// The maximum number of definitions that a router can reach through chains.
+/// The maximum number of middleware definitions that one router may use, including those reached through `chain`
+/// middlewares.
 const CHAIN_MAX: usize = 100;
 
 /// The definition of a middleware.
@@ -35,7 +36,7 @@ pub struct MiddlewareDefinition {
 #[derive(Default)]
 pub(super) struct ResolvedMiddlewares {
     pub(super) middlewares: Vec<Middleware>,
-    /// Whether any of these middlewares was unsupported in release b9d63a4a.
+    /// Whether any of these middlewares was unsupported in rswarm 0.1.0.
     pub(super) uses_new_features: bool,
 }
 

@@ -24,13 +24,14 @@ use options::{Options, parse_bool};
 use routers::{Router, Scope};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Labels, as users write them.
+/// A service's unparsed labels, by key.
 type Labels = BTreeMap<String, String>;
 
 /// Middlewares by their lowercase names.
 pub type Definitions = BTreeMap<String, MiddlewareDefinition>;
 
-/// Labels that request the default behavior, or that only constraints read.
+/// Traefik labels that are ignored without a warning, because they request the default behavior or are used only by
+/// provider constraints.
 const NO_OP_LABELS: [&str; 5] =
     ["constraint-label", "docker.network", "docker.lbswarm", "swarm.network", "swarm.lbswarm"];
 /// The maximum number of routes from the labels of one service.
@@ -41,8 +42,8 @@ const ROUTES_MAX: usize = 4_096;
 pub struct Context<'a> {
     /// The service's name.
     pub service: &'a str,
-    /// The cluster's settings. `None` means that labels were enabled under release b9d63a4a, so only the routers that
-    /// it supported are served.
+    /// The cluster's settings for Traefik labels. `None` means that label routing was enabled under rswarm 0.1.0, so
+    /// only the routers which that release supported are served.
     pub settings: Option<&'a LabelSettings>,
     /// The port for routers that do not specify a port; 0 if it is not known.
     pub default_port: u16,
@@ -62,7 +63,7 @@ pub struct LabelRoutes {
 pub struct Warning {
     /// The label's name.
     pub label: String,
-    /// The reason.
+    /// Why the label has no effect.
     pub text: String,
 }
 
@@ -90,8 +91,9 @@ pub fn forward_auth_urls(labels: &Labels) -> impl Iterator<Item = &str> {
     labels.iter().filter(move |(label, _)| is_address(label)).map(|(_, url)| url.trim())
 }
 
-/// The middlewares that services define for each other. If two services define a name differently, other
-/// services' routes that use it are blocked, because one of the definitions might not require a password.
+/// Collects the middlewares that services define in their labels, for other services to use. If two services define the
+/// same name differently, other services' routes that use it are blocked, because one of the definitions might not
+/// require a password.
 pub fn shared_middlewares<'a>(services: impl IntoIterator<Item = &'a Labels>) -> Definitions {
     let mut shared = Definitions::new();
     let parse_service_middlewares = |labels| LabelGroups::new(labels).parse_middlewares(&mut Vec::new());
@@ -104,7 +106,7 @@ pub fn shared_middlewares<'a>(services: impl IntoIterator<Item = &'a Labels>) ->
     shared
 }
 
-/// The definitions of these middlewares, and of those that they chain to.
+/// Returns the definitions of the middlewares in `names`, and of all middlewares that they chain to.
 pub fn select_middlewares(names: &[String], shared: &Definitions) -> Definitions {
     let selected = std::cell::RefCell::new(Definitions::new());
     middlewares::resolve(names, "", |name| {
@@ -115,7 +117,7 @@ pub fn select_middlewares(names: &[String], shared: &Definitions) -> Definitions
     selected.into_inner()
 }
 
-/// The reason why a middleware of the cluster cannot be used, if there is one.
+/// Returns the reason why the shared middleware `name` cannot be used, or `None` if it is usable.
 pub fn check_middleware(name: &str, shared: &Definitions) -> Option<String> {
     let steps = middlewares::resolve(&[name.to_owned()], "", |name| shared.get(name)).middlewares;
     steps
@@ -123,7 +125,7 @@ pub fn check_middleware(name: &str, shared: &Definitions) -> Option<String> {
         .find_map(|step| if let Middleware::Blocked(reason) = step { Some(reason) } else { None })
 }
 
-/// The routes in a service's labels. `shared` are the middlewares of all services.
+/// Parses a service's Traefik labels into routes. `shared` holds the middlewares that all services define.
 pub fn read(labels: &Labels, context: &Context<'_>, shared: &Definitions) -> LabelRoutes {
     if is_enabled(labels) == Some(false) {
         return LabelRoutes::default();
@@ -164,7 +166,8 @@ fn is_traefik(label: &str) -> bool {
     label.get(..8).is_some_and(|prefix| prefix.eq_ignore_ascii_case("traefik."))
 }
 
-/// The labels of one service, grouped by the object that they describe, with lowercase names.
+/// One service's Traefik labels, grouped by the lowercase name of the router, service or middleware that they
+/// configure.
 #[derive(Default)]
 struct LabelGroups<'a> {
     routers: BTreeMap<String, Options<'a>>,

@@ -23,7 +23,7 @@ impl<'a> Options<'a> {
         self.take_raw(name).unwrap_or_default().trim()
     }
 
-    /// The items of a comma-separated list.
+    /// Removes an option and returns the items of its comma-separated value.
     pub(super) fn list(&mut self, name: &str) -> Vec<String> {
         self.text(name).split(',').map(str::trim).filter(|it| !it.is_empty()).map(str::to_owned).collect()
     }

@@ -7,15 +7,15 @@ use super::services::{self, Backends};
 use super::{Context, rule};
 use crate::{EntryPoints, HostRule, LabelRouter, LabelSettings, Middleware, PathRule, Route, Rule};
 
-/// Traefik's service that responds with 418 to every request.
+/// Traefik's built-in no-op service, which responds to every request with HTTP 418.
 const NOOP_SERVICE: &str = "noop@internal";
 /// The reason shown for a held router: a router that an older release ignored, and that an upgrade must not enable.
 const HELD_REASON: &str =
     "earlier versions did not serve it; run `rswarm http enable --dry-run`, and then `rswarm http enable`";
 
-/// A router, before it is split into routes.
+/// A parsed Traefik router, before it is expanded into one route per host and path combination.
 pub(super) struct Router {
-    /// The route that all alternatives share, apart from the rule.
+    /// The template for this router's routes, which differ only in their host and path rule.
     template: Route,
     alternatives: Vec<Rule>,
     /// Whether the router's rule is invalid, and so matches a superset of the intended requests.
@@ -55,7 +55,7 @@ impl Router {
             set_backend_and_middlewares(name, options, settings, scope, &mut template);
         let names = options.list("entrypoints");
         let entry_points = ListedEntryPoints::new(&names, settings);
-        // Release b9d63a4a served a router that lists only port 80 over plain HTTP, even with `tls`.
+        // For compatibility: rswarm 0.1.0 served a router that lists only port 80 over plain HTTP, even with `tls`.
         let was_plain = scope.context.settings.is_none() && entry_points.http && !entry_points.https;
         template.entry_points = entry_points.ports(names.is_empty(), is_tls && !was_plain);
         let was_dropped =
@@ -81,7 +81,7 @@ impl Router {
         let protects = error.is_some() || template.middlewares.iter().any(Middleware::may_reject_or_redirect);
         let mut alternatives = parsed.alternatives;
         if tls_options.is_err() {
-            // TLS options apply to the connection, and so to every request for the host.
+            // Block all paths of the host, because the unsupported TLS options would apply to the whole connection.
             alternatives
                 .iter_mut()
                 .filter(|it| it.host != HostRule::Any)
@@ -113,7 +113,8 @@ impl Router {
         self.alternatives.iter().map(|rule| &rule.host).filter(|_| !self.is_approximate)
     }
 
-    /// The router's routes. An invalid rule without a host blocks only its service's `service_hosts` hosts, not all hosts.
+    /// Expands the router into routes. An invalid rule without a host blocks only `service_hosts`, the hosts of its own
+    /// service, rather than all hosts.
     pub(super) fn routes(&self, service_hosts: &[&HostRule]) -> Vec<Route> {
         let route = |rule: Rule| Route { rule, ..self.template.clone() };
         let routes = self.alternatives.iter().flat_map(|rule| match &rule.host {
@@ -130,7 +131,8 @@ impl Router {
     }
 }
 
-/// Enables held routers that merely add access restrictions to requests already routed to the same service port.
+/// Unblocks routers that were kept disabled after an upgrade, if they only add access restrictions to requests that are
+/// already routed to the same service port.
 pub(super) fn enable_restricting_routers(routes: &mut [Route], routers: &[Router]) {
     let only_held = routers.iter().filter(|router| router.only_awaits_enable);
     let names: Vec<&String> =
@@ -163,8 +165,8 @@ pub(super) fn is_option(name: &str) -> bool {
         || name.starts_with("observability.")
 }
 
-/// Sets a route's backend and middlewares. Returns two flags: whether release b9d63a4a lacked support for the backend
-/// (an error if there is no backend), and whether it lacked support for any middleware.
+/// Sets a route's backend and middlewares. Returns two flags: whether rswarm 0.1.0 lacked support for the backend (an
+/// error if there is no backend), and whether it lacked support for any middleware.
 fn set_backend_and_middlewares(
     name: &str,
     options: &mut Options<'_>,
@@ -220,7 +222,7 @@ impl ListedEntryPoints {
                 _ if is_in(&settings.https_entry_points) => entry_points.https = true,
                 "web" | "http" | "webinsecure" => entry_points.http = true,
                 "websecure" | "https" | "websecured" => entry_points.https = true,
-                // Traefik's internal entry point for its dashboard.
+                // Ignore Traefik's internal entry point for its dashboard.
                 "traefik" => {}
                 _ => entry_points.unknown = Some(name.clone()),
             }
@@ -228,7 +230,7 @@ impl ListedEntryPoints {
         entry_points
     }
 
-    /// The ports of a router. A router with TLS is never served over plain HTTP.
+    /// Returns the gateway ports on which the router is served. A router with TLS is never served over plain HTTP.
     fn ports(&self, is_empty: bool, is_tls: bool) -> EntryPoints {
         match (self.http || is_empty, self.https || is_empty) {
             (false, false) => EntryPoints::None,

@@ -5,7 +5,7 @@ use super::syntax::{self, Expression};
 use crate::rule::parse_hostname;
 use crate::{HostRule, Matcher, PathMatch, PathRule, Pattern, Rule, address};
 
-/// The maximum number of alternatives that a rule is indexed under.
+/// The maximum number of host and path combinations under which one rule is indexed.
 const ALTERNATIVES_MAX: usize = 256;
 
 /// A router's rule.
@@ -31,8 +31,8 @@ pub(super) fn parse(text: &str) -> ParsedRule {
     ParsedRule { alternatives, condition: (!is_exact).then_some(matcher), error }
 }
 
-/// Converts an expression. An invalid matcher becomes the constant `unknown`, which flips under a negation, so that the
-/// result matches at least what was meant.
+/// Converts a rule expression to a matcher. An invalid call evaluates to the boolean `unknown`, which is inverted
+/// inside a negation, so that the result matches a superset of the intended requests.
 fn convert(expression: &Expression, unknown: bool, error: &mut Option<String>) -> Matcher {
     let mut convert_all =
         |operands: &[Expression]| operands.iter().map(|it| convert(it, unknown, error)).collect();
@@ -95,19 +95,20 @@ fn path(text: &str, kind: PathMatch) -> Result<Matcher, String> {
             .map(Matcher::PathRegexp);
     }
     let path = address::path(text).map_err(|_| format!("`{text}` is not a path"))?;
-    // Normalizing would turn the prefix `/.`, which matches `/.git`, into `/`.
+    // Keep a path that ends with a dot as written: normalizing would turn the prefix `/.`, which matches `/.git`, into
+    // `/`.
     let path = if text.ends_with('.') { text } else { &path };
     Ok(Matcher::Path(PathRule::new(path, kind).decode_for_matching()))
 }
 
-/// `key=value`, as Traefik 2 writes a query. An empty value matches every value.
+/// Parses a query matcher in Traefik 2's `key=value` syntax. An empty value matches every value.
 fn parse_query_pair(text: &str) -> Result<Matcher, String> {
     let (key, value) = text.split_once('=').ok_or(format!("`{text}` is not key=value"))?;
     let pattern = if value.is_empty() { Pattern::new("") } else { template_to_regex(value, ".*", "$") };
     Ok(Matcher::QueryRegexp(key.to_owned(), pattern?))
 }
 
-/// Whether a text has the variables of Traefik 2, as in `{name:[a-z]+}.example.com`.
+/// Whether `text` contains Traefik 2 template variables, as in `{name:[a-z]+}.example.com`.
 fn has_variables(text: &str) -> bool {
     text.split('{').skip(1).any(|rest| rest.starts_with(|c: char| c.is_ascii_alphabetic()))
 }
@@ -129,7 +130,8 @@ fn template_to_regex(text: &str, default: &str, end: &str) -> Result<Pattern, St
     Pattern::new(&format!("{pattern}{}{end}", regex::escape(rest)))
 }
 
-/// Matches the hostnames in a rule that cannot be parsed, or everything if it has none.
+/// Builds the fallback matcher for an unparsable rule: it matches the hostnames in the rule's text, or every request if
+/// there are none.
 fn mentioned_hosts(text: &str) -> Matcher {
     let tokens = text.split(|c: char| !c.is_ascii_alphanumeric() && !"-_.*/".contains(c));
     let hosts = tokens.filter(|token| token.contains('.')).filter_map(|token| parse_host(token).ok());

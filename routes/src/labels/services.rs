@@ -1,11 +1,12 @@
-//! The services among Traefik's labels, `traefik.http.services.NAME.OPTION`: the task port that a router forwards to.
+//! Parses Traefik services from labels of the form `traefik.http.services.NAME.OPTION`. Each defines the task port that
+//! a router forwards to.
 
 use super::options::Options;
 use super::{Context, Warning};
 use crate::{Protocol, Target};
 use std::collections::BTreeMap;
 
-/// The name of the sticky cookie unless the labels give one.
+/// The default name of the sticky session cookie.
 const DEFAULT_COOKIE: &str = "_task";
 
 /// A Traefik service: the task port that routers forward to, with its settings.
@@ -15,11 +16,11 @@ pub(super) struct Backend {
     pub(super) cookie: Option<String>,
     /// The names of the middlewares that run after the router's.
     pub(super) middlewares: Vec<String>,
-    /// Whether release b9d63a4a did not support this backend.
+    /// Whether this backend was unsupported in rswarm 0.1.0.
     pub(super) uses_new_features: bool,
 }
 
-/// The services in the labels by name, or the reason why they cannot be used.
+/// The Traefik services defined in the labels, by name. An error says why that service cannot be used.
 pub(super) type Backends = BTreeMap<String, Result<Backend, String>>;
 
 pub(super) fn read(
@@ -48,7 +49,8 @@ pub(super) fn read(
     options.reject_unread().map(|()| backend)
 }
 
-/// The sticky cookie. It is always `HttpOnly`, and `Secure` where the client uses TLS.
+/// Returns the name of the sticky session cookie, if it is enabled. The cookie is always `HttpOnly`, and `Secure` if
+/// the client uses TLS.
 fn parse_sticky_cookie(options: &mut Options<'_>) -> Option<String> {
     let is_on =
         options.is_on("loadbalancer.sticky.cookie") || options.has_prefix("loadbalancer.sticky.cookie.");

@@ -11,7 +11,7 @@ use std::path::Path;
 pub const READ_FLAGS: OFlags =
     OFlags::RDONLY.union(OFlags::NONBLOCK).union(OFlags::NOCTTY).union(OFlags::CLOEXEC);
 
-/// Resolves paths without leaving a directory.
+/// OS-specific file operations that resolve paths without escaping a root directory.
 pub trait Backend {
     /// A file of any type that has been located, but not opened for reading.
     type Handle;
@@ -39,6 +39,7 @@ pub trait Backend {
 
     fn create_fifo(parent: &OwnedFd, name: &[u8], mode: Mode) -> io::Result<()>;
 
-    /// Removes a directory with its contents. It fails at a mount point, so that the files of a volume stay.
+    /// Removes a directory recursively. Fails at a mount point, so that the files of a mounted volume are never
+    /// deleted.
     fn remove_tree(parent: &OwnedFd, name: &[u8], depth_max: usize) -> io::Result<()>;
 }

@@ -7,7 +7,7 @@ use std::io;
 /// The ID shown for a file whose owner is outside the mapped range, as in the kernel.
 const NOBODY: u32 = 65534;
 
-/// A range of host IDs.
+/// The range of host user and group IDs that is mapped into a container's user namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IdRange {
     /// The host ID for container ID 0.

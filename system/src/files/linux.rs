@@ -40,7 +40,7 @@ impl Backend for Linux {
     }
 
     fn open(file: &OwnedFd, flags: OFlags) -> Result<OwnedFd> {
-        // This opens the same file without resolving its path again.
+        // Reopen the `O_PATH` descriptor through `/proc`, so that the file's path is not resolved again.
         openat(CWD, format!("/proc/self/fd/{}", file.as_raw_fd()), READ_FLAGS | flags, Mode::empty())
     }
 

@@ -27,7 +27,7 @@ use std::path::Path;
 /// The deepest directory tree that is copied.
 const DEPTH_MAX: usize = 200;
 
-/// A root directory beneath which paths are resolved, with the ids of its files' owners.
+/// A root directory beneath which paths are resolved, with an optional user namespace ID mapping for file ownership.
 #[derive(Debug)]
 pub struct Root {
     directory: OwnedFd,

@@ -1,5 +1,6 @@
-//! Confines paths without `openat2`, for clients on other systems than Linux. It opens one component at a time with
-//! `O_NOFOLLOW`, so the kernel never sees `..` or follows a symlink. Every directory on a path must be readable.
+//! Confines paths to a root directory without `openat2`, for clients on non-Linux systems. It opens one component at a
+//! time with `O_NOFOLLOW`, so the kernel never sees `..` or follows a symlink. Every directory on a path must be
+//! readable.
 
 use super::backend::{Backend, READ_FLAGS};
 use super::needs_linux;
@@ -11,12 +12,12 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
-/// The most symlinks that are followed for one path, as in Linux.
+/// The maximum number of symlinks followed while resolving one path, as in Linux.
 const SYMLINKS_MAX: usize = 40;
 
 pub struct Posix;
 
-/// A name in an open directory.
+/// A file identified by its open parent directory and its name.
 pub struct DirectoryEntry {
     parent: OwnedFd,
     name: Vec<u8>,
@@ -94,12 +95,12 @@ impl Backend for Posix {
         opened.ok_or(Errno::NOENT)
     }
 
-    // macOS has no `mkfifoat` before version 13.
+    // Unsupported, because macOS has no `mkfifoat` before version 13.
     fn create_fifo(_: &OwnedFd, _: &[u8], _: Mode) -> io::Result<()> {
         Err(needs_linux("extracting a named pipe"))
     }
 
-    // Only the daemon replaces directories, and POSIX cannot detect a bind mount.
+    // Unsupported, because POSIX cannot detect bind mounts. Only the daemon, which runs on Linux, replaces directories.
     fn remove_tree(_: &OwnedFd, _: &[u8], _: usize) -> io::Result<()> {
         Err(needs_linux("replacing a directory"))
     }
@@ -110,7 +111,8 @@ fn look_up(parent: &OwnedFd, name: &[u8]) -> Result<DirectoryEntry> {
     Ok(DirectoryEntry { parent: fcntl_dupfd_cloexec(parent, 3)?, name: name.to_vec(), stat })
 }
 
-/// Empty components are kept, so that a trailing slash requires a directory.
+/// Splits a path into its components, last first. Empty components are kept, so that a trailing slash requires a
+/// directory.
 fn reversed_components(path: &[u8]) -> Vec<Vec<u8>> {
     path.rsplit(|byte| *byte == b'/').map(<[u8]>::to_vec).collect()
 }

@@ -15,7 +15,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-/// Where an archive is unpacked, relative to a path.
+/// Options for how an archive is unpacked at its destination path.
 #[derive(Clone, Debug, Default)]
 pub struct Target {
     /// For an archive of a single file or directory: the name it gets when the destination is a directory.
@@ -65,7 +65,7 @@ pub(super) fn unpack_with<B: Backend>(
             None => break,
         }
     }
-    // Adding files to a directory changes its time, so directories come last.
+    // Restore the directories' mtimes last, because adding a file to a directory changes its mtime.
     for (directory, mtime) in directory_mtimes.iter().rev() {
         let _ = futimens(directory, &timestamps(*mtime));
     }
@@ -148,7 +148,8 @@ impl Destination {
         }
     }
 
-    /// The components of a path, relative to the base.
+    /// Splits an archive entry's path into components relative to the destination directory, renaming or dropping the
+    /// first component as needed.
     fn components<'a>(&'a self, path: &'a [u8]) -> io::Result<Vec<&'a [u8]>> {
         let mut names: Vec<&[u8]> =
             path.split(|byte| *byte == b'/').filter(|name| !matches!(*name, b"" | b".")).collect();
@@ -282,7 +283,7 @@ fn write_atomically<B: Backend>(
     let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let file = B::open_beneath(parent, temporary.as_bytes(), flags, Mode::from_raw_mode(0o600))?;
     write(file.into()).and_then(|()| Ok(renameat(parent, &temporary, parent, name)?)).inspect_err(|_| {
-        // The first error is the one to report.
+        // Ignore a failure to clean up, so that the original error is reported.
         let _ = unlinkat(parent, &temporary, AtFlags::empty());
     })
 }

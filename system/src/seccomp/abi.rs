@@ -1,5 +1,5 @@
-//! The Linux constants and types in a seccomp filter. A client validates profiles on any system, whose C library
-//! lacks these or has other values. They are the same on x86-64 and arm64.
+//! The Linux constants and types that seccomp filters use. They are defined here because clients also validate profiles
+//! on other systems, whose C library lacks them or has different values. The values are the same on x86-64 and arm64.
 
 pub const EPERM: u32 = 1;
 pub const ENOSYS: u32 = 38;

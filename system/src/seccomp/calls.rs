@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-/// An architecture, as a filter sees it.
+/// A CPU architecture, with the identifiers that seccomp uses for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Architecture {
     /// The architecture's name in seccomp profiles.
@@ -26,7 +26,7 @@ pub static ARCHITECTURES: [Architecture; 2] = [
     Architecture { name: "SCMP_ARCH_ARM", audit: 0x4000_0028, column: 3 },
 ];
 
-/// This machine's architecture, by the names that profiles use in their conditions.
+/// The name of this machine's architecture in the `arches` conditions of seccomp profiles.
 pub const NATIVE_NAME: &str = if cfg!(target_arch = "x86_64") { "amd64" } else { "arm64" };
 
 /// System calls from this number on are architecture-private or belong to another ABI.

@@ -58,7 +58,7 @@ const ALWAYS_ALLOWED: &str = "\
     ugetrlimit umask uname unlink unlinkat uretprobe utime utimensat utimensat_time64 utimes vfork \
     vmsplice wait4 waitid waitpid write writev";
 
-/// Calls that are allowed with a capability.
+/// For each capability, the additional system calls that it allows.
 const ALLOWED_WITH_CAPABILITY: [(&str, &str); 14] = [
     ("BPF", "bpf"),
     ("DAC_READ_SEARCH", "open_by_handle_at"),
@@ -78,11 +78,12 @@ const ALLOWED_WITH_CAPABILITY: [(&str, &str); 14] = [
     ("SYS_RAWIO", "ioperm iopl"),
     ("SYS_TIME", "clock_settime clock_settime64 settimeofday stime"),
     ("SYS_TTY_CONFIG", "vhangup"),
-    // `clone3` passes its flags in memory, which a filter cannot read. The C library falls back to `clone`.
+    // Without `SYS_ADMIN`, `clone3` fails with `ENOSYS`, because it passes its flags in memory, which a filter cannot
+    // read. The C library then falls back to `clone`.
     ("", "clone3"),
 ];
 
-/// Whether the policy depends on a capability.
+/// Whether `capability` changes which system calls the default policy allows.
 pub(super) fn depends_on_capability(capability: &str) -> bool {
     ALLOWED_WITH_CAPABILITY.iter().any(|(name, _)| *name == capability)
 }
@@ -97,7 +98,7 @@ pub(super) fn default_policy() -> Policy {
         conditions: vec![Condition { index: 0, comparison, value }],
         ..rule(name, ALLOW)
     };
-    // The kernel reads only the lower half of these arguments.
+    // Compare only the low 32 bits of the `personality` and `socket` arguments, because the kernel ignores the rest.
     let lower = Comparison::Masked { mask: u32::MAX.into() };
     let mut rules = vec![
         rule(ALWAYS_ALLOWED, ALLOW),

@@ -134,7 +134,7 @@ impl Policy {
             start_span(*number, self.compile_rules(to, rules));
             start_span(number + 1, Target::Verdict(newer));
         }
-        // The x32 ABI has its own system call numbers, which would bypass the rules.
+        // Reject all x32 system calls: that ABI has its own numbers, which would bypass the rules.
         start_span(X32_SYSCALL_BIT, Target::Verdict(ERRNO | abi::ENOSYS));
         to.emit_binary_search(&spans)
     }
@@ -198,10 +198,10 @@ fn action_name(verdict: u32) -> (&'static str, Option<u32>) {
     }
 }
 
-/// The policy of a container; none if its calls are not filtered.
+/// Returns a container's seccomp policy, or `None` if the container is unconfined.
 ///
 /// # Errors
-/// A message, if the custom policy is invalid.
+/// If the custom profile is invalid.
 pub fn resolve_policy(chosen: &Seccomp) -> Result<Option<Policy>, String> {
     match chosen {
         Seccomp::Default => Ok(Some(default::default_policy())),

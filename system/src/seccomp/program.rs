@@ -33,7 +33,7 @@ pub enum Comparison {
 /// A condition on one argument of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Condition {
-    /// The argument, from 0 to 5.
+    /// The position of the system call argument, from 0 to 5.
     pub index: u8,
     pub comparison: Comparison,
     pub value: u64,
@@ -71,13 +71,13 @@ impl Program {
         }
     }
 
-    /// Loads four bytes of the data, and continues at `next`.
+    /// Emits an instruction that loads the 32-bit word at `offset` in `seccomp_data`, and continues at `next`.
     pub fn load(&mut self, offset: u32, next: Label) -> Label {
         self.fall_through_to(next);
         self.write(LOAD, 0, 0, offset)
     }
 
-    /// Continues at `on_true` if the loaded number equals `value`, or else at `on_false`.
+    /// Emits a jump to `on_true` if the accumulator equals `value`, and to `on_false` otherwise.
     pub fn if_equal(&mut self, value: u32, on_true: Label, on_false: Label) -> Label {
         self.emit_conditional_jump(JUMP_EQUAL, value, on_true, on_false)
     }
@@ -98,7 +98,7 @@ impl Program {
         self.emit_conditional_jump(JUMP_GREATER_EQUAL, spans[middle].0, above, below)
     }
 
-    /// Continues at `on_true` if the condition holds, or else at `on_false`.
+    /// Emits code that jumps to `on_true` if `condition` holds, and to `on_false` otherwise.
     pub fn emit_condition(&mut self, condition: &Condition, on_true: Label, on_false: Label) -> Label {
         let offset = ARGUMENTS_OFFSET + 8 * u32::from(condition.index);
         let (low, high) = (condition.value as u32, (condition.value >> 32) as u32);

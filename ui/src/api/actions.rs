@@ -1,4 +1,4 @@
-//! The actions, and the buttons and forms that start them.
+//! The actions that the web UI offers (scale, roll back, drain and so on), and the buttons and forms that start them.
 
 use super::Permission;
 use super::document::{Choice, Detail};
@@ -16,7 +16,7 @@ macro_rules! actions {
                 match self { $(Self::$variant => $label,)+ }
             }
 
-            /// The equivalent command, without its operand.
+            /// The equivalent CLI command, without the name of the object that it acts on.
             pub(super) fn command(self) -> &'static str {
                 match self { $(Self::$variant => $command,)+ }
             }
@@ -78,7 +78,7 @@ impl Button {
         }
     }
 
-    /// Fixes the revision or release to roll back to.
+    /// Sets the revision or release that this button rolls back to.
     pub(super) fn with_target(mut self, noun: &str, number: u64) -> Self {
         self.label = format!("{} to {noun} {number}", self.label);
         self.add_field("to", "", "hidden", &number.to_string());
@@ -90,7 +90,7 @@ impl Button {
         self
     }
 
-    /// Adds the field `to`, with the first option selected.
+    /// Adds a drop-down field named `to` for choosing the action's target. The first option is preselected.
     pub(super) fn add_targets(&mut self, label: &str, options: &[Choice]) {
         let value = options.first().map(|it| &it.value);
         self.fields.push(

@@ -7,7 +7,7 @@ use rswarm_cli::view_model::DisplayStatus;
 use rswarm_proto::v1 as pb;
 
 impl Api {
-    /// The last column names the receivers.
+    /// Lists the firing alerts. The last column holds the names of each alert's receivers.
     pub(super) async fn firing_alerts(&self) -> Result<Listing> {
         let response = self.reader().alerts.list_receivers(pb::ListReceiversRequest {}).await?.into_inner();
         let rows = response.firing.into_iter().filter_map(|pb::FiringAlert { event, receivers }| {

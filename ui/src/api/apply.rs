@@ -1,4 +1,5 @@
-//! Applies a plan, and streams the progress up to the outcome that the equivalent command would report.
+//! Applies a planned action, and streams its progress and final outcome as the equivalent CLI command would report
+//! them.
 
 use super::plan::PendingAction;
 use super::preview::preview;
@@ -23,7 +24,7 @@ use tonic::Code;
 
 /// An idle stream sends an empty line at this interval, so that proxies keep it open.
 pub(super) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// How long a command continues after its browser has left. That is enough to submit its change.
+/// How long a command keeps running after the browser disconnects, which gives it time to submit its change.
 const DISCONNECT_GRACE: Duration = Duration::from_secs(30);
 
 #[derive(Deserialize)]
@@ -68,7 +69,8 @@ pub(super) async fn apply(State(api): State<Arc<Api>>, body: Bytes) -> Result<Re
     Ok(reply::stream("application/x-ndjson", progress.chain(outcome).map(|line| line + "\n")))
 }
 
-/// Checks that the plan is current, commits it if it was simulated, and returns the remaining work.
+/// Checks that the plan is still current, commits it if it came from a dry run, and returns the job that remains to be
+/// run.
 async fn submit(api: &Api, token: &str) -> Result<Job> {
     let stale = |reason: &str| HttpError::new(StatusCode::PRECONDITION_FAILED, reason);
     let found = {
@@ -79,7 +81,7 @@ async fn submit(api: &Api, token: &str) -> Result<Job> {
         PendingAction::Simulated(plan, wait) => {
             match api.client().diagnostics.apply_plan(pb::ApplyPlanRequest { plan }).await {
                 Ok(applied) => Ok(wait.unwrap_or_else(|| Job::Rollout(Box::new(applied.into_inner())))),
-                // The dry run has passed, so the cluster has changed since.
+                // The dry run succeeded, so these errors mean that the cluster has changed since and the plan is stale.
                 Err(status)
                     if matches!(status.code(), Code::FailedPrecondition | Code::Aborted | Code::NotFound) =>
                 {

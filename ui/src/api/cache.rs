@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 const ENTRIES_MAX: usize = 64;
-/// A value lives this many times as long as fetching it took.
+/// A cached value's TTL is the time that fetching it took, multiplied by this factor.
 const LIFETIME_FACTOR: u32 = 200;
 const LIFETIME_MIN: Duration = Duration::from_secs(1);
 const LIFETIME_MAX: Duration = Duration::from_secs(20);
@@ -23,7 +23,7 @@ pub(super) struct Cache<T> {
 }
 
 impl<T> Cache<T> {
-    /// A cache for values that change only with their version.
+    /// Creates a cache without a TTL: a value is refetched when its version changes.
     pub(super) fn without_expiry() -> Self {
         Self { entries: Mutex::default(), never_expires: true }
     }

@@ -1,4 +1,5 @@
-//! The data of charts, summed over the histories that the nodes keep. A step without a sample is a gap, never 0.
+//! Computes chart data by summing the usage histories that the nodes keep. A time step without samples is shown as a
+//! gap, never as 0.
 
 use super::preview::find_node;
 use super::workloads::image;
@@ -38,13 +39,13 @@ enum Subject {
     Task,
 }
 
-/// What the charts cover.
+/// The nodes, tasks and services whose metrics the charts include.
 #[derive(Default)]
 struct Scope {
     nodes: BTreeSet<String>,
-    /// The empty ID stands for the whole machine.
+    /// The IDs of the tasks to include. An empty ID selects the usage of the whole machine.
     tasks: BTreeSet<String>,
-    /// `None` means all.
+    /// The names of the services whose HTTP traffic is included; `None` means all services.
     services: Option<Vec<String>>,
     deployments: Vec<(u64, String)>,
 }
@@ -77,7 +78,7 @@ async fn render(api: &Api, params: &Params) -> Result<String> {
     let mut nodes = Vec::from_iter(scope.nodes.iter().cloned());
     let is_routed =
         snapshot.services.values().any(|it| !it.hostnames.is_empty() && scope.has_service(&it.name));
-    // A request can enter through any node's gateway.
+    // Also query the other nodes, because a request can enter through any node's gateway.
     if is_routed && params.kind != Subject::Node {
         nodes.extend(snapshot.nodes.keys().filter(|id| !scope.nodes.contains(*id)).cloned());
     }
@@ -200,7 +201,8 @@ impl Scope {
 }
 
 impl Timeline {
-    /// The complete steps of the last hour or day. Not every node has a sample in the current step yet.
+    /// Creates an empty timeline for the last hour or day. It omits the current time step, for which not every node has
+    /// a sample yet.
     fn new(now_ms: u64, day: bool) -> Self {
         let (step_ms, count) = if day { (600_000, 143) } else { (30_000, 119) };
         let from_ms = (now_ms / step_ms).saturating_sub(count) * step_ms;
@@ -213,10 +215,11 @@ impl Timeline {
             .filter(|it| *it < self.steps.len())
     }
 
-    /// Adds one node's history.
+    /// Adds one node's CPU, memory and traffic history to the timeline.
     fn add(&mut self, used: &pb::NodeUse, scope: &Scope) {
         if let Some(history) = &used.history {
-            // Sums are divided by the node's samples, so a task and its replacement in one step count as one.
+            // Average over the node's samples in each time step, so that a task and its replacement within that step
+            // are not counted twice.
             let mut sums = vec![(BTreeSet::new(), None); self.steps.len()];
             for series in
                 history.series.iter().filter(|it| it.task.is_empty() || scope.tasks.contains(&it.task))
@@ -266,7 +269,8 @@ impl TimeStep {
         Some(self.latencies.iter().sum()).filter(|sum| *sum > 0.0)
     }
 
-    /// Interpolates within the bucket, like Prometheus's `histogram_quantile`.
+    /// Estimates a latency percentile by interpolating within its histogram bucket, like Prometheus's
+    /// `histogram_quantile`.
     fn percentile(&self, percent: f64) -> Option<f64> {
         let (mut rank, mut lower) = (self.responses()? * percent / 100.0, 0.0);
         for (count, upper) in self.latencies.into_iter().zip(LATENCY_BOUNDS_MS.map(f64::from)) {

@@ -1,4 +1,5 @@
-//! The common settings of a service, grouped for its screen. The daemon has masked what the user may not read.
+//! Groups the commonly used settings of a service for its detail screen. The daemon has already masked the values that
+//! the user may not read.
 
 use super::document::{Cell, Detail, code, link_by_name, text};
 use super::kinds::Kind;

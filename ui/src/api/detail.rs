@@ -1,4 +1,4 @@
-//! The screen of one object: its row of the list, its problems, its actions, and what belongs to it.
+//! Builds the detail screen of an object: its overview, problems, actions and related objects.
 
 use super::actions::Action;
 use super::document::{Choice, Detail, Listing, Row, link, link_by_name, state, text, time};
@@ -24,12 +24,13 @@ use std::sync::Arc;
 pub(super) struct Object {
     kind: Kind,
     id: String,
-    /// Leaves out the output of `inspect` if it has its own tab. It takes longer than the rest of the screen.
+    /// Omits the `inspect` output if it is shown on a separate tab, because it is slower to produce than the rest of
+    /// the screen.
     #[serde(default)]
     brief: bool,
 }
 
-/// The inputs of a screen.
+/// The context from which a detail screen is built.
 #[derive(Clone, Copy)]
 pub(super) struct ScreenBuilder<'a> {
     pub(super) api: &'a Api,
@@ -176,7 +177,8 @@ impl ScreenBuilder<'_> {
             detail.add_text("Data", &format!("({} bytes of binary data)", bytes.len()));
             return Ok(());
         };
-        // A text area turns all line endings into LF, so it would corrupt mixed ones.
+        // Offer editing only if the line endings are uniform: a `<textarea>` converts them all to LF, which would
+        // corrupt mixed line endings.
         let text = data.replace("\r\n", "\n");
         let is_crlf = text != data;
         detail.sections.push(json!({ "title": "Data", "text": escape(&text) }));
@@ -264,7 +266,8 @@ impl ScreenBuilder<'_> {
         Ok(())
     }
 
-    /// Adds the matching problems of `rswarm status`.
+    /// Adds the cluster problems (as listed by `rswarm status`) that satisfy `matches` to the screen, with suggested
+    /// fixes.
     pub(super) fn add_problems(self, detail: &mut Detail, matches: impl Fn(&Problem) -> bool) {
         for problem in self.snapshot.problems.iter().filter(|it| it.severity != "warning" && matches(it)) {
             let failure = detail.failure.get_or_insert_default();
@@ -279,7 +282,7 @@ impl ScreenBuilder<'_> {
         }
     }
 
-    /// Adds the matching rows of another list.
+    /// Adds a table of related objects: the rows in the listing of `kind` that satisfy `matches`.
     pub(super) async fn add_related(
         self,
         detail: &mut Detail,
@@ -297,16 +300,16 @@ impl ScreenBuilder<'_> {
         Ok(())
     }
 
-    /// Adds what a command prints about the object, or why it fails.
+    /// Runs a CLI command on the object, and adds its output or error as a text section.
     pub(super) async fn add_output(self, detail: &mut Detail, title: &str, command: &str) {
-        // Every screen with charts has tabs.
+        // A screen with charts shows this output on a separate tab, so a brief request can skip the command.
         if self.is_brief && detail.charts {
             detail.add_text(title, "");
             return;
         }
         let lines =
             jobs::output(self.api.connection.clone(), Job::StaleRead(arguments(command, &detail.id))).await;
-        // A config's data has its own section.
+        // Cut a config's data from the output, because the screen shows it in a separate section.
         let is_config = detail.kind == Some(Kind::Config);
         let join = |lines: Vec<String>| {
             Vec::from_iter(lines.into_iter().take_while(|line| !is_config || line != "Data:")).join("\n")
@@ -315,7 +318,7 @@ impl ScreenBuilder<'_> {
     }
 }
 
-/// The usual fix for a kind of problem whose command only shows details.
+/// Returns advice on fixing a kind of problem, for the kinds whose suggested command only shows details.
 fn advice(kind: &str) -> Option<&'static str> {
     Some(match kind {
         "crash-loop" | "given-up" => {

@@ -1,4 +1,5 @@
-//! The parts that all screens consist of. The page renders them without knowing the kinds of objects.
+//! The building blocks of the web UI's screens: cells, rows, tables and sections. The front end renders them without
+//! knowing the kinds of objects.
 
 use super::actions::Button;
 use super::kinds::Kind;
@@ -11,7 +12,7 @@ use serde_json::{Value, json};
 
 /// The maximum number of rows of a table on a detail screen.
 const SECTION_ROWS_MAX: usize = 100;
-/// The same for tasks, which link to their full list.
+/// The maximum number of rows in a detail screen's task table, which links to the full list.
 const TASK_ROWS_MAX: usize = 20;
 
 #[derive(Clone, Debug, Default, Serialize)]
@@ -47,7 +48,7 @@ pub(super) fn badge(status: DisplayStatus, label: impl Into<String>) -> Cell {
     Cell { status: Some(status), ..text(label) }
 }
 
-/// A badge for a state as the commands print it.
+/// Creates a status badge from a state name as the CLI prints it.
 pub(super) fn state(label: &str) -> Cell {
     let status = match label.split([' ', ':', ',']).next().unwrap_or_default() {
         "failed" | "failing" | "missed" | "lost" | "conflicted" | "rolled" => DisplayStatus::Bad,
@@ -61,7 +62,7 @@ pub(super) fn state(label: &str) -> Cell {
     if label.is_empty() { Cell::default() } else { badge(status, label) }
 }
 
-/// A point in time; 0 leaves the cell empty.
+/// Creates a timestamp cell, which is empty if `at_ms` is 0.
 pub(super) fn time(at_ms: u64) -> Cell {
     Cell { at_ms: (at_ms != 0).then_some(at_ms), ..Cell::default() }
 }
@@ -78,7 +79,7 @@ pub(super) fn link_by_name(kind: Kind, name: &str) -> Cell {
 pub(super) struct Row {
     #[serde(skip)]
     pub(super) id: String,
-    /// Empty for an object of the whole cluster.
+    /// The object's namespace; empty for a cluster-scoped object.
     #[serde(skip)]
     pub(super) namespace: String,
     /// The worst status among the cells.
@@ -90,7 +91,7 @@ pub(super) struct Row {
 }
 
 impl Row {
-    /// The row of an object, which begins with a link to it.
+    /// Creates the row for an object. The first cell links to the object's detail screen.
     pub(super) fn object(kind: Kind, id: &str, name: &str, cells: impl IntoIterator<Item = Cell>) -> Self {
         let namespace = if kind.is_namespaced() { namespace_of(name) } else { "" };
         Self {
@@ -114,7 +115,7 @@ impl Row {
     }
 }
 
-/// All objects of a kind, the worst first.
+/// A table of all objects of one kind, sorted with the worst status first.
 #[derive(Debug, Default)]
 pub(super) struct Listing {
     pub(super) columns: Vec<&'static str>,
@@ -129,7 +130,7 @@ impl Listing {
     }
 }
 
-/// The screen of one object.
+/// The content of an object's detail screen.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Detail {
     pub(super) kind: Option<Kind>,
@@ -162,7 +163,7 @@ pub(super) struct Choice {
 }
 
 impl Detail {
-    /// A screen that begins with the object's row of its list.
+    /// Creates a detail screen whose overview section shows the cells of the object's list row.
     pub(super) fn new(kind: Kind, columns: &[&str], row: &Row) -> Self {
         let fields = columns
             .iter()
@@ -203,7 +204,7 @@ impl Detail {
         }
     }
 
-    /// Adds the first tasks of this service or node.
+    /// Adds a table with up to `TASK_ROWS_MAX` tasks of this service or node.
     pub(super) fn add_tasks(&mut self, mut rows: Vec<Row>) {
         let total = rows.len();
         rows.truncate(TASK_ROWS_MAX);
@@ -219,7 +220,7 @@ impl Detail {
     }
 }
 
-/// The tab that shows a section, unless it is the first.
+/// Returns the tab on which the section `title` is shown; `None` means the first tab.
 fn tab(title: &str) -> Option<&'static str> {
     match title {
         "Configuration" | "All settings" => Some("config"),

@@ -1,10 +1,10 @@
-//! The services that lose tasks when a node is drained.
+//! Builds warnings about the services that would lose tasks if a node were drained.
 
 use rswarm_proto::v1::rehearsal::{Fate, Place};
 use std::collections::BTreeMap;
 
-/// A warning for each service with a task that stops and does not start elsewhere, outages first. `places` has all
-/// slots of the affected services.
+/// Returns a warning for each service with a task that would stop without being rescheduled, complete outages first.
+/// `places` holds the dry-run placement of every slot of the affected services.
 pub(super) fn warnings(places: &[Place]) -> Vec<String> {
     let mut services = BTreeMap::<&str, Vec<&Place>>::new();
     for place in places {

@@ -1,4 +1,4 @@
-//! Runs the CLI's commands for the page. Each gets a thread, because their futures are not `Send`.
+//! Runs CLI commands for the web UI. Each command gets its own thread, because its future is not `Send`.
 
 use super::Result;
 use crate::error::HttpError;
@@ -7,7 +7,7 @@ use rswarm_client::Connection;
 use std::io::{self, Write};
 use tokio::sync::{mpsc, oneshot};
 
-/// Commands are written for the stack of a main thread.
+/// The stack size of a job's thread. CLI commands expect as much stack as a main thread has.
 const STACK_BYTES: usize = 8 << 20;
 /// The maximum size of a command's output. The rest is omitted.
 const OUTPUT_BYTES_MAX: usize = 8 << 20;
@@ -34,14 +34,15 @@ pub(super) async fn run(
     Ok(result.await.map_err(|_| HttpError::rejected("the command crashed, so its outcome is unknown"))??)
 }
 
-/// The results that a job prints.
+/// Runs a job and returns the lines of its standard output.
 pub(super) async fn output(connection: Connection, job: Job) -> Result<Vec<String>> {
     let (sender, mut lines) = mpsc::unbounded_channel();
     run(connection, job, sender, false).await?;
     Ok(std::iter::from_fn(|| lines.try_recv().ok()).collect())
 }
 
-/// A command line. `operand` comes from the browser, and cannot become an option.
+/// Builds the arguments of a CLI command. `operand` comes from the browser, so it is never allowed to be parsed as an
+/// option.
 pub(super) fn arguments(command: &str, operand: &str) -> Vec<String> {
     let separator = operand.starts_with('-').then_some("--");
     command
@@ -69,7 +70,7 @@ struct LineSender {
 
 impl LineSender {
     fn send_line(&mut self) {
-        // The command continues without a reader.
+        // Ignore a closed channel: the command keeps running even if nobody reads its output.
         let _ =
             self.lines.send(String::from_utf8_lossy(&std::mem::take(&mut self.line)).trim_end().to_owned());
     }
@@ -81,7 +82,7 @@ impl Write for LineSender {
             if self.written > OUTPUT_BYTES_MAX {
                 break;
             }
-            // Each line also takes memory in the channel.
+            // Count each line's `String` overhead in the channel toward the output limit too.
             self.written += part.len() + size_of::<String>();
             let part = if self.written > OUTPUT_BYTES_MAX { b"(further output is omitted)\n" } else { part };
             self.line.extend(part);

@@ -1,4 +1,5 @@
-//! The list of each kind. The large ones come from the live snapshot, and cost the managers nothing more.
+//! Builds the table for each kind of object. The large tables come from the live snapshot, so they add no load on the
+//! managers.
 
 use super::document::{Cell, Listing, Row, badge, code, link, link_by_name, state, text, time};
 use super::jobs::{self, arguments};
@@ -29,7 +30,7 @@ impl Api {
 
     async fn fetch_listing(&self, kind: Kind, snapshot: &Snapshot) -> Result<Listing> {
         let mut control = self.reader().control;
-        // A column is a key of the command's JSON, followed by its heading if that differs.
+        // Each column is written as `Key` or `Key:Heading`, where `Key` is a key in the command's JSON output.
         let (command, columns) = match kind {
             Kind::Service => return Ok(services(snapshot)),
             Kind::Node => return Ok(nodes(snapshot, |_, _| true)),
@@ -134,7 +135,7 @@ pub(super) fn task_row(snapshot: &Snapshot, id: &str, task: &Task) -> Row {
     Row::object(Kind::Task, id, &task.name, cells)
 }
 
-/// The nodes whose ID and name match.
+/// Lists the nodes for which `matches(id, name)` is true.
 pub(super) fn nodes(snapshot: &Snapshot, matches: impl Fn(&str, &str) -> bool) -> Listing {
     let nodes = Vec::from_iter(snapshot.nodes.iter().filter(|(id, node)| matches(id, &node.name)));
     let mut counts: HashMap<&str, u32> = nodes.iter().map(|(id, _)| (id.as_str(), 0)).collect();
@@ -208,7 +209,8 @@ fn routes(routes: &[pb::RouteStatus]) -> Listing {
     Listing::new(&["Address", "State", "Service", "Port", "Protocols", "Access", "Rule", "Message"], rows)
 }
 
-/// Routes that the cluster serves itself have a label such as `(web UI)` instead of a service.
+/// Returns a cell that links to the route's service. Built-in routes have a label such as `(web UI)` instead, which
+/// gets no link.
 fn route_target(route: &pb::RouteStatus) -> Cell {
     if route.service.contains(['(', ' ']) {
         text(&route.service)

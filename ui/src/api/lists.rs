@@ -1,4 +1,4 @@
-//! Pages of a list, and the search in all lists.
+//! The handlers for paginated object lists, and for searching across all lists.
 
 use super::document::{Listing, Row};
 use super::kinds::Kind;
@@ -52,7 +52,7 @@ pub(super) async fn list(State(api): State<Arc<Api>>, Query(page): Query<Page>) 
     }
     if page.kind == Kind::Alert {
         let (firing, silences) = tokio::try_join!(api.firing_alerts(), api.silences())?;
-        // The filter and the pagination belong to the receivers.
+        // The search filter and the pagination apply only to the list of receivers, not to these two tables.
         let unfiltered = Page { q: String::new(), offset: 0, limit: Some(ROWS_MAX), ..page };
         body["sections"] = json!([
             { "title": "Firing alerts", "table": unfiltered.render(&firing) },

@@ -46,7 +46,8 @@ type Result<T, E = HttpError> = std::result::Result<T, E>;
 /// The maximum number of actions that one user has in progress.
 const ACTIONS_MAX: usize = 16;
 
-/// The live snapshot and the lists that are derived from it alone. Users with the same roles can share it.
+/// The live cluster snapshot, and the cached lists that are derived only from that snapshot. Users with the same roles
+/// can share a feed.
 pub(super) struct Feed {
     pub(super) live: Arc<LiveView>,
     listings: Cache<Listing>,
@@ -60,9 +61,9 @@ impl Default for Feed {
 
 /// The state of one user's UI.
 struct Api {
-    /// Selects all namespaces, so names are qualified.
+    /// The user's connection to the daemon. It covers all namespaces, so object names are namespace-qualified.
     connection: Connection,
-    /// The namespace that the page shows first.
+    /// The namespace that the web UI selects initially.
     namespace: Option<String>,
     live: Arc<LiveView>,
     feed: Arc<Feed>,
@@ -110,10 +111,11 @@ impl Api {
         self.connection.client(Some(Default::default()))
     }
 
-    /// The user's current roles. Handlers call this before they use cached data, which may be from other roles.
+    /// Fetches the user's identity and current roles. Handlers call this before they use cached data, which may have
+    /// been fetched under different roles.
     async fn caller(&self) -> Result<Caller> {
         let caller = match self.reader().accounts.who_am_i(pb::WhoAmIRequest {}).await {
-            // A daemon without accounts serves only its owner.
+            // A daemon without the accounts API serves only its owner, so treat the caller as root.
             Err(status) if status.code() == tonic::Code::Unimplemented => Caller::root(),
             response => {
                 let me = response?.into_inner();

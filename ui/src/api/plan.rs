@@ -1,5 +1,6 @@
-//! The plan of an action. The leader simulates a change of the desired state. Other actions, such as running a cron
-//! job, are described from the object's current state. The plan stays here, and the browser gets a token for it.
+//! Plans an action, so that the user can review it before applying it. Changes to the desired state are dry-run by the
+//! leader. Other actions, such as running a cron job, are described from the object's current state. The plan is kept
+//! on the server, and the browser gets a token for it.
 
 use super::actions::Action;
 use super::jobs::{arguments, format_command};
@@ -37,7 +38,7 @@ pub(super) struct Request {
     pub(super) id: String,
     #[serde(default)]
     pub(super) values: BTreeMap<String, String>,
-    /// `None` keeps a variable's stored value.
+    /// The values of the Compose file's variables. `None` keeps a variable's stored value.
     #[serde(default)]
     pub(super) variables: BTreeMap<String, Option<String>>,
 }
@@ -60,11 +61,12 @@ struct Line {
     text: String,
 }
 
-/// What applying a plan does.
+/// The operation to perform when the user applies a plan.
 pub(super) enum PendingAction {
-    /// Sends the leader's plan back, and waits for the job, or else for the rollouts.
+    /// Submits the plan from the leader's dry run. Then waits for the given job or, without one, for the resulting
+    /// rollouts.
     Simulated(Bytes, Option<Job>),
-    /// Runs a command, if the request's preview is still the same.
+    /// Runs the equivalent CLI command, provided that the request's preview has not changed since it was planned.
     Previewed(Request, preview::Preview),
 }
 
@@ -146,7 +148,8 @@ impl Plan {
             (service.id.to_string(), &service.spec.name, service.spec.clone(), None);
         self.set_object(request.action, name);
         let operation = match request.action {
-            // The count of an autoscaled service is not part of its spec.
+            // Use a preview instead of a dry run, because an autoscaled service's replica count is not part of its
+            // spec.
             Action::Scale if service.autoscale.is_some() => return self.describe(api, request).await,
             Action::Scale => {
                 let replicas = request.number("replicas")?;
@@ -177,7 +180,7 @@ impl Plan {
                 })
             }
             Action::Promote => {
-                // Simulations do not tell one canary from its successor, so the preview decides whether this is stale.
+                // Use the preview to detect a stale plan, because a dry run cannot tell one canary from its successor.
                 let step = self.describe(api, request).await?;
                 self.simulate(
                     &mut api.client(),
@@ -260,7 +263,7 @@ impl Plan {
         Ok(PendingAction::Previewed(request, preview))
     }
 
-    /// Adds the result of the leader's dry run.
+    /// Dry-runs `operation` on the leader, and adds the resulting changes and warnings to this plan.
     pub(super) async fn simulate(&mut self, client: &mut Client, operation: What) -> Result<pb::Rehearsal> {
         let result =
             client.diagnostics.rehearse(pb::PlannedRequest { what: Some(operation) }).await?.into_inner();

@@ -13,11 +13,11 @@ use rswarm_proto::v1 as pb;
 
 #[derive(PartialEq)]
 pub(super) struct Preview {
-    /// The object's stored name.
+    /// The object's name as stored in the cluster, including any namespace prefix.
     pub(super) name: String,
     pub(super) args: Vec<String>,
     pub(super) text: String,
-    /// The state that the action depends on, and that `text` omits.
+    /// State that the action depends on but that `text` omits. It is compared to detect a stale plan.
     state_fingerprint: String,
 }
 
@@ -124,7 +124,8 @@ pub(super) async fn preview(api: &Api, request: &Request) -> Result<Preview> {
     Ok(Preview { name, args, text, state_fingerprint })
 }
 
-/// The commit and its changes. Estimates are omitted, because they differ between two dry runs.
+/// Describes the commit that a Git sync would deploy, and its changes. Estimates are omitted, because they differ
+/// between dry runs.
 fn describe_sync(plan: pb::SyncPlan) -> String {
     let mut lines = vec![format!("Commit {:.12}: {}", plan.commit, plan.subject), plan.confirmation];
     for stack in plan.stacks {
@@ -141,7 +142,7 @@ fn describe_sync(plan: pb::SyncPlan) -> String {
     lines.join("\n")
 }
 
-/// The node with this ID or hostname, and its ID.
+/// Finds a node by ID or hostname, and returns it with its ID.
 pub(super) async fn find_node(api: &Api, name: &str) -> Result<(String, Node)> {
     let (_, snapshot) = api.live.snapshot().await?;
     let found =

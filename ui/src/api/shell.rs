@@ -1,4 +1,5 @@
-//! A shell in a task: one response streams the screen, and separate requests carry the keys.
+//! An interactive shell in a task's container: one HTTP response streams the terminal screen, and separate requests
+//! carry the keystrokes.
 
 use super::apply::KEEPALIVE_INTERVAL;
 use super::terminal::{Terminal, clamp_size};
@@ -28,7 +29,7 @@ const SHELLS_MAX: usize = 8;
 const INPUT_BYTES_MAX: usize = 256 << 10;
 const QUEUE_LENGTH: usize = 8;
 const FRAME_INTERVAL: Duration = Duration::from_millis(30);
-/// The output that is emulated before other requests get their turn.
+/// The number of output bytes fed to the terminal emulator before yielding to other requests.
 const CHUNK_BYTES: usize = 256;
 
 #[derive(Deserialize)]
@@ -116,7 +117,8 @@ impl Shell {
         let lost = || HttpError::rejected("the connection to the task was lost");
         let (mut sent_at, mut is_dirty) = (Instant::now(), true);
         loop {
-            // Output must keep flowing while the task does not read its input.
+            // Reserve channel capacity before taking input, so that output keeps flowing while the task is not reading
+            // its stdin.
             let next_input =
                 async { Some((self.to_task.reserve_many(2).await.ok()?, self.from_browser.recv().await?)) };
             tokio::select! {

@@ -114,7 +114,8 @@ pub(super) async fn plan(api: &Api, request: &Request, plan: &mut Plan) -> Resul
     };
     let result = plan.simulate(client, What::ApplySet(set)).await?;
     for (name, data) in configs {
-        // A config that was updated by hand differs from its file, but may keep its value.
+        // Show a diff only if the deployment creates a new version: a config that was updated by hand differs from its
+        // file, but may keep its value.
         let gets_new_version = result.changes.iter().any(|change| {
             change.object.strip_prefix("config ").map(local_name) == Some(name.as_str())
                 && change.action() == pb::rehearsal::Action::Change

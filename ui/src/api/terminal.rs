@@ -4,19 +4,20 @@ use serde_json::{Map, Value, json};
 use vt100::{Color, Parser, Screen};
 
 const SCROLLBACK_ROWS: usize = 500;
-/// The emulator buffers an operating system command, such as a window title, until it ends.
+/// The maximum length of an OSC escape sequence, such as a window title, which the emulator buffers until it is
+/// terminated.
 const OSC_BYTES_MAX: usize = 1024;
-/// The emulator repeats some operations as often as a parameter says.
+/// The maximum number of digits in a CSI parameter, because the emulator uses some parameters as repeat counts.
 const PARAMETER_DIGITS_MAX: usize = 3;
 
 pub(super) struct Terminal {
     parser: Parser,
     sequence: EscapeState,
-    /// The rows that the browser has.
+    /// The rows as last sent to the browser, so that only changed rows are sent again.
     sent: Vec<Value>,
 }
 
-/// The position in an escape sequence, for limiting its cost.
+/// The parser state within an escape sequence, tracked to truncate sequences that would be expensive to emulate.
 #[derive(Clone, Copy)]
 enum EscapeState {
     None,
@@ -25,7 +26,7 @@ enum EscapeState {
     Osc { bytes: usize },
 }
 
-/// The nearest supported size.
+/// Clamps a terminal size to the supported range.
 pub(super) fn clamp_size(rows: u16, columns: u16) -> (u16, u16) {
     (rows.clamp(2, 200), columns.clamp(10, 400))
 }
@@ -50,7 +51,8 @@ impl Terminal {
         if rows >= screen.size().0 && columns >= screen.size().1 {
             self.parser.screen_mut().set_size(rows, columns);
         } else {
-            // Shrinking in place drops the last rows, and can split a wide character, on which the emulator panics.
+            // Replay the text into a new emulator: shrinking in place drops the last rows, and can split a wide
+            // character, which makes the emulator panic.
             let (row, column) = screen.cursor_position();
             let mut smaller = Parser::new(rows, columns, SCROLLBACK_ROWS);
             smaller.process(if screen.alternate_screen() { b"\x1b[?1049h" } else { b"" });
@@ -67,7 +69,7 @@ impl Terminal {
         self.parser.screen_mut().set_scrollback(rows);
     }
 
-    /// The changes since the last frame.
+    /// Builds the next screen update for the browser, with the rows that have changed since the previous update.
     pub(super) fn frame(&mut self) -> Value {
         let screen = self.parser.screen();
         let ((rows, columns), mut lines) = (screen.size(), Map::new());
@@ -102,7 +104,8 @@ impl EscapeState {
             (Self::Escape, b'[') | (Self::Csi { .. }, b';' | b':') => Self::Csi { digits: 0 },
             (Self::Escape, b']') => Self::Osc { bytes: 0 },
             (Self::Csi { digits }, b'0'..=b'9') => Self::Csi { digits: digits + 1 },
-            // This includes `?`, whose parameters are modes rather than counts.
+            // Any other printable byte stops the tracking. That includes `?`, whose parameters are modes rather than
+            // repeat counts and need no limit.
             (_, 0x20..=0x7e) => Self::None,
             (same, _) => same,
         };

@@ -1,4 +1,4 @@
-//! The screens of stacks, services and tasks.
+//! Builds the detail screens of stacks, services and tasks.
 
 use super::actions::{Action, Button};
 use super::detail::ScreenBuilder;
@@ -22,7 +22,7 @@ impl ScreenBuilder<'_> {
     pub(super) async fn service(self, id: &str) -> Result<Detail> {
         let service = find_service(self.api.reader(), id).await?;
         let (id, name) = (service.id.to_string(), &service.spec.name);
-        // The service may be newer than the snapshot.
+        // A new service may not be in the snapshot yet, in which case its row has only a name.
         let view = self.snapshot.services.get(&id);
         let row = view.map_or_else(|| Row::object(Kind::Service, &id, name, []), |it| service_row(&id, it));
         let mut detail = Detail::new(Kind::Service, &SERVICE_COLUMNS, &row);
@@ -181,7 +181,8 @@ impl ScreenBuilder<'_> {
         Ok(())
     }
 
-    /// The last output of the task that failed last, among those of the named services that have not recovered.
+    /// Returns the last log lines of the most recently failed task in `services`, ignoring services that have
+    /// recovered.
     pub(super) async fn failure_output(self, services: &[String]) -> Vec<String> {
         let is_covered = |id: &String| {
             self.snapshot

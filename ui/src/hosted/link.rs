@@ -1,4 +1,4 @@
-//! `rswarm ui --link`.
+//! `rswarm ui --link`: prints a one-time link for signing in to the cluster's hosted web UI.
 
 use anyhow::Result;
 use rswarm_cli::context::Context;
@@ -34,7 +34,7 @@ impl LinkOptions {
         let created = cx.client().await?.accounts.create_login_link(request).await;
         let pb::BrowserSession { account, ui_host } =
             created.map_err(|status| failure_from_status(&status))?.into_inner();
-        // Browsers do not send the fragment, so it appears in no log.
+        // Put the token in the URL fragment, which browsers do not send, so that it appears in no server log.
         writeln!(
             cx.out,
             "https://{ui_host}/login#link={}",

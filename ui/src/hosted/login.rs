@@ -25,7 +25,7 @@ use tonic::Code;
 /// Holds the state, the nonce's secret and the PKCE verifier of an OIDC login.
 const OIDC_COOKIE: &str = "__Host-rswarm-oidc";
 const OIDC_SECONDS: u32 = 10 * 60;
-/// The longest session. The managers enforce the actual expiry.
+/// The session cookie's `Max-Age`, which is the maximum session lifetime. The managers enforce the actual expiry.
 const SESSION_SECONDS: u32 = 12 * 3600;
 const BODY_BYTES_MAX: usize = 16 << 10;
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -92,7 +92,8 @@ async fn log_in(State(sessions): Shared, headers: HeaderMap, body: Body) -> Resu
     let request = pb::LogInBrowserRequest { secret_hash: hash_secret(&secret), ..request };
     let session = sessions.client_for(&Browser::anonymous(&headers)).login.log_in_browser(request).await;
     let account = session.map_err(public_error)?.into_inner().account;
-    // Other tabs must not keep the streams of the former session. If this fails, that session expires by itself.
+    // End the previous session, so that other tabs do not keep its streams. If this fails, that session still expires
+    // eventually.
     let _ = end_session(&sessions, &headers).await;
     Ok(set_session_cookie(&BrowserToken { secret: &secret, account: &account }.to_string(), SESSION_SECONDS))
 }

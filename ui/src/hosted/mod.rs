@@ -25,7 +25,8 @@ use std::sync::Arc;
 use tokio::net::UnixStream;
 use tonic::{Code, Status};
 
-/// Browsers accept a cookie with this prefix only from this very host, and not from services on sibling domains.
+/// The session cookie's name. Its `__Host-` prefix makes browsers accept it only from this exact host, not from
+/// services on sibling domains.
 const SESSION_COOKIE: &str = "__Host-rswarm";
 const NO_QUORUM_MESSAGE: &str = "No manager with a quorum is reachable, so your access cannot be checked. Containers keep \
     running. If this lasts, run `rswarm status` as root on a manager to see which managers to bring back.";
@@ -35,7 +36,7 @@ pub type ConnectToApi = Arc<dyn Fn() -> io::Result<UnixStream> + Send + Sync>;
 /// Serves one HTTP connection from a gateway.
 pub type ServeConnection = Box<dyn Fn(UnixStream) -> BoxFuture<'static, ()>>;
 
-/// Creates the server.
+/// Creates the hosted web UI's server, as a function that serves one connection.
 pub fn server(connect: ConnectToApi) -> ServeConnection {
     let router = page::router().merge(
         login::router()
@@ -50,7 +51,8 @@ pub fn server(connect: ConnectToApi) -> ServeConnection {
     Box::new(move |stream| Box::pin(crate::server::serve_connection(router.clone(), stream)))
 }
 
-/// What a browser's API calls carry. There is no `Debug`, because the cookie is a secret.
+/// The credentials and client address that are attached to a browser's API calls. It does not implement `Debug`,
+/// because the session cookie is a secret.
 #[derive(Clone, PartialEq, Eq)]
 struct Browser {
     authorization: Option<HeaderValue>,
@@ -59,7 +61,7 @@ struct Browser {
 
 impl Browser {
     fn anonymous(headers: &HeaderMap) -> Self {
-        // The gateway replaces this header.
+        // `X-Real-IP` can be trusted, because the gateway overwrites any value that the client sent.
         Self { authorization: None, address: headers.get("x-real-ip").cloned() }
     }
 
@@ -88,7 +90,7 @@ async fn serve_private(
     State(sessions): State<Arc<Sessions>>,
     request: Request,
 ) -> Result<Response, HttpError> {
-    // `SameSite` does not keep the cookie from the requests of services on sibling domains.
+    // Check `Sec-Fetch-Site`, because `SameSite` still lets services on sibling domains send requests with the cookie.
     if !matches!(header(request.headers(), "sec-fetch-site"), "" | "none" | "same-origin") {
         return Err(cross_origin_error());
     }
@@ -96,7 +98,8 @@ async fn serve_private(
     sessions.serve_request(browser, request).await
 }
 
-/// Protects against cross-site request forgery, including that of logins. The gateway has checked the host.
+/// Checks the `Origin` header to prevent cross-site request forgery, including login CSRF. The gateway has already
+/// checked `Host`.
 async fn reject_other_origins(request: Request) -> Result<Request, HttpError> {
     let is_read = [Method::GET, Method::HEAD].contains(request.method());
     if is_read || header(request.headers(), "origin") == own_origin(request.headers()) {
@@ -108,7 +111,7 @@ async fn reject_other_origins(request: Request) -> Result<Request, HttpError> {
 
 async fn add_headers(mut response: Response) -> Response {
     for (name, value) in [
-        // Tells the page where browsers sign in.
+        // Tells the front end the path of the login page.
         ("rswarm-login", "/login"),
         ("strict-transport-security", "max-age=31536000"),
         ("cross-origin-opener-policy", "same-origin"),
@@ -135,13 +138,13 @@ fn signed_out_error() -> HttpError {
     HttpError::new(StatusCode::UNAUTHORIZED, "This browser is not signed in, or its session has ended.")
 }
 
-/// The response to a failed call for a browser that may be anonymous.
+/// Converts a gRPC error to an HTTP error that is safe to show to an unauthenticated browser.
 fn public_error(status: Status) -> HttpError {
     let code = match status.code() {
         Code::Unauthenticated => StatusCode::UNAUTHORIZED,
         Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
         Code::InvalidArgument | Code::FailedPrecondition => StatusCode::BAD_REQUEST,
-        // These messages may name nodes.
+        // Use generic messages for the remaining errors, whose text may reveal node names.
         Code::Unavailable => return HttpError::new(StatusCode::SERVICE_UNAVAILABLE, NO_QUORUM_MESSAGE),
         _ => {
             let message =

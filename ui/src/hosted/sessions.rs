@@ -21,15 +21,18 @@ use tokio::sync::watch;
 use tonic::Code;
 
 const SESSIONS_MAX: usize = 256;
-/// A session counts once for each address. A further one replaces the account's oldest.
+/// The maximum number of active sessions per account, counting a session once per client address. Beyond that, the
+/// account's oldest session is evicted.
 const SESSIONS_PER_ACCOUNT_MAX: usize = 16;
-/// How often open streams are checked. The daemon ends the API calls behind them by itself.
+/// How often each session is revalidated, so that its open streams are closed once it is invalid. The daemon cancels
+/// the underlying API calls on its own.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) struct Sessions {
     connect: ConnectToApi,
-    /// For short calls. Each session has its own connection, so that a stalled stream blocks no other user.
+    /// The shared daemon connection, for short calls only. Each session also has its own connection, so that a stalled
+    /// stream blocks no other user.
     shared: Connection,
     active: Mutex<Vec<Session>>,
 }
@@ -39,7 +42,7 @@ struct Session {
     caller: pb::WhoAmIResponse,
     app: App,
     used_at: Instant,
-    /// Its receivers are the open requests, whose streams end when it is dropped.
+    /// Each open request holds a receiver of this channel. Dropping the sender closes their response streams.
     requests: watch::Sender<()>,
 }
 
@@ -52,7 +55,8 @@ impl Sessions {
         Box::new(browser.add_to(self.shared.clone()).client(None))
     }
 
-    /// Looks up the browser's account and roles, and forgets what was read with other ones.
+    /// Looks up the browser's account and roles. If they have changed, drops the browser's session state, including its
+    /// cached data.
     pub(super) async fn authenticate(&self, browser: &Browser) -> Result<pb::WhoAmIResponse, HttpError> {
         let caller = match self.client_for(browser).accounts.who_am_i(pb::WhoAmIRequest {}).await {
             Ok(response) => Some(response.into_inner()),
@@ -103,7 +107,7 @@ impl Sessions {
         let audience = Audience::from(&caller);
         let peer = active.iter().find(|it| Audience::from(&it.caller) == audience);
         let mut app = App::with_feed(connect(), peer.map(|it| it.app.feed.clone()).unwrap_or_default());
-        // Polling has its own connection, because other users depend on it.
+        // Poll on a separate connection, because other users may share the resulting snapshot.
         app.background.spawn(app.feed.live.clone().follow(connect(), Some(audience)));
         app.background.spawn(self.clone().watch_session(browser.clone()));
         let ((requests, open), router) = (watch::channel(()), app.router.clone());
@@ -111,13 +115,14 @@ impl Sessions {
         Ok((router, open))
     }
 
-    /// Runs until the session is dropped, because it is idle or no longer valid.
+    /// Periodically evicts idle sessions and revalidates this browser's session. Runs until that session is dropped.
     async fn watch_session(self: Arc<Self>, browser: Browser) {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             self.active()
                 .retain(|it| it.requests.receiver_count() > 0 || it.used_at.elapsed() < IDLE_TIMEOUT);
-            // During an election, pages stay connected and receive nothing new.
+            // Ignore errors, so that browsers stay connected during a leader election, although they receive no
+            // updates.
             let _ = self.authenticate(&browser).await;
         }
     }

@@ -14,7 +14,8 @@ pub(super) async fn find_owner(peer: SocketAddrV4) -> Option<u32> {
     parse_owner(str::from_utf8(&output.stdout).ok()?, std::process::id(), &peer.to_string())
 }
 
-/// Each line is a field letter and a value. A process (`p`) is followed by its user (`u`) and its sockets (`n`).
+/// Finds the UID of the peer's socket in `lsof -F` output. Each line is a field letter and a value: a process (`p`) is
+/// followed by its user (`u`) and its sockets (`n`).
 fn parse_owner(output: &str, server_pid: u32, peer: &str) -> Option<u32> {
     let (mut pid, mut uid, mut sockets) = (None, None, Vec::new());
     for line in output.lines() {

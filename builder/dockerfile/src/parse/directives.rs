@@ -7,7 +7,7 @@ use crate::{Diagnostic, Lines};
 
 pub struct Directives {
     pub escape: char,
-    /// `check=error=true`
+    /// Whether warnings fail the build, as requested by `# check=error=true`.
     pub fails_on_warning: bool,
     /// The rules to skip, each with the line of its instruction, or 0 for the whole file.
     skipped: BTreeSet<(u32, String)>,
@@ -73,7 +73,7 @@ impl Directives {
             match name.trim() {
                 "skip" => self.skipped.extend(value.split(',').map(|rule| (line, rule.trim().to_owned()))),
                 "error" => self.fails_on_warning |= super::parse_bool(value.trim())? && line == 0,
-                // None of our rules is experimental.
+                // Accepted and ignored, because this builder has no experimental lint rules.
                 "experimental" => {}
                 _ => return Err(invalid()),
             }

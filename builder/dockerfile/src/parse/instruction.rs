@@ -63,7 +63,7 @@ pub enum CommandLine {
 pub struct FromCommand {
     pub base: String,
     pub platform: String,
-    /// In lower case.
+    /// The stage name after `AS`, in lower case.
     pub name: Option<String>,
 }
 
@@ -128,7 +128,7 @@ impl Instruction {
             "WORKDIR" => Command::Workdir(text.to_owned()),
             _ => return Err(unknown_value_message("instruction", &keyword, &KEYWORDS)),
         };
-        // The flags of RUN would often leave no room for the command.
+        // Omit the flags of RUN from the title, which is truncated, so that the command stays visible.
         let title = match (&command, heredocs.first().and_then(|heredoc| heredoc.body.trim().lines().next()))
         {
             (Command::Run(_), Some(line)) => format!("RUN {text} ({line})"),

@@ -23,7 +23,7 @@ pub struct Dockerfile {
     pub directives: Directives,
     /// The ARG instructions before the first FROM.
     pub globals: Vec<Instruction>,
-    /// At least one.
+    /// The build stages. There is always at least one.
     pub stages: Vec<StageDefinition>,
 }
 
@@ -36,13 +36,13 @@ pub struct StageDefinition {
 pub fn parse(bytes: &[u8]) -> Result<Dockerfile, Vec<Diagnostic>> {
     let whole_file = |message| vec![Diagnostic { lines: Lines::default(), message }];
     let text = decode(bytes).map_err(whole_file)?;
-    // After an error here, the rest may be in another language.
+    // Stop at an invalid directive: the rest of the file may be written for another frontend.
     let directives = Directives::parse(&text)?;
     let escape = directives.escape;
     let mut file = Dockerfile { directives, globals: Vec::new(), stages: Vec::new() };
     let mut errors = Diagnostics::default();
     let mut previous = None;
-    // A FROM with an error should not also be reported as missing.
+    // Tracks earlier errors, so that a FROM that failed to parse is not also reported as missing.
     let mut has_failed = false;
     for (count, statement) in Reader::new(&text, escape).enumerate() {
         let lines = statement.lines;
@@ -139,7 +139,7 @@ fn suggest_fix(statement: &Statement, previous: Option<&Statement>, escape: char
             return rewrite(keyword, rest.trim_start_matches(':'));
         }
     }
-    // Short shell commands resemble instructions, as `cd` does CMD.
+    // Do not treat a short shell command as a misspelled instruction, such as `cd` for CMD.
     let may_be_command = previous.is_some() && word.len() <= 4 && word.starts_with(char::is_lowercase);
     match (closest_match(word, &KEYWORDS), previous) {
         (Some(keyword), _) if !may_be_command => rewrite(keyword, arguments),

@@ -68,7 +68,7 @@ pub fn parse_list(text: &str) -> Result<Vec<String>, String> {
     Ok(parse_json(text)?.unwrap_or_else(|| text.split_ascii_whitespace().map(str::to_owned).collect()))
 }
 
-/// Splits one record of RFC 4180.
+/// Splits one CSV record (RFC 4180) into its fields.
 pub fn split_csv(text: &str) -> Result<Vec<String>, String> {
     let (mut fields, mut field, mut is_quoted) = (Vec::new(), String::new(), false);
     let mut chars = text.chars().peekable();

@@ -1,4 +1,4 @@
-//! Warnings. Rules have BuildKit's names, so that existing `# check=skip=…` directives apply to them.
+//! Dockerfile lint checks. The rules have BuildKit's names, so that existing `# check=skip=…` directives apply to them.
 
 use std::collections::BTreeSet;
 
@@ -11,10 +11,10 @@ use crate::{Diagnostic, Lines};
 const SECRET_WORDS: [&str; 10] =
     ["apikey", "auth", "credential", "credentials", "key", "passwd", "password", "pword", "secret", "token"];
 const PUBLIC_WORDS: [&str; 3] = ["file", "public", "version"];
-/// Bounds the search for a similar name.
+/// The maximum number of ARG names that are searched for a "did you mean" suggestion.
 const CANDIDATES_MAX: usize = 200;
 
-/// Returns the warnings, or fails with them if the Dockerfile asks for that.
+/// Runs the lint checks and returns their warnings, which become errors with `# check=error=true`.
 pub fn run(build: &Build, file: &Dockerfile, nodes: &[Node]) -> Result<Vec<Diagnostic>, Vec<Diagnostic>> {
     let mut warnings = Diagnostics::default();
     let mut warn = |rule: &str, lines, message: String| {

@@ -47,7 +47,7 @@ pub fn plan(state: &State, command: &CopyCommand, from: &Sources) -> Result<(Str
         sources,
         destination,
         chown,
-        // BuildKit does the same, and Dockerfiles rely on it to copy into existing directories.
+        // `--chmod` disables `--link`, as in BuildKit. Dockerfiles rely on this to copy into existing directories.
         link: command.link && chmod.is_none(),
         chmod: chmod.map(|mode| mode.parse()).transpose()?,
         parents: command.parents,
@@ -57,7 +57,7 @@ pub fn plan(state: &State, command: &CopyCommand, from: &Sources) -> Result<(Str
 }
 
 fn parse_source(command: &CopyCommand, text: &str, checksum: Option<&str>) -> Result<CopySource, String> {
-    // Here, `github.com/…` is a directory in the context.
+    // In COPY and ADD, `github.com/…` is a directory in the build context, not a Git URL.
     let git = GitUrl::parse(text).filter(|_| !text.starts_with("github.com/"));
     let is_remote = git.is_some() || text.starts_with("http://") || text.starts_with("https://");
     match git {
@@ -95,7 +95,7 @@ fn parse_pattern(text: &str, parents: bool) -> Result<String, String> {
     })
 }
 
-/// Moves query parameters into the fragment and the fields of the source.
+/// Converts a Git URL to a copy source, turning its query parameters into the URL fragment and the source's fields.
 fn parse_git_source<'a>(
     git: &'a GitUrl,
     mut checksum: Option<&'a str>,

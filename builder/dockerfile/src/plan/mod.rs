@@ -94,10 +94,10 @@ pub fn apply_changes(config: &mut Config, changes: &[String]) -> Result<(), Stri
     Ok(())
 }
 
-/// What the `from` options of a stage refer to.
+/// Maps each name in a stage's `--from` flags and mount options to the stage, image or context that it refers to.
 type Sources = BTreeMap<String, Source>;
 
-/// What all stages share.
+/// The planning state that all stages of a build share.
 struct Build<'a> {
     options: &'a Options,
     escape: char,

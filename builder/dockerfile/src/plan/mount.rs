@@ -9,7 +9,7 @@ use crate::parse::{MountFields, parse_bool};
 use crate::{Mount, Permissions, Sharing, Source, path};
 
 const TYPES: &[&str] = &["bind", "cache", "tmpfs", "secret", "ssh"];
-/// Each option with the types that accept it.
+/// Each `--mount` option, with the mount types that accept it.
 const OPTIONS: [(&str, &[&str]); 13] = [
     ("type", TYPES),
     ("target", TYPES),
@@ -152,7 +152,7 @@ impl<'a> MountOptions<'a> {
         })
     }
 
-    /// As in BuildKit, a mount without a target covers the working directory.
+    /// Returns the absolute mount target. Without a target or a default, it is the working directory, as in BuildKit.
     fn target(&self, default: Option<&str>) -> Result<String, String> {
         match self.state.absolute(self.get("target").or(default).unwrap_or("."))? {
             target if target == "/" => {

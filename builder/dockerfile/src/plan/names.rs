@@ -5,7 +5,8 @@ use crate::diagnostic::quote;
 const REFERENCE_BYTES_MAX: usize = 1024;
 const PLATFORM_BYTES_MAX: usize = 64;
 
-/// The form in which references are compared with the names of contexts.
+/// Strips the default registry, `library/` and `:latest` from an image reference, for comparison with the names of
+/// build contexts.
 pub fn familiar_name(reference: &str) -> &str {
     let name = ["docker.io/", "index.docker.io/", "library/"]
         .into_iter()
@@ -13,7 +14,8 @@ pub fn familiar_name(reference: &str) -> &str {
     name.strip_suffix(":latest").unwrap_or(name)
 }
 
-/// Catches typos and empty variables. The image store applies the complete grammar.
+/// Validates an image reference loosely, to catch typos and empty variables. The image store checks the complete
+/// grammar.
 pub fn check_reference(reference: &str) -> Result<(), String> {
     let is_part = |part: &str| {
         part.starts_with(|c| c != '-' && c != '.')

@@ -39,7 +39,8 @@ pub fn plan(state: &State, command: &RunCommand, sources: &Sources) -> Result<(S
     Ok((history, run))
 }
 
-/// A heredoc by itself is the script. With anything else in the line, the shell handles the redirections.
+/// Returns the shell command of a RUN line. If the line is only a heredoc, its body is the script; otherwise the shell
+/// receives the line with its heredocs.
 fn shell_command(line: &str, heredocs: &[Heredoc], mounts: &mut Vec<Mount>) -> Result<String, String> {
     let ([heredoc], []) = (heredocs, &Heredoc::extract(line).1[..]) else {
         return Ok(Heredoc::join(line, heredocs));
@@ -48,7 +49,7 @@ fn shell_command(line: &str, heredocs: &[Heredoc], mounts: &mut Vec<Mount>) -> R
     if !content.starts_with("#!") {
         return Ok(content);
     }
-    // The path is also the shell command.
+    // Sanitize the file name, because the script's path is passed to the shell as a command.
     let name = heredoc.file_name()?.replace(|c: char| !c.is_alphanumeric() && !"-.".contains(c), "_");
     let target = format!("/dev/pipes/{name}");
     mounts.push(Mount::Script { target: target.clone(), content });

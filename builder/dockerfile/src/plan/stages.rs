@@ -11,7 +11,7 @@ use crate::parse::{self, Command, Dockerfile, Instruction, StageDefinition};
 use crate::{Config, ImageName, Lines, Source};
 
 pub struct Graph<'a> {
-    /// [`Source::Stage`] refers to an earlier node, and the last is the target.
+    /// The needed stages in topological order, ending with the target. [`Source::Stage`] is an index into this list.
     pub nodes: Vec<Node<'a>>,
     pub missing_images: Vec<(ImageName, Lines)>,
 }
@@ -39,7 +39,7 @@ impl Node<'_> {
 }
 
 impl<'a> Graph<'a> {
-    /// The graph is valid only if no error was recorded.
+    /// Builds the dependency graph of the target stage. The result is valid only if nothing was added to `errors`.
     pub fn resolve(
         build: &'a Build,
         file: &'a Dockerfile,
@@ -89,7 +89,8 @@ struct Resolver<'a> {
 }
 
 impl<'a> Resolver<'a> {
-    /// A depth-first search, which also renumbers stages from the file's order to the plan's.
+    /// Sorts the stages topologically with a depth-first search, and converts stage indexes from Dockerfile order to
+    /// plan order.
     fn sort(&mut self, target: usize, errors: &mut Diagnostics) -> Vec<Node<'a>> {
         let (mut nodes, mut positions) = (Vec::new(), BTreeMap::new());
         let mut path = vec![(target, self.visit(target, errors))];
@@ -191,7 +192,7 @@ impl<'a> Resolver<'a> {
             return Ok(());
         }
         let base = expander.expand(&from.base)?;
-        // Only earlier stages count, which allows `FROM node AS node`.
+        // Search only earlier stages, so that the base in `FROM node AS node` is the image.
         node.base = match find_stage(&self.stages[..index], &base) {
             Some(stage) => Source::Stage(stage),
             None => self.resolve_external(&base, &node.platform, node.lines)?,
@@ -247,7 +248,7 @@ impl<'a> Resolver<'a> {
             ));
         }
         let parse = |text: &str| {
-            // In the worst case, every other byte becomes a string of its own.
+            // Charge the budget for the worst case, in which parsing allocates a string for every other byte.
             self.build.budget.spend(text.len().saturating_mul(size_of::<String>()))?;
             let invalid =
                 |error: &str| format!("invalid ONBUILD trigger {} in the base: {error}", quote(text));
@@ -258,7 +259,7 @@ impl<'a> Resolver<'a> {
         texts.into_iter().map(parse).collect()
     }
 
-    /// Finds a stage that an option of the build names.
+    /// Finds the stage named by a build option such as `--target`.
     fn select(&self, kind: &str, name: &str) -> Result<usize, String> {
         find_stage(self.stages, name)
             .or_else(|| (0..self.stages.len()).find(|index| self.name(*index) == name))
@@ -282,7 +283,7 @@ impl<'a> Resolver<'a> {
     }
 }
 
-/// Of several stages with one name, the last wins.
+/// Finds a stage by name, ignoring case. If several stages have the name, the last one wins.
 fn find_stage(stages: &[StageDefinition], name: &str) -> Option<usize> {
     stages.iter().rposition(|stage| {
         stage.from.name.as_ref().is_some_and(|stage_name| stage_name.eq_ignore_ascii_case(name))

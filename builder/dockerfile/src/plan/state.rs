@@ -21,7 +21,7 @@ pub struct State<'a> {
     /// The ENV values, which replace `Env` in the configuration.
     env: Variables,
     config: Config,
-    /// This stage has a CMD of its own, which ENTRYPOINT keeps.
+    /// Whether this stage has its own CMD instruction. ENTRYPOINT clears only an inherited CMD.
     has_cmd: bool,
 }
 
@@ -57,7 +57,8 @@ impl<'a> State<'a> {
         Ok(state)
     }
 
-    /// Starts a stage from this one. ARGs stay in scope, but no longer hide ENV values.
+    /// Returns the initial state of a stage that uses this stage as its base. ARGs stay in scope, but no longer shadow
+    /// ENV values.
     pub fn inherit(&self) -> Result<Self, String> {
         let budget = &self.build.budget;
         values::charge_to_budget(&self.config, budget)?;
@@ -247,7 +248,7 @@ impl<'a> State<'a> {
     fn set_workdir(&mut self, text: &str) -> Result<(String, Option<Operation>), String> {
         let written = self.expand(text)?;
         let (path, user) = (self.absolute(&written)?, self.text("User")?);
-        // Docker stores an absolute path as it was written.
+        // As in Docker, an absolute WORKDIR is stored as written, without normalization.
         let stored = if written.starts_with('/') { written } else { path.clone() };
         self.config.insert("WorkingDir".to_owned(), json!(stored));
         Ok((format!("WORKDIR {stored}"), (path != "/").then_some(Operation::Workdir { path, user })))

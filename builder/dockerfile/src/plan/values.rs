@@ -16,7 +16,7 @@ pub fn strings<'a>(config: &'a Config, key: &str) -> Vec<&'a str> {
     config.get(key).and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str).collect()
 }
 
-/// Accounts for one copy of a JSON object.
+/// Charges the size of one copy of a JSON object to the planning budget.
 pub fn charge_to_budget(object: &Config, budget: &Budget) -> Result<(), String> {
     object
         .iter()

@@ -1,5 +1,5 @@
-//! A context on standard input. An archive is never extracted: its data goes to one unnamed temporary file, and its
-//! paths stay in memory.
+//! A build context read from standard input. An archive is never extracted: its file contents go to one unnamed
+//! temporary file, and its paths stay in memory.
 
 use super::{ENTRIES_MAX, Entry, Kind, Stamp, Tree, components, split};
 use anyhow::{Context as _, Result, bail, ensure};
@@ -20,7 +20,7 @@ const COMPRESSIONS: [(&str, &[u8]); 3] =
 /// A directory's entries by name, with the offsets of their data.
 type Children = BTreeMap<Vec<u8>, (Entry, u64)>;
 
-/// An archive, or a Dockerfile without any files.
+/// The build input from stdin: a tar archive, or a bare Dockerfile with an empty context.
 #[derive(Default)]
 pub struct StdinContext {
     pub archive: Archive,
@@ -170,7 +170,7 @@ impl<R: BufRead> Read for Gunzip<R> {
     }
 }
 
-/// Lets several threads read one file.
+/// A reader with its own offset (using `pread`), so that several threads can read the same file.
 struct OffsetReader<'a> {
     file: &'a File,
     offset: u64,

@@ -20,7 +20,7 @@ pub struct Directory {
     checkout: Option<CheckoutView>,
 }
 
-/// Makes a Git checkout independent of the umask and the clock.
+/// Overrides the modes and modification times of a Git checkout, so that they do not depend on the umask or the clock.
 #[derive(Clone, Copy)]
 pub struct CheckoutView {
     pub committed_seconds: i64,

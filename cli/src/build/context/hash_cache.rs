@@ -1,7 +1,7 @@
-//! Remembers file hashes between builds, in one file for each context.
+//! Caches file hashes between builds, in one file per build context.
 //!
-//! The file is the SHA-256 of its records, followed by the records. A record is a stamp and a path length as five
-//! little-endian 64-bit numbers, then the hash and the path.
+//! The file holds the SHA-256 of its records, followed by the records. A record consists of the size, inode, mtime,
+//! ctime and path length as little-endian 64-bit numbers, then the hash and the path.
 
 use super::{Entries, Sha256, Stamp, Tree};
 use ring::digest::{SHA256, digest};
@@ -50,9 +50,10 @@ impl HashCache {
         }
     }
 
-    /// Stores the hashes of a scan, and keeps the valid ones from builds that read other parts of the context.
+    /// Saves the hashes of the scanned files. Cached hashes of other files in the context are kept if those files are
+    /// unchanged.
     pub(super) fn save(&self, tree: &dyn Tree, entries: &Entries, scan_start: SystemTime) -> io::Result<()> {
-        // The services of a project often share a context.
+        // Serialize saves, because the services of a Compose project build concurrently and often share a context.
         static SAVING: Mutex<()> = Mutex::new(());
         let _guard = SAVING.lock();
         let mut records = Vec::new();
@@ -97,8 +98,8 @@ impl HashCache {
     }
 }
 
-/// Whether the file could change again within the same tick of the file system's clock, and so keep its stamp. Git
-/// calls such a file "racily clean".
+/// Whether the file could change again within the same tick of the file system's clock, leaving its timestamps
+/// unchanged. Git calls such a file "racily clean".
 fn is_racy(stamp: Stamp, scan_start: SystemTime) -> bool {
     let is_coarse = stamp.changed_ns.is_multiple_of(10_000_000);
     let margin = Duration::from_millis(if is_coarse { 2100 } else { 100 });
@@ -113,7 +114,7 @@ fn encode(records: &mut Vec<u8>, path: &[u8], stamp: Stamp, hash: &Sha256) {
     records.extend_from_slice(path);
 }
 
-/// A damaged file has no records.
+/// Decodes the records of a hash cache file. Yields nothing if the checksum does not match.
 fn decode(file: &[u8]) -> impl Iterator<Item = (&[u8], Stamp, Sha256)> {
     let verified =
         file.split_at_checked(32).filter(|(sum, records)| digest(&SHA256, records).as_ref() == *sum);

@@ -22,7 +22,7 @@ use std::io::{self, Read};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
-/// The daemon's limit for one context.
+/// The maximum number of files in a build context, which matches the daemon's limit.
 const ENTRIES_MAX: usize = 500_000;
 const HASH_THREADS_MAX: usize = 8;
 
@@ -95,7 +95,7 @@ impl BuildContext {
         if hash_missing(&*self.tree, &mut entries)? > 0
             && let Some(cache) = &self.hash_cache
         {
-            // Without a cache, the next build is only slower.
+            // Ignore errors: without the hash cache, the next build is merely slower.
             let _ = cache.save(&*self.tree, &entries, now);
         }
         Ok(Listing { tree: self.tree.clone(), entries })
@@ -177,7 +177,7 @@ fn join(directory: &[u8], name: &[u8]) -> Vec<u8> {
     if directory.is_empty() { name.to_vec() } else { [directory, b"/", name].concat() }
 }
 
-/// The parent and the name.
+/// Splits a path into its parent directory and its file name.
 fn split(path: &[u8]) -> (&[u8], &[u8]) {
     path.iter().rposition(|byte| *byte == b'/').map_or((&[], path), |at| (&path[..at], &path[at + 1..]))
 }

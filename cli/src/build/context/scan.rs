@@ -13,7 +13,7 @@ const LINKS_MAX: usize = 40;
 
 type Paths = BTreeSet<Vec<u8>>;
 
-/// Lists what the patterns match, everything below and above that, and the links on the way.
+/// Lists the paths that match the patterns, with their descendants, their ancestors and the symlinks that lead to them.
 pub fn scan(tree: &dyn Tree, ignore: &IgnoreRules, patterns: &[String]) -> Result<Entries> {
     let mut scanner = Scanner::new(tree, ignore);
     let mut directories = Paths::new();
@@ -32,7 +32,7 @@ pub fn scan(tree: &dyn Tree, ignore: &IgnoreRules, patterns: &[String]) -> Resul
     Ok(scanner.entries)
 }
 
-/// The path without symbolic links, if it exists inside the tree.
+/// Resolves the symlinks in a path. Returns `None` if the target does not exist inside the tree.
 pub fn resolve(tree: &dyn Tree, path: &[u8]) -> Result<Option<(Vec<u8>, Kind)>> {
     Scanner::new(tree, &IgnoreRules::default()).follow(b"", path, true)
 }
@@ -41,7 +41,7 @@ struct Scanner<'a> {
     tree: &'a dyn Tree,
     ignore: &'a IgnoreRules,
     names: BTreeMap<Vec<u8>, Rc<Paths>>,
-    /// Ignored directories, which are listed only if an exception matches inside them.
+    /// Ignored directories, which are listed only if a negated (`!`) pattern matches something inside them.
     deferred: Entries,
     entries: Entries,
 }
@@ -82,12 +82,14 @@ impl<'a> Scanner<'a> {
         if !glob::has_wildcards(part) {
             return Ok(vec![part.into()]);
         }
-        // The source of a mount is literal, even if it looks like a pattern.
+        // Also accept an exact match, because the source of a `RUN --mount` is a literal path even if it looks like a
+        // pattern.
         let is_match = |name: &&Vec<u8>| *name == part.as_bytes() || glob::matches(part, &text(name));
         Ok(self.cached_names(directory)?.iter().filter(is_match).cloned().collect())
     }
 
-    /// Resolves a path and lists what it passes through. A file at its end is listed only `with_file`.
+    /// Resolves a path, and lists the directories and symlinks along it. A regular file at its end is listed only if
+    /// `with_file` is set.
     fn follow(&mut self, directory: &[u8], path: &[u8], with_file: bool) -> Result<Option<(Vec<u8>, Kind)>> {
         let mut remaining: Vec<Vec<u8>> = components(path).rev().map(Vec::from).collect();
         let (mut directory, mut links) = (directory.to_vec(), 0);
@@ -96,7 +98,8 @@ impl<'a> Scanner<'a> {
                 directory.truncate(split(&directory).0.len());
                 continue;
             }
-            // On a case-insensitive file system, `.ENV` would otherwise find an ignored `.env`.
+            // Require an exact name match. On a case-insensitive file system, `.ENV` would otherwise find an ignored
+            // `.env`.
             if !self.cached_names(&directory)?.contains(&name) {
                 return Ok(None);
             }

@@ -1,4 +1,4 @@
-//! Describes a failed build: the place, the instruction, the last output and the exit code.
+//! Describes a failed build: the Dockerfile line, the instruction, the last output and the exit code.
 
 use super::text::{sanitize, truncate};
 use crate::pb;
@@ -13,7 +13,7 @@ pub struct SourceFile<'a> {
 }
 
 impl SourceFile<'_> {
-    /// `Dockerfile:3: message`
+    /// Formats a diagnostic with its location, as in `Dockerfile:3: message`.
     pub fn locate(&self, diagnostic: &pb::BuildDiagnostic) -> String {
         match diagnostic.line {
             0 => diagnostic.message.clone(),
@@ -36,7 +36,7 @@ impl SourceFile<'_> {
             lines.push("  Last output:".into());
         }
         for line in &failure.last_lines {
-            // Of a progress bar, only the final state is useful.
+            // Keep only the text after the last carriage return, which is the final state of a progress bar.
             lines.push(format!("    {}", sanitize(line.trim_end().rsplit('\r').next().unwrap_or_default())));
         }
         lines.extend(failure.exit_code.map(|code| format!("  Exit code: {code}")));

@@ -48,7 +48,8 @@ impl Screen {
         }
     }
 
-    /// The output that replaces the last frame. It fits the terminal, because the cursor cannot move above the screen.
+    /// Returns the output that replaces the previous frame. A frame is limited to the terminal's height, because lines
+    /// that scroll off cannot be redrawn.
     pub fn frame(
         &mut self,
         running: &BTreeMap<usize, Step>,

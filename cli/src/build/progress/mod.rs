@@ -22,7 +22,7 @@ use std::time::Instant;
 use tempfile::NamedTempFile;
 use text::{LineBuffer, sanitize};
 
-/// The lines of output that a running step shows on a terminal.
+/// How many of a running step's latest output lines are shown on a terminal.
 const TAIL_LINES: usize = 6;
 
 pub struct Display<W = BufWriter<io::Stderr>> {
@@ -171,7 +171,7 @@ impl<W: Write> Display<W> {
         if self.mode == Progress::Plain {
             let _ = writeln!(self.out, "{line}");
         }
-        // After a write error the file is incomplete, and probably fills the disk.
+        // Discard the log file after a write error: it is incomplete, and probably fills the disk.
         self.log_file.take_if(|file| writeln!(file, "{line}").is_err());
     }
 

@@ -3,7 +3,7 @@
 use rswarm_formats::terminal::push_escaped;
 use unicode_width::{UnicodeWidthChar as _, UnicodeWidthStr as _};
 
-/// Longer lines are split.
+/// Maximum length of a line of build output. Longer lines are split.
 const LINE_BYTES_MAX: usize = 16 << 10;
 
 /// The unfinished line of a stream. A carriage return also ends a line, because progress bars use it.
@@ -21,7 +21,7 @@ impl LineBuffer {
             let ends_line = match byte {
                 b'\r' => !self.bytes.is_empty(),
                 b'\n' => !self.ended_by_return,
-                // Leave room for the rest of a UTF-8 character.
+                // UTF-8 continuation bytes may exceed the limit, so that a character is not split.
                 0x80..0xc0 => self.bytes.len() >= LINE_BYTES_MAX + 3,
                 _ => self.bytes.len() >= LINE_BYTES_MAX,
             };
@@ -42,7 +42,8 @@ impl LineBuffer {
     }
 }
 
-/// Makes one line: drops colors and cursor movements (CSI sequences), and escapes other control characters.
+/// Turns `text` into one printable line: drops colors and cursor movements (CSI sequences), and escapes other control
+/// characters.
 pub fn sanitize(text: &str) -> String {
     let (mut safe, mut chars) = (String::with_capacity(text.len()), text.chars().peekable());
     while let Some(c) = chars.next() {
@@ -66,7 +67,7 @@ pub fn truncate(line: &str, width: usize) -> String {
     }
     let mut used = 0;
     let start = line.chars().take_while(|c| {
-        // A variation selector has no width, but can widen the character before it.
+        // Count at least one column: a variation selector has no width, but can widen the character before it.
         used += c.width().unwrap_or(0).max(1);
         used < width
     });

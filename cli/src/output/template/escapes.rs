@@ -1,4 +1,4 @@
-//! `\t` and `\n` in the text around the actions of a template.
+//! Expands `\t` and `\n` outside the `{{ }}` actions of a Go template.
 
 /// Expands `\t` and `\n` in a template, because the shell passes them through literally. Actions are left unchanged,
 /// since their string literals have their own escapes.

@@ -11,7 +11,7 @@ pub(super) struct Evaluator<'a> {
     pub source: &'a str,
     pub tree: &'a SyntaxTree,
     pub out: String,
-    /// Set for a table header, where string functions have no effect.
+    /// Whether a table header is being rendered, in which case string functions have no effect.
     pub is_header: bool,
     pub variables: Vec<(String, Value)>,
     pub call_depth: usize,
@@ -253,7 +253,7 @@ impl Evaluator<'_> {
     }
 }
 
-/// An operand as in the template's source.
+/// Formats an operand as it appears in the template source, for error messages.
 fn operand_source(operand: &Operand) -> String {
     let mut text = match &operand.kind {
         OperandKind::Dot if operand.fields.is_empty() => ".".into(),

@@ -1,4 +1,4 @@
-//! `print` and `printf`.
+//! The `print` and `printf` functions of Go templates.
 
 use crate::output::value::Value;
 use std::fmt::Write;
@@ -31,7 +31,7 @@ struct FormatSpec {
     precision: Option<usize>,
 }
 
-/// Replaces the verbs in `format` with the values.
+/// Implements Go's `printf`: replaces the `%` verbs in `format` with the values.
 pub(super) fn printf(format: &str, values: &[Value]) -> String {
     let mut out = String::new();
     let mut values = values.iter();

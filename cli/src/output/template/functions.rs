@@ -114,7 +114,7 @@ fn builtin_len(value: &Value) -> Result {
 
 fn builtin_index(value: &Value, key: &Value) -> Result {
     match (value, key) {
-        // A missing label is an empty string, because label values are strings.
+        // A missing key yields an empty string, as for a Go map of strings such as labels.
         (Value::Map(values), Value::Str(key)) => {
             Ok(values.get(key).cloned().unwrap_or(Value::Str(String::new())))
         }

@@ -4,7 +4,7 @@ use super::SyntaxError;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Token {
-    /// The text between actions.
+    /// Literal text outside `{{ }}` actions.
     Text(String),
     Open,
     Close,

@@ -32,7 +32,7 @@ pub(super) struct Pipeline {
 #[derive(Clone, Debug)]
 pub(super) struct Operand {
     pub kind: OperandKind,
-    /// The fields that are selected, in order.
+    /// The chain of field accesses on the operand, such as `Spec` and `Name` in `.Spec.Name`.
     pub fields: Vec<String>,
     pub offset: usize,
 }
@@ -89,9 +89,9 @@ struct Parser<'a> {
 
 enum BlockTerminator {
     EndOfInput,
-    /// `end`
+    /// An `{{end}}` action.
     Block,
-    /// `else`, `else if`, `else with`
+    /// An `{{else}}`, `{{else if}}` or `{{else with}}` action.
     Else(Option<LocatedToken>),
 }
 

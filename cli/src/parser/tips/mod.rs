@@ -21,7 +21,7 @@ const NEVER_SUGGESTED: [&str; 6] = ["down", "drill", "leave", "rejoin", "restore
 
 /// Replaces clap's tips with ours.
 pub fn replace(mut error: Error, root: &Command, args: &[OsString]) -> Error {
-    // Value parsers may pass on the standard library's error as text.
+    // Detect `ParseIntError` by its message, because value parsers may have converted it to a string.
     if error.source().is_some_and(|cause| cause.to_string().contains("invalid digit")) {
         let tip = "expected an integer, such as 3";
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
@@ -33,12 +33,12 @@ pub fn replace(mut error: Error, root: &Command, args: &[OsString]) -> Error {
         _ => return error,
     };
     let Some(ContextValue::String(unknown)) = unknown else { return error };
-    // For conflicting options, clap appends the value name to the option.
+    // Strip the value name that clap appends to the option in a conflict error.
     let unknown = unknown.split(' ').next().unwrap_or_default();
     let (path, command) = command_before(unknown, root, args);
     let tip = match error.kind() {
         ErrorKind::InvalidSubcommand => tip_for_command(root, &path, command, unknown, args),
-        // Unlike kubectl's, our `delete` takes only files.
+        // Our `delete` takes only files, so suggest the equivalent of a kubectl-style `delete KIND NAME`.
         ErrorKind::UnknownArgument if path == "delete" && !unknown.starts_with('-') => {
             tip_for_command(root, "", root, "delete", args)
         }
@@ -130,7 +130,7 @@ fn tip_for_option(path: &str, unknown: &str, command: &Command) -> Option<String
 fn is_applicable(tip: &str, command: &Command) -> bool {
     let named = tip.split('`').skip(1).step_by(2).filter_map(|code| code.strip_prefix("--"));
     let names: Vec<&str> = command.get_arguments().filter_map(Arg::get_long).collect();
-    // `service update` has `--mount-add` for `--mount`.
+    // Match by prefix, so that `--mount-add` of `service update` counts as `--mount`.
     let has_option = |named: &str| names.iter().any(|name| name.starts_with(named));
     named.filter_map(|code| code.split([' ', '=']).next()).all(has_option)
 }
@@ -146,7 +146,7 @@ fn parse_tip_table(
     })
 }
 
-/// The tip for a word after a command.
+/// Looks up the tip for `word` when it follows the command `path`.
 fn find_tip(table: &'static str, path: &str, word: &str) -> Option<String> {
     let row = parse_tip_table(table).find(|(command, args, _)| *command == path && args.contains(&word));
     row.map(|(_, _, tip)| tip.to_owned())

@@ -8,9 +8,10 @@ use std::collections::BTreeMap;
 const NS_PER_MS: u64 = 1_000_000;
 
 pub(super) struct Progress {
-    /// By task ID and name. The name includes that of a sidecar.
+    /// The position in each container's log, keyed by task ID and task name. For a sidecar, the name includes the
+    /// container's name.
     positions: BTreeMap<(String, String), Position>,
-    /// The tail and the time of the first request.
+    /// The `--tail` line count of the original request.
     tail: Option<u32>,
     started_at_ms: u64,
     is_resumed: bool,
@@ -22,7 +23,7 @@ struct Position {
     last_ns: u64,
     /// The number of messages with the time `last_ns`.
     count: u64,
-    /// How many of those the current stream has yet to repeat.
+    /// The number of messages with the timestamp `last_ns` that must still be skipped as duplicates after a reconnect.
     duplicates: u64,
     whole_lines: u64,
 }
@@ -32,7 +33,7 @@ impl Progress {
         Self { positions: BTreeMap::new(), tail, started_at_ms, is_resumed: false }
     }
 
-    /// Moves past a line or a fragment, and returns whether it is new.
+    /// Records a received line or line fragment. Returns `false` if it should be skipped, for example as a duplicate.
     pub(super) fn advance(&mut self, line: &pb::LogLine) -> bool {
         let (key, at_ns) = ((line.task_id.clone(), line.task_name.clone()), line.at_ns);
         let precedes_tail = self.is_resumed && self.tail == Some(0) && at_ns / NS_PER_MS < self.started_at_ms;
@@ -51,7 +52,8 @@ impl Progress {
         true
     }
 
-    /// Where the next stream must start, also for containers that have sent nothing yet.
+    /// The timestamp to resume from after a reconnect. It is early enough to cover containers that have sent nothing
+    /// yet.
     pub(super) fn resume_from_ms(&self) -> u64 {
         match (self.tail, self.positions.values().map(|it| it.last_ns / NS_PER_MS).min()) {
             (Some(_), Some(oldest_ms)) => oldest_ms.min(self.started_at_ms),
@@ -60,18 +62,19 @@ impl Progress {
         }
     }
 
-    /// Records that a new stream has started.
+    /// Prepares to skip the lines that the new stream repeats after a reconnect.
     pub(super) fn start_replay(&mut self) {
         self.is_resumed = true;
         for position in self.positions.values_mut() {
-            // The tail may have cut off an unknown number of lines with this time.
+            // `--tail` may have omitted an unknown number of lines with this timestamp. In that case, skip all lines
+            // that have it.
             let is_truncated = position.first_ns == position.last_ns
                 && self.tail.is_some_and(|tail| tail > 0 && u64::from(tail) == position.whole_lines);
             position.duplicates = if is_truncated { u64::MAX } else { position.count };
         }
     }
 
-    /// Replaces a task's name with its ID, because the name passes to the task's replacement.
+    /// Replaces the task name in `target` with the task's ID, because a replacement task would have the same name.
     pub(super) fn pin_task(&self, target: &mut String) {
         let (name, _) = split_container_name(target);
         let mut tasks = self.positions.keys();

@@ -14,7 +14,8 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
-/// The number of services that are watched at the same time: a connection carries at most 200 calls.
+/// The maximum number of services watched concurrently. It stays below the limit of 200 concurrent gRPC calls per
+/// connection.
 const MAX_CONCURRENT_WATCHES: usize = 64;
 
 impl WaitOptions {
@@ -49,7 +50,7 @@ impl WaitTarget {
         Self { name: name.into(), request }
     }
 
-    /// A service in a deployment. Its new spec may be pending until other services are ready.
+    /// A service to wait for after a stack deployment. Its new spec may be pending until its dependencies are ready.
     pub fn for_deployment(name: &str, version: u64, revision: u64) -> Self {
         let mut awaited = Self::for_update(name, version, revision);
         awaited.request.ignores_pending = false;
@@ -63,11 +64,11 @@ impl WaitTarget {
     }
 }
 
-/// Waits for all services. If one fails, the others are still waited for.
+/// Waits for all services, and keeps waiting for the rest if one fails.
 ///
 /// # Errors
-/// If a service cannot converge without another request, the wait times out, or the user interrupts. If there are
-/// several errors, the one with the most significant exit code is returned, and the others are printed.
+/// If a service cannot converge without user action, the wait times out, or the user interrupts. If there are several
+/// errors, the one with the most significant exit code is returned, and the others are printed.
 pub async fn wait_for_all(
     cx: &mut Context,
     client: &mut Client,
@@ -77,7 +78,7 @@ pub async fn wait_for_all(
     wait_for_services(cx, client, services, options).await.map(drop)
 }
 
-/// Like [`wait_for_all`], for a caller that also waits for a release.
+/// Like [`wait_for_all`], but also returns the canaries observed, which the caller needs to wait for a stack release.
 ///
 /// # Errors
 /// As [`wait_for_all`].
@@ -103,7 +104,7 @@ pub async fn wait_for_services(
     let mut waiting: PendingServices =
         services.into_iter().map(|service| (service, pb::ServiceProgress::default())).enumerate().collect();
     let (mut progress, mut last_error) = (cx.new_progress(), None);
-    // A terminal shows a limited number of lines; elsewhere each line is printed once.
+    // Limit the height only on a terminal, where progress is redrawn in place. Other output prints each line once.
     let max_lines = if cx.is_terminal { TASKS_SHOWN_MAX + 2 } else { usize::MAX };
     while !waiting.is_empty() {
         let timeout = options.timeout(canaries);
@@ -139,7 +140,7 @@ pub async fn wait_for_services(
                 progress.clear(&mut cx.err)?;
             }
             if end.is_err() && !options.quiet {
-                // A failure is shown with the tasks that it concerns.
+                // Print the state of the service's tasks before reporting its failure.
                 match waiting.get(&at).filter(|_| cx.is_terminal) {
                     Some(failed) => writeln!(cx.err, "{}", service_lines(failed).join("\n"))?,
                     None => progress.redraw(&mut cx.err, render_frame(&waiting, max_lines))?,
@@ -199,13 +200,13 @@ fn record_progress(
 /// The services that have not converged, each with its latest progress message.
 type PendingServices = BTreeMap<usize, (WaitTarget, pb::ServiceProgress)>;
 
-/// The lines about a service and its tasks.
+/// Renders the progress lines for a service and its tasks.
 fn service_lines((service, last): &(WaitTarget, pb::ServiceProgress)) -> Vec<String> {
     let state_label = if service.request.revision == 0 { "running" } else { "up to date" };
     progress_lines(&service.name, last, service.request.removal, state_label)
 }
 
-/// The lines for all services, including their tasks if they fit.
+/// Renders the progress of all pending services. Task lines are included only if everything fits in `max_lines`.
 fn render_frame(waiting: &PendingServices, max_lines: usize) -> Vec<String> {
     let reported = waiting.values().filter(|(_, last)| last.state() != State::Unspecified);
     let blocks: Vec<Vec<String>> = reported.map(service_lines).collect();

@@ -48,7 +48,7 @@ struct ServiceWatch {
     stream: Option<Streaming<pb::ServiceProgress>>,
 }
 
-/// A service's progress messages, up to the first final one.
+/// Streams a service's progress messages until one reports a terminal state.
 pub(super) fn progress_stream(
     client: Client,
     request: pb::WatchServiceRequest,

@@ -44,7 +44,7 @@ pub struct ComposeBuild {
 }
 
 impl ComposeBuild {
-    /// Builds the project. Keys that only matter to a deployment are not validated.
+    /// Builds the project's images. Compose keys that only affect deployment are not validated.
     pub async fn run(self, cx: &mut Context, project: &ProjectOptions, files: &FileOptions) -> Result<()> {
         let (mut source, name) = project.open(cx, files, &self.services)?;
         let name = name.as_str();
@@ -89,7 +89,7 @@ impl ComposeBuild {
             spec.args.extend(value.map(|value| (name.clone(), value.to_owned())));
         }
         for (id, socket) in &self.ssh {
-            // A path in a flag starts at the current directory, not at the project's.
+            // Resolve a command-line path against the current directory, not the project directory.
             let socket =
                 socket.as_ref().filter(|path| !path.is_empty()).map(std::path::absolute).transpose()?;
             spec.ssh.insert(id.clone(), socket.map(|path| path.to_string_lossy().into_owned()));
@@ -97,7 +97,8 @@ impl ComposeBuild {
         Ok(())
     }
 
-    /// Pushes the names that the `selected` services set. Default names and mere contexts are not published.
+    /// Pushes the images of the `selected` services under their `image` and `tags` names. Generated names, and images
+    /// built only as another build's context, are not pushed.
     async fn push_images(
         &self,
         cx: &mut Context,

@@ -1,5 +1,5 @@
-//! Finds the images of earlier builds. Resolving their names instead would undo a deployment with `--build`, because a
-//! registry's tag takes precedence over a node's.
+//! Finds the images that earlier builds produced. Resolving their names in the usual way could revert a `--build`
+//! deployment, because a tag in a registry takes precedence over the same tag on a node.
 
 use crate::stack::cron_jobs;
 use crate::{Client, IntoMessage, pb};
@@ -12,7 +12,7 @@ use rswarm_formats::files::build::canonical_name;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// An image as a service refers to it.
+/// A locally built image, with the details needed to pin a service to it.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct BuiltImage {
     name: String,
@@ -25,7 +25,7 @@ pub(super) struct BuiltImage {
 pub(super) struct DeployedImages {
     /// The ID of the node that the client is connected to.
     node: String,
-    /// With the time of the service's last change.
+    /// Each service's built image and the time when the service last changed, by service name.
     by_service: BTreeMap<String, (BuiltImage, Timestamp)>,
 }
 
@@ -41,7 +41,8 @@ impl BuiltImage {
         format!("{}@{}", self.name, self.digest)
     }
 
-    /// Pins a service to this image. The managers do not look up a digest, so the platform is set here too.
+    /// Pins a service to this image. This also sets the platform, because the managers do not resolve an image that
+    /// already has a digest.
     pub(super) fn apply(&self, spec: &mut ServiceSpec) {
         spec.labels.insert(BUILT_ON_LABEL.to_owned(), self.node.clone());
         let task = Arc::make_mut(&mut spec.task);
@@ -51,7 +52,7 @@ impl BuiltImage {
         }
     }
 
-    /// The inverse of [`Self::apply`].
+    /// Reads the built image that [`Self::apply`] pinned in a service spec.
     fn from_spec(spec: &ServiceSpec) -> Option<Self> {
         let (name, digest) = spec.task.containers.first()?.image.split_once('@')?;
         let (platforms, node) =
@@ -82,9 +83,11 @@ impl DeployedImages {
         Ok(Self { node: client.brief_status().await?.node_id, by_service })
     }
 
-    /// The last build of `name`, if the stack runs a built image of that name. On the node that built it, the tag is
-    /// current, so `compose build` followed by `up` deploys the new image. Elsewhere, the tag counts only if
-    /// its image was created after the deployment, which may have gone back to an older image on purpose.
+    /// Finds the latest build of image `name`, if the stack already runs a build of it.
+    ///
+    /// On the node that built the deployed image, the local tag wins, so `compose build` followed by `up` deploys the
+    /// new image. On other nodes it wins only if its image was created after the deployment, which may have been a
+    /// deliberate return to an older image.
     pub(super) async fn find(
         &self,
         client: &mut Client,
@@ -132,7 +135,7 @@ impl DeployedImages {
     }
 
     async fn find_tagged(&self, client: &mut Client, name: &str) -> Result<Option<BuiltImage>> {
-        // `inspect_images` has no separate error code for a missing image.
+        // Check the image list first, because `inspect_images` has no distinct error code for a missing image.
         let local_images = client.local.list_images(pb::ListImagesRequest {}).await.into_message()?.images;
         if !local_images.iter().flat_map(|image| &image.references).any(|it| canonical_name(it) == name) {
             return Ok(None);

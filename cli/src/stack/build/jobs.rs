@@ -29,8 +29,8 @@ pub(super) fn plan<'a>(
     Ok(order)
 }
 
-/// Runs the builds of a valid order. Returns their results by image name. Tags move only if all builds succeed,
-/// because a later deployment without `--build` follows them.
+/// Runs the builds in dependency order, and returns their results by image name. Images are tagged only if all builds
+/// succeed, because a later deployment without `--build` uses those tags.
 pub(super) async fn run(
     client: &Client,
     directory: &Path,
@@ -75,7 +75,7 @@ fn check_inputs(directory: &Path, spec: &BuildSpec) -> Result<(), String> {
         match context {
             Context::Directory(path) => check("context", Path::new(path), true)?,
             Context::Remote(url) if GitUrl::parse(url).is_some() => {}
-            // The URL is not quoted, because it may contain a token.
+            // Leave the URL out of the message, because it may contain a token.
             Context::Remote(_) => {
                 return Err(
                     "a context URL must name a Git repository, as in https://HOST/REPOSITORY.git".to_owned()
@@ -92,7 +92,8 @@ fn check_inputs(directory: &Path, spec: &BuildSpec) -> Result<(), String> {
     })
 }
 
-/// The job for a group of identical sections. `image_of` gives the reference of a service's built image.
+/// Creates one build job for a group of identical `build` sections. `image_of` returns the reference of a service's
+/// built image.
 fn create_job(directory: &Path, group: &[&Build], image_of: impl Fn(&str) -> String) -> Job {
     let spec = &group[0].spec;
     let resolve = |path: &str| directory.join(path).components().collect::<PathBuf>();

@@ -19,13 +19,13 @@ use std::io::Write as _;
 /// Which services a deployment builds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BuildPolicy {
-    /// `--build`: all that have a `build` section.
+    /// Build every service that has a `build` section (`--build`).
     All,
-    /// `up`: those without `image`, and those with `pull_policy: build`.
+    /// Build the services that have no `image` or have `pull_policy: build` (the default for `up`).
     Required,
-    /// `up --no-build`: none.
+    /// Build nothing (`up --no-build`).
     Never,
-    /// `stack deploy`: none, and a service without `image` is an error.
+    /// Build nothing, and reject a service without `image` (the default for `stack deploy`).
     RequireImage,
 }
 
@@ -34,14 +34,14 @@ pub(super) struct ProjectBuilds<'a> {
     /// The part of the project that is deployed.
     selected: &'a Declared,
     order: BuildOrder<'a>,
-    /// By service name.
+    /// The built image to deploy, by service name.
     images: BTreeMap<String, BuiltImage>,
-    /// The services that have a `build` section, but whose `image` the managers resolve.
+    /// The `build` sections that go unused, because the service's `image` is resolved by the managers instead.
     unbuilt: Vec<&'a Build>,
 }
 
 impl<'a> ProjectBuilds<'a> {
-    /// Chooses and validates the sections to build.
+    /// Selects the `build` sections to run according to `policy`, and validates them.
     pub(super) fn new(
         cx: &mut Context,
         source: &ProjectSource,
@@ -69,8 +69,8 @@ impl<'a> ProjectBuilds<'a> {
         self.order.rounds.is_empty()
     }
 
-    /// Gives the services that are not built now the images of their earlier builds. With `resolves_images`, those that
-    /// set `image` leave it to the managers instead. Returns notes.
+    /// Reuses previously built images for the services that this deployment does not build. With `resolves_images`, the
+    /// managers resolve an explicit `image` instead. Returns notes for the user.
     pub(super) async fn reuse_earlier_images(
         &mut self,
         client: &mut Client,
@@ -87,7 +87,8 @@ impl<'a> ProjectBuilds<'a> {
         for (service, image, build) in users {
             let own_build = self.selected.builds.get(service);
             let found = match own_build {
-                // Nobody chose the default name, so a registry's image of that name is unrelated.
+                // Require an earlier build: the image name is generated, so a registry image with the same name would
+                // be unrelated.
                 Some(own_build) if !own_build.has_image => {
                     let found = deployed.find_any(client, service, image).await?;
                     let help = "run `rswarm up --build`, or `rswarm compose build` first";
@@ -133,7 +134,8 @@ impl<'a> ProjectBuilds<'a> {
         Ok(())
     }
 
-    /// For a dry run: substitutes earlier images for those that would be built. Returns warnings that say so.
+    /// In a dry run, uses previously built images or placeholders instead of building. Returns a warning for each
+    /// substitution.
     pub(super) async fn preview(
         &mut self,
         client: &mut Client,
@@ -181,7 +183,7 @@ impl<'a> ProjectBuilds<'a> {
         Ok(())
     }
 
-    /// Puts the images into the services.
+    /// Pins each declared service to the digest of its built image, if it has one.
     pub(super) fn pin(&self, declared: &mut Declared) {
         for (name, service) in &mut declared.services {
             if let Some(image) = self.images.get(name) {
@@ -209,7 +211,7 @@ impl<'a> ProjectBuilds<'a> {
         error
     }
 
-    /// The deployed services whose image one of these builds produces, each with the image's name and the build.
+    /// The selected services that use an image from `builds`, as (service name, image name, build).
     fn services_using(
         &self,
         builds: impl Iterator<Item = &'a Build>,

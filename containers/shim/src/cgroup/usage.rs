@@ -101,7 +101,7 @@ impl OpenFiles {
                 let file = match File::open(group.controller_dir(controller)?.join(name)) {
                     Ok(file) => Some(file),
                     Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-                    // The error may be transient, like EMFILE.
+                    // Do not cache the failure, because it may be transient, such as EMFILE.
                     Err(_) => return None,
                 };
                 self.0.push(OpenFile { controller, name, file });
@@ -195,7 +195,8 @@ impl UsageReader<'_> {
         }
     }
 
-    /// The resources in use now, without the pressure; zero where the kernel does not report them.
+    /// The current resource usage, excluding pressure stall information. Values that the kernel does not report are
+    /// zero.
     pub fn usage(&mut self) -> Usage {
         let mut usage = Usage { oom_kills: self.oom_kill_count(), ..self.basic_usage() };
         if self.cgroup.layout.unified_controls {
@@ -208,7 +209,7 @@ impl UsageReader<'_> {
             usage.writes = sum_by_key(disks, "wios=");
             return usage;
         }
-        // Without a limit the kernel reports the largest page-aligned number.
+        // Treat a huge value as unlimited: without a limit, the kernel reports the largest page-aligned number.
         usage.memory_limit_bytes = parse_number(self.read("memory", "memory.limit_in_bytes"))
             .filter(|limit| *limit < i64::MAX as u64 / 2);
         let names = ["nr_periods", "nr_throttled", "throttled_time"];
@@ -229,7 +230,7 @@ impl UsageReader<'_> {
             let text = self.read("", file);
             let average =
                 text.lines().find_map(|line| line.strip_prefix("some avg10="))?.split(' ').next()?;
-            // The value always has two decimal places.
+            // The value always has two decimal places, so removing the dot yields hundredths of a percent.
             average.replace('.', "").parse().ok()
         };
         Some(Pressure {
@@ -263,7 +264,7 @@ impl UsageReader<'_> {
     /// The contents of a control file; empty if it does not exist.
     fn read(&mut self, controller: &'static str, name: &'static str) -> &str {
         let file = self.open.get(self.cgroup, controller, name);
-        // Reads fail once the cgroup has been removed.
+        // Treat a read error as an empty file, because reads fail once the cgroup has been removed.
         if file.is_none_or(|file| reread_file(file, &mut self.text).is_err()) {
             self.text.clear();
         }

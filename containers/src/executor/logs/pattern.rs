@@ -1,4 +1,4 @@
-//! Search patterns, and their application to lines that arrive in fragments.
+//! Log search patterns, and a filter that reassembles fragmented lines to match them.
 
 use memchr::memchr;
 use regex_automata::Input;
@@ -10,16 +10,17 @@ use std::borrow::Cow;
 pub(super) const ESCAPE: u8 = 0x1b;
 const PATTERN_BYTES_MAX: usize = 1024;
 const COMPILED_BYTES_MAX: usize = 4 << 20;
-/// Bounds the recursion of the compiler and of [`relax`].
+/// The maximum nesting depth of a pattern. It bounds recursion in the regex compiler and in [`relax`].
 const NESTING_MAX: u32 = 32;
-/// A longer line is searched as several lines.
+/// The maximum length of a reassembled line. A longer line is searched as several lines.
 pub(super) const LINE_BYTES_MAX: usize = 1 << 20;
 
 /// A regular expression for the text of log lines. Matching takes time linear in the text.
 #[derive(Clone, Debug)]
 pub struct LogPattern {
     exact: Regex,
-    /// Matches within every record whose text `exact` matches, and never across records.
+    /// A looser regex for scanning raw log blocks. It matches in every record whose text `exact` matches, and never
+    /// across records.
     prefilter: Regex,
 }
 
@@ -55,15 +56,15 @@ impl LogPattern {
         Ok(Self { exact: compile(&hir)?, prefilter: compile(&relax(&hir))? })
     }
 
-    /// An offset in the first record of `records` that may match, or that of its newline. The records must not contain
-    /// escape sequences.
+    /// Finds the first log record that may match, and returns an offset within it (possibly its trailing newline).
+    /// `records` must not contain ANSI escape sequences.
     pub(super) fn find_candidate(&self, records: &[u8]) -> Option<usize> {
         self.prefilter.search_half(&Input::new(records)).map(|found| found.offset())
     }
 
     pub(super) fn is_match(&self, line: &[u8]) -> bool {
         let line = strip_escapes(line);
-        // A container with a terminal ends its lines with CRLF.
+        // Strip a trailing CR, because a container with a terminal ends its lines with CRLF.
         self.exact.is_match(line.strip_suffix(b"\r").unwrap_or(&line))
     }
 }
@@ -86,9 +87,9 @@ fn strip_escapes(mut rest: &[u8]) -> Cow<'_, [u8]> {
 /// Skips the part of a sequence that follows [`ESCAPE`].
 fn skip_sequence(bytes: &[u8]) -> &[u8] {
     let (rest, parameters, terminators) = match bytes {
-        // CSI, such as a color.
+        // A control sequence (CSI), such as a color code.
         [b'[', rest @ ..] => (rest, b' '..=b'?', b'@'..=b'~'),
-        // OSC, such as a hyperlink, ends with BEL or with another sequence.
+        // An operating system command (OSC), such as a hyperlink. It ends with BEL or another escape sequence.
         [b']', rest @ ..] => (rest, b' '..=u8::MAX, 0x07..=0x07),
         _ => (bytes, b' '..=b'/', b'0'..=b'~'),
     };
@@ -98,7 +99,8 @@ fn skip_sequence(bytes: &[u8]) -> &[u8] {
     }
 }
 
-/// Removes assertions, because a record's text follows its header, and newlines, because they separate records.
+/// Loosens a pattern into a prefilter for raw log records. Assertions such as `^` are dropped because each record
+/// starts with a header, and newlines never match because they separate records.
 fn relax(hir: &Hir) -> Hir {
     match hir.kind() {
         HirKind::Empty | HirKind::Look(_) => Hir::empty(),
@@ -121,25 +123,26 @@ fn relax(hir: &Hir) -> Hir {
     }
 }
 
-/// Selects the matching lines of one container. `T` is a timestamp; a line has that of its first fragment.
+/// Reassembles one container's log lines and keeps those that match. `T` is the timestamp type; a line gets the
+/// timestamp of its first fragment.
 pub struct LineFilter<T> {
     pub(super) pattern: LogPattern,
     /// The unfinished lines of standard output and standard error.
     unfinished: [Option<MatchedLine<T>>; 2],
 }
 
-/// A whole line.
+/// A matching log line, reassembled from its fragments.
 pub struct MatchedLine<T> {
-    /// When it was written.
+    /// When the line was written.
     pub at: T,
-    /// Whether it was written to standard error.
+    /// Whether the line was written to standard error.
     pub is_stderr: bool,
     /// The text without the newline.
     pub text: Vec<u8>,
 }
 
 impl<T> LineFilter<T> {
-    /// A filter at the start of a log.
+    /// Creates a filter with no buffered fragments.
     pub fn new(pattern: LogPattern) -> Self {
         Self { pattern, unfinished: [None, None] }
     }
@@ -166,7 +169,7 @@ impl<T> LineFilter<T> {
         complete.filter(|line| self.pattern.is_match(&line.text))
     }
 
-    /// Takes the matching lines whose end is missing.
+    /// Flushes the buffered incomplete lines, and returns those that match.
     pub fn finish(&mut self) -> Vec<MatchedLine<T>> {
         let lines = self.unfinished.iter_mut().filter_map(Option::take);
         lines.filter(|line| self.pattern.is_match(&line.text)).collect()

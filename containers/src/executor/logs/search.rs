@@ -9,11 +9,12 @@ use std::collections::VecDeque;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::os::fd::OwnedFd;
 
-/// Larger than any record, and small enough to stay in the CPU's cache.
+/// The size of the read buffer: larger than any log record, but small enough to stay in the CPU cache.
 const BLOCK_BYTES: usize = 2 * LINE_MAX as usize;
-/// The memory for a query's tail. Matches that overflow it are sent, although they may precede the tail.
+/// The memory limit for buffering the last `tail` matches. Beyond it, the oldest matches are sent early, so the result
+/// may exceed `tail` lines.
 const TAIL_BYTES_MAX: usize = 4 << 20;
-/// The approximate memory of an entry besides its text.
+/// The approximate memory overhead of a log entry, excluding its text.
 const ENTRY_OVERHEAD_BYTES: usize = 96;
 /// How far a file's modification time may lag behind the timestamps in it.
 const MTIME_SLACK_S: i64 = 3600;
@@ -71,7 +72,7 @@ impl Search<'_> {
             self.scan_block(&buffer[..end])?;
             buffer.copy_within(end..filled, 0);
             filled -= end;
-            // No shim writes such a long record, so it is corrupt.
+            // Discard an overlong record as corrupt, because the shim never writes one.
             if filled >= LINE_MAX as usize {
                 filled = 0;
             }
@@ -83,9 +84,10 @@ impl Search<'_> {
     }
 
     fn scan_block(&mut self, mut records: &[u8]) -> io::Result<()> {
-        // A match can span the fragments of a long line, which the prefilter would miss.
+        // Use the prefilter only if no line is fragmented, because it would miss a match that spans fragments.
         let can_skip = !self.filter.has_unfinished_line() && !may_contain_fragment(records);
-        // It would also miss text that an escape sequence splits, so each record with one is a candidate.
+        // The prefilter would miss text that an ANSI escape sequence splits, so every record that contains one is a
+        // candidate.
         let mut escape = memchr(ESCAPE, records);
         while !records.is_empty() {
             let plain_prefix = &records[..escape.unwrap_or(records.len())];

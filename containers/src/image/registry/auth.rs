@@ -28,7 +28,7 @@ pub fn parse_challenges(header: &str) -> Vec<Challenge> {
         let end = rest.find([' ', '\t', ',', '=', '"']).unwrap_or(rest.len());
         let (token, after) = rest.split_at(end);
         if token.is_empty() {
-            // A stray quote or equals sign.
+            // Skip a stray quote or equals sign, or stop at the end of the header.
             let mut skipped = after.chars();
             match skipped.next() {
                 Some(_) => rest = skipped.as_str(),
@@ -49,7 +49,7 @@ pub fn parse_challenges(header: &str) -> Vec<Challenge> {
     }
 }
 
-/// Splits a token or a quoted string from the rest.
+/// Parses a parameter value (a token or a quoted string). Returns the value and the remaining input.
 fn split_param_value(text: &str) -> (String, &str) {
     let Some(quoted) = text.strip_prefix('"') else {
         let end = text.find([' ', '\t', ',']).unwrap_or(text.len());

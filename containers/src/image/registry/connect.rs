@@ -25,7 +25,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Connector {
     /// The TLS configuration; `None` if this machine has no trusted CAs.
     pub tls: Option<Arc<rustls::ClientConfig>>,
-    /// The proxies that the environment names.
+    /// Selects the proxy for a URL according to environment variables such as `HTTPS_PROXY` and `NO_PROXY`.
     pub proxy_matcher: Arc<Matcher>,
 }
 

@@ -101,7 +101,7 @@ impl HttpClient {
     }
 }
 
-/// An error with its causes, which hyper leaves out of its own text.
+/// Formats an error with its chain of sources, which hyper omits from its own message.
 fn format_error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

@@ -41,7 +41,7 @@ use super::{Digest, RegistrySettings, Result};
 const REDIRECTS_MAX: usize = 5;
 /// The maximum size of an error or token response, in bytes.
 const SMALL_BODY_MAX: usize = 256 << 10;
-/// The minimum upload rate, in bytes per second.
+/// The slowest upload rate allowed for when computing a request's timeout, in bytes per second.
 const UPLOAD_RATE_MIN: u64 = 64 << 10;
 
 const DIGEST_HEADER: HeaderName = HeaderName::from_static("docker-content-digest");

@@ -1,4 +1,5 @@
-//! Request bodies for uploads. A body may have to be sent twice.
+//! Request bodies for uploads. They can be recreated, because a request may be resent after an authentication
+//! challenge.
 
 use std::io;
 use std::path::Path;

@@ -1,4 +1,5 @@
-//! Trees as tar archives, with extended attributes in the PAX records that GNU tar reads.
+//! Packs and unpacks directory trees as tar archives. Extended attributes are stored in the PAX records that GNU tar
+//! reads.
 
 use super::{BLOCK_BYTES, Change, Entry, Scanner, Writer, error_with_path};
 use rustix::fs::{FileType, major, makedev, minor};
@@ -52,7 +53,7 @@ pub fn unpack(input: impl Read, root: &Path) -> io::Result<()> {
         let Some(entry) = read_header(&mut file)? else { continue };
         let (path, size) = (entry.path.clone(), entry.size);
         if !entry.is_link && entry.file_type() == FileType::RegularFile {
-            // The archive may name a file twice.
+            // Remove any existing file first, because an archive may contain the same path twice.
             writer.apply(Change::Remove(path.clone()))?;
         }
         writer.apply(Change::Entry(entry))?;
@@ -64,7 +65,7 @@ pub fn unpack(input: impl Read, root: &Path) -> io::Result<()> {
             }
         }
     }
-    // An archive ends with two zero blocks, and the reader has consumed one.
+    // Detect truncation: a tar archive ends with two zero blocks, of which the reader has consumed only the first.
     let trailing_bytes = io::copy(&mut archive.into_inner(), &mut io::sink())?;
     if trailing_bytes == 0 {
         return Err(io::Error::other("the archive is truncated"));
@@ -102,7 +103,7 @@ fn append_header(archive: &mut tar::Builder<impl Write>, entry: &Entry) -> io::R
         EntryType::Link | EntryType::Symlink => {
             archive.append_link(&mut header, path, OsStr::from_bytes(&entry.target))
         }
-        // The caller writes the contents.
+        // Append only the header; the caller writes the file's contents.
         _ => archive.append_data(&mut header, path, io::empty()),
     }
 }

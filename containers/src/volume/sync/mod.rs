@@ -1,5 +1,5 @@
-//! Makes one directory tree equal to another, in rounds that send only what has changed. It keeps owners, modes,
-//! modification times, extended attributes, hard links, holes and device files; sockets are left out.
+//! Synchronizes one directory tree to another, like rsync, in incremental rounds. It preserves owners, modes,
+//! modification times, extended attributes, hard links, holes and device files; sockets are skipped.
 //!
 //! A [`Scanner`] reads the source and tracks what the target already has. A [`Writer`] applies the scanner's changes.
 //! Neither follows symbolic links, so a malicious container or peer cannot make them escape their trees.
@@ -17,7 +17,7 @@ use rustix::fs::FileType;
 
 /// The unit in which files are compared and sent, in bytes.
 pub const BLOCK_BYTES: usize = 256 << 10;
-/// The deepest tree that is read.
+/// The maximum directory depth that can be scanned.
 const DEPTH_MAX: usize = 400;
 /// The largest extended attribute, and the longest list of their names, in bytes.
 const XATTR_MAX: usize = 64 << 10;
@@ -36,7 +36,7 @@ pub enum Change {
     Remove(Vec<u8>),
 }
 
-/// A file without its contents.
+/// The path and metadata of a file of any type.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names and types say it")]
 pub struct Entry {
@@ -52,7 +52,7 @@ pub struct Entry {
     /// The target of a symbolic link, or the path of an earlier entry if this is a hard link.
     pub target: Vec<u8>,
     pub is_link: bool,
-    /// Whether later entries can be hard links to this one. A [`Writer`] does not need to know.
+    /// Whether later entries can be hard links to this file. [`Writer`] ignores this field.
     pub has_links: bool,
     pub xattrs: Vec<(Vec<u8>, Vec<u8>)>,
 }

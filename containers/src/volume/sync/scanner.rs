@@ -19,14 +19,15 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use twox_hash::XxHash3_128;
 
 const BLOCK_SIZE: u64 = BLOCK_BYTES as u64;
-/// A file modified within this time before a round could change again without its timestamp changing.
+/// The margin for coarse timestamps: a file modified this shortly before a scan could change again and keep its
+/// timestamp.
 const TIMESTAMP_SLACK: Duration = Duration::from_secs(2);
 const TMPFS_MAGIC: u32 = 0x0102_1994;
 
-/// Receives the changes of a round.
+/// A callback that receives each change found by a scan.
 pub type ChangeSink<'a> = &'a mut dyn FnMut(Change) -> io::Result<()>;
 
-/// The target's entry at one path.
+/// The state of a file that the sync target already has.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KnownFile {
     /// Whether it is a hard link to another file.
@@ -43,7 +44,8 @@ struct TrackedFile {
     last_seen_round: u32,
 }
 
-/// Reads a tree in rounds. After an error it no longer knows what the target has, and must not be used again.
+/// Scans a source tree repeatedly, and emits the changes since the previous scan. After an error its record of the
+/// target is unreliable, so it must not be reused.
 pub struct Scanner {
     root: OwnedFd,
     tracked_files: HashMap<Vec<u8>, TrackedFile>,
@@ -58,7 +60,7 @@ pub struct Scanner {
 }
 
 impl Scanner {
-    /// Opens the tree at `root`, for a target that has nothing.
+    /// Opens the source tree at `root`, assuming that the sync target is empty.
     pub fn open(root: &Path) -> io::Result<Self> {
         let (tracked_files, links, buffer) = (HashMap::new(), HashMap::new(), vec![0; BLOCK_BYTES]);
         Ok(Self {
@@ -98,7 +100,8 @@ impl Scanner {
         self.round_number += 1;
         self.hard_links.clear();
         self.trusted_before = 0;
-        // A write through `mmap` updates timestamps only if the page is clean, which never happens on tmpfs.
+        // Timestamps are reliable only after a sync, because a write through `mmap` updates them only if the page is
+        // clean. Pages on tmpfs never become clean, so timestamps are not trusted there.
         if is_live && fstatfs(&self.root)?.f_type as u32 != TMPFS_MAGIC {
             let before = SystemTime::now()
                 .checked_sub(TIMESTAMP_SLACK)
@@ -151,7 +154,7 @@ impl Scanner {
         Ok(())
     }
 
-    /// A file that disappears or changes type during the scan is handled in the next round.
+    /// Scans one directory entry. If it disappears or changes type during the scan, the next round handles it.
     fn scan_child(
         &mut self,
         parent: &OwnedFd,
@@ -224,7 +227,7 @@ impl Scanner {
         }
         let attributes = self.read_xattrs(&file).map_err(|error| error_with_path(path, error))?;
         sink(Change::Entry(Entry { xattrs: attributes, ..entry_from_stat(path, &stat) }))?;
-        // A file with known blocks could not be cloned in an earlier round.
+        // Do not retry the reflink for a file that has block hashes, since cloning it failed in an earlier round.
         let is_cloned = before.block_hashes.is_empty()
             && self.clone_contents(&file, path, &stat).map_err(|error| error_with_path(path, error))?;
         let blocks = match is_cloned {
@@ -243,7 +246,8 @@ impl Scanner {
         Ok(())
     }
 
-    /// Returns whether the target's file now shares the contents of `file`. After a failed attempt it is one hole.
+    /// Tries to reflink `file` into the target tree, and returns whether that worked. A failed attempt leaves an
+    /// all-zero sparse file of the right size.
     fn clone_contents(&self, file: &OwnedFd, path: &[u8], stat: &Stat) -> io::Result<bool> {
         let Some(target) = &self.clone_target else { return Ok(false) };
         let flags = OFlags::WRONLY | OFlags::TRUNC | OFlags::CLOEXEC;

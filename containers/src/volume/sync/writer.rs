@@ -1,4 +1,4 @@
-//! Applies changes to a tree that nothing else uses.
+//! The receiving side of a volume sync: applies changes to a directory tree to which it has exclusive access.
 
 use super::{Change, Entry, XATTR_MAX, error_with_path, is_portable_xattr};
 use crate::volume::copy::{directory_flags, open_directory};
@@ -27,7 +27,7 @@ pub struct Writer {
     cached_parent: Option<(Vec<u8>, Arc<OwnedFd>)>,
     /// The file that receives data. Its metadata is set last, because a write clears some of it.
     file: Option<(File, Entry)>,
-    /// Directories get their metadata when their contents are complete.
+    /// The directories whose metadata is applied at the end of the round, once their contents are complete.
     pending_directories: Vec<Entry>,
     xattr_name_buffer: Vec<u8>,
     is_durable: bool,
@@ -47,7 +47,7 @@ impl Writer {
         })
     }
 
-    /// Never waits for the disk, for a tree that need not survive a crash.
+    /// Disables syncing to disk, for a tree that need not survive a crash.
     #[must_use]
     pub fn without_sync(self) -> Self {
         Self { is_durable: false, ..self }
@@ -93,7 +93,7 @@ impl Writer {
         }
     }
 
-    /// Completes the tree, and waits until it is on disk.
+    /// Applies the pending file and directory metadata, then syncs the tree to disk unless syncing is disabled.
     pub fn finish_round(&mut self) -> io::Result<()> {
         self.close_file()?;
         while let Some(entry) = self.pending_directories.pop() {
@@ -242,7 +242,7 @@ fn start_writeback(file: &File, offset: u64) {
     unsafe { nix::libc::sync_file_range(file.as_raw_fd(), offset, length, nix::libc::SYNC_FILE_RANGE_WRITE) };
 }
 
-/// The directory and the name of a path, which must not lead out of the tree.
+/// Splits a path into its parent directory and file name. Rejects paths that could escape the tree.
 fn split(path: &[u8]) -> io::Result<(&[u8], &[u8])> {
     if path.split(|byte| *byte == b'/').any(|name| matches!(name, b"" | b"." | b"..")) {
         return Err(error_with_path(path, io::Error::other("the path is not inside the volume")));

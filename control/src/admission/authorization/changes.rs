@@ -11,7 +11,8 @@ use crate::rejection::Rejection;
 use crate::state::{Change, Object, State, Transaction};
 use crate::time::Timestamp;
 
-/// Checks that each change stays where the caller may take `action`, and confines the specs in them.
+/// Checks that each change affects only namespaces in which the caller may perform `action`, and restricts the service
+/// specs in the changes to the caller's permissions.
 pub(super) fn authorize(
     guard: &Guard<'_>,
     action: Action,
@@ -129,7 +130,8 @@ fn authorize_change(guard: &Guard<'_>, action: Action, change: &mut Change) -> R
         Change::RemoveContent { content, .. } | Change::Declare { object: Object::Content(content), .. } => {
             authorize_content(*content)
         }
-        // Only the cluster itself makes these, or requests that are authorized as a whole.
+        // These changes require a cluster admin. They come only from the cluster itself, or from requests that skip
+        // per-change authorization.
         Change::Declare { object: Object::Cluster | Object::Node(_) | Object::Task(_), .. }
         | Change::SetUnlockKey { .. }
         | Change::SetAlertReceiver { .. }
@@ -175,7 +177,8 @@ fn authorize_change(guard: &Guard<'_>, action: Action, change: &mut Change) -> R
     }
 }
 
-/// A policy's credentials can name its server, and can change in the same proposal or without the policy.
+/// Authorizes each backup policy whose spec or credentials `changes` would modify. Credentials matter because they can
+/// specify the backup server, and can change with or without the policy.
 fn check_backup_policies(guard: &Guard<'_>, changes: &[Change], now: Timestamp) -> Result<(), Rejection> {
     if !changes.iter().any(|it| matches!(it, Change::SetBackupPolicy { .. } | Change::UpdateContent { .. })) {
         return Ok(());

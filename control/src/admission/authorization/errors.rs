@@ -16,7 +16,8 @@ pub(super) fn redact_for_caller(
     error: Rejection,
     now: Timestamp,
 ) -> Rejection {
-    // These requests are about objects that no view contains, and their errors repeat only their input.
+    // Keep the original error for these requests: it only echoes their input, and the caller's filtered view of the
+    // state lacks the objects that they refer to.
     let is_safe = matches!(inner_request(request), Request::ChangeAccounts(_) | Request::ShareNetwork { .. });
     if is_safe || caller.role_in(ALL_NAMESPACES).is_some() {
         return error;
@@ -26,7 +27,7 @@ pub(super) fn redact_for_caller(
     })
 }
 
-/// The objects of all the caller's namespaces, whichever the call selects.
+/// Filters the state to all namespaces that the caller can access, regardless of which one the request selects.
 pub(super) fn visible_state(state: &State, caller: &Caller) -> State {
     unmasked_view(state, &Caller::new(caller.identity.clone(), caller.grants().to_vec()))
 }

@@ -1,5 +1,5 @@
-//! Authorizes writes twice. The request is checked first, which covers retries and requests that change nothing. Then
-//! each resulting change is, which covers whatever the request leads to indirectly.
+//! Authorizes writes in two passes. The first checks the request, which covers retries and no-ops. The second checks
+//! each resulting change, which covers the request's indirect effects.
 
 mod changes;
 mod errors;
@@ -13,7 +13,7 @@ use crate::model::namespace_of;
 use crate::state::{Change, RequestId, State};
 use crate::time::Timestamp;
 
-/// Like [`admit_once`], with the permissions and the verified name of a caller.
+/// Like [`admit_once`], but enforces the caller's permissions and records the caller's verified name as the author.
 pub fn admit_as(
     state: &State,
     caller: &Caller,
@@ -68,7 +68,7 @@ pub fn authorize(state: &State, caller: &Caller, request: &Request) -> Result<()
     request::authorize(state, caller, request).map(drop)
 }
 
-/// A request without its author and data policy.
+/// Strips the author and data policy wrappers from a request.
 fn inner_request(request: &Request) -> &Request {
     match request {
         Request::By { request, .. } | Request::WithData { request, .. } => inner_request(request),
@@ -82,7 +82,8 @@ fn is_permitted_rebalance(state: &State, caller: &Caller, change: &Change) -> bo
     namespace.is_some_and(|it| caller.sees_namespace(it) && caller.can(Action::RestartService, it))
 }
 
-/// A stored response may be that of another caller's request with the same ID.
+/// Checks that the caller may access the object in `response`, which could be the cached response to another caller's
+/// request with the same request ID.
 fn check_response(
     state: &State,
     caller: &Caller,

@@ -11,7 +11,8 @@ use crate::{accounts, host_access};
 
 type AuthorizationResult = Result<Option<Action>, Rejection>;
 
-/// Returns the action that the request's changes must be allowed as, or `None` if they need no further check.
+/// Checks the caller's role for a request. Returns the action to authorize each resulting change against, or `None` if
+/// the changes need no further check.
 pub(super) fn authorize(state: &State, caller: &Caller, request: &Request) -> AuthorizationResult {
     let authorize_name =
         |action, name: &str| caller.require(action, namespace_of(name)).map(|()| Some(action));
@@ -25,7 +26,8 @@ pub(super) fn authorize(state: &State, caller: &Caller, request: &Request) -> Au
             Ok(action.map(|action| if *policy == DataPolicy::Abandon { Action::WriteVolume } else { action }))
         }
         Request::CreateService { spec, .. } => authorize_name(Action::WriteService, &spec.name),
-        // Clients restart and scale by sending the whole spec, so the change decides whether this needs an editor.
+        // Clients also restart and scale by sending the whole spec, so require only the restart permission here. The
+        // per-change check requires the editor role for other edits.
         Request::UpdateService { service, .. } => authorize_service(Action::RestartService, service),
         Request::SetAutoscale { service, .. } => authorize_service(Action::WriteService, service),
         Request::ScaleService { service, .. } => authorize_service(Action::ScaleService, service),
@@ -67,7 +69,7 @@ pub(super) fn authorize(state: &State, caller: &Caller, request: &Request) -> Au
             }
         },
         Request::ChangeSync { name, action } => action.authorize(state, caller, name).map(Some),
-        // Each step is authorized when it is admitted.
+        // Each request in a batch is authorized separately when it is admitted.
         Request::Batch(_) => Ok(None),
         Request::WriteManifests { namespace, .. } if namespace.is_empty() => {
             cluster(Action::ManageNamespaces)
@@ -130,7 +132,8 @@ fn authorize_object(
         caller.require(action, namespace_of(text))?;
     } else if !caller.is_cluster_admin() {
         caller.require_in_scope(action)?;
-        // Admission reports a missing object, unless this is the retry of its removal.
+        // Ignore a missing object here. Admission reports it later, unless the request is a retry of the object's
+        // removal.
         if let Ok(name) = find(state) {
             if caller.role_in(namespace_of(&name)).is_none() {
                 find(&visible_state(state, caller))?;

@@ -11,7 +11,7 @@ use crate::model::{
 use crate::rejection::Rejection;
 use std::sync::Arc;
 
-/// Confines and checks a spec that the caller has written.
+/// Restricts a submitted service spec to the caller's permissions, then authorizes it.
 pub(super) fn authorize_deploy(
     guard: &Guard<'_>,
     spec: &mut ServiceSpec,
@@ -39,7 +39,8 @@ pub(super) fn authorize_update(
     control.and_then(|()| check_automatic_rollback(guard, service, spec))
 }
 
-/// Checks a count that autoscaling may reach, or that replaces the autoscaler's. `None` stands for the spec's.
+/// Authorizes a new autoscaling maximum or manual replica count against the priority limits. `None` means the replica
+/// count in the spec.
 pub(super) fn authorize_scale(
     guard: &Guard<'_>,
     service: &Service,
@@ -70,8 +71,8 @@ pub(super) fn check_control(guard: &Guard<'_>, spec: &ServiceSpec) -> Result<(),
     guard.check_no_escalation(&spec.name, &spec.task, Some(&spec.labels))
 }
 
-/// Checks the specs of a set as they were submitted. Fields that have no effect now are still stored in the release,
-/// which a cluster admin may roll back to.
+/// Authorizes the service specs of an apply set as they were submitted. Fields that have no effect now are still stored
+/// in the release, which a cluster admin may roll back to.
 pub(super) fn check_declared(guard: &Guard<'_>, set: &DeclaredSet) -> Result<(), Rejection> {
     for declared in &set.services {
         let name = qualify(namespace_of(&set.owner), &declared.spec.name);
@@ -82,7 +83,7 @@ pub(super) fn check_declared(guard: &Guard<'_>, set: &DeclaredSet) -> Result<(),
         guard.confine(&mut spec, before);
         guard.check_settings(&spec, before)?;
         for network in declared.networks.chunks(1) {
-            // The set's own networks may not exist yet.
+            // Ignore errors, because the networks that the apply set declares may not exist yet.
             let _ = attach_declared(guard.state, network, &mut spec);
         }
         check_cluster_network(guard, &spec, before)?;
@@ -101,7 +102,7 @@ fn authorize_spec(
     check_priority(guard, spec, before)
 }
 
-/// The cluster network is shared with a namespace only for the services that a cluster admin has attached.
+/// Rejects a spec that newly joins the cluster network, because only a cluster admin may attach services to it.
 fn check_cluster_network(
     guard: &Guard<'_>,
     spec: &ServiceSpec,
@@ -119,7 +120,8 @@ fn check_cluster_network(
     )))
 }
 
-/// A service may keep a priority that the caller could not set, as long as it claims no more with it.
+/// Checks that the caller may use the spec's priority. A service may keep a priority above the caller's limit, as long
+/// as the update does not let it preempt more tasks.
 fn check_priority(
     guard: &Guard<'_>,
     spec: &ServiceSpec,
@@ -149,7 +151,7 @@ fn check_priority(
     Ok(())
 }
 
-/// Whether `spec` could preempt more than `before`.
+/// Whether a service could preempt more tasks with the new `spec` than with its previous spec, `before`.
 fn could_preempt_more(before: &ServiceSpec, spec: &ServiceSpec) -> bool {
     let (old, new) = (&before.task.resources, &spec.task.resources);
     let (current, requested) = (before.task.total_reservations(), spec.task.total_reservations());
@@ -169,7 +171,7 @@ fn could_preempt_more(before: &ServiceSpec, spec: &ServiceSpec) -> bool {
         .any(|it| !spec.task.placement.constraints.contains(it));
     let preempts = |spec: &ServiceSpec| spec.scheduling.unwrap_or_default().preempts;
     spec.mode.may_exceed(&before.mode)
-        // A cluster admin has chosen the defaults.
+        // Ignore increases that come only from default reservations, because a cluster admin chose those.
         || reserves_more && submitted(spec) != submitted(before)
         || spec.mode.is_global() && drops_constraint
         || spec.endpoint.ports.iter().any(|it| it.mode == PortMode::Host && !before.endpoint.ports.contains(it))
@@ -187,7 +189,7 @@ fn only_restarts_or_scales(before: &ServiceSpec, spec: &ServiceSpec) -> bool {
     normalized == *before
 }
 
-/// An update that fails on purpose must not bring back a revision that the caller could not roll back to.
+/// Prevents a caller from using a deliberately failing update to restore a revision that they may not roll back to.
 fn check_automatic_rollback(
     guard: &Guard<'_>,
     service: &Service,

@@ -1,5 +1,5 @@
-//! A set adopts existing objects that belong to no stack. Its release records their earlier state, so that a rollback
-//! hands them back instead of removing them.
+//! An apply set adopts existing objects that belong to no stack. Its release records their earlier state, so that a
+//! rollback restores them as standalone objects instead of removing them.
 
 use super::super::{Rejection, content, service};
 use super::{Done, OwnedObjects};
@@ -11,9 +11,9 @@ use crate::state::{Change, Object, State};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// An adopted object that a rollback hands back.
+/// An object that a stack adopted, and that a rollback detaches from the stack instead of removing.
 pub(super) enum AdoptedObject {
-    /// A service with its earlier spec, unless that is no longer retained.
+    /// A service with the spec that it had before the adoption, if that revision is still in its history.
     Service(Arc<Service>, Option<Box<ServiceSpec>>),
     /// A secret or config with its earlier labels and data.
     Content(Arc<Content>, ContentSpec),
@@ -48,7 +48,8 @@ pub(super) fn record_adopted(before: &State, set: &DeclaredSet) -> (BTreeMap<Str
     (adopted, contents)
 }
 
-/// Takes the objects out of `removable` that `set` omits, and that a release after number `to` has adopted.
+/// Removes from `removable`, and returns, the objects that were adopted after release `to` and that `set` does not
+/// declare.
 pub(super) fn extract_adopted(
     state: &State,
     set: &DeclaredSet,
@@ -71,7 +72,8 @@ pub(super) fn extract_adopted(
             && let Some(earlier) = release.adopted_contents.iter().find(is_same)
             && !set.contents.iter().any(|it| is_same(&it))
         {
-            // A manual update since the adoption is newer than both values.
+            // Restore the pre-adoption data only if the current data came from a deployment, so that a later manual
+            // update is kept.
             let current = content.current_version().1.payload;
             let mut deployed = later_releases.iter().flat_map(|it| &it.set.contents).filter(is_same);
             let is_deployed = deployed.any(|it| state.has_same_data(it.payload, current));

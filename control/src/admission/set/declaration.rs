@@ -1,4 +1,4 @@
-//! The declarations that mark objects as parts of an apply set.
+//! Builds and checks declarations: the metadata that records which apply set owns an object.
 
 use super::super::Rejection;
 use crate::model::{ComposeProject, Declaration, DeclaredSet, Mount, ServiceSpec};

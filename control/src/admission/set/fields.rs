@@ -123,7 +123,7 @@ const FIELDS: &[(&str, CopyFieldFn)] = &[
     }),
 ];
 
-/// The names of all fields.
+/// The names of all service fields that an apply set can declare.
 pub fn names() -> impl Iterator<Item = &'static str> {
     FIELDS.iter().map(|(name, _)| *name)
 }
@@ -145,7 +145,8 @@ pub(super) fn three_way_merge(
     spec
 }
 
-/// Copies the fields from `current` that neither `declared` nor the `last` declaration names.
+/// Keeps the `current` value of each field that is declared neither now (`declared`) nor by the previous deployment
+/// (`last`).
 pub(super) fn keep_undeclared(
     spec: &mut ServiceSpec,
     declared: &BTreeSet<String>,

@@ -12,11 +12,12 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Which services in an apply set wait for their dependencies.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum DependencyGating {
-    /// New services and updates. The policy applies to data that the updates would strand.
+    /// Both new and updated services wait for their dependencies. The policy applies to volume data that the updates
+    /// would strand.
     All(DataPolicy),
-    /// Only new services.
+    /// Only new services wait for their dependencies.
     NewServices,
-    /// No service waits.
+    /// Dependencies are ignored.
     None,
 }
 
@@ -112,7 +113,7 @@ fn rewrite_as_pending(
             change => rewritten.push(change),
         }
     }
-    // These services keep their current specs, so only their pending specs are dropped.
+    // The deployment matches the current specs of the remaining services, so just drop their pending specs.
     let reverted = next.values().filter(|(old, _)| !updated.contains(&old.id));
     reverted
         .map(|(old, _)| pending::set_pending_change(old, &[], None))

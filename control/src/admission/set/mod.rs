@@ -41,9 +41,9 @@ use crate::{level, support};
 use gate::DependencyGating;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum number of objects in a set.
+/// Maximum number of objects in an apply set.
 pub const OBJECTS_MAX: usize = 1_000;
-/// Maximum length of an origin, in bytes.
+/// Maximum length in bytes of an apply set's origin (the file or commit that it was deployed from).
 const ORIGIN_BYTES_MAX: usize = 512;
 
 pub(super) fn apply(state: &State, set: &DeclaredSet, policy: DataPolicy, now: Timestamp) -> AdmissionResult {
@@ -81,7 +81,8 @@ pub(super) fn rollback(state: &State, owner: &str, to: Option<u64>, now: Timesta
 fn rollback_set(state: &State, target_release: &Release) -> DeclaredSet {
     let mut set = super::uploads::rollback_set(state, release::build_rollback_set(state, target_release));
     if target_release.index == 0 && set.compose.is_none() {
-        // Earlier versions did not record whether a release came from `up`.
+        // Earlier versions did not record whether a release came from `rswarm up`, so take the Compose settings from
+        // the stack's current services.
         set.compose = OwnedObjects::for_owner(state, &set.owner)
             .services
             .iter()
@@ -91,7 +92,7 @@ fn rollback_set(state: &State, target_release: &Release) -> DeclaredSet {
     set
 }
 
-/// Removes all objects of an owner, including those created with the Docker CLI.
+/// Removes all objects of the stack `owner`, including objects created with the Docker CLI.
 pub(super) fn remove(state: &State, owner: &str, now: Timestamp) -> AdmissionResult {
     support::check_stacks(state)?;
     let owner = QualifiedName::normalize(owner);
@@ -117,7 +118,7 @@ pub(super) fn remove(state: &State, owner: &str, now: Timestamp) -> AdmissionRes
     Ok((changes, RequestResult::Done))
 }
 
-/// The changes that a set needs, including its release record. A set that changes nothing leaves no record.
+/// Plans the changes that deploy an apply set, including its release record. No release is recorded if nothing changes.
 fn plan_release(
     state: &State,
     set: &DeclaredSet,
@@ -165,7 +166,8 @@ fn plan_release(
     Ok((changes, RequestResult::Done))
 }
 
-/// The changes that a set needs, and the state after them. Objects in `owned` that the set does not name are removed.
+/// Plans the object changes for an apply set, and returns them with the resulting state. Objects in `owned` that the
+/// set does not declare are removed.
 fn plan_changes(
     state: &State,
     set: &DeclaredSet,

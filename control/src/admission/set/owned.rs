@@ -1,4 +1,4 @@
-//! The objects that belong to each owner.
+//! Groups objects by the stack or other apply set that owns them.
 
 use crate::model::{
     BackupPolicy, Content, ContentKind, CronJob, Declaration, DeclaredSet, Labels, Network, STACK_LABEL,
@@ -8,7 +8,7 @@ use crate::state::State;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The objects of one owner.
+/// The objects that one stack or other apply set owns.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct OwnedObjects {
     /// The services, by id, excluding the runs of cron jobs.
@@ -70,8 +70,9 @@ impl OwnedObjects {
         objects_by_owner(state).remove(owner).unwrap_or_default()
     }
 
-    /// The objects that `set` removes unless it declares them. Even without pruning, a cron job replaces the service of
-    /// its name and vice versa, and a volume that the set mounts loses a policy that is no longer declared.
+    /// Returns the objects that `set` removes unless it declares them. Even without pruning, a cron job replaces a
+    /// service with the same name and vice versa, and a mounted volume loses a backup policy that is no longer
+    /// declared.
     pub(super) fn removable_by(state: &State, set: &DeclaredSet) -> Self {
         let specs = || set.services.iter().map(|service| &service.spec);
         let mut owned = Self::for_owner(state, &set.owner);
@@ -91,7 +92,7 @@ impl OwnedObjects {
 
     /// Keeps only the objects that an apply set has declared.
     pub(super) fn only_declared(mut self) -> Self {
-        // A stack may have the name that owns the objects of the Kubernetes API.
+        // Exclude objects created through the Kubernetes API, because a stack may have the same name as their owner.
         let is_own = |it: &Declaration| it.origin != crate::model::Manifest::API_ORIGIN;
         self.services.retain(|service| service.declaration.as_ref().is_some_and(is_own));
         self.cron_jobs.retain(|cron| cron.declaration.as_ref().is_some_and(is_own));
@@ -126,7 +127,7 @@ fn mounts_volume(spec: &ServiceSpec, volume: &str) -> bool {
     spec.task.volumes().any(|name| name == volume)
 }
 
-/// The owner of an object with this declaration and these labels.
+/// Returns the stack that owns an object, according to its declaration or else its stack label.
 pub(super) fn resolve_owner(
     name: &str,
     declaration: Option<&Declaration>,

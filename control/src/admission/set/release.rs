@@ -59,7 +59,8 @@ pub(super) fn record(
     let changes =
         changed.map(|it| (format!("{} {}", it.kind, it.name), it.change.word().to_owned())).collect();
     let (declared_count, adoption) = (set.services.len(), super::adoption::record_adopted(before, set));
-    // A rollback to this release keeps the anonymous volumes, and restarts only what differs.
+    // Clear the one-time deploy options, so that a rollback to this release keeps anonymous volumes and restarts only
+    // what differs.
     let mut set = DeclaredSet {
         keep: BTreeSet::new(),
         ignores_dependencies: false,

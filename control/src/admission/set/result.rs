@@ -1,4 +1,4 @@
-//! The per-object results of applying a set.
+//! The per-object results of deploying an apply set.
 
 use super::OwnedObjects;
 use crate::model::{DeclaredSet, Meta, Service};
@@ -6,7 +6,7 @@ use crate::state::State;
 use std::collections::BTreeSet;
 
 named_enum! {
-    /// What happened to an object.
+    /// What a deployment did to an object.
     Done {
         /// The object is new.
         Created = "created",
@@ -21,7 +21,7 @@ named_enum! {
     }
 }
 
-/// The result for one object of a set.
+/// The deployment result for one object of an apply set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObjectOutcome {
     /// `network`, `service`, `secret`, `config`, `cron job` or `backup policy`.
@@ -127,7 +127,7 @@ fn scheduled_outcomes(
         }));
         outcomes.extend(change.map(|change| ObjectOutcome::new("cron job", name, "", change)));
     }
-    // Clients wait until the tasks of removed services have stopped.
+    // Report the active runs of removed cron jobs as removed services, so that clients wait for their tasks to stop.
     let runs = removed.flat_map(|it| &it.history).filter_map(|run| before.service(run.service?));
     let active = runs.filter(|run| before.tasks_of(run.id).any(|task| task.is_live()));
     outcomes.extend(active.map(|run| ObjectOutcome::new("service", &run.spec.name, run.id, Done::Removed)));

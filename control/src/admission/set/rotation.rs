@@ -1,14 +1,15 @@
 //! Keeps rollbacks from undoing `secret update` and `config update`.
 //!
-//! A release's set holds the values from the project's files, so that the next deployment can tell whether a file has
-//! changed. A manual update is either still current, or was saved by the release that overwrote it.
+//! A release stores the values from the project's files, so that the next deployment can tell whether a file has
+//! changed. A manually updated value is either still current, or was saved in the release that overwrote it.
 
 use super::versions::trim_rejected_releases;
 use crate::ids::PayloadId;
 use crate::model::{ContentSpec, DeclaredSet, Release};
 use crate::state::State;
 
-/// The manual updates that are lost when `set` changes the state from `before` to `after`.
+/// Returns the manually updated secret and config values that deploying `set` overwrites. `before` and `after` are the
+/// states around the deployment.
 pub(super) fn overwritten_contents(before: &State, after: &State, set: &DeclaredSet) -> Vec<ContentSpec> {
     let releases = before.releases_of(&set.owner);
     let contents = releases.last().into_iter().flat_map(|last| &last.set.contents);
@@ -23,15 +24,15 @@ pub(super) fn overwritten_contents(before: &State, after: &State, set: &Declared
     overwritten.collect()
 }
 
-/// The payload that a rollback to `former` applies to one of that release's secrets or configs.
+/// Returns the data to deploy for a secret or config when rolling back to the release `former`.
 pub(super) fn rollback_payload(state: &State, former: &Release, content: &ContentSpec) -> PayloadId {
     payload_preserving_manual_update(state, former, content)
         .or_else(|| overwritten_payload(state, former, content))
         .unwrap_or(content.payload)
 }
 
-/// The secrets and configs that a rollback to `former` records. A manual update that it restores must remain one, or
-/// the next deployment of the unchanged file would undo it.
+/// Returns the secrets and configs to record in the release for a rollback to `former`. If the rollback restores a
+/// manual update, the file's value is recorded instead; otherwise redeploying the unchanged file would undo the update.
 pub(super) fn recorded_contents(
     state: &State,
     former: &Release,
@@ -45,7 +46,8 @@ pub(super) fn recorded_contents(
     applied
 }
 
-/// The latest manual update that replaced the value of `former`, and that a later release overwrote.
+/// Finds the latest manual update that replaced the secret or config value of release `former`, and that a later
+/// release overwrote.
 fn overwritten_payload(state: &State, former: &Release, content: &ContentSpec) -> Option<PayloadId> {
     let releases = state.releases_of(&former.set.owner);
     releases.windows(2).rev().take_while(|pair| pair[0].number >= former.number).find_map(|pair| {
@@ -54,7 +56,8 @@ fn overwritten_payload(state: &State, former: &Release, content: &ContentSpec) -
     })
 }
 
-/// The latest release's payload, if a manual update since `former` is current. Repeating it preserves the update.
+/// Returns the most recently deployed data of a secret or config if its current value comes from a manual update since
+/// release `former`. Redeploying that data is a no-op, which preserves the update.
 fn payload_preserving_manual_update(
     state: &State,
     former: &Release,

@@ -1,4 +1,5 @@
-//! Admits the cron jobs and backup policies of an apply set. As with other objects, a new origin alone is no change.
+//! Admits the cron jobs and backup policies of an apply set. As with other objects, deploying the same settings from a
+//! different origin does not count as a change.
 
 use super::super::{Rejection, attachment, backup, cron, uploads};
 use super::compose;
@@ -11,10 +12,10 @@ use std::collections::BTreeSet;
 
 type Changes = Result<Vec<Change>, Rejection>;
 
-/// Checks a set from a client that may have ignored `x-cron` and `x-backup`.
+/// Checks an apply set from an older client that may have ignored `x-autoscale`, `x-cron` and `x-backup`.
 ///
 /// # Errors
-/// The deployed stack declares cron jobs or backup policies, and the set has none.
+/// If the deployed stack uses these extensions and the apply set would drop them.
 pub fn check_older_client(state: &State, set: &DeclaredSet) -> Result<(), Rejection> {
     let owned = OwnedObjects::for_owner(state, &set.owner).only_declared();
     let is_autoscaled =
@@ -68,7 +69,8 @@ pub(super) fn declare_backup(state: &State, set: &DeclaredSet, volume: &str, spe
     })
 }
 
-/// The changes of `build_changes`, unless they would affect only the origin.
+/// Returns the changes from `build_changes`, or none if they would only update the origin (where the stack was deployed
+/// from).
 fn skip_origin_only_changes(
     last: Option<&Declaration>,
     new: Declaration,

@@ -1,11 +1,13 @@
-//! The source of a set, which is stored with its release so that it can be edited and deployed again.
+//! Handles an apply set's source files, which are stored with its release so that they can be edited and deployed
+//! again.
 
 use crate::admission::Rejection;
 use crate::model::DeclaredSet;
 use crate::state::State;
 use crate::{level, support};
 
-/// Rejects an edit that would overwrite a later release. Drops a source that older managers cannot store.
+/// Rejects a stack edit that is based on an outdated release. Drops the source files if older managers cannot store
+/// them.
 pub(super) fn admit(state: &State, set: &mut DeclaredSet) -> Result<(), Rejection> {
     if let Some(edited) = set.edited_release {
         support::require_feature_level(state, level::COMPOSE)?;
@@ -25,7 +27,8 @@ pub(super) fn admit(state: &State, set: &mut DeclaredSet) -> Result<(), Rejectio
     Ok(())
 }
 
-/// Whether the set edits the last release's source. That needs a release even if no object changes.
+/// Whether the apply set edits the source files of the last release. Such an edit creates a release even if no object
+/// changes.
 pub(super) fn is_edited(state: &State, set: &DeclaredSet) -> bool {
     let last = state.releases_of(&set.owner).pop();
     last.is_some_and(|last| set.edited_release == Some(last.number) && set.source != last.set.source)

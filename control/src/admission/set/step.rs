@@ -20,9 +20,9 @@ use std::sync::Arc;
 /// An apply set, with the context that all of its steps share.
 pub(super) struct ApplyContext<'a> {
     set: &'a DeclaredSet,
-    /// The state before the first step.
+    /// The cluster state before any part of the apply set is applied.
     before: &'a State,
-    /// The owner's releases, oldest first.
+    /// The stack's existing releases, oldest first.
     releases: Vec<&'a Arc<Release>>,
     /// The services whose completion other services wait for.
     awaited_services: BTreeSet<&'a str>,
@@ -47,12 +47,12 @@ impl<'a> ApplyContext<'a> {
     }
 }
 
-/// The operation on one object.
+/// One step in deploying an apply set: an operation on a single object.
 #[derive(Clone, Copy)]
 pub(super) enum ApplyStep<'a> {
-    /// Remove a service that the set no longer names.
+    /// Remove a service that the apply set no longer declares.
     RemoveService(ServiceId),
-    /// Remove a cron job that the set no longer names, with its runs.
+    /// Remove a cron job that the apply set no longer declares, along with its runs.
     RemoveCronJob(&'a str),
     /// Remove a volume's backup policy. Its snapshots stay.
     RemoveBackup(&'a str),
@@ -66,11 +66,11 @@ pub(super) enum ApplyStep<'a> {
     CronJob(&'a DeclaredService, &'a CronSpec),
     /// Create or change a volume's backup policy.
     Backup(&'a str, &'a BackupSpec),
-    /// Hand back an object that a later release has adopted.
+    /// During a rollback, restore an object that a later release adopted, and detach it from the stack.
     Disown(&'a AdoptedObject),
-    /// Remove a secret or a config that the set no longer names.
+    /// Remove a secret or config that the apply set no longer declares.
     RemoveContent(ContentId),
-    /// Remove a network that the set no longer names, once nothing uses it.
+    /// Remove a network that the apply set no longer declares, once nothing uses it.
     RemoveNetwork(NetworkId),
 }
 
@@ -92,7 +92,7 @@ pub(super) fn ordered_steps<'a>(
     let removed =
         owned.services.iter().filter(|service| !declared_names.contains(service.spec.name.as_str()));
     steps.extend(removed.map(|service| ApplyStep::RemoveService(service.id)));
-    // Subnets allocated from the pools must not collide with those that the set specifies.
+    // Create networks with explicit subnets first, so that subnets allocated from the pools do not collide with them.
     let (fixed, pooled): (Vec<_>, Vec<_>) = set.networks.iter().partition(|network| network.subnet.is_some());
     steps.extend(fixed.into_iter().chain(pooled).map(ApplyStep::Network));
     steps.extend(set.contents.iter().map(ApplyStep::Content));
@@ -117,7 +117,7 @@ pub(super) fn ordered_steps<'a>(
     steps
 }
 
-/// The services of a set, sorted so that dependencies come first.
+/// The services of an apply set, sorted so that dependencies come first.
 fn in_dependency_order(set: &DeclaredSet) -> Vec<&DeclaredService> {
     let by_name: BTreeMap<&str, _> = set.services.iter().map(|it| (it.spec.name.as_str(), it)).collect();
     let (order, cyclic) =
@@ -259,7 +259,8 @@ fn declare_content(
     // If the value is unchanged since the last release, keep any manual update made since then.
     let bytes = |payload| state.payload(payload).map(|payload| &payload.bytes);
     let earlier_versions = super::versions::trim_rejected_releases(state, releases, spec).iter().rev();
-    // Releases may have omitted it while its removal was deferred.
+    // If the stack still owns the secret or config, search all releases, because recent ones may have omitted it while
+    // its removal was deferred.
     let earlier_versions = earlier_versions.take(if content.declaration.is_some() { usize::MAX } else { 1 });
     let last = earlier_versions
         .flat_map(|it| &it.set.contents)
@@ -316,7 +317,8 @@ fn declare_service(
         && !service.is_waiting_for_dependencies()
         && spec.optional_dependencies != service.spec.optional_dependencies
     {
-        // Optional dependencies matter only while a service waits, and earlier versions did not record them.
+        // Ignore a difference in optional dependencies: they matter only while a service waits to start, and earlier
+        // versions did not record them.
         spec.optional_dependencies.clone_from(&service.spec.optional_dependencies);
         (changes, _) = update(&spec)?;
     }

@@ -1,4 +1,5 @@
-//! Compares releases with new sets and with the running objects, for syncs.
+//! Stack operations for GitOps syncs: comparing releases with new apply sets, detecting drift, pruning and rolling
+//! back.
 
 use super::super::{AdmissionResult, Rejection, autoscale, references, uploads};
 use super::{DependencyGating, Done, OwnedObjects, object_outcomes, plan_changes, plan_release, release};
@@ -8,12 +9,12 @@ use crate::time::Timestamp;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// A set with the names under which its objects are stored.
+/// Returns a copy of an apply set with all object names qualified by namespace, as they are stored.
 pub fn qualified_set(state: &State, set: &DeclaredSet) -> Result<DeclaredSet, Rejection> {
     references::qualify_set(state, set)
 }
 
-/// Whether a qualified set declares the same as a release.
+/// Whether an apply set, whose names must be namespace-qualified, declares the same objects and settings as a release.
 pub(crate) fn matches_release(state: &State, set: &DeclaredSet, release: &Release) -> bool {
     let [new, old] = [set, &release.set].map(|set| with_running_versions(state, set));
     let bytes = |payload| state.payload(payload).map(|payload| &payload.bytes);
@@ -29,7 +30,7 @@ pub(crate) fn matches_release(state: &State, set: &DeclaredSet, release: &Releas
         && (&new.cron_jobs, &new.backups, &new.autoscale) == (&old.cron_jobs, &old.backups, &old.autoscale)
 }
 
-/// The release of a set that the objects already match.
+/// Builds a release record for an apply set that changes no objects.
 pub(crate) fn unchanged_release(state: &State, set: &DeclaredSet, now: Timestamp) -> Release {
     release::record(state, state, set, None, now)
 }
@@ -61,7 +62,7 @@ pub(crate) fn drifted_objects(state: &State, release: &Release, now: Timestamp) 
     drifted.map(|it| format!("{} {}", it.kind, it.name)).chain(suspended).collect()
 }
 
-/// Returns manual counts to the ranges that a commit declares, which resumes autoscaling.
+/// Clamps manually set replica counts back into the range declared in git, which resumes autoscaling.
 pub(super) fn resume_autoscaling(state: &State, set: &DeclaredSet) -> Vec<Change> {
     let changes = suspended_services(state, set).filter_map(|service| {
         let autoscale = service.autoscale.as_ref()?;
@@ -72,7 +73,7 @@ pub(super) fn resume_autoscaling(state: &State, set: &DeclaredSet) -> Vec<Change
     changes.collect()
 }
 
-/// The services whose policy comes from git, but was suspended by a manual count.
+/// The services whose autoscaling policy comes from git but was suspended by manual scaling.
 fn suspended_services<'a>(state: &'a State, set: &'a DeclaredSet) -> impl Iterator<Item = &'a Arc<Service>> {
     let is_synced =
         state.sync_of(&set.owner).is_some_and(|(sync, _)| set.origin.starts_with(&sync.spec.origin("")));
@@ -80,7 +81,7 @@ fn suspended_services<'a>(state: &'a State, set: &'a DeclaredSet) -> impl Iterat
     services.filter(move |it| is_synced && it.autoscale.as_ref().is_some_and(|it| it.is_suspended))
 }
 
-/// Removes the objects that a release has left in place until its success.
+/// Removes the objects whose pruning was deferred until `release` succeeded.
 pub(in crate::admission) fn prune(
     state: &State,
     release: &Release,
@@ -106,7 +107,7 @@ pub(in crate::admission) fn roll_back(state: &State, release: &Release, now: Tim
     let mut set = super::rollback_set(state, release);
     for service in &mut set.services {
         uploads::keep_container_files(state, &mut service.spec);
-        // New data would run a job again.
+        // A job keeps the secret and config versions that it already uses, because new data would rerun it.
         let job = state.service_by_name(&service.spec.name).filter(|it| it.spec.mode.is_job());
         let containers = &mut Arc::make_mut(&mut service.spec.task).containers;
         for (kind, file) in containers.iter_mut().flat_map(|it| it.options.content_files_mut()) {
@@ -121,7 +122,7 @@ pub(in crate::admission) fn roll_back(state: &State, release: &Release, now: Tim
     plan_release(state, &set, Some(release.number), DependencyGating::NewServices, now)
 }
 
-/// Removes a stack that has never run, and hands back the objects that it has adopted.
+/// Removes a stack that has never run. Existing objects that it adopted are restored and detached instead of removed.
 pub(in crate::admission) fn undo_first_deployment(
     state: &State,
     owner: &str,
@@ -147,7 +148,8 @@ fn set_to_restore(state: &State, release: &Release) -> DeclaredSet {
     set.services.retain(|service| !release.unnamed.contains(&service.spec.name));
     set.autoscale.retain(|name, _| !release.unnamed.contains(name));
     set.cron_jobs.retain(|name, _| !release.unnamed.contains(name));
-    // A service that was rolled back may lack the release's data although nobody has replaced that.
+    // If a secret or config still has the release's data, point services at its current version, because a rolled-back
+    // service may be using older data.
     let current = Vec::from_iter(set.contents.iter().filter_map(|spec| {
         let content = state.content_by_name(spec.kind, &spec.name)?;
         state.has_same_data(content.current_version().1.payload, spec.payload).then_some(content.id)
@@ -162,7 +164,8 @@ fn set_to_restore(state: &State, release: &Release) -> DeclaredSet {
     set
 }
 
-/// The set with the versions of secrets and configs that its services use now, or else with the latest.
+/// Returns a copy of the apply set in which each service refers to the secret and config versions that it currently
+/// uses, or otherwise to the latest versions.
 fn with_running_versions(state: &State, set: &DeclaredSet) -> DeclaredSet {
     let mut set = set.clone();
     for service in &mut set.services {

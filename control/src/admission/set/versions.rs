@@ -6,8 +6,8 @@ use crate::state::{Change, State};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Leaves out the latest releases whose data for a secret or config was rejected by a canary. That data is not current,
-/// which must not be mistaken for a manual update.
+/// Drops the trailing releases whose data for this secret or config was rejected by a canary. Their data differs from
+/// the current value, which would otherwise look like a manual update.
 pub(super) fn trim_rejected_releases<'a, 'b>(
     state: &State,
     releases: &'a [&'b Arc<Release>],
@@ -28,10 +28,11 @@ pub(super) fn trim_rejected_releases<'a, 'b>(
     &releases[..last.map_or(0, |at| at + 1)]
 }
 
-/// In a rollback to the last good release, a service with a running or rejected canary returns to exactly its stable
-/// tasks, even if the release has older versions of secrets and configs.
+/// Adjusts a rollback to the last good release, so that a service with a running or rejected canary gets exactly its
+/// stable task spec, even if the release has older secret and config versions.
 ///
-/// Returns the services whose stable tasks lack only a manual update of such data, which needs a canary of its own.
+/// Returns the services that differ from their stable spec only by a manual secret or config update, which needs its
+/// own canary.
 pub(super) fn keep_stable_versions(
     state: &State,
     owner: &str,
@@ -60,7 +61,8 @@ pub(super) fn keep_stable_versions(
             None if service.has_rejected_canary() => &service.spec.task,
             None => continue,
         };
-        // A restart during the canary has replaced only the canary's tasks.
+        // Use the stable revision's force-update counter, because a restart during the canary replaced only the
+        // canary's tasks.
         let mut task = TaskSpec { force: stable.force, ..TaskSpec::clone(&spec.task) };
         let mut has_new_data = false;
         for (_, file) in task.containers.iter_mut().flat_map(|it| it.options.content_files_mut()) {

@@ -1,4 +1,4 @@
-//! Warnings about a set as a whole.
+//! Warnings about a stack deployment or rollback as a whole.
 
 use super::{Done, OwnedObjects};
 use crate::model::{ContentKind, DeclaredSet};
@@ -62,7 +62,8 @@ pub fn stack_warnings(state: &State, set: &DeclaredSet) -> Vec<String> {
     warnings
 }
 
-/// Only a sync outlives the canary, and can prune after it.
+/// Warns if a deployment prunes a service while a canary is still running. GitOps syncs are exempt, because they defer
+/// pruning until after the canary.
 fn early_prune_warning(state: &State, set: &DeclaredSet) -> Option<String> {
     let is_synced =
         state.sync_of(&set.owner).is_some_and(|(sync, _)| set.origin.starts_with(&sync.spec.origin("")));

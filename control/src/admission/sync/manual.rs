@@ -1,4 +1,4 @@
-//! Records manual changes to synced stacks, in the proposal that makes them.
+//! Records manual changes to stacks that a GitOps sync manages, in the same proposal as the changes themselves.
 
 use crate::admission::{Request, drifted_objects};
 use crate::model::{Declaration, GitSync, QualifiedName};
@@ -6,7 +6,8 @@ use crate::state::{Change, State, Transaction};
 use crate::time::Timestamp;
 use std::collections::BTreeSet;
 
-/// A request for a whole stack pauses its syncing. Any other request may cause or end drift.
+/// Updates GitOps sync state after a manual request. Deploying, rolling back or removing a stack pauses its syncing;
+/// any other request recomputes its drift.
 pub(in crate::admission) fn record_manual_changes(
     state: &State,
     request: &Request,
@@ -34,7 +35,7 @@ fn pause(state: &State, owner: &str, is_removed: bool) -> Option<Change> {
     stack.clear_progress();
     stack.set_release(0);
     if is_removed {
-        // Release numbers start again.
+        // Forget the recorded releases and commits, because release numbers restart after a stack is removed.
         (stack.good_release, stack.failed_release, stack.good_commit, stack.applied_commit) =
             Default::default();
     }
@@ -58,7 +59,7 @@ fn record_drift(state: &State, changes: &[Change], now: Timestamp) -> Vec<Change
             let drift = state.release(name, stack.release).map(|it| drifted_objects(&after.state, it, now));
             stack.clear_drift();
             stack.drift = drift.unwrap_or_default();
-            // Each change gets the whole grace period.
+            // Restart the drift grace period on every manual change.
             stack.drift_since = (!stack.drift.is_empty()).then_some(now);
         }
         sync.into_change(state)
@@ -66,7 +67,7 @@ fn record_drift(state: &State, changes: &[Change], now: Timestamp) -> Vec<Change
     recorded.collect()
 }
 
-/// The declaration of the object whose settings a change affects.
+/// Returns the stack ownership record of the object whose settings `change` modifies.
 fn declaration<'a>(state: &'a State, change: &Change) -> Option<&'a Declaration> {
     match change {
         Change::UpdateService { service, .. }

@@ -1,4 +1,4 @@
-//! Admits the commands that manage syncs. Commits are deployed by [`crate::sync`].
+//! Admits the commands that manage GitOps syncs. Commits are deployed by [`crate::sync`].
 
 mod manual;
 mod rollback;
@@ -18,29 +18,30 @@ use crate::time::Timestamp;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A command for a sync.
+/// An operation on a GitOps sync.
 #[derive(Clone, Debug, PartialEq)]
 #[allow(missing_docs, reason = "the names and types are self-explanatory")]
 pub enum SyncAction {
-    /// Create the sync. The commit whose plan the user has seen needs no further confirmation.
+    /// Create the sync. `confirmed_commit` is deployed without further confirmation, because the user has already
+    /// reviewed its plan.
     Add { spec: Box<SyncSpec>, secrets: SyncSecrets, confirmed_commit: String },
-    /// Replace the settings, and the secrets that are given. An empty token removes the stored one.
+    /// Replace the sync's settings and any secrets that are provided. An empty access token removes the stored token.
     Update { spec: Box<SyncSpec>, secrets: SyncSecrets },
     /// Suspend the sync, for some time or until it is resumed.
     Pause(Option<Duration>),
     /// Resume the sync and all its stacks.
     Resume,
-    /// Deploy the newest commit again where it has failed or was rolled back.
+    /// Redeploy the newest commit to the stacks where it failed or was rolled back.
     Retry,
     /// Approve the commit that waits for confirmation.
     Confirm,
-    /// Restore the releases of a commit; if it is empty, those before the last change.
+    /// Roll the sync's stacks back to the commit `to`. If `to` is empty, undo the last change.
     Rollback { to: String },
     /// Revert the manual changes to a stack.
     RevertDrift { stack: String },
-    /// Return a stack whose deployment has failed to an earlier release; with 0, to the time before its first.
+    /// Roll a stack back to `release` after a failed deployment. Release 0 means that the stack is removed.
     Restore { stack: String, release: u64 },
-    /// Remove what a stack's release has left in place until its success.
+    /// Remove the objects whose pruning was deferred until this release succeeded.
     Prune { stack: String, release: u64 },
     /// Remove the sync.
     Remove { with_stacks: bool },
@@ -66,12 +67,13 @@ impl SyncAction {
         }
     }
 
-    /// Checks the caller's role, and returns the action that the changes must be allowed as.
+    /// Checks the caller's role, and returns the action to authorize each resulting change against.
     pub(super) fn authorize(&self, state: &State, caller: &Caller, name: &str) -> Result<Action, Rejection> {
         let action = match self {
-            // Like an API token, a sync outlives the account of its creator.
+            // Managing syncs needs its own permission, because a sync keeps deploying after its creator's account is
+            // removed.
             Self::Add { .. } | Self::Update { .. } | Self::Remove { .. } => Action::ManageSyncs,
-            // Whoever can scale a service can keep the sync from reverting that.
+            // Anyone who can scale a service may also pause the sync, so that it does not revert their change.
             Self::Pause(_) => Action::PauseUpdate,
             Self::Resume
             | Self::Retry
@@ -189,7 +191,8 @@ pub(super) fn apply_action(
             return Ok((changes, RequestResult::Done));
         }
     }
-    // The record comes first, so that a new release cannot displace the one that it retains.
+    // Update the sync first, so that adding a new release cannot evict a release that the sync retains from the
+    // history.
     Ok((sync.into_change(state).into_iter().chain(changes).collect(), RequestResult::Done))
 }
 

@@ -7,7 +7,8 @@ use crate::spelling::sanitize_for_display;
 use crate::state::{Change, State};
 use crate::time::Timestamp;
 
-/// The releases that a rollback restores. Paused stacks, and those that did not exist then, stay as they are.
+/// Returns the releases that rolling a sync back to commit `to` would restore. Skips paused stacks and stacks that did
+/// not exist at that commit.
 pub fn sync_rollback_targets<'a>(
     state: &'a State,
     sync: &GitSync,
@@ -26,7 +27,7 @@ pub fn sync_rollback_targets<'a>(
             Some(index) => it.index <= index && it.rollback_to.is_none(),
             None => current.is_some_and(|current| it.number < current.number),
         });
-        // An earlier rollback stands for its target, so the release that it left is skipped.
+        // Treat an earlier rollback as the release that it restored, which skips the release that it undid.
         match earlier_releases
             .map(|it| original_release(state, it))
             .rfind(|it| is_safe_rollback_target(stack, it))
@@ -53,7 +54,8 @@ pub fn sync_rollback_targets<'a>(
     Ok(targets)
 }
 
-/// Keeps the stacks that run the newest change. A repeated rollback stays with the stacks that are already held.
+/// Narrows `stacks` to those changed by the most recently deployed commit. A repeated rollback considers only the
+/// stacks that are already rolled back (`Held`).
 fn retain_last_changed(
     state: &State,
     sync: &GitSync,
@@ -72,7 +74,8 @@ fn retain_last_changed(
     if is_repeated {
         return Ok(());
     }
-    // Otherwise the user would think of a later commit, and an unrelated stack would go back.
+    // Reject the rollback if a later commit is undeployed or removed a stack. The user would expect to undo that
+    // commit, but an unrelated stack would be rolled back.
     for commit in sync.history.iter().rev().take_while(|it| it.index > read_at) {
         let undeployed = sync.stacks.iter().find(|(name, it)| {
             let is_undeployed = matches!(it.state, SyncState::Failed | SyncState::Waiting) && !it.paused;
@@ -96,7 +99,8 @@ fn current_release<'a>(state: &'a State, name: &str, stack: &SyncedStack) -> Opt
     Some(original_release(state, release))
 }
 
-/// The release that a rollback has restored, if it is retained; otherwise the release itself.
+/// Resolves a rollback release to the release that it restored, if that is still in the history. Otherwise returns
+/// `release` itself.
 fn original_release<'a>(state: &'a State, release: &'a Release) -> &'a Release {
     let target = release.rollback_to.filter(|to| *to < release.number);
     target
@@ -109,7 +113,8 @@ fn is_safe_rollback_target(stack: &SyncedStack, release: &Release) -> bool {
         release.set.services.iter().any(|it| it.spec.strategy.is_some_and(|it| it.canary.is_some()));
     let is_unproven = match release.outcome {
         Some(ReleaseOutcome::Failed | ReleaseOutcome::RolledBack) => true,
-        // A rollback would give all traffic to a canary that was never promoted.
+        // An unfinished release with a canary is not a safe rollback target, because the unpromoted canary would get
+        // all traffic.
         Some(ReleaseOutcome::Superseded | ReleaseOutcome::InProgress) => has_canary,
         Some(ReleaseOutcome::Succeeded) | None => false,
     };
@@ -118,7 +123,7 @@ fn is_safe_rollback_target(stack: &SyncedStack, release: &Release) -> bool {
     release.number == stack.good_release || !(is_unproven || has_failed)
 }
 
-/// The last log index at which a commit was the newest.
+/// Returns the last Raft log index at which commit `to` was the sync's newest commit.
 fn last_index_of_commit(sync: &GitSync, to: &str) -> Result<u64, Rejection> {
     let matches = |id: &str| to.len() >= 4 && id.starts_with(to);
     let position = sync.history.iter().rposition(|commit| matches(&commit.id));

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// Maximum number of syncs in a namespace.
 const SYNCS_MAX: usize = 100;
-/// Maximum length of a URL, path or name. With a commit ID, a URL must fit into the origin of a release.
+/// Maximum length of a URL, path or name. A URL plus a commit ID must fit in a release's `origin` field.
 const TEXT_BYTES_MAX: usize = 400;
 const LIST_MAX: usize = 32;
 const TOKEN_BYTES_MAX: usize = 4096;
@@ -45,7 +45,8 @@ pub(super) fn configure(
             return invalid(format!("token: must be one line of at most {TOKEN_BYTES_MAX} bytes"));
         }
         Some(token) => sync.secrets.token = Some(token.clone()).filter(|it| !it.0.is_empty()),
-        // Otherwise the token could be sent to a server that reveals it, or used for another repository.
+        // Require the token again when the URL or TLS settings change. Otherwise the stored token could be leaked to
+        // another server, or used for another repository.
         None if sync.secrets.token.is_some()
             && (&spec.url, &spec.ca_pem, spec.insecure)
                 != (&sync.spec.url, &sync.spec.ca_pem, sync.spec.insecure) =>
@@ -62,7 +63,8 @@ pub(super) fn configure(
         crate::http::webhooks::check_host(state, &sync.name, &spec.webhook_host)?;
     }
     if spec != sync.spec {
-        // The same commit may now give other stacks. Those that come out the same are not deployed again.
+        // Re-evaluate the current commit, because the new settings may produce different stacks. Unchanged stacks are
+        // not redeployed.
         (sync.commit, sync.confirmation, sync.confirmed_commit) = Default::default();
         for stack in sync.stacks.values_mut().filter(|stack| stack.state != SyncState::Held) {
             stack.failed_commits.retain(|commit| *commit != stack.commit);
@@ -76,7 +78,7 @@ pub(super) fn configure(
     Ok(())
 }
 
-/// The errors do not repeat the URL, which may contain a password.
+/// Validates the repository URL. Errors do not include the URL, because it may contain a password.
 fn check_url(spec: &SyncSpec) -> Result<(), Rejection> {
     let rest = match spec.url.split_once("://") {
         Some(("http", _)) if !spec.insecure => {

@@ -70,10 +70,10 @@ impl Catalog {
             .map_or_else(|| self.choose(state, volume, name), Ok)
     }
 
-    /// The snapshot that was taken closest to one of another volume, by the same cluster.
+    /// The snapshot closest in time to `other`, a snapshot of another volume, among those made by the same cluster.
     ///
     /// # Errors
-    /// If that cluster has none.
+    /// If that cluster has no snapshot of this volume.
     pub fn closest_to(
         &self,
         volume: &str,
@@ -102,7 +102,7 @@ impl Catalog {
         Some(format!("the latest backup of {volume} is less than half the size of {}", describe(larger)))
     }
 
-    /// The first destination wins a tie.
+    /// The newest matching snapshot. If several have the same time, picks the one in the first destination.
     fn newest(&self, matches: impl Fn(&SnapshotInfo) -> bool) -> Option<&(String, SnapshotInfo)> {
         self.snapshots.iter().rev().filter(|(_, it)| matches(it)).max_by_key(|(_, it)| it.time)
     }
@@ -182,7 +182,7 @@ impl Catalog {
     }
 }
 
-/// Whether the snapshot is of the copy that has replaced abandoned data.
+/// Whether the snapshot was taken after the volume's data was abandoned and replaced by an empty copy.
 fn is_of_emptied_volume(state: &State, volume: &str, snapshot: &SnapshotInfo) -> bool {
     state
         .volume(volume)

@@ -1,4 +1,5 @@
-//! Derives a container from a service that cannot reach the service's peers or change its data.
+//! Derives an isolated container from a service's spec. The container cannot reach the service's peers or change its
+//! data.
 
 use super::Verification;
 use crate::ids::TaskId;
@@ -14,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Capabilities that give access to the node's other files.
+/// Linux capabilities that let a container reach host files outside its mounts.
 const HOST_CAPABILITIES: [&str; 5] = ["ALL", "DAC_READ_SEARCH", "SYS_ADMIN", "SYS_MODULE", "SYS_RAWIO"];
 /// The interval between health checks while the container starts.
 const START_INTERVAL: Duration = Duration::from_millis(500);
@@ -49,7 +50,8 @@ pub(super) fn isolated_spec(writer: &Service, name: &str) -> Result<ServiceSpec,
     options.hosts.retain(|(_, address)| *address != HOST_GATEWAY_ADDR);
     // If the node runs out of memory, this container is killed before the real one.
     options.oom_score_adj = 1000;
-    // The health check is the verdict, so it has to succeed first.
+    // The health check decides the verification result, so the container must not count as healthy before its first
+    // check.
     options.liveness_only = false;
     container.labels.clear();
     container.stop_grace = Duration::ZERO;
@@ -73,8 +75,8 @@ pub(super) fn isolated_spec(writer: &Service, name: &str) -> Result<ServiceSpec,
 }
 
 impl Verification {
-    /// Replaces every live mount, and expands placeholders as for the writer's slot. Sockets and FIFOs work even through
-    /// read-only mounts.
+    /// Replaces the mounts of live data with scratch volumes, and expands placeholders as for the writer's slot.
+    /// Read-only mounts are replaced too, because sockets and FIFOs work through them.
     pub(super) fn replace_mounts(&mut self, state: &State, writer: &VolumeSlot, volume: &str) {
         let Self { name: owner, node, restores, spec, warnings, .. } = self;
         let (service, node_id) = (&writer.service, node.id.to_string());
@@ -125,7 +127,8 @@ impl Verification {
     }
 }
 
-/// Makes a bind mount harmless. Returns whether it stays. Only the time zone files are known to be plain files.
+/// Replaces a bind mount with an anonymous volume, and returns whether to keep the mount. Only the time zone files stay
+/// bound (read-only), because they are known to be regular files.
 fn isolate_host_path(mount: &mut Mount, warnings: &mut Vec<String>) -> bool {
     let is_output = mount.writable_data_path().is_some();
     let Mount::Bind { source, target, read_only, propagation, .. } = mount else { return true };

@@ -13,7 +13,8 @@ impl Transaction {
         account: Option<&Account>,
     ) -> Result<(), StaleProposal> {
         let existing = self.state.accounts.get(key).map_or(0, |existing| existing.version);
-        // An earlier change in this proposal may have set the version to the log index, which the proposer cannot know.
+        // Also accept this log entry's index as the version: an earlier change in the same proposal may have set it,
+        // and the proposer cannot know the index in advance.
         if existing != version && existing != self.index {
             return stale_error("the account has changed");
         }

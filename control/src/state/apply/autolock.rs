@@ -1,11 +1,12 @@
-//! Records which managers have locked their disks.
+//! Records which unlock key each manager uses for autolock.
 
 use super::Transaction;
 use crate::ids::NodeId;
 use std::sync::Arc;
 
 impl Transaction {
-    /// Leaves the cluster's version alone, so that a report does not conflict with a change of the settings.
+    /// Records the ID of the unlock key that a manager uses. Does not raise the cluster's version, so that the report
+    /// never conflicts with a settings change.
     pub(super) fn record_manager_unlock_key(&mut self, node: NodeId, key_id: &str) {
         let Some(cluster) = self.state.cluster.as_mut() else { return };
         let locks = &mut Arc::make_mut(cluster).manager_locks;

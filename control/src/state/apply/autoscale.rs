@@ -1,4 +1,4 @@
-//! Changes to autoscaling policies and counts.
+//! Applies changes to autoscaling policies and replica counts.
 
 use super::Transaction;
 use crate::ids::ServiceId;
@@ -52,7 +52,8 @@ impl Transaction {
         Ok(())
     }
 
-    /// Starts an idle service, so that its update cannot succeed without having run.
+    /// Scales an idle service from zero to one replica, so that an update cannot succeed without the new spec having
+    /// run.
     pub(super) fn wake_for_update(&self, service: &mut Service) {
         if service.is_idle()
             && let Some(autoscale) = &mut service.autoscale

@@ -20,7 +20,7 @@ fn rewind_timestamps(mut snapshot: Snapshot, now: Timestamp) -> Snapshot {
     let clock = snapshot.clock;
     let certificates = snapshot.certificates.clone();
     snapshot.times(&|at| *at = (*at).min(now.after(at.since(clock))));
-    // A certificate's expiry and suggested renewal time are based on the CA's clock.
+    // Keep each certificate's original expiry and renewal times, since they are based on the CA's clock.
     for (moved, before) in snapshot.certificates.iter_mut().zip(certificates) {
         let moved = Arc::make_mut(moved);
         (moved.expires_at, moved.renew_at) = (before.expires_at, before.renew_at);

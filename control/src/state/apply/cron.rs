@@ -117,7 +117,8 @@ impl Transaction {
 
     fn check_cron_version(&self, name: &str, version: u64) -> Result<(), StaleProposal> {
         let existing = self.state.cron_job(name).map_or(0, |job| job.version);
-        // An earlier change in this proposal may have set the version to the log index, which the proposer cannot know.
+        // Also accept this log entry's index as the version: an earlier change in the same proposal may have set it,
+        // and the proposer cannot know the index in advance.
         if existing != version && existing != self.index {
             return stale_error(format!("cron job {name} has changed"));
         }

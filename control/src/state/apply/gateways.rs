@@ -6,7 +6,8 @@ use crate::state::{StaleProposal, stale_error};
 use std::net::Ipv4Addr;
 
 impl Transaction {
-    /// Sets a gateway's address. Node and network versions stay the same, so administrators' changes do not go stale.
+    /// Sets a gateway's address. Does not raise the node's or the network's version, so it never conflicts with an
+    /// administrator's concurrent change.
     pub(super) fn set_gateway(
         &mut self,
         node: NodeId,

@@ -1,5 +1,5 @@
-//! Derives the reasons for changes of tasks from the state. They are recorded at the time of the change,
-//! since the drained node or the replaced spec may be forgotten later.
+//! Derives the reason for each task transition from the state. Reasons are recorded when the transition happens, since
+//! the cause (a drained node, a replaced spec) may be gone later.
 
 use crate::model::matching;
 use crate::model::{Availability, Desired, Service, Task, Transition, namespace_of};

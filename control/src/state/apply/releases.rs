@@ -1,4 +1,4 @@
-//! Changes to the releases of sets.
+//! Applies changes to the release history of stacks and other apply sets.
 
 use super::Transaction;
 use crate::model::{Release, ReleaseOutcome};

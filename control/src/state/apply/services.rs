@@ -53,7 +53,7 @@ impl Transaction {
     ) -> Result<(), StaleProposal> {
         let old = self.service_at_version(id, version)?;
         self.check_service(id, spec, endpoint)?;
-        // Moving a cluster IP is no revision of either service.
+        // An endpoint-only change, such as moving a cluster IP between services, creates no new revision.
         let moves_address = *endpoint != old.endpoint && *spec == old.spec && rollback.is_none();
         if moves_address && self.state.feature_level() >= crate::level::NAMED_ENDPOINTS {
             let service = Service { endpoint: endpoint.clone(), ..Service::clone(&old) };
@@ -65,7 +65,8 @@ impl Transaction {
         let canary = old.next_canary(spec, rollback.is_some());
         let has_options = spec.strategy.is_some_and(|it| it.once != Default::default());
         let spec = &spec.without_update_options();
-        // Create no revision for an equivalent form of the same spec, or a rollback would change nothing.
+        // Create no revision if the new spec is equivalent to the old one; otherwise the next rollback would be a
+        // no-op.
         let is_equivalent =
             spec.differs_only_in_submitted_form(&old.spec) || has_options && *spec == old.spec;
         if is_equivalent && *endpoint == old.endpoint && rollback.is_none() {
@@ -91,13 +92,14 @@ impl Transaction {
             service.version_since = self.proposed_at;
             service.expired_at = None;
             self.wake_for_update(&mut service);
-            // All of the service's tasks are placed again anyway.
+            // Cancel any rebalance, since the update reschedules all of the service's tasks anyway.
             service.rebalance = None;
             if service.pending.is_none() {
                 service.rollout = self.new_rollout();
             }
         }
-        // Jobs are not updated, but run again. A service without tasks has nothing to update.
+        // Start a rolling update, except for a job (which is rerun instead) or a service that has no tasks yet because
+        // it waits for dependencies.
         if spec.task != old.spec.task && !spec.mode.is_job() && !old.held {
             let state = if rollback.is_some() { UpdateState::RollbackStarted } else { UpdateState::Updating };
             service.update_status = Some(UpdateStatus {
@@ -145,7 +147,8 @@ impl Transaction {
         Ok(())
     }
 
-    /// The rollout that this entry begins.
+    /// The record of a rollout that starts with the log entry being applied; empty if the cluster's feature level is
+    /// too low.
     fn new_rollout(&self) -> Rollout {
         match self.state.feature_level() >= crate::level::ROLLOUTS {
             true => Rollout { index: self.index, at: self.proposed_at },
@@ -299,7 +302,7 @@ impl Transaction {
         object: Object,
         declaration: &Declaration,
     ) -> Result<(), StaleProposal> {
-        // Without an owner, the object leaves its stack.
+        // An empty declaration has no owner, and removes the object from its stack.
         let declaration = Some(declaration.clone()).filter(|it| *it != Declaration::default());
         match object {
             Object::Service(id) => {
@@ -378,7 +381,7 @@ impl Transaction {
         if has_overlap { stale_error("a port is published twice") } else { Ok(()) }
     }
 
-    /// Checks that the networks and the files of a spec still exist.
+    /// Checks that the networks and the secret and config data that a spec refers to still exist.
     pub(super) fn check_references(&self, spec: &ServiceSpec) -> Result<(), StaleProposal> {
         if let Some(network) = self.state.unusable_network(spec) {
             return stale_error(format!("network {network} is gone"));
@@ -461,7 +464,7 @@ impl crate::state::State {
         self.network_users(network).any(|(_, name, _)| namespace_of(name) == namespace)
     }
 
-    /// The kind and name of each user of a network. A task has the name of its service, and its ID.
+    /// The kind and name of each object that uses a network. For a task, returns its service's name and the task ID.
     fn network_users(
         &self,
         network: NetworkId,

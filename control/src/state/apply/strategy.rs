@@ -9,7 +9,8 @@ use crate::state::StaleProposal;
 use std::collections::BTreeSet;
 
 impl Transaction {
-    /// Completes the status of `new`, which replaces `old` and has a canary with these settings.
+    /// Sets the canary and the stable revision in the update status of `new`, which replaces `old`. `config` holds the
+    /// canary settings, if the update uses a canary.
     pub(super) fn update_strategy(&self, old: &Service, new: &mut Service, config: Option<CanaryConfig>) {
         let has_fallback = new.falls_back_to_stable_revision();
         let is_resumed = old.is_update_suspended() && !new.is_update_suspended();
@@ -18,7 +19,7 @@ impl Transaction {
         if is_replaced && (config.is_some() || new.spec.ordering().is_some() || has_fallback) {
             status.stable = Some(old.next_stable());
         }
-        // The progress deadline starts again.
+        // Resuming a suspended update restarts its progress deadline.
         if is_resumed && status.state.is_in_progress() {
             status.since = self.proposed_at;
         }
@@ -38,20 +39,22 @@ impl Transaction {
         }
     }
 
-    /// If a canary returns to its stable revision, rejects the versions of secrets and configs that it has tried. They
-    /// would otherwise stay current, and reach the stable tasks with the next update that uses no canary.
+    /// When a canary is rolled back to its stable revision, marks the secret and config versions that it tried as
+    /// rejected. They would otherwise stay current, and reach the stable tasks with the next update that uses no
+    /// canary.
     ///
-    /// A manual update, such as a password rotation, is rejected only if the canary has tried nothing else.
+    /// A manually created version, such as a rotated password, is rejected only if it was the canary's only change.
     pub(super) fn reject_canary_data(&mut self, old: &Service, new: &Service) {
         let stable = old.active_canary().and(old.stable_revision());
         let Some(stable) = stable.filter(|it| it.spec.task == new.spec.task) else { return };
-        // Older data was not introduced by this rollout, and other services may long depend on it.
+        // Never reject secret or config versions that predate this rollout; other services may already depend on them.
         let since = stable.since.min(old.rollout.at);
         for tried in old.spec.task.content_files() {
             let Some(stable_file) = stable.spec.task.matching_content_file(tried) else { continue };
             let Ok(mut content) = self.require_content(tried.content) else { continue };
             let (number, current) = content.current_version();
-            // Gateways already serve a certificate, and its predecessor may be about to expire.
+            // Never reject a certificate: gateways already serve the new version, and the previous version may be about
+            // to expire.
             if content.is_certificate() || !self.state.has_same_data(current.payload, tried.payload) {
                 continue;
             }
@@ -77,8 +80,8 @@ impl Transaction {
         }
     }
 
-    /// Stops the side of a traffic split that a new task spec discards. In a later entry, those tasks would get an
-    /// unweighted share of the traffic until then.
+    /// Stops the side of a traffic split (canary or stable) that a new task spec discards. If this were left to a later
+    /// log entry, those tasks would receive an unweighted share of the traffic in the meantime.
     pub(super) fn stop_discarded_tasks(&mut self, old: &Service, new: &Service) -> Result<(), StaleProposal> {
         if old.traffic_split().is_none() || new.spec_version == old.spec_version {
             return Ok(());
@@ -90,7 +93,8 @@ impl Transaction {
         let wanted_tasks = self.state.tasks_of(old.id).filter(|task| task.is_wanted());
         let (mut discarded, retained): (Vec<_>, Vec<_>) =
             wanted_tasks.cloned().partition(|it| is_canary(it) == discards_canary);
-        // A promoted task without a standby is replaced as in any rollback.
+        // When rolling back a promoted canary, stop a task now only if a standby task serves its slot. The normal
+        // rollback replaces the rest.
         let served: BTreeSet<_> =
             retained.iter().filter(|task| task.is_serving()).map(|task| task.slot).collect();
         discarded.retain(|task| !(is_promoted && returns) || served.contains(&task.slot));

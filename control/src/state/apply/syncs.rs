@@ -1,4 +1,4 @@
-//! Changes to syncs.
+//! Applies changes to Git syncs.
 
 use super::Transaction;
 use crate::model::GitSync;

@@ -194,7 +194,7 @@ impl Transaction {
         Ok(())
     }
 
-    /// Whether a node has these named resources, and no other task holds them.
+    /// Checks that a node has the claimed generic resources (such as GPU IDs), and that no other task holds them.
     fn check_claims(&self, node: NodeId, claims: &ResourceClaims) -> Result<(), StaleProposal> {
         let inventory = self.state.node(node).map(|node| &node.description.generic);
         for (kind, names) in claims {
@@ -288,7 +288,8 @@ impl Transaction {
             task.observed = observed;
             task.status.at = at;
             task.status.message = message.into();
-            // Keep the reason code only if it belongs to an error, which outlives the message.
+            // The reason code describes the error or, if there is none, the message that was just overwritten. Keep it
+            // only if there is an error.
             task.status.reason = task.status.reason.filter(|_| !task.status.error.is_empty());
             task.status.pid = None;
             task.status.containers.clear();
@@ -344,7 +345,7 @@ impl Transaction {
             _ => None,
         };
         if let Some(to) = step.filter(|_| task.history.len() < Transition::MAX_PER_TASK) {
-            // The history is copied for each step, so spare capacity would never be used.
+            // Grow by exactly one entry: the history is cloned on every change, so spare capacity would never be used.
             task.history.reserve_exact(1);
             task.history.push(Transition { to, at, index, by, why });
         }

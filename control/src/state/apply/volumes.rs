@@ -14,7 +14,8 @@ impl Transaction {
         restart: bool,
     ) -> Result<(), StaleProposal> {
         let existing = self.state.volume(name).map_or(0, |existing| existing.version);
-        // An earlier change in this proposal may have set the version to the log index, which the proposer cannot know.
+        // Also accept this log entry's index as the version: an earlier change in the same proposal may have set it,
+        // and the proposer cannot know the index in advance.
         if existing != version && existing != self.index {
             return stale_error(format!("volume {name} has changed"));
         }
@@ -37,8 +38,8 @@ impl Transaction {
         }
     }
 
-    /// Drops the volume moves recorded in an older state without aborting them. They may have completed since, so their
-    /// source copies must stay sealed.
+    /// Forgets in-progress volume moves when a new cluster is forced from a possibly outdated state. The moves are not
+    /// aborted: they may have completed since, so their source copies must stay sealed against use.
     pub(super) fn forget_volume_moves(&mut self) {
         let moving_volumes: Vec<_> =
             self.state.cluster_volumes().filter(|it| it.transfer.is_some()).cloned().collect();

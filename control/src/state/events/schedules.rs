@@ -92,7 +92,7 @@ fn suspension_attributes(old: bool, new: bool) -> Attributes {
     changed
 }
 
-/// The attributes that have a value.
+/// Builds event attributes from name-value pairs, omitting empty values and truncating long ones.
 fn attributes<const N: usize>(pairs: [(&str, &String); N]) -> Attributes {
     let present = pairs.into_iter().filter(|(_, value)| !value.is_empty());
     present.map(|(name, value)| (name.to_owned(), truncate_error(value))).collect()

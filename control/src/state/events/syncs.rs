@@ -1,4 +1,4 @@
-//! The events of syncs.
+//! Derives events from changes to Git syncs.
 
 use super::{Action, EventCollector, Subject, truncate_error};
 use crate::model::{GitSync, SyncState, SyncedStack, local_name, short_commit};
@@ -47,7 +47,8 @@ impl EventCollector {
         }
     }
 
-    /// Only the first line of a value is kept, because the others may quote files that viewers cannot read.
+    /// Adds a Git sync event. Keeps only the first line of each value, because later lines may quote files that viewers
+    /// are not allowed to read.
     fn add_sync_event(&mut self, name: &str, action: Action, details: &[(&str, &str)]) {
         let details = details
             .iter()
@@ -56,7 +57,8 @@ impl EventCollector {
     }
 }
 
-/// The action, commit and message of a change to a stack. A commit that does not affect the stack is no event.
+/// The action, commit and message of the event for a change to a synced stack; `None` if the stack is unaffected, even
+/// by a new commit.
 fn stack_event<'a>(previous: &SyncedStack, now: &'a SyncedStack) -> Option<(Action, &'a str, &'a str)> {
     if now.failed_release > previous.failed_release {
         return Some((Action::Fail, now.failed_commits.last()?, &now.failure));

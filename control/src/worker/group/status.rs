@@ -1,4 +1,4 @@
-//! The status and the result of a task, from those of its containers.
+//! Derives a task's status and result from the states of its containers.
 
 use super::super::Observation;
 use super::super::message::StatusMessage;
@@ -74,7 +74,8 @@ impl Group {
                 && (history.passes_readiness || spec.readiness.is_none());
             status.is_ready &=
                 ready || index > 0 && history.is_done && self.progress.result_of != Some(index);
-            // To the managers, an unhealthy task either keeps running or is replaced; a restart is neither.
+            // Report an unhealthy container that will be restarted in place as `Starting`, because the managers expect
+            // an unhealthy task to either keep running or be replaced.
             let effective_health =
                 if health == Health::Unhealthy && !is_degraded { Health::Starting } else { health };
             let worst_first = [Health::Unhealthy, Health::Starting, Health::Healthy];
@@ -139,13 +140,13 @@ impl Group {
     }
 }
 
-/// The exit of a container that was stopped because of its health check. It has failed, whatever its exit code.
+/// Marks the exit of a container that was stopped for being unhealthy as a failure, regardless of its exit code.
 pub(super) fn as_unhealthy(exit: Observation, output: &str) -> Observation {
     let Observation::Ended { exit_code, .. } = exit else { return exit };
     Observation::Ended { exit_code, error: format!("{}: {output}", TaskReason::Unhealthy.message_prefix()) }
 }
 
-/// The code of an exit, and a description that is never empty.
+/// Returns a container's exit code, and a description of the exit that is never empty.
 pub(super) fn describe_exit(exit: &Observation) -> (Option<i32>, String) {
     let (code, text) = match exit {
         Observation::Ended { exit_code, error } => (*exit_code, error.as_str()),

@@ -12,13 +12,13 @@ use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
 const FREEZE_ATTEMPTS: u32 = 3;
-/// Rounds are repeated until one takes less than this, or [`CATCH_UP_ROUNDS_MAX`] times.
+/// Incremental copy rounds repeat until one is shorter than this, up to [`CATCH_UP_ROUNDS_MAX`] times.
 const CATCH_UP_ROUND_THRESHOLD: Duration = Duration::from_millis(500);
 const CATCH_UP_ROUNDS_MAX: u32 = 3;
 const STOP_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
-/// The state of the writers during a round.
+/// The state, during a copy round, of the containers that write to the volume.
 enum WriterState {
     Running,
     Frozen(Freeze),
@@ -42,7 +42,8 @@ impl BackupRun {
         Ok(self.copy_round(self.pre_copy(data).await?, WriterState::Stopped).await?.0)
     }
 
-    /// Completes the copy with the writers frozen. Also returns how long they were.
+    /// Copies the last changes while the containers that write to the volume are frozen. Also returns the total freeze
+    /// time.
     pub(super) async fn finish_copy_while_frozen(
         &self,
         mut staged: StagedCopy,
@@ -61,7 +62,7 @@ impl BackupRun {
             })?;
             let Some(freeze) = freeze else { continue };
             self.handle.begin_step("copying with the writers frozen", 0);
-            // A round that outlasts the freeze continues, and shortens the next attempt.
+            // If the freeze times out, let the copy round finish anyway, so that the next attempt has less to copy.
             let started_at = Instant::now();
             let (copied, frozen) = self.copy_round(staged, WriterState::Frozen(freeze)).await?;
             if let Some(frozen) = frozen {
@@ -77,7 +78,8 @@ impl BackupRun {
         )
     }
 
-    /// Completes the copy with the writers stopped by the leader. Also returns how long that took.
+    /// Copies the last changes after the leader has stopped the containers that write to the volume. Also returns the
+    /// time since the stop was requested.
     pub(super) async fn finish_copy_while_stopped(
         &self,
         staged: StagedCopy,
@@ -121,7 +123,8 @@ impl BackupRun {
         Ok(staged)
     }
 
-    /// Also returns the length of the freeze, if there is one and it has lasted for the whole round.
+    /// Copies the changes since the previous round. Also returns the freeze duration, if the writers stayed frozen for
+    /// the whole round.
     async fn copy_round(
         &self,
         mut staged: StagedCopy,

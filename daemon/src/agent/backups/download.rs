@@ -1,4 +1,5 @@
-//! Downloads a snapshot into a stale copy of a volume, which the managers can then adopt.
+//! Downloads a backup snapshot into an inactive (stale) copy of a volume, which the managers can then make the current
+//! copy.
 
 use super::super::volumes::run_blocking;
 use super::{BackupHost, REPORT_INTERVAL};

@@ -1,4 +1,4 @@
-//! The status of a run, which outlives the calls of the leaders that follow it.
+//! The status of a backup run. It outlives the RPC that started the run, so that a new leader can resume watching it.
 
 use super::{REPORT_INTERVAL, locked};
 use crate::rpc::Sink;
@@ -9,10 +9,10 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-/// The first step of a run.
+/// The progress message for the first step of a backup run.
 pub(super) const CHECKING_STEP: &str = "checking the volume and the destinations";
 
-/// The part of a run that leaders follow.
+/// A handle through which the leader watches or cancels a backup run.
 pub(super) struct RunHandle {
     pub(super) id: u64,
     pub(super) cancel: CancellationToken,
@@ -28,7 +28,7 @@ impl RunHandle {
         handle
     }
 
-    /// Sends the status until the run or the call ends.
+    /// Streams status updates to `sink` until the backup finishes or the caller disconnects.
     pub(super) async fn report_to(&self, sink: Sink<pb::VolumeBackupStatus>) {
         let mut changes = self.status.subscribe();
         loop {
@@ -47,7 +47,7 @@ impl RunHandle {
         self.status.send_modify(|status| status.progress = Some(progress));
     }
 
-    /// Awaits `work`, and reports it as a step only if it takes a while.
+    /// Awaits `work`, and reports `step` as the backup's progress only if it takes longer than one report interval.
     pub(super) async fn report_if_slow<T>(&self, step: &str, work: impl Future<Output = T>) -> T {
         let mut work = std::pin::pin!(work);
         if let Ok(output) = timeout(REPORT_INTERVAL, &mut work).await {
@@ -57,7 +57,7 @@ impl RunHandle {
         work.await
     }
 
-    /// Changes the byte counts of the next periodic report.
+    /// Updates the progress without waking watchers, who see it in the next periodic report.
     pub(super) fn update_progress(&self, update: impl FnOnce(&mut pb::BackupProgress)) {
         self.status.send_if_modified(|status| {
             update(status.progress.get_or_insert_default());

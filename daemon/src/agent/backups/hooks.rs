@@ -10,7 +10,7 @@ use rswarm_control::model::Desired;
 use rswarm_proto::v1 as pb;
 use std::time::Duration;
 
-/// How long a hook waits for a task that is starting, or that replaces the one that ran `before`.
+/// How long a backup hook waits for a running container, when its task is still starting or is being replaced.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -51,7 +51,7 @@ impl BackupHost {
             .map_err(|reason| anyhow!("the {name} hook {}", reason.replace(char::is_control, " ")))
     }
 
-    /// Runs the `after` hook if it is owed, and records the outcome.
+    /// Runs the backup's `after` hook if it is still pending, and records the outcome.
     pub(super) async fn run_pending_after_hook(&self, record: &mut RunRecord) {
         let Some(hook) = record.owed_hook.take() else { return };
         if let Err(error) = self.run_after_hook(&hook, &record.volume).await {
@@ -71,7 +71,8 @@ impl BackupHost {
         self.execute_hook("after", &container, &hook.command, Duration::from_millis(hook.timeout_ms)).await
     }
 
-    /// This needs no assignment, which a restarted daemon does not have until it reaches a leader.
+    /// Whether the container is running and not due to be stopped. Works without an assignment, which a restarted
+    /// daemon lacks until it reaches the leader.
     fn keeps_running(&self, container: &str) -> bool {
         let desired = parse_task_id(container)
             .and_then(|id| Some(self.assignment.borrow().tasks.get(&id)?.desired_state));
@@ -79,7 +80,8 @@ impl BackupHost {
             && self.executor.inspect(container).is_ok_and(|it| matches!(it.state, State::Running(_)))
     }
 
-    /// A container that has passed its first health check, preferably one with the volume.
+    /// Finds a running container of `service` that has passed its first health check, preferably one that mounts
+    /// `volume`.
     fn ready_container(&self, service: &str, volume: &str) -> Option<String> {
         let mut tasks = self.wanted_tasks(service);
         tasks.retain(|task| {

@@ -30,9 +30,10 @@ use tonic::{Request, Response, Status};
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 /// How many backups a node runs at once. Each can need disk space for a copy of its volume.
 const CONCURRENT_RUNS_MAX: usize = 3;
-/// How many runs of a volume are remembered, so that a late call of a former leader does not repeat one.
+/// How many backup runs are remembered per volume, so that a delayed request from a former leader does not repeat a
+/// run.
 const REMEMBERED_RUNS_MAX: usize = 4;
-/// How long a stopping daemon waits for `after` hooks. The next daemon runs those that are still owed.
+/// How long a stopping daemon waits for `after` hooks. Hooks that are still pending run after the restart.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
 
 /// The gRPC service `BackupAgent`.
@@ -53,14 +54,14 @@ pub(super) struct BackupHost {
 
 struct Shared {
     host: BackupHost,
-    /// The latest runs of each volume, newest first.
+    /// The latest backup runs of each volume, newest first.
     runs: Mutex<BTreeMap<String, Vec<Arc<RunHandle>>>>,
     run_permits: Semaphore,
     service_locks: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
 }
 
 impl BackupService {
-    /// Loads the previous daemon's results, and completes the runs that it left unfinished.
+    /// Starts the service: loads the saved backup results, and cleans up after runs that a daemon restart interrupted.
     pub(super) async fn start(host: BackupHost) -> Self {
         let records = RunRecord::load_all(&host.records_dir).await;
         let (runs, service_locks) = Default::default();
@@ -148,7 +149,8 @@ impl pb::backup_agent_server::BackupAgent for BackupService {
 }
 
 impl Shared {
-    /// Keeps the backups of a service's other volumes from running their hooks or stopping it meanwhile.
+    /// Takes a per-service lock, so that backups of the service's other volumes cannot run hooks or stop it at the same
+    /// time.
     async fn lock_service(&self, service: &str) -> OwnedMutexGuard<()> {
         let lock = {
             let mut locks = locked(&self.service_locks);
@@ -161,7 +163,7 @@ impl Shared {
     }
 }
 
-/// An error as one line that is safe for terminals. It can contain file names and the output of hooks.
+/// Formats an error as one line and escapes it for terminals, because it can contain file names and hook output.
 fn describe(error: &anyhow::Error) -> String {
     rswarm_formats::terminal::escape(&format!("{error:#}").lines().collect::<Vec<_>>().join(" | "))
 }

@@ -1,4 +1,4 @@
-//! The latest run of each volume on disk, so that a restarted daemon can report it and run its `after` hook.
+//! Persists each volume's latest backup run, so that a restarted daemon can report it and run its `after` hook.
 
 use super::super::volumes::run_blocking;
 use anyhow::Result;
@@ -8,7 +8,7 @@ use rswarm_proto::v1 as pb;
 use std::path::Path;
 use std::time::Duration;
 
-/// Older records are deleted when the daemon starts.
+/// Records of finished backups that are older than this are deleted when the daemon starts.
 const RECORD_AGE_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 
 #[derive(Clone, Message)]
@@ -20,7 +20,7 @@ pub(super) struct RunRecord {
     pub(super) result: pb::BackupResult,
     #[prost(bool, tag = "3")]
     pub(super) is_finished: bool,
-    /// The `after` hook, from just before `before` starts until it has run.
+    /// The pending `after` hook. Set just before the `before` hook starts, and cleared once the `after` hook has run.
     #[prost(message, optional, tag = "4")]
     pub(super) owed_hook: Option<OwedHook>,
 }
@@ -33,7 +33,7 @@ pub(super) struct OwedHook {
     pub(super) timeout_ms: u64,
     #[prost(string, tag = "3")]
     pub(super) service: String,
-    /// The container that ran `before`.
+    /// The container that ran the `before` hook.
     #[prost(string, tag = "4")]
     pub(super) container: String,
 }

@@ -1,4 +1,4 @@
-//! One backup of a volume, from the checks to retention.
+//! Runs one volume backup: checks, capture, upload and removal of expired snapshots.
 
 use super::super::volumes::run_blocking;
 use super::handle::{CHECKING_STEP, RunHandle};
@@ -18,9 +18,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
-/// A run is canceled once no leader has followed it for this long.
+/// A backup is canceled once no leader has watched its status for this long.
 const UNWATCHED_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long this node may take to apply the generation that the leader expects.
+/// How long to wait for this node's copy of the volume to reach the generation that the leader expects.
 const GENERATION_TIMEOUT: Duration = Duration::from_secs(5);
 const INTERRUPTED: &str = "the backup was interrupted by a restart of the daemon on the volume's node";
 
@@ -34,7 +34,8 @@ pub(super) struct BackupRun {
 /// Repositories, each with the name of its destination.
 type Targets<'a> = Vec<(&'a str, Repository)>;
 
-/// Completes and reports a run of the previous daemon.
+/// Publishes the result of a backup from before the daemon restarted. If it was interrupted, first runs its pending
+/// `after` hook and marks it as failed.
 pub(super) async fn recover(shared: Arc<Shared>, handle: Arc<RunHandle>, mut record: RunRecord) {
     if !record.is_finished {
         handle.begin_step("cleaning up after a daemon restart", 0);
@@ -47,7 +48,8 @@ pub(super) async fn recover(shared: Arc<Shared>, handle: Arc<RunHandle>, mut rec
 }
 
 impl BackupRun {
-    /// Runs the backup once the volume's previous run, which the leader has given up, has ended.
+    /// Cancels the volume's previous backup, which the leader has abandoned, waits for it to finish, and then runs this
+    /// one.
     pub(super) async fn execute(self, previous: Option<Arc<RunHandle>>) {
         if let Some(previous) = previous {
             previous.cancel.cancel();
@@ -112,7 +114,8 @@ impl BackupRun {
         .await
     }
 
-    /// Runs everything that reads the volume. Returns the copy to upload, unless the volume itself has been uploaded.
+    /// Performs the backup steps that read the volume. Returns a temporary copy to upload, or `None` if the volume was
+    /// uploaded directly.
     async fn capture(
         &self,
         data: &Path,
@@ -121,7 +124,8 @@ impl BackupRun {
     ) -> Result<Option<TemporaryCopy>> {
         if self.spec.consistency == Consistency::Hook {
             self.run_before_hook(record).await?;
-            // Only a copy includes the merge base.
+            // A volume with uploaded files must be backed up from a staged copy, because only that includes the base
+            // for merging later uploads.
             if Upload::is_volume(&self.job.volume) {
                 return Ok(Some(self.copy_after_hook(data).await?.finish()));
             }
@@ -179,7 +183,7 @@ impl BackupRun {
             .collect()
     }
 
-    /// Uploads a tree, and keeps the targets that have stored it.
+    /// Uploads the directory `tree` to each destination in `targets`, and removes the destinations that fail.
     async fn upload_to_all(&self, tree: &Path, targets: &mut Targets<'_>, record: &mut RunRecord) {
         for (name, repository) in std::mem::take(targets) {
             self.handle.begin_step(&format!("uploading to {name}"), 0);
@@ -216,7 +220,8 @@ impl BackupRun {
             .context("cannot find the volume's files")
     }
 
-    /// Ends when the volume is no longer the one to back up. Its pin would otherwise hold up a move or a restore.
+    /// Resolves with an error once this node's copy of the volume is being moved or replaced. The backup must then
+    /// abort, because it pins the volume and would block the move or restore.
     async fn watch_generation(&self) -> anyhow::Error {
         loop {
             sleep(REPORT_INTERVAL).await;

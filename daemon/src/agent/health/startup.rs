@@ -1,5 +1,5 @@
-//! What precedes a container's health and readiness checks: its post-start hooks and its startup probe. Also checks
-//! the size of its scratch volumes.
+//! Runs a container's post-start hooks and startup probe, which precede its health and readiness checks. Also enforces
+//! the size limits of its scratch volumes.
 
 use super::{HEALTH_LABEL, HealthChecker, decode_label, first_line, resolve_probe};
 use base64::Engine as _;
@@ -23,7 +23,8 @@ const READY_DELAY_LABEL: &str = "rswarm.ready-delay-ms";
 /// The label of a container whose disk usage is polled. Its value is the limit of the writable layer, if there is one.
 const SCRATCH_LIMIT_LABEL: &str = "rswarm.scratch-limit";
 const SCRATCH_POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// Hooks and probes also fail when their container exits. The exit cancels this delay, and is reported instead.
+/// The delay before a failed hook or startup probe is reported. If it failed because the container exited, the exit is
+/// reported instead during this time.
 const FAILURE_REPORT_DELAY: Duration = Duration::from_millis(500);
 
 pub(super) fn labels(spec: &ContainerSpec, config: &ImageConfig) -> impl Iterator<Item = (String, String)> {
@@ -61,7 +62,7 @@ pub(super) fn ready_delay(labels: &BTreeMap<String, String>, running: &RunningRe
 pub(super) struct StartupGate(Option<watch::Receiver<()>>);
 
 impl StartupGate {
-    /// Never returns if the startup fails.
+    /// Waits until the container has completed startup. Never resolves if startup fails.
     pub(super) async fn wait_for_startup(self) {
         if let Some(mut receiver) = self.0
             && receiver.changed().await.is_err()
@@ -144,7 +145,7 @@ impl HealthChecker {
             if let Some(message) = self.executor.scratch_overflow(&self.container).await.or(layer) {
                 return self.send_observation(Observation::Unhealthy(message)).await;
             }
-            // A volume with many files takes at most a twentieth of a CPU.
+            // Poll less often if scanning is slow, so that a volume with many files uses at most 5% of a CPU.
             delay = SCRATCH_POLL_INTERVAL.max(started_at.elapsed() * 20);
         }
     }

@@ -16,7 +16,7 @@ use std::time::Instant;
 use tokio::sync::watch;
 use traffic::TrafficHistory;
 
-/// The sources and the destination of load reports.
+/// Samples CPU usage and gateway traffic, and sends load reports to the leader.
 pub(super) struct LoadReporter {
     pub(super) executor: Arc<Executor>,
     pub(super) assignment: watch::Receiver<Arc<Assignment>>,
@@ -30,7 +30,7 @@ pub(super) struct LoadReporter {
 type CpuTimes = BTreeMap<TaskId, (u64, Instant)>;
 
 impl LoadReporter {
-    /// Runs until the agent stops.
+    /// Sends periodic load reports until the agent stops.
     pub(super) async fn run(mut self) {
         let (mut traffic, mut cpu_times) = (TrafficHistory::default(), CpuTimes::new());
         loop {
@@ -58,13 +58,14 @@ impl LoadReporter {
         }
     }
 
-    /// Whether no gateway can run here. Otherwise, one that does not respond may still be serving requests.
+    /// Whether all gateway ports are unavailable, so that no gateway can run on this node. Otherwise, an unresponsive
+    /// gateway may still be serving requests.
     fn all_gateway_ports_unavailable(&self, routes: &Routes) -> bool {
         let status = self.gateway_ports.borrow();
         routes.ports.iter().all(|port| status.unavailable.keys().any(|at| at.is_ipv4() && at.port() == *port))
     }
 
-    /// The usage of autoscaled tasks since `times`, which it replaces.
+    /// Measures the CPU usage of autoscaled tasks since the readings in `times`, and stores the new readings there.
     async fn sample_cpu(&self, assignment: &Assignment, times: &mut CpuTimes) -> Vec<CpuSample> {
         let before = std::mem::take(times);
         if assignment.autoscaled.is_empty() {

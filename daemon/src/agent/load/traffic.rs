@@ -1,5 +1,5 @@
-//! Turns the gateway's cumulative counts into the periods of a load report. The daemon and the gateway each hold a
-//! canary's totals, so either can restart without losing them.
+//! Converts the gateway's cumulative counters into the per-interval values of a load report. The daemon and the gateway
+//! each hold a canary's totals, so either can restart without losing them.
 
 use rswarm_control::ids::ServiceId;
 use rswarm_control::load::{CanaryTraffic, Comparison, LoadReport, Outcomes, RequestLoad};
@@ -9,15 +9,15 @@ use std::time::{Duration, Instant};
 
 /// The period of [`CanaryTraffic::recent`].
 const RECENT_PERIOD: Duration = Duration::from_secs(60);
-/// The range of periods that yield a meaningful request rate.
+/// The shortest and longest sampling windows that yield a meaningful request rate.
 const WINDOW_MIN: Duration = Duration::from_secs(1);
 const WINDOW_MAX: Duration = Duration::from_secs(20);
 
-/// The gateway's earlier counts.
+/// The gateway's counters at the previous sample, from which deltas are computed.
 #[derive(Default)]
 pub(super) struct TrafficHistory {
     demand: BTreeMap<u64, DemandCounts>,
-    /// By service ID and spec version.
+    /// The traffic history of each canary, by service ID and spec version.
     canaries: BTreeMap<(u64, u64), CanaryHistory>,
 }
 
@@ -35,7 +35,8 @@ impl TrafficHistory {
             .requests
             .extend(counts.demand.iter().filter_map(|(id, counts)| self.request_load(*id, counts)));
         self.demand = counts.demand;
-        // Canaries expire by age, because a restarted gateway lists none until it has its table.
+        // Expire canary histories by age rather than absence, because a restarted gateway lists no canaries until it
+        // has its routing table.
         self.canaries.retain(|_, it| it.increments.back().is_some_and(|(at, _)| now - *at < RECENT_PERIOD));
         for (id, counts) in counts.canaries {
             let history = self.canaries.entry((id, counts.version)).or_default();
@@ -70,7 +71,7 @@ impl CanaryHistory {
         let is_recent = counts.age.saturating_sub(self.last.age) <= RECENT_PERIOD;
         self.increments.retain(|(at, _)| now - *at < RECENT_PERIOD);
         self.increments.push_back((now, if is_recent { increment } else { Comparison::default() }));
-        // Waiting requests count as if their clients gave up now, which exposes a task that never responds.
+        // Count pending requests as aborted by their clients, so that a task that never responds is detected.
         let [stable, canary] = counts.waiting.map(|aborts| Outcomes { aborts, ..Outcomes::default() });
         let (waiting, spec_version) = (Comparison { stable, canary }, counts.version);
         self.last = counts;

@@ -118,7 +118,7 @@ impl History {
         self.lock_samples().ledger.sum(u64::from(seconds) * 1000)
     }
 
-    /// The running totals of each namespace.
+    /// The cumulative resource usage of each namespace.
     pub fn namespace_totals(&self) -> BTreeMap<String, pb::NamespaceUse> {
         self.lock_samples().ledger.0.total.clone()
     }

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 const SAMPLES_MAX: usize = 360;
 const BUCKET_MS: u64 = 300_000;
-/// A day, and the bucket that is being filled.
+/// One day of five-minute buckets, plus the bucket that is being filled.
 const BUCKETS_MAX: usize = 289;
 
-/// The samples of the last hour, their sums over the last day, and the running total.
+/// Resource usage by namespace: the last hour's samples, five-minute buckets for the last day, and running totals.
 #[derive(Debug, Default)]
 pub struct UsageLedger(pub(super) pb::UseLedger);
 

@@ -75,7 +75,8 @@ impl UsageCollector {
             let directories = self.measured_directories();
             let layers = self.layers.clone();
             let until = request.files.then(|| Instant::now() + DISK_USAGE_TIMEOUT);
-            // The directory walk may hang on a file system that an administrator has mounted in a volume.
+            // Use a separate thread pool for directory walks, which may hang on a file system that is mounted inside a
+            // volume.
             let pool = if request.files { "disk usage" } else { "free space" };
             let measured = host_path::run(pool, move || files::measure_disks(&directories, &layers, until));
             crate::background::spawn(tokio::time::timeout(

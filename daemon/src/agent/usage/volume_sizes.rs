@@ -1,5 +1,5 @@
-//! The disk space of this node's volumes by namespace. A walk continues after its request has timed out, and the next
-//! request gets its result.
+//! Measures the disk usage of this node's volumes by namespace. A directory walk continues after its request times out,
+//! and the next request gets the result.
 
 use super::{DISK_USAGE_TIMEOUT, files};
 use arc_swap::ArcSwapOption;
@@ -11,14 +11,14 @@ use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 
 const WALK_TIMEOUT: Duration = Duration::from_secs(600);
-/// The pause after a walk, as a multiple of its duration.
+/// The minimum pause between directory walks, as a multiple of the last walk's duration.
 const PAUSE_FACTOR: u32 = 20;
 
-/// The latest measurement.
+/// Caches the latest measurement of volume disk usage, and rate-limits new measurements.
 #[derive(Debug, Default)]
 pub(super) struct VolumeSizes {
     latest: Arc<ArcSwapOption<pb::VolumeUse>>,
-    /// When the next walk may begin. Locked during a walk.
+    /// When the next directory walk may begin. The lock is held during a walk.
     next_at: Arc<Mutex<Option<Instant>>>,
 }
 

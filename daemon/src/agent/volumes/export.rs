@@ -28,7 +28,8 @@ pub(in crate::agent) async fn measure(volumes: &NodeVolumes, moves_only: bool) -
         return Ok(measured);
     }
     let store = volumes.store.clone();
-    // An administrator may have mounted something below a volume.
+    // Use the thread pool for paths that may hang, because an administrator may have mounted a file system inside a
+    // volume.
     let stored = host_path::run("the volume store", move || {
         let copies = store.list_copies(&Default::default())?.into_values().flatten();
         let copies = copies.filter(|it| {
@@ -60,7 +61,7 @@ pub(in crate::agent) async fn export(
     name: &str,
 ) -> Result<Stream<pb::ExportVolumeChunk>, Status> {
     let pin = volumes.store.pin_volume(name);
-    // Use the copies as they are listed, which excludes the empty placeholder created for a reader.
+    // Prefer `list_copies`, which excludes the empty placeholder copy that is created for a read-only mount.
     let store = volumes.store.clone();
     let mut listed = run_blocking(move || store.list_copies(&std::collections::BTreeSet::new()))
         .await

@@ -28,7 +28,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio_util::task::AbortOnDropHandle;
 
-/// The retry interval for a step that is waiting for containers.
+/// The retry interval for a change to a volume copy that containers are still using.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The retry interval after a disk error.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -44,11 +44,11 @@ pub struct NodeVolumes {
     executor: Arc<Executor>,
     assignment: watch::Receiver<Arc<Assignment>>,
     incoming_moves: Arc<Mutex<BTreeMap<(String, u64), IncomingMove>>>,
-    /// Notified when an incoming copy has reached another stage.
+    /// Notified when a volume move to this node reaches a new stage.
     stage_changed: Arc<Notify>,
 }
 
-/// The progress of a move to this node.
+/// The progress of a volume move to this node.
 #[derive(Clone, Default)]
 struct IncomingMove {
     stage: MoveStage,
@@ -66,7 +66,8 @@ pub struct MountPermit {
 }
 
 impl NodeVolumes {
-    /// Watches `assignment`, whose initial value is a placeholder that did not come from the managers.
+    /// Creates the volume manager. The initial value of `assignment` is treated as a placeholder that did not come from
+    /// the managers.
     pub fn new(
         store: Arc<VolumeStore>,
         executor: Arc<Executor>,
@@ -119,7 +120,7 @@ impl NodeVolumes {
 
     /// Reconciles the copies with the assignment and reports them, for as long as the node runs.
     pub(super) async fn reconcile_loop(self, runner: TaskRunner, dialer: Arc<Dialer>, outbox: Outbox) {
-        // A daemon that was killed may have started containers without recording their volumes.
+        // Mark the volumes of started containers as used, in case the daemon was killed before it could record that.
         let started = self.executor.list().into_iter().filter(|it| !matches!(it.state, State::Created));
         volume_reports::mark_started(
             &self.store,
@@ -192,7 +193,8 @@ impl NodeVolumes {
         }
     }
 
-    /// Runs the steps that are possible now. Returns the report, and the delay before retrying the remaining steps.
+    /// Applies the changes to volume copies that are possible now. Returns the report for the leader, and the delay
+    /// before retrying the rest.
     fn reconcile(
         &self,
         assigned: Option<&AssignedVolumes>,

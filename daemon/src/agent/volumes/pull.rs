@@ -144,7 +144,7 @@ impl VolumePull {
                 self.volumes.stage_changed.notify_one();
             }
             if has_caught_up {
-                // Keep syncing this volume while the other volumes in its group catch up.
+                // Keep syncing this volume while the other volumes of the same move catch up.
                 let finalizing = assignment.wait_for(|it| {
                     it.volumes
                         .get(&self.key.0)
@@ -192,7 +192,7 @@ impl VolumePull {
                 }
             }
         };
-        // Both must finish before the next attempt reopens the files.
+        // Wait for both the writer and the receiver, even after an error, because the next attempt reopens the files.
         let (written, received) = tokio::join!(written, received);
         let writer = written.context("cannot write the volume")?;
         Ok(received.map(|()| writer)?)

@@ -115,7 +115,8 @@ impl TransferSource {
             .then_some(volume.generation)
     }
 
-    /// Waits until this node's active copy is up to date and, if `sealed` is set, sealed for this move.
+    /// Waits until this node's active copy of the volume is up to date and, if `sealed` is set, closed to new mounts
+    /// for this move.
     async fn await_copy(&self, sealed: bool) -> Result<(), Status> {
         let (mut assignment, mut changes) =
             (self.volumes.assignment.clone(), self.volumes.store.watch_retained());

@@ -39,7 +39,7 @@ impl Control {
             Code::PermissionDenied => self.login_failure(&account, status.message()),
             _ => status,
         };
-        // Invalid logins must not queue up in front of other changes.
+        // Validate the login before queuing it, so that invalid logins cannot delay other account changes.
         accounts::admit(&state, &action).map_err(rejected).map_err(failure)?;
         let state = submit_action(self.manager()?.cluster(), None, action).await.map_err(failure)?;
         let identity = accounts::browser_identity(&state, &account, &hash);
@@ -95,7 +95,8 @@ impl Control {
         state: &State,
         request: &pb::LogInBrowserRequest,
     ) -> Result<LoginClaim, Status> {
-        // A CSR is not alphanumeric, so a code that is bound to a client's key cannot become a cookie.
+        // Require an alphanumeric nonce secret. A CSR never is, so an authorization code that is bound to a client's
+        // CSR cannot be exchanged for a session cookie.
         if !request.nonce_secret.bytes().all(|b| b.is_ascii_alphanumeric())
             || !ui::is_callback(state, &request.redirect_uri)
         {
@@ -121,7 +122,8 @@ impl Control {
 /// The key of an account, a credential for it, and the credential's name in the audit log.
 type LoginClaim = (String, BrowserCredential, &'static str);
 
-/// Why browsers cannot open the web UI, unless it only lacks a certificate that the cluster requests by itself.
+/// Returns a warning if browsers cannot open the web UI. A missing certificate that the cluster will obtain
+/// automatically causes no warning.
 pub(super) fn unreachable_ui_warning(state: &State) -> Option<String> {
     let (host, settings) = (ui::host(state)?, &state.cluster()?.settings);
     let (usable, _) = host_certificates::load_all(state);
@@ -131,7 +133,7 @@ pub(super) fn unreachable_ui_warning(state: &State) -> Option<String> {
     }
 }
 
-/// A session that lacks only its account.
+/// Creates a browser session with an empty `account`, which the caller fills in.
 fn new_session(state: &State, secret_hash: &str) -> Result<NewSession, Status> {
     if secret_hash.len() != HASH_CHARS {
         return Err(Status::invalid_argument("secret_hash: expected a SHA-256 in hexadecimal"));

@@ -21,7 +21,8 @@ use tonic::{Response, Status};
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 const LIFETIME_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
-/// Admits one action at a time, and returns the full state after it. Otherwise, two admins could remove each other.
+/// Commits an account change, and returns the unfiltered state after it. Changes are serialized, because otherwise two
+/// admins could remove each other.
 pub(super) async fn submit_action(
     cluster: &Cluster,
     id: Option<RequestId>,
@@ -31,7 +32,7 @@ pub(super) async fn submit_action(
     let guard = tokio::time::timeout(QUEUE_TIMEOUT, QUEUE.lock()).await;
     let _guard =
         guard.map_err(|_| Status::unavailable("too many changes to accounts are waiting; try again"))?;
-    // A new leader may not have applied all entries yet.
+    // Do a linearizable read first, because a new leader may not have applied all log entries yet.
     cluster.unrestricted().read_linearizable().await?;
     cluster.admit_once(id, &Request::ChangeAccounts(action)).await?;
     Ok(cluster.unrestricted().state())
@@ -114,7 +115,7 @@ impl Control {
     }
 }
 
-/// What an operation means for the tokens that its subject has created.
+/// Returns a warning about how `operation` affects the API tokens that the changed account has created.
 fn token_warning(state: &State, caller: &Caller, operation: &Op) -> Option<String> {
     let (kind, name, effect) = match operation {
         Op::SetDisabled { name, disabled: true } => (User, name, "are suspended too"),

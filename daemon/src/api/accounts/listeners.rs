@@ -1,4 +1,4 @@
-//! The access settings, and what each manager's listener has made of them.
+//! Reads and updates the remote access settings, and collects the status of each manager's API listener.
 
 use super::super::control::Control;
 use crate::authentication::{certificates, token_uses};
@@ -15,10 +15,10 @@ use tonic::{Request, Response, Status};
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What one manager knows about remote clients.
+/// One manager's API listener status and token usage.
 pub(super) struct ManagerReport {
     pub status: pb::ListenerStatus,
-    /// The last use by token ID; `None` if the manager did not respond.
+    /// When each API token was last used, in Unix milliseconds by token ID; `None` if the manager did not respond.
     pub token_uses: Option<BTreeMap<u64, u64>>,
 }
 
@@ -39,7 +39,7 @@ impl pb::api_listener_server::ApiListener for Control {
 }
 
 impl Control {
-    /// The report of each manager, once it has applied `state`.
+    /// Fetches each manager's API listener report, after that manager has caught up with `state`.
     pub(super) async fn listener_reports(&self, state: &State) -> Result<Vec<ManagerReport>, Status> {
         let (dialer, managers) = (self.dialer()?, state.nodes().filter(|node| node.role == Role::Manager));
         let pending: Vec<_> =

@@ -22,7 +22,8 @@ use tonic::{Code, Request, Response, Status};
 
 const CSR_BYTES_MAX: usize = 8 << 10;
 
-/// Each of these calls may cause requests to the provider. A device login makes twelve per minute.
+/// The per-address rate limit for OIDC login calls, each of which may cause requests to the provider. A device login
+/// makes twelve calls per minute.
 static OIDC_RATE_LIMITER: RateLimiter = RateLimiter::per_minute(300);
 
 #[tonic::async_trait]
@@ -49,7 +50,7 @@ impl pb::login_server::Login for Control {
 
     async fn log_in(&self, request: Request<pb::LogInRequest>) -> Reply<pb::LogInResponse> {
         let request = request.into_inner();
-        // An unusable CSR must not use up the credential.
+        // Check the CSR first, so that an invalid one does not consume the single-use credential.
         check_csr(&request.csr_pem)?;
         let (user, credential) = if let Some(Credential::OneTimeToken(text)) = &request.credential {
             let token = text.parse::<AccessToken>().ok().filter(|token| token.kind == TokenKind::OneTime);
@@ -121,7 +122,7 @@ impl Control {
             server_ip: request.server_host.trim_matches(['[', ']']).parse().ok(),
         };
         let action = AccountAction::new(AccountOperation::LogIn(login), client, now());
-        // Invalid logins must not queue up in front of other changes.
+        // Validate the login before queuing it, so that invalid logins cannot delay other account changes.
         accounts::admit(&*self.unrestricted_state()?, &action).map_err(rejected)?;
         let state = submit_action(self.manager()?.cluster(), None, action).await?;
         let certificate =
@@ -156,7 +157,8 @@ impl Control {
     pub(super) fn oidc_failure(&self, error: OidcError) -> Status {
         match error {
             OidcError::Rejected(why) => self.login_failure("", &why),
-            // `Unavailable` would make the client retry, and blame the cluster.
+            // Avoid `Unavailable`, which would make the client retry and report a cluster problem instead of an OIDC
+            // provider problem.
             error => Status::failed_precondition(error.to_string()),
         }
     }
@@ -182,7 +184,7 @@ fn issue_user_certificate(
     let (cluster, user) = (certificates::cluster_of(state)?, state.account(&AccountKind::User.key(name)));
     let session = user.and_then(|user| user.sessions.iter().find(|session| is_session(session)));
     let session = session.ok_or_else(|| Status::unauthenticated("the login was revoked"))?;
-    // Certificates have whole seconds.
+    // Round down to whole seconds, the resolution of X.509 validity times.
     let [expires_at, renewable_until] =
         [now().after(session.ttl).min(session.expires_at), session.expires_at]
             .map(|at| WallTime(at.0 / 1000 * 1000));

@@ -61,7 +61,7 @@ impl pb::accounts_server::Accounts for Control {
     async fn reset_user(&self, request: Request<pb::UserRequest>) -> Reply<pb::IssuedToken> {
         let name = &request.get_ref().name;
         let reset = |token| Op::ResetUser { name: name.clone(), token };
-        // Without a request ID, a retry issues another token in place of the lost one.
+        // Pass no request ID, so that a retry after a lost response issues a new token instead of being deduplicated.
         self.issue_token(None, TokenKind::OneTime, name, Some(ONE_TIME_TOKEN_LIFETIME), reset).await
     }
 

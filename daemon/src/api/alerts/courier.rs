@@ -1,4 +1,5 @@
-//! Runs the requests to all receivers concurrently, so that a slow one delays no other.
+//! Sends webhook and heartbeat requests to all alert receivers concurrently, so that a slow receiver does not delay the
+//! others.
 
 use super::{EVALUATION_INTERVAL, payload, webhook};
 use crate::clock;
@@ -8,7 +9,7 @@ use rswarm_control::{State, Timestamp};
 use std::collections::BTreeMap;
 use tokio::task::JoinSet;
 
-/// The timers of all receivers, by ID, and their requests in flight. Dropping it cancels those.
+/// Tracks the delivery timers and in-flight requests of all alert receivers. Dropping it cancels the requests.
 #[derive(Default)]
 pub(super) struct AlertSender {
     timers: BTreeMap<u64, (Notifier, Heartbeat)>,
@@ -17,7 +18,7 @@ pub(super) struct AlertSender {
 
 struct DeliveryResult {
     receiver: u64,
-    /// `None` for a heartbeat.
+    /// The alert events that the request carried; `None` for a heartbeat.
     events: Option<Vec<AlertEvent>>,
     result: Result<(), DeliveryError>,
 }
@@ -27,7 +28,7 @@ pub(super) fn cluster_now(state: &State) -> Timestamp {
 }
 
 impl AlertSender {
-    /// Updates a copy of a stored receiver.
+    /// Updates the alerts and delivery status in `receiver`, a copy of the stored one, from the `observed` problems.
     pub(super) fn update(
         &mut self,
         state: &State,
@@ -68,7 +69,7 @@ impl AlertSender {
         }
     }
 
-    /// Waits until a request finishes or the next evaluation is due.
+    /// Waits until a webhook request finishes, and records its result, or until the next alert evaluation is due.
     pub(super) async fn wait(&mut self, state: &State) {
         let find = |id: u64| state.alert_receivers().find(|it| it.id == id);
         self.timers.retain(|id, _| find(*id).is_some());
@@ -77,7 +78,7 @@ impl AlertSender {
             () = tokio::time::sleep(EVALUATION_INTERVAL) => return,
         };
         let Ok(DeliveryResult { receiver, events, result }) = joined else {
-            // Otherwise the receiver of a request that panicked would wait for it forever.
+            // A request task panicked. Reset all state, or its alert receiver would wait for the result forever.
             *self = Self::default();
             return tokio::time::sleep(EVALUATION_INTERVAL).await;
         };

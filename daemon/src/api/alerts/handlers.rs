@@ -115,13 +115,13 @@ impl pb::alerts_server::Alerts for Control {
         let namespace = self.caller().scope.clone().or(prefix);
         if !object.is_empty() {
             object = qualify(namespace.as_deref().unwrap_or(DEFAULT_NAMESPACE), &object);
-            // `default/` must not become a silence for everything.
+            // Reject `default/`, which becomes an empty name and would silence all objects.
             if object.is_empty() {
                 return Err(Status::invalid_argument("the object's name is empty"));
             }
             self.authorize_object(Action::SilenceAlerts, &object)?;
         }
-        // A retry gets the same ID.
+        // Derive the silence ID from the request ID, so that a retry gets the same one.
         let id = encode_base36(&request_id.map_or_else(random_bytes, |it| it.0.to_be_bytes()), 12);
         let silence = AlertSilence {
             id: id.clone(),

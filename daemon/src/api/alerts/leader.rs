@@ -1,4 +1,5 @@
-//! The leader's part: it observes the cluster's problems, commits their events, and sends them and the heartbeats.
+//! Alerting on the leader: observes the cluster's problems, commits alert events, and sends them and heartbeats to the
+//! receivers.
 
 use super::courier::{AlertSender, cluster_now};
 use crate::api::{problems, status};
@@ -11,17 +12,19 @@ use rswarm_control::problems::Subject;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Some problems arise without a change of state, such as the expiry of a certificate.
+/// How often to check for problems while the state is unchanged. Some, such as certificate expiry, arise without a
+/// state change.
 const IDLE_OBSERVATION_INTERVAL: Duration = Duration::from_secs(10);
 const OBSERVATION_INTERVAL_MIN: Duration = Duration::from_millis(900);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Never returns.
+/// Runs the leader's loop that evaluates and delivers alerts. Never returns.
 pub(super) async fn run(member: &Arc<Member>, manager: &Arc<Manager>) {
     let (cluster, mut notifier) = (manager.cluster(), AlertSender::default());
     let (mut observed, mut last) = (Observation::default(), None::<(u64, Instant)>);
     loop {
-        // A leader that is cut off keeps its term, but must send neither outdated events nor heartbeats.
+        // Pause without a quorum: a partitioned leader keeps its term, but must send neither outdated alerts nor
+        // heartbeats.
         if leader_hint(&cluster.log().status()).is_none() {
             notifier.wait(&cluster.state()).await;
             continue;
@@ -34,7 +37,7 @@ pub(super) async fn run(member: &Arc<Member>, manager: &Arc<Manager>) {
         if is_outdated {
             let (member, manager) = (member.clone(), manager.clone());
             let Ok(current) = tokio::task::spawn_blocking(move || observe(&member, &manager)).await else {
-                // Heartbeats stop as well.
+                // Observing the problems panicked. Send neither alerts nor heartbeats until a retry succeeds.
                 tokio::time::sleep(IDLE_OBSERVATION_INTERVAL).await;
                 continue;
             };
@@ -50,7 +53,7 @@ pub(super) async fn run(member: &Arc<Member>, manager: &Arc<Manager>) {
                 is_stored &= matches!(commit.await, Ok(Ok(_)));
             }
         }
-        // A commit may have waited for a quorum in vain.
+        // Check the quorum again, because it may have been lost while a commit was waiting.
         let (state, has_quorum) = (cluster.state(), leader_hint(&cluster.log().status()).is_some());
         for receiver in state.alert_receivers().filter(|_| has_quorum) {
             notifier.send_events(&state, receiver);
@@ -65,7 +68,7 @@ pub(super) async fn run(member: &Arc<Member>, manager: &Arc<Manager>) {
 fn observe(member: &Member, manager: &Manager) -> Observation {
     let state = manager.cluster().state();
     let mut all_problems = problems::all_problems(member, &Caller::root(), Some(&state), true);
-    // Their subject must not depend on which manager leads.
+    // Attribute replication problems to the cluster, so that their alerts do not depend on which manager is the leader.
     let messages = status::replication_problems(member, manager);
     all_problems
         .extend(messages.iter().map(|message| problems::membership_problem(Subject::Cluster, message, None)));

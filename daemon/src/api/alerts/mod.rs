@@ -20,7 +20,7 @@ pub(super) async fn run(member: Arc<Member>) {
     loop {
         if let Some(view) = member.manager().map(|manager| manager.cluster().view().clone()) {
             let has_receivers = || view.state().alert_receivers().next().is_some();
-            // This fails when the manager stops.
+            // Wait until the cluster has an alert receiver. The wait fails if the manager stops.
             let is_needed = view.watch().wait_for(|_| has_receivers()).await.is_ok();
             if let Some(manager) = member.manager().filter(|_| is_needed) {
                 tokio::select! {
@@ -33,7 +33,7 @@ pub(super) async fn run(member: Arc<Member>) {
     }
 }
 
-/// Never returns.
+/// Runs the leader's alert loop during each term in which this manager leads. Never returns.
 async fn run_while_leader(member: &Arc<Member>, manager: &Arc<Manager>) {
     let mut terms = manager.watch_leadership();
     loop {

@@ -1,4 +1,5 @@
-//! The requests that each format of webhook expects. Messages can quote a container's output, so they stay plain text.
+//! Renders alerts for each webhook format. Messages are sent as plain text, because they can quote a container's
+//! output.
 
 use rswarm_control::alerts::truncate;
 use rswarm_control::model::{AlertEvent, AlertReceiver, Severity, WebhookFormat};
@@ -12,7 +13,7 @@ const TEXT_BYTES_MAX: usize = 4000;
 /// Discord rejects more than 2,000 characters.
 const DISCORD_BYTES_MAX: usize = 2000;
 const DISCORD_SUPPRESS_EMBEDS: u32 = 1 << 2;
-/// Reserved for the title and for code fences.
+/// The bytes of a webhook message that are reserved for the title and code fences.
 const MESSAGE_OVERHEAD_BYTES: usize = 160;
 
 /// A POST request without its URL.
@@ -37,7 +38,7 @@ impl Origin {
     }
 }
 
-/// Renders as many of the first events as fit, and returns their number. One always does.
+/// Renders as many leading `events` as fit in one request, and returns their count. At least one always fits.
 pub(super) fn render(origin: &Origin, format: WebhookFormat, events: &[AlertEvent]) -> (Payload, usize) {
     let (text, count) = match format {
         WebhookFormat::Json => (String::new(), events.len().min(JSON_EVENTS_MAX)),
@@ -105,7 +106,7 @@ fn render_lines_within_limit(
     (lines.join("\n"), lines.len())
 }
 
-/// Needs no escaping in any format, nor in a header.
+/// Builds the notification's title, using only characters that need no escaping in any webhook format or HTTP header.
 fn title(origin: &Origin, events: &[AlertEvent]) -> String {
     let name = &origin.cluster_name;
     let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "-_. ".contains(c));

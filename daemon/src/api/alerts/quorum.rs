@@ -1,5 +1,5 @@
-//! Every manager's part: it reports that nothing can be committed. These events cannot go through the log, so their
-//! outboxes are in a file, which holds no URLs and exists only until they have been resolved and delivered.
+//! Alerts about quorum loss, which every manager sends on its own. They cannot go through the Raft log, so they are
+//! queued in a local file, which holds no URLs and exists only until they have been resolved and delivered.
 
 use super::courier::{AlertSender, cluster_now};
 use crate::api::problems::membership_problem;
@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 type Outboxes = BTreeMap<u64, AlertOutbox>;
 
-/// Returns once the manager has stopped, or the cluster has no receivers.
+/// Sends alerts about quorum loss until the manager stops or the cluster has no alert receivers.
 pub(super) async fn run(member: &Member, manager: &Arc<Manager>) {
     let path = member.host_services().config.state_dir.join("quorum-alerts");
     let (mut notifier, mut stored) = (AlertSender::default(), load(&path).await);
@@ -30,7 +30,7 @@ pub(super) async fn run(member: &Member, manager: &Arc<Manager>) {
         } else if !stored.is_empty() {
             used_seed = Some(seed);
         }
-        // A second outage needs a new ID even if no session has changed.
+        // If an earlier outage already used this seed, choose another, so that the new outage gets its own alert ID.
         let unique_seed = if used_seed == Some(seed) { leader_seed(&state, now) } else { seed };
         let observed = Observation::new(Vec::from_iter(problem), now);
         let receivers =
@@ -45,7 +45,7 @@ pub(super) async fn run(member: &Member, manager: &Arc<Manager>) {
         let in_use = receivers.iter().filter(|it| it.outbox != AlertOutbox::default());
         let outboxes: Outboxes = in_use.map(|it| (it.id, it.outbox.clone())).collect();
         if outboxes != stored {
-            // The alert is sent even so, because a full disk may be its cause.
+            // Send the alert even if saving it fails, because a full disk may be the cause of the outage.
             if let Err(error) = save(path.clone(), &outboxes).await {
                 tracing::warn!(%error, "cannot store the alerts about quorum loss");
             }
@@ -69,7 +69,8 @@ fn describe_outage(manager: &Manager) -> Option<String> {
     let log = manager.cluster().log();
     let raft = log.status();
     let (voters, host) = (raft.voters.len(), crate::machine::hostname);
-    // A manager that has restarted remembers a leader that it has not heard from.
+    // Also require contact with a quorum, because a restarted manager remembers a leader that it has not heard from
+    // yet.
     let has_leader = leader_hint(&raft).is_some() && (voters < 2 || raft.quorum_seen_at.is_some());
     if raft.removed {
         None

@@ -1,4 +1,5 @@
-//! Sends one request to a receiver. Any part of its URL may be a secret, even the host, so no error contains one.
+//! Sends one HTTP request to an alert receiver. Errors never include any part of the URL, because even the host may be
+//! secret.
 
 use super::payload::Payload;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -13,7 +14,7 @@ use url::Url;
 const URL_BYTES_MAX: usize = 2048;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The error completes the phrase "the URL …".
+/// Parses and validates a webhook URL. The error text is meant to follow the words "the URL".
 pub(super) fn parse_url(text: &str) -> Result<Url, String> {
     if text.len() > URL_BYTES_MAX || text.contains(|c: char| c.is_whitespace() || c.is_control()) {
         return Err(format!("must have at most {URL_BYTES_MAX} bytes and no whitespace"));
@@ -41,7 +42,7 @@ pub(super) async fn send(url: &SecretString, payload: Option<Payload>) -> Result
     let failure = |message| DeliveryError { message, retry_after: Duration::ZERO };
     let url = parse_url(&url.0).map_err(|reason| failure(format!("the URL {reason}")))?;
     let exchange = async {
-        // This reads the trust store from disk.
+        // Create the client on a blocking thread, because it reads the trust store from disk.
         let client = tokio::task::spawn_blocking(HttpsClient::new).await??;
         client.send_streaming(build_request(url.clone(), payload)?).await
     };
@@ -53,7 +54,7 @@ pub(super) async fn send(url: &SecretString, payload: Option<Payload>) -> Result
     if status.is_success() {
         return Ok(());
     }
-    // The body is not read, because error pages often repeat the path.
+    // Leave the response body out of the error, because error pages often echo the secret URL path.
     let seconds = response.headers().get(RETRY_AFTER).and_then(|it| it.to_str().ok()?.parse().ok());
     let note = if status.is_redirection() { ", and redirects are not followed" } else { "" };
     Err(DeliveryError {
@@ -69,13 +70,13 @@ fn build_request(mut url: Url, payload: Option<Payload>) -> http::Result<http::R
         let credentials =
             percent_decode(&format!("{}:{}", url.username(), url.password().unwrap_or_default()));
         request = request.header(AUTHORIZATION, format!("Basic {}", BASE64_STANDARD.encode(credentials)));
-        // These fail only without a host.
+        // Strip the credentials from the URL. The setters fail only for a URL without a host.
         let _ = (url.set_password(None), url.set_username(""));
     }
     let Some(Payload { format, headers, body }) = payload else {
         return request.uri(url.as_str()).body(Bytes::new());
     };
-    // Otherwise Discord reports success even for a message that it does not save.
+    // Without `wait=true`, Discord reports success even for a message that it does not save.
     if format == WebhookFormat::Discord && !url.query_pairs().any(|(name, _)| name == "wait") {
         url.query_pairs_mut().append_pair("wait", "true");
     }
@@ -92,7 +93,7 @@ fn redacted_error_message(error: &anyhow::Error, url: &Url) -> String {
     let tls = error
         .chain()
         .find_map(|it| it.downcast_ref::<std::io::Error>()?.get_ref()?.downcast_ref::<rustls::Error>());
-    // The details name hosts and the current time.
+    // Use a fixed message, because the details of a certificate error include hostnames and the current time.
     if let Some(rustls::Error::InvalidCertificate(_)) = tls {
         return "the server's certificate is untrusted, expired or for another host".into();
     }

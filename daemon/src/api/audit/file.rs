@@ -13,7 +13,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use tokio::fs;
 
-/// Writes each record at least once, while this node is a manager.
+/// Appends each audit record to the `audit-file` at least once, while this node is a manager.
 pub(super) async fn write(member: &Member) {
     let config = &member.host_services().config;
     let Some(path) = &config.audit_file else { return };
@@ -38,7 +38,7 @@ pub(super) async fn write(member: &Member) {
             }
             if let Some(last) = records.last().filter(|_| is_writable) {
                 written = last.sequence;
-                // Without the cursor, the next daemon only repeats records.
+                // Ignore errors: an outdated cursor only causes duplicate records after a restart.
                 let _ = fs::write(&cursor, format!("{cluster}{written}")).await;
             }
         }
@@ -50,7 +50,7 @@ fn append_lines(path: &Path, lines: &str) -> io::Result<()> {
     let mut file = OpenOptions::new().append(true).create(true).mode(0o600).open(path)?;
     let before = file.metadata()?;
     if let Err(error) = file.write_all(lines.as_bytes()) {
-        // A full disk must not leave half a line.
+        // Undo the partial write, so that a full disk does not leave half a line.
         let _ = file.set_len(before.len());
         return Err(error);
     }

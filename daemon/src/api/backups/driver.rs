@@ -1,5 +1,5 @@
-//! Carries out the backup runs in the replicated state while this node is the leader, and records their results.
-//! A new leader follows the runs of volumes from where they are, and starts that of the cluster again.
+//! Executes the backup runs in the replicated state while this node is the leader, and records their results. A new
+//! leader reattaches to volume backups in progress, but restarts a backup of the cluster state.
 
 use super::volume_run;
 use crate::backups::resolve;
@@ -20,7 +20,7 @@ use tonic::Status;
 /// The delay after a failed write or call, and between checks whether this node has become a manager.
 pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Drives the runs during each of this member's terms as leader. Never returns.
+/// Executes pending backups whenever this node is the leader. Never returns.
 pub async fn drive_backups(member: Arc<Member>) {
     loop {
         if let Some(mut terms) = member.manager().map(|manager| manager.watch_leadership()) {
@@ -40,7 +40,8 @@ pub async fn drive_backups(member: Arc<Member>) {
 
 async fn drive_term(member: &Arc<Member>, manager: &Manager, leadership: &Arc<Leadership>) {
     let mut applied = manager.cluster().view().watch();
-    // A volume stays here until its node has been told of a cancellation, so that the next run comes after that.
+    // The volumes with an active backup driver. Each stays in the set until its node has been notified of any
+    // cancellation, so that its next backup cannot start before that.
     let mut volumes = BTreeSet::new();
     let mut drivers = FuturesUnordered::new();
     loop {
@@ -56,7 +57,7 @@ async fn drive_term(member: &Arc<Member>, manager: &Manager, leadership: &Arc<Le
     }
 }
 
-/// One run, with its policy as this leader first saw it.
+/// Drives one backup run, using its policy as this leader first saw it.
 pub(super) struct RunDriver<'a> {
     pub(super) member: &'a Arc<Member>,
     pub(super) manager: &'a Manager,
@@ -66,7 +67,8 @@ pub(super) struct RunDriver<'a> {
 }
 
 impl RunDriver<'_> {
-    /// Commits a change of the run. It is retried until the term ends, because stopped tasks may be waiting for it.
+    /// Commits a change to the backup run's state. Retries for as long as this node leads, because stopped tasks may be
+    /// waiting for the change.
     pub(super) async fn record(&self, action: BackupAction) {
         loop {
             let attempt = async {
@@ -88,7 +90,7 @@ impl RunDriver<'_> {
         })
     }
 
-    /// Returns the volume's name once the run is no longer in the state.
+    /// Executes the backup until it finishes or is canceled, records any result, and returns the volume's name.
     async fn drive(self) -> String {
         let volume = self.policy.volume.clone();
         let result = tokio::select! {
@@ -133,7 +135,8 @@ impl RunDriver<'_> {
                 crate::cluster_backup::run(member, spec, destinations, self.run.started_at, progress).await
             }
         };
-        // The destination may have received its snapshot under an earlier leader.
+        // Do not report an unusable destination that has stored the snapshot anyway, as can happen under an earlier
+        // leader.
         unusable.retain(|(name, _)| result.stored.iter().all(|stored| stored.destination != **name));
         let mut errors: Vec<_> =
             unusable.iter().map(|(name, error)| format!("{name}: {}", error.message())).collect();

@@ -37,7 +37,8 @@ impl pb::backups_server::Backups for Control {
         &self,
         request: Request<pb::ChangeBackupPolicyRequest>,
     ) -> Reply<pb::ChangeBackupPolicyResponse> {
-        // Older managers do not report their clocks, so this comes before the wait for the time.
+        // Check the feature level before waiting for the managers' wall time, because older managers do not report
+        // their clocks.
         require_feature_level(&self.cluster()?.state(), level::VOLUME_OBJECTS).map_err(rejected)?;
         policies::change(self, request).await.map(Response::new)
     }
@@ -83,7 +84,7 @@ impl Control {
         crate::audit_queue::push(record);
     }
 
-    /// This manager's access to repositories.
+    /// The context that this manager needs to access backup repositories.
     fn backup_access(&self) -> Result<Access, Status> {
         let member = self.member()?;
         Ok(Access::new(

@@ -41,7 +41,8 @@ pub(super) async fn change(
     let mut warnings = Vec::new();
     if let BackupAction::Set(spec) = &action {
         if !is_already_applied(&before, request_id) {
-            // An invalid or denied policy must not create a repository.
+            // Run admission before testing the destinations, so that an invalid or denied policy does not create a
+            // repository.
             let (state, request) =
                 (control.cluster()?.unrestricted().state(), operation(manager.wall_time().await?));
             admission::admit_as(&state, control.caller(), None, &request, state.cluster_time())
@@ -60,7 +61,7 @@ pub(super) async fn change(
     }
     let (_, state) = control.admit(request_id, operation(manager.wall_time().await?)).await?;
     let policy = state.backup_policy(&volume);
-    // The run may already have ended.
+    // The backup may already have finished, so fall back to the ID in the policy's last result.
     let run = state.backup_run(&volume).map(|run| run.id).or_else(|| Some(policy?.last.as_ref()?.run));
     let run = run.filter(|_| action == BackupAction::Run).unwrap_or_default();
     Ok(pb::ChangeBackupPolicyResponse { policy: policy.map(|policy| policy.as_ref().into()), warnings, run })
@@ -83,7 +84,8 @@ pub(super) async fn watch(
                 break end;
             }
             let current = progress.borrow_and_update().get(&request.volume).cloned();
-            // A slow client misses progress, so that the result is seen before a later run replaces it.
+            // Drop progress updates rather than wait for a slow client, so that this loop sees the result before a
+            // later backup replaces it.
             if current.is_some() && current != sent {
                 let _ = sink.try_send(Ok(pb::BackupEvent { what: current.clone().map(What::Progress) }));
                 sent = current;
@@ -100,7 +102,7 @@ pub(super) async fn watch(
     Ok(stream_from_channel(events))
 }
 
-/// The result of a run; `None` while it is in progress.
+/// The result of the watched backup run; `None` while it is in progress.
 fn backup_result(
     state: &State,
     request: &pb::WatchBackupRequest,
@@ -119,7 +121,7 @@ fn backup_result(
     })
 }
 
-/// Writes to each destination that the policy has not used with these credentials.
+/// Checks that each destination is writable, unless the existing policy already uses it with the same credentials.
 async fn check_new_destinations(
     control: &Control,
     state: &State,

@@ -19,9 +19,10 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tonic::Status;
 
-/// How long to wait for the tasks on the previous copy to stop.
+/// How long a restore waits for the tasks that use the volume's previous copy to stop.
 const SWITCH_TIMEOUT: Duration = Duration::from_secs(120);
-/// How often the switch is proposed while other changes to the volumes interfere.
+/// The maximum number of attempts to commit the switch to the restored copies, if concurrent volume changes conflict
+/// with it.
 const ATTEMPTS_MAX: usize = 10;
 
 pub(super) async fn restore(
@@ -64,7 +65,7 @@ struct RestoreJob {
     sink: Sink<pb::RestoreVolumeEvent>,
 }
 
-/// A snapshot that is on its node, with the request that makes it the current copy of `target`.
+/// A snapshot that a node has downloaded, with the request that makes it the current copy of the volume `target`.
 struct DownloadedSnapshot {
     target: String,
     snapshot: pb::BackupSnapshot,
@@ -132,7 +133,7 @@ impl RestoreJob {
         found
     }
 
-    /// Reports a result for each volume.
+    /// Restores a group of volumes onto one node, and sends the client a result for each.
     async fn restore_group(&self, targets: &[String]) -> Result<(), Status> {
         let state = self.control.read_linearizable().await?;
         let (node, mut warnings) = match plan::choose_node(&state, targets, &self.request.node) {
@@ -224,7 +225,7 @@ impl RestoreJob {
             let state = cluster.read_linearizable().await?;
             let (now, mut changes) = (clock::cluster_time_after(state.cluster_time()), Vec::new());
             for copy in copies {
-                // The previous home node may have returned during the download.
+                // Check the volume again, because its previous home node may have come back during the download.
                 plan::check_target(&state, &copy.target, self.request.replace).map_err(rejected)?;
                 changes.extend(
                     admission::admit_as(&state, caller, None, &copy.adoption, now).map_err(rejected)?.0,
@@ -240,7 +241,7 @@ impl RestoreJob {
         Err(Status::aborted("cannot switch to the restored copy: the volume keeps changing"))
     }
 
-    /// Waits until the node uses the new copy, and no task uses the previous one.
+    /// Waits until `node` has switched to the restored copy of the volume, and no task uses the previous copy.
     async fn await_switch(&self, node: &Node, target: &str) -> Result<(), Status> {
         let cluster = self.control.cluster()?;
         if plan::has_tasks_on_stale_copy(&cluster.state(), target) {
@@ -266,7 +267,7 @@ impl RestoreJob {
             self.sink.send(Ok(pb::RestoreVolumeEvent { volume: volume.to_owned(), what: Some(event) })).await;
     }
 
-    /// A slow client only misses an update.
+    /// Sends a progress update without blocking. The update is dropped if the client is slow.
     fn report(&self, volume: &str, progress: pb::BackupProgress) {
         let what = Some(What::Progress(progress));
         let _ = self.sink.try_send(Ok(pb::RestoreVolumeEvent { volume: volume.to_owned(), what }));

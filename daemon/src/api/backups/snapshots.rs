@@ -41,7 +41,8 @@ pub(super) async fn list(
     Ok(response)
 }
 
-/// Where a request reads snapshots from: what it names, completed by the backup policies.
+/// The destinations and credentials from which a request reads snapshots. Whatever the request omits is taken from the
+/// backup policies.
 pub(super) struct SnapshotSource {
     /// The caller's view of the state when the request arrived.
     pub(super) state: Arc<State>,
@@ -61,7 +62,8 @@ impl SnapshotSource {
         Ok(Self { state, unrestricted, caller, requested: source.unwrap_or_default(), access })
     }
 
-    /// The volumes in the named destination, or else those with a policy.
+    /// The volumes with backups in the requested destination or, if the request names none, the volumes that have a
+    /// backup policy.
     pub(super) async fn volumes(&self) -> Result<BTreeSet<String>, Status> {
         if !self.requested.destination.is_empty() {
             return self.volumes_in(&self.requested.destination).await;
@@ -70,7 +72,8 @@ impl SnapshotSource {
         Ok(volumes.filter(|volume| check_name(volume).is_ok()).collect())
     }
 
-    /// The volumes without a policy in the destinations of the policies, and an error for each unreadable destination.
+    /// Searches the destinations of all backup policies for volumes that have no policy. Also returns an error for each
+    /// unreadable destination.
     pub(super) async fn volumes_without_policy(&self) -> (BTreeSet<String>, Vec<Status>) {
         let (mut volumes, mut errors) = (BTreeSet::<String>::new(), Vec::new());
         if self.requested.destination.is_empty() {
@@ -142,7 +145,8 @@ impl SnapshotSource {
         Ok(catalog)
     }
 
-    /// The destinations that have lost their snapshots. Other credentials than the policy's may name another server.
+    /// The destinations that have lost the volume's snapshots. Empty if the request has its own credentials, because
+    /// those may point to a different server.
     pub(super) fn destinations_with_lost_snapshots(&self, volume: &str, catalog: &Catalog) -> Vec<String> {
         let uses_policy = self.requested.credentials.is_empty() && self.requested.credentials_file.is_empty();
         let mut names = search_destinations(&self.state, volume);
@@ -150,7 +154,8 @@ impl SnapshotSource {
         names
     }
 
-    /// A destination with its credentials. By default, they are those of a policy that writes to it.
+    /// Resolves a backup destination and its credentials, which default to those of a policy that writes to that
+    /// destination.
     pub(super) fn destination(&self, volume: &str, name: &str) -> Result<pb::BackupDestination, Status> {
         let (state, caller, namespace) = (&*self.unrestricted, &*self.caller, self.namespace(volume));
         let is_usable = |policy: &&Arc<BackupPolicy>| {
@@ -177,7 +182,8 @@ impl SnapshotSource {
         }
         let credentials = match &self.requested.credentials_file {
             file if file.is_empty() && !secret.is_empty() => {
-                // The error may suggest a similar name, so it comes from the view.
+                // On failure, repeat the lookup in the caller's view, so that the error cannot suggest the name of a
+                // hidden secret.
                 resolve::credentials(state, secret).or_else(|_| resolve::credentials(&self.state, secret))?
             }
             file => file.clone(),
@@ -191,7 +197,8 @@ impl SnapshotSource {
         self.requested != pb::BackupSource::default()
     }
 
-    /// The namespace whose policies and exceptions apply to a volume, or without one to a list of volumes.
+    /// The namespace used for permission checks: that of `volume` or, if it is empty, one chosen from the caller's
+    /// scope and grants.
     fn namespace<'a>(&'a self, volume: &'a str) -> &'a str {
         if !volume.is_empty() {
             return namespace_of(volume);
@@ -205,12 +212,12 @@ impl SnapshotSource {
     }
 
     async fn read(&self, volume: &str, name: &str) -> Result<Vec<SnapshotInfo>, String> {
-        // An invalid destination is not repeated, because it may contain a password.
+        // Do not include an invalid destination in the error, because it may contain a password.
         let destination = self.destination(volume, name).map_err(|status| status.message().to_owned())?;
         let snapshots = Repository::new(&self.access, &destination, volume).snapshots().await;
         let since = self.visible_since(volume, name);
         let snapshots = snapshots.map(|all| all.into_iter().filter(|it| it.time >= since).collect());
-        // A server's error may quote an access key.
+        // Show the storage server's error only to privileged callers, because it may quote an access key.
         snapshots.map_err(|error| match self.caller.can(Action::ReadEnvironment, namespace_of(volume)) {
             true => format!("cannot read {name}: {error:#}"),
             false => format!("cannot read {name}; an operator can see why"),

@@ -22,7 +22,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tonic::{Code, Status};
 
-/// How long each step of the cleanup is awaited. The control loop does the rest.
+/// How long to wait for each cleanup step after a verification. The control loop removes anything that is left.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) async fn verify(
@@ -70,13 +70,15 @@ struct VerifyJob {
 }
 
 impl VerifyJob {
-    /// An error means that there is no result, so nothing is recorded.
+    /// Verifies the backup and records the outcome. `Err` means that the verification could not be completed, so
+    /// nothing is recorded.
     async fn run(&self) -> Result<Done, Status> {
         let (volume, chosen) = (&self.request.volume, self.choose_snapshot().await?);
         let snapshot = to_message(volume, &chosen);
         self.control.audit_snapshot("backup.verify", volume, &snapshot);
         let VerifyOutcome { error, output } = match snapshot.total_bytes {
-            // Most databases would initialize themselves, and then be healthy.
+            // Fail an empty snapshot outright, because most databases would initialize themselves and then pass their
+            // health check.
             0 => VerifyOutcome::failure("the snapshot contains no data"),
             _ => self.restore_and_check(&chosen).await?,
         };
@@ -156,7 +158,7 @@ impl VerifyJob {
                 }
             };
         }
-        // The service and its volumes may have changed during the download.
+        // Plan again, because the service and its volumes may have changed during the download.
         let current = Verification::plan(
             &self.cluster.state(),
             &self.request.volume,
@@ -174,7 +176,8 @@ impl VerifyJob {
         self.check().await
     }
 
-    /// Returns only if the lease cannot be renewed, as when this node is no longer the leader.
+    /// Keeps renewing the lease on the verification's temporary objects. Returns only if a renewal fails, as when this
+    /// node is no longer the leader.
     async fn hold_lease(&self) -> Status {
         loop {
             tokio::time::sleep(LEASE / 3).await;
@@ -191,7 +194,7 @@ impl VerifyJob {
         }
     }
 
-    /// Returns whether everything is gone.
+    /// Removes the verification's service, network and scratch volumes. Returns whether all of them are gone.
     async fn clean_up(&self) -> bool {
         let (cluster, Verification { name, node, .. }) = (&self.cluster.unrestricted(), &self.plan);
         let Some(network) = cluster.state().network_by_name(name).map(|network| network.id) else {
@@ -211,7 +214,7 @@ impl VerifyJob {
         let _ = self.sink.send(Ok(pb::VerifyVolumeEvent { what: Some(What::Warning(warning)) })).await;
     }
 
-    /// A slow client only misses an update.
+    /// Sends a progress update without blocking. The update is dropped if the client is slow.
     fn report(&self, progress: pb::BackupProgress) {
         let _ = self.sink.try_send(Ok(pb::VerifyVolumeEvent { what: Some(What::Progress(progress)) }));
     }

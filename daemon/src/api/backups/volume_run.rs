@@ -1,4 +1,4 @@
-//! Follows the backup of a volume on the volume's node, and stops its tasks while the node needs that.
+//! Starts and monitors a volume's backup on its node, and stops the volume's tasks while the node requests that.
 
 use super::driver::{RETRY_DELAY, RunDriver};
 use crate::backups::store;
@@ -14,21 +14,23 @@ use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-/// The timeout of a call, and of each report. Nodes report every second.
+/// The timeout for a call to the node, and for each status report. Nodes report at least once a second.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
-/// A run fails after this time without a report, even if its node still sends heartbeats.
+/// A backup fails after this long without a status report, even if its node still sends heartbeats.
 const UNREACHABLE_MAX: Duration = Duration::from_secs(60);
-/// Limits a run that is started again each time it has crashed its daemon.
+/// The maximum number of attempts per backup, so that a backup that crashes the node's daemon is not restarted forever.
 const ATTEMPTS_MAX: usize = 100;
 
-/// Starts the run unless the node knows it, and returns the node's result, or why there is none.
+/// Starts the backup on `node`, or reattaches if it has already started. Returns the node's result, or the reason why
+/// there is none.
 pub(super) async fn run_on_node(
     driver: &RunDriver<'_>,
     node: NodeId,
     destinations: Vec<pb::BackupDestination>,
 ) -> Result<BackupResult, String> {
     let job = build_job(driver, destinations)?;
-    // A destination that has not granted access fails on the node, without affecting the others.
+    // Grant the node access to each destination. Errors are ignored here: that destination then fails on the node,
+    // without affecting the others.
     let mut grants = Vec::new();
     for destination in &job.destinations {
         grants.push(timeout(
@@ -59,7 +61,8 @@ pub(super) async fn run_on_node(
     }
 }
 
-/// Tells the node that the run has ended. A node that misses this cancels the run once no leader follows it.
+/// Asks the node to cancel the backup. If the request is lost, the node cancels it anyway once no leader is watching
+/// it.
 pub(super) async fn cancel(driver: &RunDriver<'_>, node: NodeId) {
     let request = pb::WatchBackupRequest { volume: driver.policy.volume.clone(), run: driver.run.id };
     let call = async { connect_agent(driver, node).await?.cancel_volume_backup(request).await };

@@ -25,7 +25,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct BuildNode {
     pub call: LocalCall,
-    /// The store that gets the image.
+    /// The image store that receives the built image.
     pub images: Store,
 }
 
@@ -73,7 +73,8 @@ impl Node for BuildNode {
                     &state,
                     namespace,
                 );
-                // As for services, the registry's tag takes precedence.
+                // Copy the image from another manager only if the registry cannot resolve the tag. As with services,
+                // the registry takes precedence.
                 if reference.digest().is_none()
                     && let Some(digest) =
                         self.control().find_on_other_managers(&state, namespace, reference).await
@@ -123,7 +124,8 @@ impl Node for BuildNode {
                 (&self.call.caller, qualify(self.images.namespace().unwrap_or(DEFAULT_NAMESPACE), name));
             let namespace = namespace_of(&name);
             caller.require(Action::WriteContent, namespace).map_err(|error| self.deny(&error.to_string()))?;
-            // Like a backup, a build reads the secret without a service.
+            // Apply the same access check as for backup credentials, because a build also reads the secret directly
+            // instead of through a service.
             host_access::check_backup_credentials(&state, caller, &name)
                 .map_err(|error| self.deny(&error.to_string()))?;
             let secret = state.content_by_name(ContentKind::Secret, &name);
@@ -143,7 +145,8 @@ impl BuildNode {
             .map_err(|status| self.deny(status.message()))
     }
 
-    /// Records a denial, which the client receives as the build's failure and not as a gRPC status.
+    /// Writes a denied request to the audit log. This is done here because the client receives it as a build failure,
+    /// not as a gRPC status.
     fn deny(&self, message: &str) -> anyhow::Error {
         let namespace = self.images.namespace().unwrap_or_default();
         let mut record = audit::record(&self.call.caller.identity, "image.build", namespace, "");

@@ -1,4 +1,4 @@
-//! What handlers need to know about their caller.
+//! Helpers with which request handlers identify, authorize and audit their caller.
 
 use super::{Control, rejected};
 use rswarm_control::access::{Action, Caller};
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tonic::Status;
 
 impl Control {
-    /// The same service, with a caller's view and permissions.
+    /// Returns a copy of this service that uses `caller`'s permissions and filtered view of the state.
     pub fn for_caller(&self, caller: Arc<Caller>) -> Self {
         Self { caller, ..self.clone() }
     }
@@ -19,7 +19,8 @@ impl Control {
         &self.caller
     }
 
-    /// Whether the call comes from a worker's host. Nobody has granted it a role, so it gets less than other viewers.
+    /// Whether the call comes from a worker node. A worker has no explicitly granted role, so it may read less than
+    /// other viewers.
     pub(super) fn is_called_by_worker(&self) -> bool {
         self.caller.identity.kind == IdentityKind::Node
     }
@@ -29,7 +30,8 @@ impl Control {
         Ok(self.manager()?.cluster().state())
     }
 
-    /// Checks that the caller may take an action on the object with this stored name, and that its view covers it.
+    /// Checks that the caller may perform `action` on the object with this qualified name, and that the object is in
+    /// the caller's selected namespace, if any.
     pub(in crate::api) fn authorize_object(&self, action: Action, name: &str) -> Result<(), Status> {
         let namespace = namespace_of(name);
         self.caller.require(action, namespace).map_err(rejected)?;
@@ -42,21 +44,23 @@ impl Control {
         }
     }
 
-    /// Completes the spec in an update, and checks its name, which selects the credentials that resolve its images.
+    /// Fills in the omitted fields of an updated service spec, and authorizes its name, which determines the
+    /// credentials used to resolve its images.
     pub(in crate::api) fn prepare_update(
         &self,
         service: &Service,
         spec: &mut ServiceSpec,
     ) -> Result<(), Status> {
         self.authorize_object(Action::RestartService, &service.spec.name)?;
-        // Older clients drop these fields.
+        // Keep the current strategy and scheduling settings if they are missing, because older clients drop them.
         spec.strategy = spec.strategy.or(service.spec.strategy);
         spec.scheduling = spec.scheduling.or(service.spec.scheduling);
         spec.name = qualify(namespace_of(&service.spec.name), &spec.name);
         self.authorize_object(Action::RestartService, &spec.name)
     }
 
-    /// Records a call that does not change the state. `object` is a stored name, or empty for the cluster.
+    /// Writes an audit record for a call that does not change the state. `object` is a qualified name, or empty for the
+    /// cluster.
     pub(in crate::api) fn audit_call(&self, action: &str, object: &str, detail: String) {
         let namespace = if object.is_empty() { "" } else { namespace_of(object) };
         let record = audit::record(&self.caller.identity, action, namespace, object);

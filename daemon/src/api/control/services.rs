@@ -150,7 +150,7 @@ impl Control {
         }
         let (id, name) = match find_service(&state, &service) {
             Ok(found) => (found.id.to_string(), found.spec.name.clone()),
-            // A service that was already removed may still have tasks.
+            // Allow setting a stop grace period for an already removed service, whose tasks may still be stopping.
             Err(Rejection::NotFound(_)) if stop_grace_ns.is_some() => (service.clone(), service),
             Err(error) => return Err(rejected(error)),
         };

@@ -47,7 +47,7 @@ pub(in crate::api) fn clean_up_membership(state_dir: &Path) {
     }
 }
 
-/// Removes all files of a membership.
+/// Removes the node's identity, Raft log and agent state from `state_dir`.
 pub(super) fn remove_membership_files(state_dir: &Path) -> Result<()> {
     Identity::remove(state_dir)?;
     rswarm_raft::wipe(&manager::raft_dir(state_dir)).context("cannot remove the Raft log")?;
@@ -331,7 +331,7 @@ impl Local {
             lock: unlock_key.clone().map(DiskLock::new),
         };
 
-        // Without an identity, any files here are left from an `init` that was not completed.
+        // The node has no saved identity, so any existing Raft log is left over from an unfinished `init`. Discard it.
         manager::log_identity::discard_log(&state_dir)
             .context("cannot remove a partially created cluster")?;
         manager::log_identity::claim_directory(&state_dir, member_id)?;
@@ -410,7 +410,7 @@ impl Local {
             request.addrs.iter().filter_map(|addr| agent::parse_manager_addr(addr).ok()).collect();
         let mut warnings =
             doctor::preflight(&host_services, listen_addr, &request.egress_target, &managers).await?;
-        // The cluster has chosen its address pools already.
+        // Drop the preflight warning about route overlaps, because the cluster has already chosen its address pools.
         warnings.retain(|check| check.name != doctor::routes::CHECK_NAME);
         let (key_pem, csr_pem) = ca::generate_key_and_csr()?;
         let node_request = pb::IssueCertificateRequest {
@@ -511,8 +511,8 @@ impl Local {
                 let is_accepted = member.denial().is_none();
                 if is_accepted {
                     if let Some(manager) = member.manager().filter(|_| !force) {
-                        // A newly promoted manager might need to catch up first. Without a quorum, use its local
-                        // state.
+                        // Let a newly promoted manager catch up, so that the error has the right manager count. Without
+                        // a quorum, use the local state.
                         let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, manager.cluster().log().read_index())
                             .await;
                         bail!("{}", manager_leave_error(&manager, &member));

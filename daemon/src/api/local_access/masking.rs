@@ -11,12 +11,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl LocalCall {
-    /// Which values of a namespace are hidden from the caller.
+    /// The policy for hiding environment values in `namespace` from the caller.
     pub fn masking(&self, namespace: &str) -> Masking {
         let is_strict = match (self.full_state(), self.daemon.member()) {
             (Some(state), _) => has_strict_env(&state),
             (None, Ok(member)) => {
-                // A caller's own task is missing only until the first assignment arrives.
+                // Be strict until the first assignment arrives. After that it is never empty, because it includes the
+                // caller's own task.
                 let assignment = member.agent().assignment();
                 assignment.strict_env || assignment.tasks.is_empty()
             }
@@ -46,7 +47,7 @@ impl LocalCall {
         if masking == Masking::None {
             return;
         }
-        // A health check may print the variables that it uses.
+        // Redact health check output, which may contain the values of environment variables.
         let results = container.health_log.iter_mut().flat_map(|log| &mut log.results);
         results.for_each(|result| REDACTED.clone_into(&mut result.output));
         let (Some(task), state) = (&mut container.assigned, self.full_state()) else { return };
@@ -73,7 +74,7 @@ impl LocalCall {
                 let attribute = event.attributes.iter().find(|it| it.name == NAMESPACE_ATTRIBUTE);
                 attribute.map_or(DEFAULT_NAMESPACE, |it| &it.value)
             }
-            // The container no longer exists, so its namespace is unknown.
+            // Hide the event from restricted callers: its container no longer exists, so its namespace is unknown.
             _ if event.name.is_empty() && !self.caller.sees_everything() => return false,
             _ => namespace_of(&event.name),
         };
@@ -104,7 +105,8 @@ fn mask_config(masking: Masking, mut config: Json) -> Json {
             || masking == Masking::Strict && line.to_uppercase().contains("ENV")
             || variables.any(|(name, value)| masking.hides(name, value, ""))
     };
-    // Docker's classic builder records its last instruction in `Cmd`.
+    // Redact build instructions in the history and in `Cmd`, where Docker's classic builder records its last
+    // instruction.
     for (list, path) in [("/history", "/created_by"), ("/container_config/Cmd", "")] {
         let entries = config.pointer_mut(list).and_then(Json::as_array_mut).into_iter().flatten();
         let lines = entries.filter_map(|entry| entry.pointer_mut(path));

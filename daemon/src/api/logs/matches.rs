@@ -7,7 +7,7 @@ use rswarm_proto::v1 as pb;
 use tokio::sync::mpsc;
 use tonic::{Response, Status};
 
-/// The most lines that are filtered in one blocking task.
+/// The maximum number of log lines filtered in one blocking task.
 const BATCH_MAX: usize = 128;
 
 /// Sends the matches in a node's response. An older node ignores the filter, so its lines are filtered here.
@@ -44,7 +44,7 @@ pub(super) async fn forward(
     }
 }
 
-/// `None` is the end of the log.
+/// Returns the matching lines in `batch`. A `None` batch marks the end of the log, and flushes the filter.
 fn filter_batch(
     filter: &mut LineFilter<u64>,
     batch: Option<Vec<Result<pb::TaskLogLine, Status>>>,

@@ -1,4 +1,4 @@
-//! Continues a followed log after its node was unreachable, without losing or repeating lines.
+//! Resumes following a container's log after its node was unreachable, without losing or repeating lines.
 
 use crate::manager::cluster::StateView;
 use rswarm_control::model::Task;
@@ -7,7 +7,8 @@ use rswarm_proto::v1 as pb;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// How long the end of a log that can no longer grow is requested, which covers a restart of its node's daemon.
+/// How long to keep retrying for the last lines of a log that can no longer grow. Long enough for the node's daemon to
+/// restart.
 const FINISHED_LOG_RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The position in one container's log.
@@ -16,7 +17,7 @@ pub(super) struct Cursor {
     pub(super) request: pb::TaskLogsRequest,
     /// The time of the last line that was sent, and the number of lines with that time.
     last: (u64, u64),
-    /// How many of those lines the current response has yet to repeat.
+    /// After a reconnect, the number of already sent lines with the timestamp in `last` that must still be skipped.
     duplicates: u64,
     started_at_ms: u64,
     failed_at: Option<Instant>,
@@ -52,8 +53,8 @@ impl Cursor {
         (1..now_ms()).contains(&self.request.until_ms)
     }
 
-    /// Waits until the next attempt is due, however long the node is down. Returns `false` to give up, which happens
-    /// only once the task is deleted or everything that the client follows `is_over`.
+    /// Waits until the log's node is worth retrying, however long it is down. Returns `false` to give up, which happens
+    /// only once the task is deleted, `is_over` is true, or the request's end time has passed.
     pub(super) async fn wait_for_retry(
         &mut self,
         view: &StateView,
@@ -80,7 +81,8 @@ impl Cursor {
         let request = &mut self.request;
         request.since_ms = match self.last {
             (at_ns, 1..) => at_ns / 1_000_000,
-            // Another empty tail would skip what the task wrote during the outage.
+            // Resume from when following began, because repeating `tail = 0` would skip what the task wrote during the
+            // outage.
             _ if request.tail == 0 => request.since_ms.max(self.started_at_ms),
             _ => return,
         };
@@ -91,7 +93,7 @@ impl Cursor {
     }
 }
 
-/// Log lines carry the system's time, not the cluster's.
+/// The current system time in Unix milliseconds. Log timestamps use the system clock, not cluster time.
 fn now_ms() -> u64 {
     UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
 }

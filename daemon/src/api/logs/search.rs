@@ -23,7 +23,7 @@ use tonic::{Code, Response, Status};
 /// How many nodes are searched at once, and how many logs on each. A stream buffers up to one HTTP/2 window.
 const CONCURRENT_NODES: usize = 8;
 const CONCURRENT_LOGS: usize = 2;
-/// The most running containers whose logs one search follows.
+/// The maximum number of running containers whose logs one search may follow.
 const FOLLOWED_CONTAINERS_MAX: usize = 256;
 const SORT_BYTES_MAX: usize = 32 << 20;
 /// The capacity of each queue, in lines.
@@ -48,7 +48,8 @@ pub async fn start(
     crate::background::spawn(async move {
         let work = async {
             let searching = async { Ok::<_, Status>(Box::pin(search.run(view, selection)).await) };
-            // The search's own error must not cut off the delivery of its matches.
+            // The search's result is wrapped in `Ok`, so that its error does not make `try_join!` cancel the delivery
+            // of matches.
             tokio::try_join!(searching, sorting.deliver(lines, &sink)).and_then(|(result, ())| result)
         };
         let result = tokio::select! {
@@ -242,7 +243,8 @@ impl Search {
         Cursor::new(pb::TaskLogsRequest {
             task_id: log.id.to_string(),
             follow: self.request.follow && log.source.task.is_live(),
-            // An older node would count lines instead of matches.
+            // Put a nonzero tail only in the filter, because an older node would apply this field to all lines instead
+            // of matches.
             tail: if tail == Some(0) { 0 } else { -1 },
             since_ms: self.request.since_ms,
             until_ms: self.request.until_ms,
@@ -250,7 +252,8 @@ impl Search {
         })
     }
 
-    /// Fails only if the node is unreachable.
+    /// Forwards the matching lines of one container's log. Fails only if the node is unreachable; other problems are
+    /// sent to the client as notes.
     async fn read_log(
         &self,
         channel: Channel,

@@ -25,7 +25,7 @@ pub struct Selection {
 pub(super) struct ContainerLog {
     pub(super) id: ContainerId,
     pub(super) source: LogSource,
-    /// The metadata of its lines.
+    /// A template line with the task and node metadata for this container's log lines.
     pub(super) origin: pb::LogLine,
     pub(super) is_node_lost: bool,
 }
@@ -71,7 +71,7 @@ impl Selection {
         if selection.targets.is_empty() { Err(error) } else { Ok(selection) }
     }
 
-    /// The containers of running and exited tasks, each once.
+    /// Lists the logs of the selected containers, for both running and exited tasks, without duplicates.
     pub(super) fn logs(&self, state: &State) -> Vec<ContainerLog> {
         let sources = self.targets.iter().flat_map(|target| log_sources(state, *target));
         let sources: BTreeMap<_, _> = sources.map(|source| (source.task.id, source)).collect();
@@ -115,7 +115,7 @@ fn is_selected(state: &State, service: &Service, request: &pb::SearchLogsRequest
             || task_specs.any(|it| it.find_container(Some(&request.container)).is_ok()))
 }
 
-/// A run belongs to the stack of its cron job.
+/// The stack that a service belongs to. A cron run belongs to the stack of its cron job.
 fn stack_of(state: &State, service: &Service) -> Option<String> {
     let cron_job = service.run_of.as_ref().and_then(|name| state.cron_job(name));
     match cron_job.map_or(&service.declaration, |job| &job.declaration) {

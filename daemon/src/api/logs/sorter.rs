@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 const LINE_OVERHEAD_BYTES: usize = 320;
 
 pub(super) struct Sorter {
-    /// By time and arrival, because lines that were written together have the same timestamp.
+    /// The buffered lines, keyed by timestamp and then arrival order, because lines that were written together share a
+    /// timestamp.
     lines: BTreeMap<(u64, u64), pb::LogLine>,
     arrivals: u64,
     bytes: usize,
@@ -24,7 +25,7 @@ impl Sorter {
     }
 
     pub(super) fn push(&mut self, mut line: pb::LogLine) {
-        // A slice would keep the whole receive buffer alive.
+        // Copy the text, because a `Bytes` slice would keep the whole receive buffer alive.
         line.line = line.line.to_vec().into();
         self.arrivals += 1;
         self.bytes += line.line.len() + LINE_OVERHEAD_BYTES;

@@ -1,4 +1,4 @@
-//! The `Syncs` service.
+//! The gRPC service `Syncs`, which manages the deployment of stacks from Git repositories.
 
 mod sets;
 
@@ -63,7 +63,7 @@ impl pb::syncs_server::Syncs for Control {
         let sync = self.parse_sync(request.into_inner())?;
         let (name, state) = (sync.name.clone(), self.unrestricted_state()?);
         let action = SyncAction::Update { spec: Box::new(sync.spec.clone()), secrets: sync.secrets.clone() };
-        // Nobody can read the stored token back, so it is only given up for one that works.
+        // Verify that the new token works before it replaces the stored one, which users cannot read back.
         if sync.secrets.token.is_some()
             && state.sync(&name).is_some_and(|it| it.secrets.token.is_some())
             && !is_already_applied(&state, id)
@@ -172,10 +172,10 @@ impl Control {
         Ok(Response::new(pb::SyncResponse { stacks }))
     }
 
-    /// A sync with its secrets, if the caller may deploy its stacks.
+    /// Returns the named Git sync, including its secrets, after checking that the caller may deploy its stacks.
     async fn sync_to_deploy(&self, name: &str) -> Result<Arc<GitSync>, Status> {
         self.authorize_object(Action::WriteStack, name)?;
-        // The caller's view keeps other namespaces out of the error.
+        // Look the sync up in the caller's view first, so that an error does not reveal other namespaces.
         let visible = find_sync(&*self.read_linearizable().await?, name).map_err(rejected)?;
         self.unrestricted_state()?
             .sync(&visible.name)

@@ -63,7 +63,7 @@ impl ApplySetChecks for Control {
 }
 
 impl Control {
-    /// Checks that the server accepts a sync's new settings.
+    /// Checks that the Git repository can be polled with the sync's new token and settings.
     pub(super) async fn check_access(&self, sync: &GitSync) -> Result<(), Status> {
         let reader = Reader::new(&*self.member()?, self.cluster()?.unrestricted(), Arc::new(self.clone()));
         reader.poll(sync).await.map(drop).map_err(|error| {
@@ -126,7 +126,8 @@ impl Control {
     }
 }
 
-/// A new image without a digest. `stack deploy` only warns about it, but a sync would fail a good commit.
+/// Finds a newly referenced image that could not be resolved to a digest. `stack deploy` only warns in this case, but a
+/// sync waits, because deploying now could mark a good commit as failed.
 fn unresolved_image<'a>(state: &State, set: &'a DeclaredSet) -> Option<&'a str> {
     set.services.iter().find_map(|service| {
         let before = OwnedObjects::declared_spec(state, &service.spec.name);

@@ -28,7 +28,8 @@ pub(super) struct UnstoredAccount {
 }
 
 impl OrderManager {
-    /// Returns the account at a CA, registering one if needed. `lost` is the ID of an account unknown to the CA.
+    /// Returns the cluster's account at a CA, registering one if needed. `lost` is the ID of an account that the CA no
+    /// longer recognizes, and that must be replaced.
     pub(super) async fn get_or_register_account(
         &self,
         acme: &Acme,
@@ -110,7 +111,7 @@ fn external_account_key(state: &State, acme: &Acme) -> Result<ExternalAccountKey
     Ok(ExternalAccountKey::new(acme.eab_kid.clone(), &key))
 }
 
-/// Accepts base64url, with or without padding, and standard base64.
+/// Decodes an external account binding key from base64url or standard base64, with or without padding.
 pub(crate) fn decode_external_account_key(text: &str) -> Option<Vec<u8>> {
     let text = text.trim().trim_end_matches('=').replace('+', "-").replace('/', "_");
     URL_SAFE_NO_PAD.decode(text).ok().filter(|key| !key.is_empty())

@@ -43,7 +43,7 @@ pub(super) fn order_error(error: &anyhow::Error, pause: Option<Duration>) -> Opt
 
 /// Whether the CA does not know the account, or no longer accepts it.
 pub(super) fn has_lost_account(error: &anyhow::Error) -> bool {
-    // RFC 8555 has no problem type for a deactivated account.
+    // Match on the message text, because RFC 8555 has no problem type for a deactivated account.
     let is_deactivated = |it: &Problem| {
         is_problem_type(it, "unauthorized") && it.detail.as_ref().is_some_and(|it| it.contains("deactivated"))
     };

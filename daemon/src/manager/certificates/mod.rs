@@ -59,7 +59,7 @@ pub struct OrderManager {
     account: Arc<Mutex<Option<account::UnstoredAccount>>>,
 }
 
-/// The names and validity periods of all certificates, by payload.
+/// Caches the DNS names and validity period of each certificate, keyed by the ID of its secret's payload.
 #[derive(Default)]
 struct CertificateCoverage(BTreeMap<PayloadId, (Vec<String>, Range<u64>)>);
 
@@ -103,7 +103,8 @@ impl OrderManager {
                 }
             }
             for host in due.hosts_to_order {
-                // A domain and its wildcard share a DNS record name, and some providers store only one value per name.
+                // Never order a domain and its wildcard at the same time: they share a TXT record name, and some
+                // providers store only one value per name.
                 let counterpart = host.strip_prefix("*.").map_or_else(|| format!("*.{host}"), str::to_owned);
                 if busy.len() < CONCURRENT_ORDERS_MAX
                     && !busy.contains(&counterpart)
@@ -204,7 +205,7 @@ impl OrderManager {
         Ok(())
     }
 
-    /// Records the next step of a host's order, and returns the index of the entry.
+    /// Applies `step` to a host's certificate record and commits the result. Returns the index of the Raft log entry.
     async fn record(
         &self,
         host: &str,
@@ -245,7 +246,8 @@ impl OrderManager {
     ) -> Result<()> {
         let state = self.cluster.state();
         let existing = state.certificate(host).and_then(|existing| state.content(existing.secret?));
-        // A previous leader may have failed after storing the certificate but before recording it.
+        // Also look the secret up by label, because a previous leader may have failed after storing the certificate but
+        // before recording it.
         let existing = existing.or_else(|| secret_with_label(&state, ACME_LABEL, host));
         let labels = [(CERTIFICATE_LABEL, ""), (ACME_LABEL, host)];
         let labels = labels.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned()));
@@ -292,7 +294,7 @@ impl OrderManager {
         }
     }
 
-    /// Appends a payload to the log, for a later entry to reference.
+    /// Stores secret data in the Raft log, and returns the ID by which a later entry can reference it.
     async fn store_payload(&self, bytes: Vec<u8>) -> Result<PayloadId> {
         match self.cluster.admit(&Request::AddPayload(RedactedBytes(bytes.into()))).await?.0 {
             RequestResult::Payload(id) => Ok(id),
@@ -300,7 +302,7 @@ impl OrderManager {
         }
     }
 
-    /// The text in a payload.
+    /// Returns a secret's payload as text, or `None` if it is missing or not UTF-8.
     fn payload_text(&self, id: PayloadId) -> Option<String> {
         payload_text(&self.cluster.state(), id)
     }
@@ -319,6 +321,7 @@ pub fn covered_names(state: &State) -> BTreeSet<String> {
 }
 
 impl CertificateCoverage {
+    /// Returns the hostnames that user-supplied certificates cover, parsing only certificates that are not cached yet.
     /// See [`covered_names`].
     fn names(&mut self, state: &State, now: Timestamp) -> BTreeSet<String> {
         let by_payload: BTreeMap<PayloadId, &Arc<Content>> = state

@@ -59,7 +59,7 @@ async fn attempt_order(
             };
             order_manager.record(host, begin).await?;
             let order = create_order(order_manager, account, host, https).await?;
-            // From now on, another leader resumes this order instead of creating a second one.
+            // Record the order's URL, so that a new leader resumes this order instead of creating a second one.
             let url = order.url().to_owned();
             order_manager.record(host, |existing, _| existing.accept(&url, Vec::new())).await?;
             (order, key)

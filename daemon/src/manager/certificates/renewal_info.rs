@@ -38,7 +38,7 @@ pub(super) async fn fetch(account: &Account, pem: &str) -> Option<(Range<u64>, D
 impl OrderManager {
     /// Keeps renewal times and the account's contact address up to date until the future is dropped.
     pub(super) async fn poll_renewal_info(&self) {
-        // Keyed by the host and its certificate's issue time.
+        // When to next poll each certificate's renewal info, keyed by host and issue time.
         let mut next_polls: BTreeMap<(String, Timestamp), Instant> = BTreeMap::new();
         let mut failed: Option<(Acme, Instant)> = None;
         loop {

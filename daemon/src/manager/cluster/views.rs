@@ -1,14 +1,15 @@
-//! Caches the [views](access::view) of the latest state, which take time in proportion to the cluster's size.
+//! Caches the per-caller [views](access::view) of the latest state, because computing one takes time proportional to
+//! the cluster's size.
 
 use rswarm_control::access::{self, Caller, ViewKey};
 use rswarm_control::state::State;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-/// The most views that are kept.
+/// The maximum number of cached per-caller views.
 const VIEWS_MAX: usize = 32;
 
-/// The views that were computed last, oldest first.
+/// The most recently computed per-caller views of the state, oldest first.
 #[derive(Default)]
 pub(super) struct ViewCache(Mutex<VecDeque<Entry>>);
 

@@ -1,5 +1,5 @@
-//! Admits sessions at the rate that the log sustains. A node that must wait keeps its stream and exchanges heartbeats,
-//! so it neither retries nor counts as lost.
+//! Admits node sessions only as fast as the Raft log can record them. A queued node keeps its stream open and exchanges
+//! heartbeats, so it neither retries nor is marked as lost.
 
 use super::super::{Leadership, Manager};
 use super::{SessionSender, open, replace_lost_member};
@@ -14,12 +14,14 @@ use tonic::{Status, Streaming};
 
 /// The number of sessions that are recorded in the log concurrently.
 pub const ADMISSIONS_MAX: usize = 64;
-/// How long the response to a node is delayed for its admission. Its own timeout is at least twice as long.
+/// How long to wait for a session's admission before responding to the node anyway. The node's own timeout is at least
+/// twice as long.
 pub(super) const RESPONSE_DELAY_MAX: Duration = Duration::from_millis(250);
-/// The number of other messages that are kept for a waiting node. Further ones stay unread.
+/// The maximum number of non-heartbeat messages buffered for a node that awaits admission. Further messages stay
+/// unread.
 const BACKLOG_MAX: usize = 32;
 
-/// Records a session when its turn comes. See [`open`] for the result.
+/// Waits for an admission permit, then records the node's session in the Raft log. See [`open`] for the result.
 pub(super) async fn admit(
     manager: Arc<Manager>,
     leadership: Arc<Leadership>,
@@ -54,7 +56,8 @@ pub(super) async fn serve_queued_node(
         };
         let state = manager.cluster().state();
         let now = clock::cluster_time_after(state.cluster_time());
-        // A lost node must not get tasks before it can receive them.
+        // Do not record a lost node's heartbeats yet, or it would be assigned tasks before its session can deliver
+        // them.
         if state.node(node).is_some_and(|it| !it.status.is_lost()) {
             leadership.heartbeats.record_heartbeat(node, now);
         }

@@ -38,7 +38,8 @@ impl Session {
             return;
         };
         let (cluster, stopped) = (self.manager.cluster(), |()| "this manager has stopped");
-        // Unlike `select!`, this does not poll all parts for each heartbeat.
+        // Unlike `select!`, `FuturesUnordered` polls only the future that was woken, rather than all of them on each
+        // heartbeat.
         let mut parts = FuturesUnordered::from_iter([
             self.leadership.stop.cancelled().map(|()| "this manager is no longer the leader").boxed(),
             self.push(&wake).map(|()| "cannot send to the node").boxed(),
@@ -60,12 +61,13 @@ impl Session {
         tables.wait_for_index(self.start_index).await;
         let mut manager_list = self.leadership.manager_list.clone();
         let mut session_state = SessionState::default();
-        // The generation that the node has yet to confirm, and how long to wait for that.
+        // The table generation that the node has not acknowledged yet, and the deadline for the acknowledgment.
         let mut in_flight: Option<(u64, Instant)> = None;
         let mut applied = self.applied_generation.subscribe();
         loop {
             let list = manager_list.borrow_and_update().clone();
-            // No state is held across a wait: thousands of sessions would each keep another version in memory.
+            // Copy out the needed values instead of holding the state across an await: thousands of sessions could each
+            // keep a different version in memory.
             let (sequence, index, node, is_removed) = {
                 let LatestState { sequence, state, .. } = tables.latest();
                 let is_removed = state.removed_at(self.node).is_some();
@@ -84,7 +86,7 @@ impl Session {
                         let _ = self.send(superseded_message()).await;
                         return;
                     }
-                    // The leader has marked the node as down, but its session is alive.
+                    // Keep serving the session even if the leader has marked the node as down.
                     Some(node) => {
                         if self.send_manager_list(&mut session_state, list, node).await.is_err() {
                             return;
@@ -100,15 +102,15 @@ impl Session {
                 let may_send = is_urgent || in_flight.is_none();
                 let is_change = session_state.table_version < sequence;
                 if missed || (is_change && may_send) {
-                    // An urgent change does not queue behind other nodes' changes either.
+                    // An urgent change needs no permit, so that it does not queue behind updates for other nodes.
                     let (permit, is_urgent) = tokio::select! {
                         biased;
                         () = std::future::ready(()), if is_urgent => (None, true),
                         () = wake.wait_urgent() => (None, true),
                         permit = tables.acquire_prepare_permit() => (permit, false),
                     };
-                    // The state may have changed during the wait, and `wait_urgent` may have consumed the wakeup for
-                    // that change.
+                    // Read the latest state again: it may have changed during the wait, and `wait_urgent` may have
+                    // consumed the wakeup for that change.
                     let (latest, deltas) = tables.deltas_since(session_state.table_version);
                     let missed = self.missed_delta.swap(false, Ordering::Relaxed) || missed;
                     let deltas = deltas.filter(|_| !missed);
@@ -128,14 +130,15 @@ impl Session {
                 match in_flight.filter(|_| is_behind) {
                     Some((generation, until)) => {
                         let confirmed = applied.wait_for(|applied| *applied >= generation);
-                        // Both the confirmation and the timeout allow the next message.
+                        // The next message may be sent once the node acknowledges or the deadline passes, so ignore the
+                        // result.
                         let _ = tokio::time::timeout_at(until.into(), confirmed).await;
                     }
                     None => std::future::pending().await,
                 }
             };
-            // Deferred task stops also wait for acknowledgments, but from all nodes, and without delaying other
-            // messages.
+            // A deferred task stop waits until all nodes have acknowledged the table that removes the task. Other
+            // messages are not delayed meanwhile.
             let deferred_stop = session_state.next_deferred_stop();
             let stops_due = async {
                 let is_responsive = |node| {
@@ -158,7 +161,8 @@ impl Session {
         }
     }
 
-    /// Stops become due in all sessions at once, so they take turns like other updates.
+    /// Sends the task stops that were deferred. They become due in all sessions at once, so this takes a permit like
+    /// any other update.
     async fn send_deferred_stops(&self, session_state: &mut SessionState) -> Result<(), ()> {
         let slot = self.sender.reserve().await.map_err(drop)?;
         let _permit = self.leadership.tables.acquire_prepare_permit().await;
@@ -336,7 +340,7 @@ impl Session {
         self.sender.send(Ok(Box::new(message))).await.map_err(|_| ())
     }
 
-    /// If the node is a manager, records its clock and returns the time that schedules follow.
+    /// If the node is a manager, records its wall clock and returns the cluster-wide wall time used for cron schedules.
     fn exchange_clocks(&self, wall_ms: u64) -> Option<WallTime> {
         let (state, heartbeats) = (self.manager.cluster().state(), &self.leadership.heartbeats);
         state.node(self.node).filter(|node| node.role == Role::Manager)?;

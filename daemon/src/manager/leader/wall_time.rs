@@ -1,4 +1,5 @@
-//! Feeds the managers' clocks into the leader's record of heartbeats, which derives the time that schedules follow.
+//! Passes the managers' clock readings to the leader's heartbeat tracker, which derives from them the cluster-wide wall
+//! time used for cron schedules.
 
 use super::super::Manager;
 use super::super::cluster::Cluster;
@@ -11,12 +12,12 @@ use std::sync::{MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tonic::Status;
 
-/// How long a request waits for the other managers to reach a new leader.
+/// How long a request waits for the other managers to report their clocks to a new leader.
 const TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 impl Manager {
-    /// The time that schedules follow.
+    /// Returns the cluster-wide wall time used for cron schedules.
     ///
     /// # Errors
     /// `Unavailable` if this manager is not the leader, or too few managers have reported their clocks.
@@ -39,7 +40,8 @@ impl Manager {
 }
 
 impl HeartbeatMonitor {
-    /// The time that schedules follow; `None` while too few managers have reported their clocks.
+    /// Returns the cluster-wide wall time used for cron schedules, or `None` while too few managers have reported their
+    /// clocks.
     pub fn wall_time(&self, cluster: &Cluster) -> Option<WallTime> {
         let state = cluster.state();
         let now = clock::cluster_time_after(state.cluster_time());
@@ -55,7 +57,7 @@ impl HeartbeatMonitor {
         }
     }
 
-    /// The heartbeats, with the leader's clock as of `now`.
+    /// Locks the heartbeat records and updates them with the leader's own clock reading as of `now`.
     pub(super) fn lock_and_record_leader_clock(
         &self,
         cluster: &Cluster,

@@ -13,13 +13,14 @@ use std::time::Duration;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-/// How long a denial waits for the request that names its object.
+/// How long to wait for a denied request's body, which names the object for the audit record.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
-/// The calls that an operator may make to scale or restart a service, and an editor to change anything else.
+/// The RPCs whose required role depends on the change: operator to scale or restart a service, and editor for anything
+/// else.
 const SERVICE_UPDATE_METHODS: [&str; 3] =
     ["/rswarm.v1.Control/UpdateService", "/rswarm.v1.Insight/Rehearse", "/rswarm.v1.Insight/ApplyPlan"];
 
-/// Records the denial of one call, wherever it is decided.
+/// Writes an audit record if a call is denied, whether by the access layer or by the call's handler.
 #[derive(Clone)]
 pub(super) struct DenialRecorder {
     caller: Arc<Caller>,
@@ -33,7 +34,7 @@ impl DenialRecorder {
         Self { caller, action, target: Arc::new(Target::new(path)) }
     }
 
-    /// Keeps the beginning of a request as its handler reads it.
+    /// Wraps the request body to capture its first bytes, from which the audit record's target object is decoded.
     pub(super) fn observe_request(&self, body: Body) -> Body {
         let target = self.target.clone();
         Body::new(body.map_frame(move |frame| {
@@ -42,9 +43,10 @@ impl DenialRecorder {
         }))
     }
 
-    /// Records the denial of a request that no handler reads.
+    /// Records a denial that occurred before the handler ran, reading just enough of the request body to identify its
+    /// target.
     pub(super) async fn record_unread(self, body: Body, message: String) {
-        // A client that disconnects cannot cancel a separate task.
+        // Use a separate task, so that a client cannot avoid the audit record by disconnecting.
         let _ = crate::background::spawn(async move {
             let mut body = self.observe_request(body);
             let read =
@@ -56,7 +58,7 @@ impl DenialRecorder {
     }
 
     fn record(&self, message: &str) {
-        // `docker system df` asks for the build cache, and succeeds without it.
+        // Do not audit this denial: `docker system df` routinely requests the build cache, and succeeds without it.
         if self.target.path == "/rswarm.v1.Builds/ListCache" {
             return;
         }
@@ -99,7 +101,8 @@ fn push(record: AuditRecord, message: &str) {
     audit_queue::push(AuditRecord { denied: true, detail, ..record });
 }
 
-/// The error for a caller that lacks the action which a call's rule names.
+/// Builds the `PermissionDenied` status for a rejected call, with a hint about the role or service label that would
+/// allow it.
 pub(super) fn permission_denied_with_help(
     rejection: &Rejection,
     caller: &Caller,

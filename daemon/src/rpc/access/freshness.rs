@@ -5,17 +5,19 @@ use super::Roles;
 use rswarm_raft::Log;
 use tonic::Status;
 
-/// A leader trusts its own state for this many heartbeats after a quorum has acknowledged it. No other manager can be
-/// elected so soon.
+/// A leader treats its own state as current for this many heartbeat intervals after a quorum last acknowledged it. No
+/// other manager can be elected that quickly.
 const LEASE_HEARTBEATS: u32 = 3;
-/// How many heartbeats a call waits for a leader: an election, plus a margin.
+/// How long a call waits for a leader, in Raft heartbeat intervals: enough for an election, plus a margin.
 const TIMEOUT_HEARTBEATS: u32 = 30;
 
-/// Marks a request for which this manager has already applied every write that was acknowledged before it.
+/// A request extension that records a completed linearizable read: this manager has applied every write that was
+/// acknowledged before the request arrived.
 #[derive(Clone, Copy)]
 pub struct ConfirmedState;
 
-/// Waits until this manager's state is current. Returns the marker if that took a linearizable read.
+/// Waits until this manager's state is up to date. Returns [`ConfirmedState`] if a linearizable read was performed; a
+/// leader with a valid lease skips it.
 pub(super) async fn ensure_current_state(roles: &dyn Roles) -> Result<Option<ConfirmedState>, Status> {
     let Some(log) = roles.raft_log().filter(|log| !has_lease(log)) else { return Ok(None) };
     let heartbeat = log.status().heartbeat_interval;

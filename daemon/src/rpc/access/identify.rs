@@ -1,7 +1,7 @@
-//! Finds out whose call it is, from the connection and from the headers that its other end is trusted for.
+//! Determines a call's client from the connection and from the headers that the peer is trusted to set.
 //!
 //! - A manager forwards its client's identity. Without one, the call is the manager's own.
-//! - A worker forwards the ID of a task. The task must run there, and its role is looked up in the state.
+//! - A worker forwards a task ID. The task must run on that worker, and its role comes from the state.
 //! - A worker's call without a task comes from a client on its host, which can read as a viewer.
 
 use super::{Peer, Roles};
@@ -24,7 +24,7 @@ pub const IDENTITY_HEADER: &str = "rswarm-identity";
 /// Header with the task on whose behalf a worker forwards a call.
 pub const TASK_HEADER: &str = "rswarm-task";
 
-/// The value of [`IDENTITY_HEADER`].
+/// Encodes an identity as the value of [`IDENTITY_HEADER`].
 pub fn encode_identity(identity: &Identity) -> HeaderValue {
     let text = BASE64_STANDARD.encode(pb::Identity::from(identity).encode_to_vec());
     HeaderValue::try_from(text).expect("Base64 is ASCII")
@@ -45,7 +45,8 @@ pub(super) struct Claims {
 }
 
 impl Claims {
-    /// Removes the headers, so that they are not forwarded with this node's certificate.
+    /// Extracts the identity headers and removes them from the request, so that they cannot be forwarded to a node that
+    /// would trust them because of this node's certificate.
     pub(super) fn take(headers: &mut HeaderMap, peer: &Peer, roles: &dyn Roles) -> Self {
         let node = if let Peer::Remote { node, .. } = peer { *node } else { None };
         if node.is_none() {
@@ -65,7 +66,7 @@ impl Claims {
         }
     }
 
-    /// Whether another manager has received the call first.
+    /// Whether another manager forwarded this call on behalf of its client.
     pub(super) fn is_forwarded(&self) -> bool {
         self.identity.is_some()
     }
@@ -98,7 +99,7 @@ impl Claims {
         Ok(identity)
     }
 
-    /// `None` if the node may not make the call.
+    /// Returns the identity on whose behalf `node` makes a call, or `None` if the node may not make it.
     fn identify_node_caller(
         &self,
         node: NodeId,
@@ -106,7 +107,8 @@ impl Claims {
         roles: &dyn Roles,
     ) -> Result<Option<Identity>, Status> {
         if let Some(value) = &self.identity {
-            // The client of a manager that was just demoted must not get a worker's view instead of its own.
+            // Reject a forwarded identity unless the node is still a manager. Falling through would give the client of
+            // a just-demoted manager a worker's permissions instead of its own.
             return Ok(decode_identity(value).filter(|_| roles.is_manager(node)));
         }
         let state = roles.cluster_state();
@@ -134,14 +136,14 @@ fn task_identity(state: &State, node: NodeId, task: &HeaderValue) -> Option<Iden
     task.spec.containers.get(usize::from(id.index))?.options.socket_identity(&task.service_name)
 }
 
-/// Checks a call between nodes.
+/// Authorizes a node-to-node call: the peer must be one of the `allowed` nodes.
 pub(super) fn check_node(path: &str, allowed: Nodes, peer: &Peer, roles: &dyn Roles) -> Result<(), Status> {
     let Peer::Remote { node, expired, .. } = *peer else { return Err(rejection(path, peer)) };
     let is_allowed = match (allowed, node) {
         (Nodes::Joining, _) => true,
         (_, None) => false,
-        // Renewing a certificate needs a leader that issues it, and managers with expired certificates must be
-        // able to elect one.
+        // Raft calls are allowed even with an expired certificate: only a leader can renew certificates, so the
+        // managers must be able to elect one first.
         (Nodes::RaftMembers, Some(node)) if roles.is_raft_member(node) => true,
         (Nodes::RaftMembers, Some(node)) => return Err(node_denial(path, node)),
         _ if expired => false,

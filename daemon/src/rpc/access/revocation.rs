@@ -1,7 +1,7 @@
-//! Ends the open calls of users and tokens that have lost access.
+//! Terminates the in-flight calls of users and API tokens that have lost access.
 //!
-//! A client that stops reading also stops its response from being polled. So one task checks all open calls, and drops
-//! their bodies itself, which ends whatever feeds them.
+//! A response is not polled while its client is not reading, so the check cannot run there. Instead, one background
+//! task checks all open calls and drops their bodies, which also stops the code that produces them.
 
 use super::{Roles, freshness};
 use crate::authentication::now;
@@ -25,7 +25,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The open calls of users and tokens on one server.
 pub(super) struct OpenCalls {
     roles: Arc<dyn Roles>,
-    /// The task that checks them runs while this is not empty.
+    /// The in-flight calls. A background task rechecks their permissions while this list is not empty.
     calls: Mutex<Vec<Weak<Call>>>,
 }
 
@@ -33,7 +33,7 @@ struct Call {
     caller: Arc<Caller>,
     action: Action,
     revoked: OnceLock<Status>,
-    /// The bodies and their readers, by [`Direction`].
+    /// The request and response bodies, and the wakers of the tasks that read them, indexed by [`Direction`].
     bodies: [Mutex<Option<Body>>; 2],
     readers: [AtomicWaker; 2],
 }
@@ -53,7 +53,7 @@ impl OpenCalls {
         Arc::new(Self { roles, calls: Mutex::default() })
     }
 
-    /// Serves a call for as long as its caller keeps the grants that it may use.
+    /// Runs a call, and terminates it if the caller loses a permission that the call may depend on.
     pub(super) async fn serve<E, F: Future<Output = Result<Response<Body>, E>>>(
         self: Arc<Self>,
         caller: Arc<Caller>,
@@ -92,7 +92,8 @@ impl OpenCalls {
         calls.push(Arc::downgrade(call));
     }
 
-    /// Returns when no call is open.
+    /// Periodically rechecks the permissions of all open calls, and revokes the calls that fail. Returns once no call
+    /// is open.
     async fn check_callers(&self) {
         let mut failed: Vec<(Arc<Call>, Status)> = Vec::new();
         loop {
@@ -106,14 +107,15 @@ impl OpenCalls {
         }
     }
 
-    /// Forgets the calls that have ended, and returns the others, if there are any.
+    /// Removes finished calls from the list. Returns the remaining calls, or `None` if there are none.
     fn prune(&self) -> Option<Vec<Arc<Call>>> {
         let mut calls = lock(&self.calls);
         calls.retain(|call| call.strong_count() > 0);
         (!calls.is_empty()).then(|| calls.iter().filter_map(Weak::upgrade).collect())
     }
 
-    /// Ends all calls whenever this manager could miss a revocation.
+    /// Terminates all open calls whenever this manager cannot confirm its state with a quorum, because it could then
+    /// miss a revocation.
     async fn check_quorum(&self) {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
@@ -160,7 +162,8 @@ impl Call {
     }
 
     fn drop_body(&self, direction: Direction) {
-        // A response may own the request's body, so no lock is held while it is dropped.
+        // Release the lock before dropping the body: a response may own the request's body, whose destructor also takes
+        // a lock.
         let body = lock(&self.bodies[direction as usize]).take();
         drop(body);
     }
@@ -182,11 +185,12 @@ impl hyper::body::Body for GuardedBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let Some(status) = self.call.poll_revoked(self.direction, cx) else {
-            // Without a body, the call has just been revoked, which wakes this task.
+            // A missing body means that the call has just been revoked. `Pending` is safe, because the revocation wakes
+            // this task.
             let mut body = lock(&self.call.bodies[self.direction as usize]);
             return body.as_mut().map_or(Poll::Pending, |body| Pin::new(body).poll_frame(cx));
         };
-        // A request must never appear complete.
+        // Keep returning the error, so that the handler never mistakes a revoked request stream for a complete one.
         if self.direction == Direction::Request {
             return Poll::Ready(Some(Err(status)));
         }

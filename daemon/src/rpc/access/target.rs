@@ -1,4 +1,4 @@
-//! Finds the object of a denied call in the beginning of its request.
+//! Identifies the object that a denied call targeted, for the audit log, by decoding the first bytes of the request.
 
 use prost::Message as _;
 use rswarm_control::access::{Action, Caller};
@@ -8,13 +8,13 @@ use rswarm_proto::v1::enter_open::StreamKind;
 use rswarm_proto::v1::{EnterInput, enter_input};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// How much of a request is kept.
+/// The maximum number of request bytes that are captured to identify the target object.
 const BYTES_MAX: usize = 4096;
 /// The compression flag and the length that precede each gRPC message.
 const PREFIX_BYTES: usize = 5;
-/// The methods whose first field names an object of a namespace, but is not translated.
+/// The RPC methods whose first field names a namespaced object, but is not rewritten by the `scoped_names` layer.
 const UNTRANSLATED_NAME_METHODS: [&str; 3] = ["CreateToken", "RemoveToken", "StopContainer"];
-/// The methods whose first field is a name that never has a namespace's prefix.
+/// The RPC methods whose first field is a name that never has a namespace prefix.
 const UNQUALIFIED_NAME_METHODS: [&str; 10] = [
     "AddUser",
     "ResetUser",
@@ -28,7 +28,7 @@ const UNQUALIFIED_NAME_METHODS: [&str; 10] = [
     "RemoveImage",
 ];
 
-/// A call's path, and the beginning of its request.
+/// A call's gRPC path and the first bytes of its request, from which the target object is identified.
 pub(super) struct Target {
     pub(super) path: String,
     bytes: Mutex<Vec<u8>>,
@@ -45,13 +45,13 @@ impl Target {
         bytes.extend_from_slice(&data[..count]);
     }
 
-    /// Whether more of the request could reveal its object.
+    /// Whether reading more of the request body could help to identify the target object.
     pub(super) fn needs_more(&self) -> bool {
         let bytes = self.bytes();
         !self.layout().is_empty() && bytes.len() < BYTES_MAX && !first_message(&bytes).1
     }
 
-    /// The action of a stream into a container, unless it runs a command.
+    /// Returns the action to audit for a copy or port-forward stream, and `None` for exec, attach and all other calls.
     pub(super) fn stream_action(&self) -> Option<Action> {
         if self.method() != "Enter" {
             return None;
@@ -65,7 +65,7 @@ impl Target {
         }
     }
 
-    /// The object's namespace and stored name. Each is empty if it is unknown.
+    /// Returns the target object's namespace and qualified name. Each is empty if it is unknown.
     pub(super) fn locate(&self, caller: &Caller) -> (String, String) {
         let (bytes, scope) = (self.bytes(), caller.scope.as_deref().unwrap_or_default());
         let name = first_name(first_message(&bytes).0, self.layout()).unwrap_or_default();
@@ -73,7 +73,8 @@ impl Target {
             _ if name.is_empty() || UNQUALIFIED_NAME_METHODS.contains(&self.method()) => scope,
             Some((namespace, _)) if is_namespace_name(namespace) => namespace,
             None if !scope.is_empty() => return (scope.to_owned(), qualify(scope, name)),
-            // For other callers, this is probably the ID of an object in another namespace.
+            // Assume the default namespace only if the caller can see it. Otherwise the bare name is probably the ID of
+            // an object in another namespace.
             None if caller.sees_namespace(DEFAULT_NAMESPACE) => DEFAULT_NAMESPACE,
             _ => scope,
         };
@@ -88,7 +89,7 @@ impl Target {
             {
                 &[(1, Field::Name)]
             }
-            // Its only names are those of secrets.
+            // The only names in a build request are those of secrets, which are not the call's target.
             "Build" => &[],
             _ => METHODS.iter().find(|it| it.path == self.path).map(|it| it.request).unwrap_or_default(),
         }
@@ -103,7 +104,7 @@ impl Target {
     }
 }
 
-/// What there is of the first message, and whether that is all of it.
+/// Returns the bytes of the first gRPC message received so far, and whether that message is complete.
 fn first_message(bytes: &[u8]) -> (&[u8], bool) {
     let Some((&[_, length @ ..], rest)) = bytes.split_first_chunk::<PREFIX_BYTES>() else {
         return (&[], false);

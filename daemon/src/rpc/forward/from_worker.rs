@@ -1,5 +1,5 @@
-//! Forwards calls from a worker to a manager: calls of containers, whose permissions the manager looks up, and reads
-//! that accept masked values.
+//! Forwards calls from a worker to a manager: calls from containers, whose permissions the manager looks up, and reads
+//! whose client accepts that sensitive values are masked.
 
 use super::{FindLeader, RetryableRequest, send_request};
 use crate::rpc::access::TASK_HEADER;

@@ -1,12 +1,15 @@
-//! Names the leader as the cause when it lacks a forwarded method. A client would blame the daemon that it called.
+//! Rewrites "unknown method" errors from an older leader to say that the leader needs an upgrade. Otherwise the client
+//! would blame the daemon that it connected to.
 
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-/// How versions of the daemon report an unknown method. They send no reason code, and tonic's router no message.
+/// The message prefixes with which daemon versions report an unknown method. They send no reason code, so the text must
+/// be matched. tonic's router sends an empty message instead.
 const UNKNOWN_METHOD_PREFIXES: [&str; 2] = ["no such call:", "unknown RPC method:"];
 
-/// Rewords the leader's response if it reports an unknown method. The code stays, because clients fall back on it.
+/// Rewrites the leader's error message if it reports an unknown method. The status stays `Unimplemented`, because
+/// clients rely on it to trigger their fallbacks.
 pub(super) fn explain_unknown_method(response: http::Response<Body>) -> http::Response<Body> {
     let is_unknown_method = Status::from_header_map(response.headers()).is_some_and(|status| {
         let message = status.message();

@@ -9,11 +9,11 @@ use rswarm_proto::request_level;
 use std::sync::Arc;
 use tonic::Status;
 
-/// The services that a leader of feature level 6 has.
+/// The gRPC services that even a leader at feature level 6 implements.
 const OLDER_SERVICES: [&str; 4] =
     ["/rswarm.v1.Control/", "/rswarm.v1.Insight/", "/rswarm.v1.Join/", "/rswarm.v1.Tasks/"];
 
-/// Checks a call that is about to be sent to the leader.
+/// Checks that the cluster's feature level supports a call before it is forwarded to the leader.
 pub(super) async fn check_supported(finder: &dyn FindLeader, call: &RetryableRequest) -> Result<(), Status> {
     let path = call.head.uri.path();
     let is_restricted = call.head.extensions.get::<Arc<Caller>>().is_some_and(|it| needs_identity(it, path));
@@ -27,9 +27,10 @@ pub(super) async fn check_supported(finder: &dyn FindLeader, call: &RetryableReq
     }
 }
 
-/// Whether an older leader, which takes every forwarded call for a cluster admin's, would allow too much.
+/// Whether the leader must enforce the caller's identity. An older leader treats every forwarded call as a cluster
+/// admin's, and would allow too much.
 fn needs_identity(caller: &Caller, path: &str) -> bool {
-    // In such a cluster, every service socket may read all logs.
+    // Exempt log reads from a service's API socket, because older clusters let every such socket read all logs anyway.
     let reads_logs = caller.identity.kind == IdentityKind::Service && path == "/rswarm.v1.Control/Logs";
     !(caller.is_cluster_admin() || reads_logs)
         || caller.scope.as_ref().is_some_and(|it| it != DEFAULT_NAMESPACE)

@@ -1,4 +1,4 @@
-//! The sync process, which performs one job.
+//! The sandboxed child process of a Git sync. Each process performs one job and exits.
 
 use super::protocol::{COMMAND, Job, json_line, split_message};
 use super::sandbox::{confine_to_checkout, confine_to_network, enter_sync_cgroup};
@@ -26,7 +26,7 @@ type Prepare =
 /// Compose files.
 pub fn dispatch(discover: Discover, prepare: Prepare) -> Option<ExitCode> {
     std::env::args_os().nth(1).filter(|first| first == COMMAND)?;
-    // On a node that cannot create cgroups, the limits of the fetch and of the parser still apply.
+    // Continue if the cgroup cannot be created, because the Git client and the Compose parser enforce their own limits.
     let _ = enter_sync_cgroup(&std::env::args().nth(2)?);
     Some(if serve_sync_job(discover, prepare).is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -72,7 +72,7 @@ fn perform_sync_job(message: Vec<u8>, discover: Discover, prepare: Prepare) -> R
 }
 
 fn confined_client(remote: Remote) -> Result<(Client, Runtime)> {
-    // This reads the system's CA certificates, so it precedes the confinement.
+    // Create the Git client before entering the sandbox, because it reads the system's CA certificates.
     let client = Client::new(remote, reject_host_address)?;
     confine_to_network()?;
     Ok((client, Builder::new_current_thread().enable_all().build()?))

@@ -25,17 +25,19 @@ pub struct Sources {
     cgroup: String,
 }
 
-/// A stack whose payloads, files and images are in the cluster.
+/// A stack that is ready to be applied: its secret and config data, files and images are already in the cluster.
 #[derive(Clone, Debug)]
 pub struct PreparedStack {
-    /// The request that `stack deploy` would send, with local names. It is as untrusted as any client's.
+    /// The request that `stack deploy` would send, with names that have no namespace prefix. It comes from the sandbox,
+    /// so it must be validated like any client's request.
     pub set: pb::DeclaredSet,
     /// The notes and warnings that `stack deploy` would print.
     pub warnings: Vec<String>,
 }
 
 impl Sources {
-    /// The processes share a cgroup below `cgroup_parent`, which the first one creates.
+    /// Creates a launcher for sync processes. They share a cgroup below `cgroup_parent`, which the first process
+    /// creates.
     pub fn new(cgroup_parent: &str) -> Self {
         Self { cgroup: format!("{cgroup_parent}/sync") }
     }
@@ -74,7 +76,8 @@ impl Sources {
         Ok(stacks.collect())
     }
 
-    /// Does what `stack deploy` does before its final request. `api` is a connection with the sync's identity.
+    /// Runs all steps of `stack deploy` except the final apply request: parsing, uploading files and building images.
+    /// `api` is a daemon connection with the sync's identity.
     pub async fn prepare(
         &self,
         commit: &Commit,

@@ -15,7 +15,8 @@ use tokio::process::Command;
 
 const TEXT_BYTES_MAX: usize = 2000;
 
-/// Returns the job's result and attachment. The process receives `api` as its standard output.
+/// Runs a job in a new child process, and returns its JSON result and binary attachment. The process receives the `api`
+/// socket as its standard output.
 pub(super) async fn run_child<T: DeserializeOwned>(
     cgroup: &str,
     job: Job,
@@ -57,7 +58,7 @@ async fn exchange_messages(
         .arg0("rswarm")
         .args([COMMAND, cgroup])
         .env_clear()
-        // A proxy's URL may contain a password.
+        // Pass the proxy variables only to jobs that use the network, because a proxy URL may contain a password.
         .envs(inherited_variables().filter(|_| matches!(job, Job::Poll(..) | Job::Fetch { .. })))
         .stdin(OwnedFd::from(input))
         .stdout(api.map_or_else(Stdio::null, |api| OwnedFd::from(api).into()))

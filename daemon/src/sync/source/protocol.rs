@@ -9,19 +9,21 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub(super) const COMMAND: &str = "sync-process";
-/// More than the largest list of files, with its paths.
+/// The maximum size of a message from a sync process: more than the largest allowed commit, with its file contents and
+/// paths.
 pub(super) const MESSAGE_BYTES_MAX: u64 = 36 << 20;
 const JSON_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum Job {
-    /// Returns a `Head`.
+    /// Looks up the newest commit of a branch or tag. The result is a `Head`.
     Poll(Remote, Revision),
-    /// Returns a `Commit`, with its files attached.
+    /// Downloads a commit. The result is a `Commit`, with its files as the message's attachment.
     Fetch { remote: Remote, head: Head, signers: String },
-    /// Has the files attached, and returns a list of `StackSource`.
+    /// Finds the stacks in the attached commit files. The result is a list of `StackSource`.
     Discover(Layout),
-    /// Has the files attached, and returns warnings with a `DeclaredSet` attached.
+    /// Prepares one stack from the attached commit files. The result is a list of warnings, with the encoded
+    /// `DeclaredSet` as the attachment.
     Prepare(Layout, PrepareOptions),
 }
 

@@ -1,5 +1,5 @@
-//! Confines a sync process. It has either network access or the files of a commit, and no privileges. Each function
-//! that confines it must run before it starts threads.
+//! Sandboxes a sync process, which gets either network access or a commit's files, and no privileges. The `confine_*`
+//! functions must be called before any threads are started.
 
 use crate::backups::confinement::{RESOLVER_FILES, STREAM_PAIR, isolate_process, network_rules};
 use crate::gateway::sandbox::{allow, apply_seccomp_with, argument_equals};
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// The UID and GID of sync processes, which belong to no account.
 const SYNC_UID: u32 = 64_935;
-/// For all sync processes of a node together, including their checkouts.
+/// The combined memory limit of all sync processes on a node, including their checkouts in tmpfs.
 const MEMORY_BYTES_MAX: u64 = 1 << 30;
 const THREADS_MAX: u64 = 2_048;
 const CGROUP_REMOVE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -42,7 +42,8 @@ pub(super) fn confine_to_network() -> Result<()> {
     finish_confinement(network_rules())
 }
 
-/// Returns the checkout's directory. It is named after the repository, as a stack in it is.
+/// Sandboxes the process with only a checkout of `files`, and returns the checkout's directory. The directory is named
+/// after the repository, which is the default name of a stack at its root.
 pub(super) fn confine_to_checkout(files: Bytes, repository_name: &str) -> Result<PathBuf> {
     let root = Path::new("/").join(Path::new(repository_name).file_name().unwrap_or("repository".as_ref()));
     let populate = || {
@@ -57,7 +58,8 @@ pub(super) fn confine_to_checkout(files: Bytes, repository_name: &str) -> Result
 
 fn finish_confinement(rules: Vec<Value>) -> Result<()> {
     apply_seccomp_with(rules, true)?;
-    // The daemon enforces the timeouts, so the process must not outlive it. A hangup is reported without being requested.
+    // Exit when the daemon closes the socket: it enforces the timeouts, so this process must not outlive it. `poll`
+    // reports a hangup even with an empty event mask.
     std::thread::Builder::new().spawn(|| {
         let daemon = std::io::stdin();
         let mut watched = [PollFd::new(&daemon, PollFlags::empty())];

@@ -10,11 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::Mutex;
 use tonic::{Code, Status};
 
-/// OpenSSH's limit.
+/// The maximum size of an SSH agent message, the same as in OpenSSH.
 const MESSAGE_BYTES_MAX: usize = 256 << 10;
 const CANDIDATES_MAX: usize = 256;
 
-/// The idle agent connections of one build.
+/// One build's idle connections to the client's SSH agents, by connection ID.
 #[derive(Default)]
 pub(crate) struct Agents(Mutex<BTreeMap<u64, (Writer, Responses)>>);
 
@@ -48,7 +48,8 @@ impl Agents {
     }
 }
 
-/// The IDs of the agents that the client forwards. It cannot list them, so we ask for each that the build may use.
+/// Returns the IDs of the SSH agents that the client forwards. The client has no RPC to list them, so each ID that the
+/// build might use is probed.
 pub(super) async fn forwarded_agent_ids(
     session: &Session,
     start: &pb::BuildStart,
@@ -66,7 +67,8 @@ pub(super) async fn forwarded_agent_ids(
     Ok(ids)
 }
 
-/// `default`, and the values of `id=`. If one has a variable, any assigned value is a candidate too.
+/// Returns the SSH agent IDs that a Dockerfile might use: `default`, and every `id=` value. If an ID contains a
+/// variable, all build arguments and other `key=value` values are candidates too.
 fn candidate_ids(dockerfile: &str, args: &BTreeMap<String, String>) -> Vec<String> {
     let text = dockerfile.replace(['"', '\'', '\\'], "");
     let pairs = || {

@@ -23,13 +23,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::Status;
 
-/// Each build has up to three open calls.
+/// The maximum number of concurrent gRPC calls on one connection. Each build uses up to three.
 const CALLS_MAX: u32 = 1_024;
 /// The interval and timeout of the pings that detect a lost client, whose builds are then canceled.
 const KEEPALIVE: Duration = Duration::from_secs(150);
 
 const FRONTEND_CAPABILITIES: [&str; 3] = ["solve.base", "return", "proto.refarray"];
-/// Without the last two, buildx would silently drop these options, and we could not reject them.
+/// The LLB capabilities announced to buildx. `cache.gha` and `cache.s3` are not supported, but without them buildx
+/// would silently drop those cache options instead of letting us reject them.
 const LLB_CAPABILITIES: [&str; 4] = ["exporter.multiple", "gc.freespacefilter", "cache.gha", "cache.s3"];
 
 struct Control {
@@ -114,7 +115,7 @@ impl Control {
 
     async fn solve(&self, request: SolveRequest) -> Result<SolveResponse, Status> {
         let (released, updates) = self.jobs.join_solve(&request.id)?;
-        // Other clients than buildx name the frontend here, and do not use the bridge.
+        // Clients other than buildx specify the frontend in this request, and never call `LLBBridge`.
         if !request.frontend.is_empty() || !request.definition.is_empty() {
             let frontend = FrontendRequest {
                 definition: request.definition.clone(),
@@ -162,15 +163,15 @@ impl Control {
     }
 }
 
-/// buildx prints the message of an `Unknown` status without a prefix.
+/// Uses the gRPC code `Unknown`, because buildx prints such a message without a prefix.
 impl From<Failure> for Status {
     fn from(failure: Failure) -> Self {
         Self::unknown(escape(&failure.message))
     }
 }
 
-/// Without a snapshotter label, buildx assumes Docker's classic image store. It then pushes through the Engine API,
-/// and adds no attestations.
+/// Describes the single BuildKit worker. It has no snapshotter label, so buildx assumes Docker's classic image store,
+/// pushes through the Engine API, and adds no attestations.
 fn workers() -> Workers {
     let platform =
         Platform { architecture: rswarm_system::platform::architecture().into(), os: "linux".into() };
@@ -185,7 +186,7 @@ fn capabilities() -> Pong {
     }
 }
 
-/// Returns the selected kinds of records; none for all.
+/// Parses `type==` filters into the kinds of build cache records to select. An empty result selects all kinds.
 fn parse_filters(filters: &[String]) -> Result<Vec<i32>, Failure> {
     let parse = |filter: &String| match filter.strip_prefix("type==") {
         Some(name) => cache::parse_type(name),

@@ -18,13 +18,13 @@ const REQUEST: i32 = 1;
 const DATA: i32 = 2;
 const ERROR: i32 = 4;
 
-/// The limits for files that are requested ahead of their turn. The client stops reading when it has 128 queued.
+/// Limits on the number and total size of prefetched files. The client stops reading requests once it has 128 queued.
 const WINDOW_FILES: usize = 128;
 const WINDOW_BYTES: u64 = 4 << 20;
 const PATTERNS_MAX: usize = 10_000;
 const PATH_BYTES_MAX: usize = 4096;
 
-/// One call, whose listing is complete.
+/// An open `DiffCopy` call whose directory listing has been received, and on which files can now be requested.
 pub(super) struct Transfer {
     requests: Writer,
     responses: Responses,
@@ -34,7 +34,7 @@ pub(super) struct Transfer {
 
 pub(super) struct ListedFile {
     pub(super) stat: Stat,
-    /// `None` once the file has been requested.
+    /// The file's position in the listing, by which it is requested; `None` once it has been requested.
     id: Option<u32>,
 }
 
@@ -47,7 +47,7 @@ struct Download {
 }
 
 impl Transfer {
-    /// Lists `paths` and the targets of their symbolic links.
+    /// Starts a `DiffCopy` call, and receives the listing of `paths` and the targets of their symbolic links.
     pub(super) async fn open(
         session: &Session,
         directory: &str,
@@ -57,7 +57,8 @@ impl Transfer {
         if excludes.len() > PATTERNS_MAX {
             return Err(Failure::invalid(format!(".dockerignore has more than {PATTERNS_MAX} patterns")));
         }
-        // The client would take a leading `!` for an exception.
+        // List the whole directory if the paths cannot be sent as patterns. The client would treat a leading `!` as a
+        // negation.
         let needs_all =
             paths.len() > PATTERNS_MAX || paths.iter().any(|path| path == "." || path.starts_with('!'));
         let mut metadata = Vec::new();
@@ -80,7 +81,7 @@ impl Transfer {
                     "a path in the build context exceeds {PATH_BYTES_MAX} bytes"
                 )));
             }
-            // The copies release the packet, which also holds extended attributes.
+            // Copy the names so that they do not keep the whole packet, including its extended attributes, in memory.
             (stat.path, stat.link) = (Bytes::copy_from_slice(&stat.path), Bytes::copy_from_slice(&stat.link));
             transfer.files.insert(stat.path.clone(), ListedFile { stat, id: Some(id) });
         }
@@ -92,9 +93,10 @@ impl Transfer {
         self.files.get(path).is_some_and(|file| file.id.is_some())
     }
 
-    /// Requests as many of these files as the window allows, and returns the others.
+    /// Requests as many of these files as the prefetch window allows, and returns the paths not requested yet.
     pub(super) async fn request<'a>(&mut self, mut paths: &'a [Bytes]) -> Result<&'a [Bytes], Failure> {
-        // The first file is streamed, so its size does not count.
+        // The first file in the window is streamed rather than buffered, so it does not count toward the prefetch
+        // limit.
         let mut prefetch_bytes: u64 =
             self.window.iter().skip(1).map(|file| file.missing_bytes + file.buffer.len() as u64).sum();
         while let [path, rest @ ..] = paths {
@@ -133,7 +135,7 @@ impl Transfer {
             let Packet { id, data, .. } = self.receive(DATA).await?;
             let file = self.window.iter_mut().find(|file| file.id == id).ok_or_else(unexpected_packet)?;
             file.is_complete = data.is_empty();
-            // A file that the client cannot open arrives empty.
+            // Check the received size against the listing, because a file that the client cannot open arrives empty.
             let missing = file
                 .missing_bytes
                 .checked_sub(data.len() as u64)
@@ -158,11 +160,11 @@ impl Transfer {
 }
 
 impl Stat {
-    /// `None` for special files, which are not part of a context.
+    /// The file's type; `None` for special files such as devices and sockets, which are not part of a build context.
     pub(super) fn kind(&self) -> Option<Kind> {
         const DIRECTORY: u32 = 1 << 31;
         const SYMLINK: u32 = 1 << 27;
-        /// Go's `ModeType`.
+        /// The mask of the file type bits in a Go `FileMode` (`fs.ModeType`).
         const TYPE_MASK: u32 = 0x8f28_0000;
         match self.mode & TYPE_MASK {
             0 => Some(Kind::File),
@@ -172,7 +174,7 @@ impl Stat {
         }
     }
 
-    /// Go has its own bits for setuid, setgid and sticky.
+    /// Converts the Go `FileMode` to Unix permission bits. Go uses different bits for setuid, setgid and sticky.
     pub(super) fn permissions(&self) -> u32 {
         let special_bits =
             [(23, 0o4000), (22, 0o2000), (20, 0o1000)].map(|(bit, unix)| (self.mode >> bit & 1) * unix);

@@ -28,7 +28,7 @@ pub(crate) struct Directory {
 struct Listing {
     paths: Vec<String>,
     excludes: Vec<String>,
-    /// `None` after an error.
+    /// The `DiffCopy` call that produced the listing, reused to download files; `None` after an error.
     transfer: Option<Transfer>,
 }
 
@@ -53,7 +53,8 @@ impl Directory {
         };
         let path = resolve(name, &|path| Some(&find(path, Kind::Symlink)?.link)).unwrap_or_default();
         let Some(file) = find(&path, Kind::File) else {
-            // Skipping an ignore file would expose the files that it excludes.
+            // A dangling symbolic link is an error, because silently skipping an ignore file would expose the files
+            // that it excludes.
             let message = format!(
                 "{name} is a symbolic link to a file that is missing or outside its directory; replace it with a copy"
             );
@@ -118,7 +119,8 @@ impl Directory {
         Ok(())
     }
 
-    /// A hard link is listed, and can be requested, like any other file.
+    /// Converts a listed file to a build context entry. Hard links need no special handling: they are listed and
+    /// requested like regular files.
     fn entry(&self, ListedFile { stat, .. }: &ListedFile) -> Option<pb::BuildContextEntry> {
         let kind = stat.kind()?;
         Some(pb::BuildContextEntry {

@@ -12,12 +12,12 @@ use tonic::{Code, Status};
 
 pub(super) const CONTENT_TYPE: &str = "application/grpc";
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
-/// A compression flag and a 32-bit length.
+/// The size of a gRPC message's prefix: a compression flag and a 32-bit length.
 const PREFIX_BYTES: usize = 5;
 
 pub(super) type Body = StreamBody<ReceiverStream<Result<Frame<Bytes>, Infallible>>>;
 
-/// Writes messages to a body, which ends on drop.
+/// Writes gRPC messages to an HTTP body. Dropping the writer ends the body.
 pub(super) struct Writer(mpsc::Sender<Result<Frame<Bytes>, Infallible>>);
 
 impl Writer {
@@ -35,7 +35,7 @@ impl Writer {
         let _ = self.0.send(Ok(Frame::data(framed.freeze()))).await;
     }
 
-    /// Ends a response.
+    /// Ends a response by sending `status` in the trailers.
     pub(super) async fn finish(self, status: Status) {
         let mut trailers = HeaderMap::new();
         if status.add_header(&mut trailers).is_ok() {
@@ -82,7 +82,7 @@ pub(super) fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> 
 
 /// Returns the error in a response's headers or trailers.
 pub(super) fn check_status(headers: &HeaderMap) -> Result<(), Status> {
-    // The details are left out, because tonic expects them to be valid Base64.
+    // Remove the status details before parsing, because tonic assumes that they are valid Base64.
     let mut headers = headers.clone();
     headers.remove("grpc-status-details-bin");
     Status::from_header_map(&headers).filter(|status| status.code() != Code::Ok).map_or(Ok(()), Err)
@@ -101,7 +101,7 @@ fn split_message(buffer: &mut BytesMut) -> Result<Option<Bytes>, Status> {
     if buffer.len() < PREFIX_BYTES + length {
         return Ok(None);
     }
-    // A copy, because a name that is kept would otherwise keep the whole buffer alive.
+    // Copy the message, because any field that is retained from it would otherwise keep the whole buffer alive.
     let message = Bytes::copy_from_slice(&buffer[PREFIX_BYTES..][..length]);
     buffer.advance(PREFIX_BYTES + length);
     Ok(Some(message))

@@ -1,5 +1,5 @@
-//! Remembers the hashes of uploaded files. buildx lists files without hashes, so they would all be uploaded for every
-//! build. Like BuildKit, we assume that a file is unchanged if its size and modification time are.
+//! Caches the hashes of uploaded files. buildx lists files without hashes, so otherwise every build would upload them
+//! all. Like BuildKit, we assume that a file is unchanged if its size and modification time are the same.
 
 use super::messages::Stat;
 use bytes::Bytes;
@@ -7,7 +7,7 @@ use ring::digest::{Digest, SHA256, digest};
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 
-/// A full generation takes about 6 MB.
+/// The capacity of each of the hash cache's two generations. A full one takes about 6 MB.
 const GENERATION_ENTRIES_MAX: usize = 100_000;
 
 type Key = [u8; 16];
@@ -41,8 +41,8 @@ fn insert([current, previous]: &mut Generations, key: Key, hash: [u8; 32]) {
     }
 }
 
-/// Without a shared key, the files of different clients cannot be told apart. A time in whole seconds was set by a tool,
-/// which may have given it to other contents too.
+/// Derives a file's cache key. Returns `None` without a shared key, because the files of different clients could then
+/// be confused, and for an mtime in whole seconds, which a tool set and may have reused for different contents.
 fn key(shared_key: &str, file: &Stat) -> Option<Key> {
     let prefix = format!("{shared_key:?} {} {} ", file.size, file.modified_ns);
     let hash = digest(&SHA256, &[prefix.as_bytes(), &file.path].concat());

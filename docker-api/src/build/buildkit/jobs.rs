@@ -12,14 +12,16 @@ use tonic::Status;
 
 const PENDING_JOBS_MAX: usize = 256;
 
-/// What to build; `None` if the client only wanted to know our capabilities.
+/// The outcome of `LLBBridge.Return`: the frontend request to build, or `None` if the client only queried our
+/// capabilities.
 type FrontendOutcome = Result<Option<FrontendRequest>, Status>;
 
-/// The builds of one connection for which some call has yet to arrive.
+/// The builds on one connection that are still waiting for a `Solve`, `Status` or `Return` call, by build ID.
 #[derive(Default)]
 pub(super) struct Jobs(Mutex<BTreeMap<String, Job>>);
 
-/// Each call takes its ends of the channels.
+/// The channels that link one build's `Solve`, `Status` and `Return` calls. Each call takes its own channel ends when
+/// it arrives.
 struct Job {
     solve: Option<(oneshot::Receiver<FrontendOutcome>, mpsc::Sender<StatusResponse>)>,
     status: Option<mpsc::Receiver<StatusResponse>>,

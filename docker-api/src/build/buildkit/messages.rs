@@ -17,11 +17,11 @@ macro_rules! messages {
 }
 
 messages! {
-    /// Any message whose first field is the only string that we need.
+    /// Stands in for any BuildKit message from which we need only the string in field 1.
     Text {
         1 value: String [string],
     }
-    /// Any message that has only bytes.
+    /// Stands in for any BuildKit message whose only field is a byte string.
     Data {
         1 data: Bytes [bytes = "bytes"],
     }
@@ -40,7 +40,8 @@ messages! {
         1 type_url: String [string],
         2 value: Bytes [bytes = "bytes"],
     }
-    /// The request of `Control.Solve`. Messages that we only reject are left as bytes.
+    /// The request of `Control.Solve`. Fields for unsupported features are left as raw bytes, since we only check
+    /// whether they are set.
     SolveRequest {
         1 id: String [string],
         2 definition: Bytes [bytes = "bytes"],
@@ -110,7 +111,7 @@ messages! {
         3 logs: Vec<VertexLog> [message, repeated],
         4 warnings: Vec<VertexWarning> [message, repeated],
     }
-    /// A step.
+    /// A build step, as shown in BuildKit's progress output.
     Vertex {
         1 digest: String [string],
         3 name: String [string],
@@ -174,7 +175,7 @@ messages! {
         3 id: u32 [uint32],
         4 data: Bytes [bytes = "bytes"],
     }
-    /// A file, whose mode is a Go `FileMode`.
+    /// A file's metadata in a `DiffCopy` listing. `mode` is a Go `FileMode`.
     Stat {
         1 path: Bytes [bytes = "bytes"],
         2 mode: u32 [uint32],

@@ -9,20 +9,21 @@ use crate::{Failure, pb};
 
 #[derive(Default)]
 pub(super) struct Options {
-    /// Without the Dockerfile and the SSH agents.
+    /// The build request for the daemon. The Dockerfile and SSH agent IDs are filled in later.
     pub(super) start: pb::BuildStart,
     pub(super) session: String,
-    /// The session with the client's source policy; may be empty.
+    /// The ID of the session that serves the client's source policy; empty if there is none.
     pub(super) policy_session: String,
     pub(super) dockerfile: String,
-    /// The client's directory with the Dockerfile, if it names one.
+    /// The name of the client-side directory that contains the Dockerfile, if the client specified one.
     pub(super) dockerfile_directory: Option<String>,
-    /// The ID of the archive that is the main context.
+    /// The upload ID of the main build context, if the client sends it as a tar archive.
     pub(super) upload: Option<String>,
-    /// The client's directories and their shared keys, by additional context.
+    /// The client-side directory name and shared key of each additional build context, keyed by context name.
     pub(super) directories: Attributes,
     pub(super) shared_keys: Attributes,
-    /// By directory. Bake serves a directory that several targets use in a separate session.
+    /// Session IDs, keyed by directory name. `buildx bake` uses a separate session for a directory that several targets
+    /// share.
     pub(super) sessions: Attributes,
 }
 
@@ -96,7 +97,7 @@ impl Options {
             "add-hosts" => start.extra_hosts = split(&value).collect(),
             "shm-size" => start.shm_bytes = parse_number(key, &value)?,
             "ulimit" => start.ulimits = value.split(',').map(parse_ulimit).collect::<Result<_, _>>()?,
-            // It only announces other options, which are checked themselves.
+            // Ignored: `frontend.caps` only announces the use of other options, which are validated individually.
             "frontend.caps" => {}
             "requestid" => {
                 return Err(unsupported(
@@ -116,7 +117,7 @@ impl Options {
             "context" if !name.is_empty() => self.add_context(name, &value)?,
             "local-sessionid" => _ = self.sessions.insert(name, value),
             "sharedkey" => _ = self.shared_keys.insert(name.replacen("localdir:", "", 1), value),
-            // buildx adds these by itself in a Git checkout, for provenance attestations.
+            // Ignore `vcs:*` options, which buildx adds automatically in a Git checkout for provenance attestations.
             "vcs" => {}
             _ => return Err(unsupported_option(&format!("{group}:{name}"))),
         }
@@ -130,7 +131,7 @@ impl Options {
         } else if let Some(image) = source.strip_prefix("docker-image://").filter(|image| !image.is_empty()) {
             self.start.contexts.insert(name, image.to_owned());
         } else {
-            // The rest of a URL may contain a password.
+            // Show only the scheme in the error, because the rest of a URL may contain a password.
             let scheme = source.split(':').next().unwrap_or_default();
             let feature = format!("a `{scheme}:` source for the build context `{name}` of a Docker client");
             return Err(unsupported(&feature, "use a directory or docker-image://NAME"));
@@ -146,9 +147,9 @@ impl Options {
             match (key.as_str(), value.as_str()) {
                 ("name", names) => self.start.tags.extend(split(names)),
                 ("compression", "gzip" | "zstd") => self.start.gzip = value == "gzip",
-                // buildx pushes the image afterward, and sets `unpack` along with `push`.
+                // Nothing to do: buildx pushes the image itself after the build, and sets `unpack` along with `push`.
                 ("push" | "unpack", _) | ("oci-mediatypes", "true") | ("oci-artifact", "false") => {}
-                // Timestamps are always clamped to SOURCE_DATE_EPOCH.
+                // Nothing to do: the builder always clamps timestamps to `SOURCE_DATE_EPOCH`.
                 ("rewrite-timestamp", "true") => {}
                 _ => return Err(unsupported(&format!("the output option `{key}={value}`"), "remove it")),
             }

@@ -8,7 +8,8 @@ use rswarm_formats::terminal::escape;
 use std::collections::BTreeMap;
 use tokio::sync::mpsc;
 
-/// The steps that we add before and after the daemon's.
+/// The IDs of the synthetic steps shown before and after the daemon's own: loading the Dockerfile, and writing the
+/// image.
 const LOAD_STEP: u32 = 0;
 const RESULT_STEP: u32 = u32::MAX;
 
@@ -16,7 +17,8 @@ pub(super) struct Progress {
     /// Distinguishes the steps of builds that the client displays together.
     build_id: String,
     updates: mpsc::Sender<StatusResponse>,
-    /// By step. The client takes a different start time for another run of the step.
+    /// The start time of each step, by step ID. It must stay the same across updates, or the client would show a second
+    /// run of the step.
     started_ms: BTreeMap<u32, u64>,
 }
 
@@ -30,7 +32,7 @@ impl Progress {
             .await;
     }
 
-    /// Scripts find the image's ID by these words.
+    /// Reports the final `writing image` step. Scripts extract the image ID by matching this exact text.
     pub(super) async fn report_image_written(&mut self, image: &pb::BuildResult) {
         self.add_step(RESULT_STEP, format!("writing image {}", image.image_id)).await;
     }
@@ -50,7 +52,7 @@ impl Progress {
         });
         let error = match state {
             State::Failed => "the step failed",
-            // The client shows Go's message as CANCELED.
+            // The client displays a step with this exact Go error text as `CANCELED`.
             State::Canceled => "context canceled",
             State::Running | State::Done | State::Cached => "",
         };

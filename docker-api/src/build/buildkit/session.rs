@@ -1,4 +1,5 @@
-//! Sessions: connections on which the client is the gRPC server.
+//! BuildKit sessions: connections on which the client acts as the gRPC server, providing files, secrets, credentials
+//! and SSH agents.
 
 use super::grpc::{self, Reader, Writer, decode};
 use super::messages::{Credentials, Data, Text};
@@ -25,7 +26,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 const TUNNEL_BUFFER_BYTES: usize = 64 << 10;
 
-/// The headers with which a client opens a session.
+/// A session's ID and shared key, from the headers with which the client opened it.
 pub(super) struct SessionIdentity {
     id: String,
     shared_key: String,
@@ -40,12 +41,12 @@ impl SessionIdentity {
     }
 }
 
-/// The open sessions of one socket, by ID.
+/// The open BuildKit sessions on one Docker API socket, by session ID.
 #[derive(Clone, Default)]
 pub(crate) struct Sessions(watch::Sender<BTreeMap<String, Session>>);
 
 impl Sessions {
-    /// Offers a session to builds until its connection closes.
+    /// Registers a session so that builds can use it, and drives its connection until it closes.
     pub(super) async fn serve(
         self,
         connection: Box<dyn Connection>,
@@ -68,7 +69,8 @@ impl Sessions {
         served
     }
 
-    /// Serves a session whose bytes travel in a gRPC call. Bake uses one for directories that several targets share.
+    /// Serves a session that is tunneled through a `Control.Session` call. `buildx bake` does this for directories that
+    /// several targets share.
     pub(super) async fn tunnel(
         &self,
         identity: SessionIdentity,
@@ -76,7 +78,7 @@ impl Sessions {
         writer: &Writer,
     ) -> Result<(), Status> {
         let (connection, relay) = tokio::io::duplex(TUNNEL_BUFFER_BYTES);
-        // In its own task, so that the session is also removed if this call is canceled.
+        // Serve from a separate task, so that the session is unregistered even if this call is canceled.
         tokio::spawn(self.clone().serve(Box::new(connection), identity));
         let (mut output, mut input) = tokio::io::split(relay);
         let receive = async {
@@ -121,7 +123,7 @@ impl Session {
         response.map(|response| Ok(decode::<Data>(response)?.data)).transpose()
     }
 
-    /// The client's credentials for a registry, in the daemon's JSON.
+    /// Asks the client for its credentials for a registry, and returns them in the JSON format that the daemon expects.
     pub(crate) async fn credentials(&self, registry: &str) -> Result<Option<Bytes>, Status> {
         let host = if registry == "docker.io" { "registry-1.docker.io" } else { registry };
         let response = self.look_up("moby.filesync.v1.Auth/Credentials", host.to_owned()).await?;
@@ -134,10 +136,10 @@ impl Session {
         Ok(Some(json.to_string().into()))
     }
 
-    /// For a context on standard input, buildx announces a source policy even if it has none. Only then does it allow
-    /// a request that names no source.
+    /// Whether the client really has a source policy. For a context on standard input, buildx announces one even if it
+    /// has none. This sends a check that names no source, which buildx allows only if there is no policy.
     pub(super) async fn has_policy(&self) -> bool {
-        /// A decision with the default action.
+        /// An encoded `CheckPolicy` response whose decision has the default action, which is to allow.
         const ALLOW: &[u8] = b"\x0a\0";
         let method = "moby.buildkit.v1.sourcepolicy.policysession.PolicyVerifier/CheckPolicy";
         !matches!(self.look_up(method, String::new()).await, Ok(Some(response)) if response == ALLOW)
@@ -152,7 +154,8 @@ impl Session {
         })))
     }
 
-    /// Makes a unary call. Returns `None` if the client lacks the key, or the whole service.
+    /// Makes a unary call to the client with `key` as its only argument. Returns `None` for `NotFound` or
+    /// `Unimplemented`.
     pub(super) async fn look_up(&self, method: &str, key: String) -> Result<Option<Bytes>, Status> {
         let (requests, mut responses) = self.call(method, &[])?;
         requests.send(Text { value: key }.encode_to_vec()).await;
@@ -187,14 +190,15 @@ impl Session {
     }
 }
 
-/// The responses of a call. The client sends the headers only with its first message, which may depend on ours.
+/// The response stream of a call to the client. The headers are awaited lazily, because the client sends them only with
+/// its first message, which may depend on our request.
 pub(super) struct Responses {
     headers: Option<BoxFuture<'static, hyper::Result<http::Response<Incoming>>>>,
     reader: Option<Reader>,
 }
 
 impl Responses {
-    /// The next message, which must exist.
+    /// Receives the next message, treating the end of the stream as an error.
     pub(super) async fn receive(&mut self) -> Result<Bytes, Status> {
         self.next().await?.ok_or_else(|| Status::aborted("the client ended a transfer early"))
     }

@@ -16,7 +16,7 @@ use serde_json::json;
 use tokio::sync::mpsc;
 use tonic::{Code, Status};
 
-/// An error travels in HTTP/2 trailers, so it includes the Dockerfile only up to this size.
+/// The largest Dockerfile that is included in an error's details, which must fit into HTTP/2 trailers.
 const SOURCE_BYTES_MAX: usize = 64 << 10;
 
 pub(super) async fn run(
@@ -53,7 +53,7 @@ pub(super) async fn run(
     Ok(SolveResponse { metadata: metadata.map(|(key, value)| (key.to_owned(), value)).into() })
 }
 
-/// Connects to the client's contexts, and completes `options.start`.
+/// Opens the client's build contexts, and adds the Dockerfile and SSH agent IDs to `options.start`.
 async fn open_sources(client: &Client, builds: &Builds, options: &mut Options) -> Result<Sources, Failure> {
     let session = builds.sessions.wait_for(&options.session).await?;
     let mut main = match &options.upload {
@@ -90,7 +90,8 @@ async fn open_directory(
 ) -> Result<Box<Directory>, Failure> {
     let session = builds.sessions.wait_for(options.sessions.get(name).unwrap_or(&options.session)).await?;
     let mut directory = Directory::new(session, name.to_owned(), builds.hashes.clone());
-    // A shared key has only the last component of the directory's path, which two contexts can have in common.
+    // Prefix the key with the directory's name in this build: buildx's shared key includes only the last path
+    // component, which two contexts can have in common.
     if !shared_key.is_empty() {
         directory.shared_key = format!("{name}:{shared_key}");
     }

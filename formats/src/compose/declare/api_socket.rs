@@ -6,7 +6,7 @@ use rswarm_control::model::{API_LABEL, ApiSocket, Mount, Propagation};
 /// The default path of the socket.
 const DOCKER_SOCKET_PATH: &str = "/var/run/docker.sock";
 
-/// `use_api_socket: true`
+/// Bind-mounts the Docker socket if the service sets `use_api_socket: true`.
 pub(super) fn mount(from: &Cursor<'_>, into: &mut Draft) {
     if from.boolean() {
         let (source, target) = (DOCKER_SOCKET_PATH.to_owned(), DOCKER_SOCKET_PATH.to_owned());

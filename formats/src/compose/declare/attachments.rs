@@ -132,7 +132,7 @@ pub(super) fn finalize_networks(from: &Cursor<'_>, into: &mut Draft) {
     }
 }
 
-/// `x-endpoints: web=80:8080`, or a list of these.
+/// Parses `x-endpoints`: a named endpoint such as `web=80:8080`, or a list of them.
 pub(super) fn parse_named_endpoints(from: &Cursor<'_>, into: &mut Draft) {
     let items = from.get("x-endpoints").map(|value| value.one_or_many()).unwrap_or_default();
     into.endpoint.named = items.iter().filter_map(|item| item.parse_with(str::parse)).collect();
@@ -149,7 +149,7 @@ pub(super) fn parse_attachments(from: &Cursor<'_>, draft: &Draft, key: &str) -> 
     let join = |(network, attachment): (&String, &Attachment)| {
         let network = draft.objects.networks.get(network)?.name.clone();
         let mut aliases: BTreeSet<String> = attachment.aliases.union(&draft.aliases).cloned().collect();
-        // A key such as `_base` is not a valid hostname.
+        // Add the service's Compose key as an alias, unless it is an invalid hostname such as `_base`.
         aliases.extend(
             key.split('.').all(|label| check_dns_label("service", label).is_ok()).then(|| key.to_owned()),
         );

@@ -40,7 +40,7 @@ const KEEP_KEYS: &[Key<Retention>] = &[
     ("yearly", Applied(|from, into| into.yearly = from.number().unwrap_or_default()), ""),
 ];
 
-/// Adds the policies of a project whose services have been read.
+/// Adds the backup policies of a project's volumes. Must run after the services have been parsed.
 pub(super) fn add_policies(top: &Cursor<'_>, objects: &Objects, declared: &mut Declared) {
     let volumes =
         top.get("volumes").filter(Cursor::is_map).map(|section| section.entries()).unwrap_or_default();

@@ -70,7 +70,8 @@ pub(super) fn read(service: &Cursor<'_>, key: &str) -> Option<Build> {
     })
 }
 
-/// `PROJECT-SERVICE:latest`, without what image names forbid: uppercase letters and most runs of separators.
+/// The default name of a built image: `PROJECT-SERVICE:latest`, lowercased and with invalid runs of separators replaced
+/// by `-`.
 fn default_image(project: Option<&str>, key: &str) -> String {
     let name = format!("{}-{key}", project.unwrap_or_default()).to_ascii_lowercase();
     let (mut image, mut separator) = (String::new(), String::new());
@@ -143,7 +144,8 @@ fn parse_additional_contexts(from: &Cursor<'_>, into: &mut BuildSpec) {
     }
 }
 
-/// An argument that has no value anywhere keeps the Dockerfile's default.
+/// Parses `build.args`. Arguments without a value in the file or the environment are dropped, so the Dockerfile's
+/// default applies.
 fn parse_args(from: &Cursor<'_>, into: &mut BuildSpec) {
     into.args = env::parse_environment(from).into_iter().filter_map(|(name, it)| Some((name, it?))).collect();
 }
@@ -170,7 +172,7 @@ fn parse_ssh(from: &Cursor<'_>, into: &mut BuildSpec) {
     }
 }
 
-/// The service's `platform` selects one of the section's `platforms`.
+/// Returns the platform to build for. If `build.platforms` lists several, the service's `platform` must select one.
 fn parse_platform(service: &Cursor<'_>, build: &Cursor<'_>) -> String {
     let service_platform = service.get("platform").and_then(|it| it.text()).filter(|text| text.contains('/'));
     if let Some(from) = build.get("platforms") {

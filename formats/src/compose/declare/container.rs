@@ -45,7 +45,7 @@ pub(super) fn parse_string(from: &Cursor<'_>) -> String {
     from.text().unwrap_or_default().to_owned()
 }
 
-/// A non-empty string.
+/// Parses a string, returning `None` if it is empty.
 fn non_empty_string(from: &Cursor<'_>) -> Option<String> {
     Some(parse_string(from)).filter(|text| !text.is_empty())
 }
@@ -131,7 +131,7 @@ pub(super) const HEALTHCHECK_KEYS: &[Key<HealthSpec>] = &[
     ("timeout", Applied(|from, into| into.timeout = nonzero_duration(from)), ""),
 ];
 
-/// A nonzero duration. Zero selects the default.
+/// Parses a duration. Returns `None` for zero, which selects the default.
 fn nonzero_duration(from: &Cursor<'_>) -> Option<Duration> {
     from.duration().filter(|time| !time.is_zero())
 }

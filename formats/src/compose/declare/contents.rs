@@ -90,7 +90,7 @@ pub(super) fn redacted_bytes(bytes: &[u8]) -> RedactedBytes {
 pub(super) fn validate_draft(draft: &ContentDraft) -> Result<(), String> {
     let (kind, size, max_bytes) = (draft.kind, draft.bytes.0.len(), draft.kind.max_bytes());
     check_secret_or_config_name(kind.word(), &draft.name)?;
-    // An empty secret usually means that a variable or a file was not filled in.
+    // Reject an empty secret, which usually means that a variable or a file was not filled in.
     if size == 0 && kind != ContentKind::Config {
         return Err(format!("a {kind} must not be empty"));
     }

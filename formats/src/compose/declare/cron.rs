@@ -46,7 +46,7 @@ pub(super) const CRON_KEYS: &[Key<Cron>] = &[
 ];
 
 impl Cron {
-    /// Adds the job options that Compose has no keys for.
+    /// Copies `deadline` and `max_concurrent` from `x-cron` into the job's mode; standard Compose has no keys for them.
     pub(super) fn apply_limits(&self, mode: &mut Mode) {
         match mode {
             Mode::ReplicatedJob { max_concurrent, deadline, .. } => {
@@ -88,7 +88,7 @@ pub(super) fn parse_cron(service: &Cursor<'_>, into: &mut Draft) {
     for at in ["update_config", "rollback_config"].iter().filter_map(|key| service.get("deploy")?.get(key)) {
         at.warn("has no effect on a cron job: a change applies from the next run on");
     }
-    // A run that is retried forever would block its successors.
+    // Default to no restarts, because a cron run that is retried forever would block later runs.
     into.legacy_restart
         .get_or_insert(RestartPolicy { condition: RestartCondition::None, ..RestartPolicy::default() });
     into.cron = Some(cron);

@@ -15,24 +15,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 use std::time::Duration;
 
-/// The state of one pass over a project: its inputs, and all results other than the objects.
+/// The state of one parsing pass over a Compose project: its inputs, and the diagnostics, mounted paths and needed
+/// files found so far.
 pub(super) struct ParseContext<'a> {
     pub(super) files: &'a Files,
     project: &'a Project,
     /// The stack name, which prefixes the names of its objects.
     stack: Option<String>,
-    /// The variables in `.env`, if that file is known.
+    /// The variables in `.env`, if that file has been loaded.
     dotenv: BTreeMap<String, String>,
     /// The relative paths that services mount.
     pub(super) mounted_paths: RefCell<MountsByPath>,
-    /// How the mounted paths are stored. This depends on all services, so it is only known in a second pass.
+    /// How the relative paths that services mount are stored in the cluster. This depends on all services, so it is
+    /// only known in the second parsing pass.
     pub(super) layout: Layout,
     diagnostics: RefCell<Vec<Diagnostic>>,
     error_count: Cell<usize>,
     needed_files: RefCell<BTreeSet<String>>,
 }
 
-/// The state of a file that the project names.
+/// The result of looking up a file that the Compose project references.
 pub(super) enum FileLookup<'a> {
     /// The file's contents.
     Bytes(&'a [u8]),
@@ -91,14 +93,14 @@ impl<'a> ParseContext<'a> {
         self.project.disabled.keys().map(|key| self.service_name(key)).collect()
     }
 
-    /// The services of all profiles, by key.
+    /// All services with their Compose keys, including those disabled by profiles.
     pub(super) fn all_services(&'a self) -> Vec<(&'a str, Cursor<'a>)> {
         let enabled = self.project.root.get("services").into_iter().flat_map(Node::entries);
         let services = enabled.map(|(key, node)| (&key.name, node)).chain(&self.project.disabled);
         services.map(|(key, node)| (key.as_str(), self.service_cursor(key, node))).collect()
     }
 
-    /// A service of any profile.
+    /// Finds a service by its Compose key, even if it is disabled by its profiles.
     pub(super) fn find_service(&'a self, key: &str) -> Option<Cursor<'a>> {
         let node = self.project.disabled.get(key).or_else(|| self.project.root.get("services")?.get(key))?;
         Some(self.service_cursor(key, node))
@@ -144,7 +146,7 @@ impl<'a> ParseContext<'a> {
 pub(super) struct Cursor<'a> {
     pub(super) scope: &'a ParseContext<'a>,
     pub(super) node: &'a Node,
-    /// The location of the key, if the value has one.
+    /// The source location for diagnostics: that of the value's mapping key, or of the value itself if it has no key.
     location: &'a Location,
     field_path: FieldPath,
 }
@@ -160,7 +162,7 @@ impl<'a> Cursor<'a> {
         self.scope.diagnostics.borrow_mut().push(self.diagnostic(outcome, text));
     }
 
-    /// Records that the value declares an object.
+    /// Records an informational diagnostic that names the cluster object declared here, such as `service web`.
     pub(super) fn record_declared(&self, text: impl Into<String>) {
         self.add_diagnostic(Outcome::Applied, text.into());
     }

@@ -56,7 +56,7 @@ fn parse_depends_on(from: &Cursor<'_>, into: &mut Draft) {
     for (key, value) in from.entries() {
         let mut wait = DependsOn { condition: Condition::default(), is_required: true };
         parse_object(&value, &[DEPENDS_ON_KEYS], &mut wait);
-        // A service whose profile is inactive is absent.
+        // Skip an optional dependency on a service that is absent, for example because its profile is inactive.
         let is_absent = !wait.is_required && !into.objects.services.contains(key);
         if !is_absent && check_service_exists(&value, key, into) {
             into.depends_on.insert(key.to_owned(), wait.condition);
@@ -65,7 +65,7 @@ fn parse_depends_on(from: &Cursor<'_>, into: &mut Draft) {
     }
 }
 
-/// `SERVICE` or `SERVICE:ALIAS`
+/// Parses `links`, whose entries are `SERVICE` or `SERVICE:ALIAS`.
 fn parse_links(from: &Cursor<'_>, into: &mut Draft) {
     for item in from.items() {
         let Some(text) = item.text() else { continue };

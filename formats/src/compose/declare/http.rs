@@ -6,7 +6,7 @@ use rswarm_control::csv;
 use rswarm_control::model::{ContentKind, EXPOSE_LABEL, HttpRoute};
 use std::rc::Rc;
 
-/// `x-http: example.com/api=8080`, a mapping with `route` and its options, or a list of these.
+/// Parses `x-http`: a route such as `example.com/api=8080`, a mapping with `route` and its options, or a list of these.
 pub(super) fn parse_routes(from: &Cursor<'_>, into: &mut Draft) {
     let items = from.get("x-http").map(|value| value.one_or_many()).unwrap_or_default();
     for item in items {
@@ -33,7 +33,7 @@ fn parse_long_form(from: &Cursor<'_>) -> Option<HttpRoute> {
             false if value.is_null() => Vec::new(),
             false => value.strings(),
         };
-        // An empty allow list must not allow everyone.
+        // Reject an option without values. It would be dropped, so an empty allow list would allow everyone.
         if values.is_empty() {
             value.reject("a value is missing for this route option");
         }
@@ -67,7 +67,7 @@ fn with_cluster_names(from: &Cursor<'_>, mut route: HttpRoute, into: &mut Draft)
     Some(route)
 }
 
-/// Records `expose` for Traefik labels that name no port.
+/// Stores the lowest TCP port of `expose` in a label if the service has Traefik router labels that specify no port.
 fn parse_expose(from: &Cursor<'_>, into: &mut Draft) {
     let names: Vec<String> =
         into.labels.keys().chain(into.container.labels.keys()).map(|it| it.to_ascii_lowercase()).collect();

@@ -114,7 +114,7 @@ fn parse_storage_opt(from: &Cursor<'_>, into: &mut Draft) {
     }
 }
 
-/// `OS/ARCHITECTURE[/VARIANT]`
+/// Parses `platform: OS/ARCHITECTURE[/VARIANT]` into a placement constraint.
 fn parse_platform(from: &Cursor<'_>, into: &mut Draft) {
     let Some(platform) = from.text().filter(|text| !text.is_empty()) else { return };
     let mut parts = platform.split('/');

@@ -194,7 +194,7 @@ fn parse_project(scope: &ParseContext<'_>, options: &Options) -> Declared {
     declared
 }
 
-/// The cursor of an object, even if it has no keys.
+/// Returns the cursor of the entry `key` in a top-level section, even if its value is null.
 fn object_cursor<'a>(top: &Cursor<'a>, section: &str, key: &str) -> Option<Cursor<'a>> {
     let objects = top.get(section)?.entries();
     objects.into_iter().find(|(name, _)| *name == key).map(|(_, from)| from)
@@ -234,7 +234,7 @@ fn add_secrets_and_configs(
     }
 }
 
-/// A key of Compose files, for the manual.
+/// A recognized Compose key, as listed in the reference documentation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KnownKey {
     /// The path of the key; `*` stands for any name.
@@ -245,7 +245,7 @@ pub struct KnownKey {
     pub warning: String,
 }
 
-/// All keys of files, services and other objects, followed by their nested keys.
+/// Lists all recognized Compose keys: top-level, service and other object keys first, then nested keys.
 pub fn keys() -> Vec<KnownKey> {
     let mut inner = [
         documented_keys("networks.*.ipam.", &[objects::IPAM_KEYS]),
@@ -292,7 +292,7 @@ pub fn keys() -> Vec<KnownKey> {
     .concat()
 }
 
-/// The keys of one kind of object, by name.
+/// Lists the keys in `tables` for the documentation, sorted by name and prefixed with `parent`.
 fn documented_keys<T>(parent: &str, tables: &[&[Key<T>]]) -> Vec<KnownKey> {
     let mut keys: Vec<&Key<T>> = tables.iter().copied().flatten().collect();
     keys.sort_by_key(|(name, ..)| *name);

@@ -84,14 +84,14 @@ pub(super) const VOLUME_KEYS: &[Key<MountEntry>] = &[
     ("subpath", Applied(|from, into| into.subpath = parse_string(from)), "created if it is missing"),
 ];
 
-/// `x-scratch` of a service.
+/// Parses a service's scratch volumes from `x-scratch`.
 pub(super) fn parse_scratch(service: &Cursor<'_>, into: &mut Draft) {
     if let Some(from) = service.get("x-scratch") {
         into.container.options.scratch = from.parse_each(short::parse_scratch);
     }
 }
 
-/// `x-scope` of a volume or a mount.
+/// Parses the `x-scope` key of a volume or a mount.
 pub(super) fn parse_scope(from: &Cursor<'_>) -> VolumeScope {
     from.get("x-scope").and_then(|scope| scope.parse_with(short::parse_scope)).unwrap_or_default()
 }
@@ -147,7 +147,7 @@ fn volumes(from: &Cursor<'_>, into: &mut Draft) {
     }
 }
 
-/// `[SOURCE:]TARGET[:OPTION,…]`
+/// Parses the short syntax of a `volumes` entry: `[SOURCE:]TARGET[:OPTION,…]`.
 fn parse_short_form(text: &str) -> Result<MountEntry, String> {
     let short = ShortMount::read(text)?;
     let kind = if short.is_bind() { "bind" } else { "volume" }.to_owned();
@@ -211,7 +211,7 @@ fn add_bind_mount(from: &Cursor<'_>, index: usize, entry: MountEntry, into: &mut
     });
 }
 
-/// `TARGET[:size=64m,mode=1777]`
+/// Parses `tmpfs` entries of the form `TARGET[:size=64m,mode=1777]`.
 fn parse_tmpfs(from: &Cursor<'_>, into: &mut Draft) {
     into.container.mounts.extend(from.parse_each(short::parse_tmpfs));
 }

@@ -1,4 +1,4 @@
-//! Names that the cluster accepts.
+//! Converts Compose names to cluster object names, and validates them.
 
 pub(super) use rswarm_control::spelling::sanitize_for_display;
 

@@ -1,4 +1,4 @@
-//! YAML number syntax. rswarm keeps Compose strings as they are written.
+//! Detects YAML scalars that Docker would reformat as numbers, but that rswarm keeps as written.
 
 /// Returns an unquoted scalar as Docker's YAML library would reformat it, if it parses as a number and the result
 /// differs: `288` for `0440`, `1.5` for `1.50`.

@@ -19,7 +19,7 @@ const SUBNET_PREFIX_LEN: u8 = 20;
 pub(super) const NO_IPV6_WARNING: &str =
     "containers get IPv4 addresses only; published ports accept IPv6 clients";
 
-/// An object, under the name that it has in the cluster.
+/// A top-level network, volume, secret or config, with its name in the cluster.
 pub(super) struct Object<T> {
     pub(super) name: String,
     /// Whether the object already exists in the cluster, and the file only refers to it.
@@ -71,7 +71,7 @@ impl Objects {
     }
 }
 
-/// Reads the objects of one kind.
+/// Parses each entry of a top-level section, such as `networks`, with `read`.
 fn parse_section<T>(
     top: &Cursor<'_>,
     section: &str,
@@ -107,7 +107,7 @@ pub(super) fn labels(from: &Cursor<'_>) -> Labels {
 pub(super) fn name_and_external(from: &Cursor<'_>, key: &str) -> (String, bool) {
     let name_of = |from: &Cursor<'_>| from.get("name")?.text().map(str::to_owned);
     let external = from.get("external");
-    // In old files, `external` holds the name.
+    // Support the legacy syntax `external: {name: NAME}`.
     let older = external.as_ref().filter(|external| external.is_map());
     let is_external =
         older.is_some() || external.as_ref().is_some_and(|external| !external.is_map() && external.boolean());
@@ -166,7 +166,7 @@ fn parse_network(from: &Cursor<'_>, key: &str) -> Object<NetworkSpec> {
         if let Err(reason) = check_dns_label("network", &name) {
             from.reject(reason);
         }
-        // The host network has no separate driver in rswarm.
+        // Reserve the name: rswarm identifies the host network by its name, not by a driver.
         if name == HOST_NETWORK {
             from.reject("this name is reserved for the host network; add `external: true` to use it");
         }

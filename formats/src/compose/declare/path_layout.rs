@@ -5,10 +5,10 @@ use crate::files::{Files, LocalPath, MountedPath};
 use rswarm_control::model::ContentKind;
 use std::collections::BTreeMap;
 
-/// The mounts of each path.
+/// The bind mounts of all services, grouped by relative source path.
 pub(super) type MountsByPath = BTreeMap<Components, Vec<PathMount>>;
 
-/// One mount of a path.
+/// A service's bind mount of a relative path.
 pub(super) struct PathMount {
     /// The path as it was written.
     pub(super) source: String,
@@ -21,12 +21,12 @@ pub(super) struct PathMount {
     pub(super) shadowed_paths: BTreeMap<String, bool>,
 }
 
-/// The storage for a path.
+/// How the cluster stores a bind-mounted relative path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Storage {
     /// A config or a secret.
     SecretOrConfig,
-    /// An immutable copy on any node.
+    /// An immutable upload of the files, which tasks can mount on any node.
     Immutable { is_file: bool },
     /// A volume. Uploaded files are merged into the volume, unless the volume was imported.
     Volume { name: String, is_file: bool, is_imported: bool },
@@ -34,7 +34,7 @@ pub(super) enum Storage {
     Rejected(String),
 }
 
-/// The storage for all paths.
+/// How the cluster stores each of a project's bind-mounted relative paths.
 #[derive(Default)]
 pub(super) struct Layout {
     prefix: String,
@@ -48,7 +48,7 @@ impl Layout {
     pub(super) fn new(mounts: &MountsByPath, files: &Files, prefix: &str) -> Self {
         let (mut layout, existing) =
             (Self { prefix: prefix.to_owned(), ..Self::default() }, &files.existing.volumes);
-        // A directory comes before the paths inside it.
+        // The map's order visits each directory before the paths inside it, which `is_in_volume` relies on.
         for (path, mounts) in mounts {
             let storage = choose_storage(path, mounts, files, prefix, layout.is_in_volume(path));
             layout.storage.insert(path.clone(), storage);
@@ -56,7 +56,8 @@ impl Layout {
                 .shadowed_paths
                 .insert(path.clone(), mounts.iter().flat_map(|it| it.shadowed_paths.clone()).collect());
         }
-        // When a directory's own mount is removed, its files stay visible through the parent directory's mount.
+        // Keep the existing volumes of subdirectories that are no longer mounted separately, so that their files stay
+        // visible through the parent directory's mount.
         for (name, is_imported) in existing {
             if let Some(path) =
                 path_names::directory_from_name(prefix, name).filter(|path| layout.is_in_volume(path))
@@ -167,7 +168,8 @@ fn choose_storage(
         (None, Some(_)) => Storage::SecretOrConfig,
         (None, None) => Storage::Rejected(files.missing.get(source).cloned().unwrap_or_default()),
         (local @ Some(LocalPath::File { .. }), bytes) => {
-            // Earlier versions made every file a read-only config, which any service could share on any node.
+            // Stay compatible with earlier versions, which stored every mounted file as a read-only config that any
+            // service could share on any node.
             let uses_legacy_config = !existing.supports_uploads || content == Some(&false);
             let kind = if is_owner_only(local) && !uses_legacy_config {
                 ContentKind::Secret

@@ -170,7 +170,8 @@ fn mount_as_config(from: &Cursor<'_>, mount: &RelativeMount, bytes: &[u8], into:
         ..ContentFile::default()
     };
     match local {
-        // A stack deployed before file modes were preserved may rely on the file being world-readable.
+        // Preserve the file's mode and owner, unless it was first deployed by a version that did not: that stack may
+        // rely on the file being world-readable.
         Some(&LocalPath::File { mode, uid, gid }) if files.existing.contents.get(&name) != Some(&false) => {
             (file.mode, file.uid, file.gid) = (mode & 0o777, uid, gid);
             draft.labels.insert(MOUNTED_FILE_LABEL.to_owned(), "true".to_owned());
@@ -184,6 +185,6 @@ fn mount_as_config(from: &Cursor<'_>, mount: &RelativeMount, bytes: &[u8], into:
         if is_secret { (&mut profile.secrets, "secrets") } else { (&mut profile.configs, "configs") };
     mounted.push(ContentFile { name, ..file });
     into.contents.push(draft);
-    // An earlier deployment may have made the same file a config.
+    // Declare `configs` even for a secret, because an earlier deployment may have mounted the same file as a config.
     into.fields.extend([field, "configs"]);
 }

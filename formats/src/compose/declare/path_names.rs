@@ -57,7 +57,8 @@ pub(super) fn components(path: &str) -> Components {
     components
 }
 
-/// A name that is unique to the path.
+/// Encodes a path as a unique part of a volume name: its components joined with dots, or a hash if it is long or has
+/// special characters.
 fn encode_path(path: &[String]) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
     let joined = path.join(".");

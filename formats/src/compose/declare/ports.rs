@@ -54,14 +54,15 @@ fn parse_ports(from: &Cursor<'_>, into: &mut Draft) {
             None => {}
         }
     }
-    // `0.0.0.0` and `::` both stand for all addresses, of either family.
+    // Remove duplicate ports, such as one published on both `0.0.0.0` and `::`, each of which means all IPv4 and IPv6
+    // addresses.
     let mut seen = BTreeSet::new();
     into.endpoint.ports.retain(|port| {
         port.published.is_none() || seen.insert((port.published, port.target, port.protocol, port.host_ip))
     });
 }
 
-/// `[[ADDRESS:]PUBLISHED:]TARGET[/PROTOCOL]`
+/// Parses the short port syntax: `[[ADDRESS:]PUBLISHED:]TARGET[/PROTOCOL]`.
 fn parse_short_form(text: &str) -> Result<Port, String> {
     let (ports, protocol_name) = text.rsplit_once('/').unwrap_or((text, "tcp"));
     let (rest, target) = ports.rsplit_once(':').unwrap_or(("", ports));

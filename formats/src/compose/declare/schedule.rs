@@ -4,10 +4,11 @@ use super::Cursor;
 use rswarm_control::model::Schedule;
 use rswarm_control::{WallTime, schedule};
 
-/// The start of 2026. This crate reads no clock, and the cluster checks the schedule again with its own.
+/// The fixed time (the start of 2026) at which schedules are validated, because this crate reads no clock. The cluster
+/// validates them again at the current time.
 const REFERENCE_TIME: WallTime = WallTime(1_767_225_600_000);
 
-/// Reads the keys `schedule` and `timezone` of a mapping, or just the expressions.
+/// Parses a schedule: one or more cron expressions, or a mapping with `schedule` and `timezone`.
 pub(super) fn parse_schedule(from: &Cursor<'_>) -> Schedule {
     let check = |at: &Cursor<'_>, expressions: &[String], timezone: &str| {
         let part = Schedule { expressions: expressions.to_vec(), timezone: timezone.to_owned() };

@@ -80,11 +80,11 @@ pub(super) struct Draft {
     /// Bind mounts of relative paths, which are processed after the other keys.
     pub(super) relative_mounts: Vec<path_mounts::RelativeMount>,
     on_node_loss: Option<OnNodeLoss>,
-    /// The declared fields.
+    /// The names of the spec fields that the Compose file sets. Other fields keep their manually set values.
     pub(super) fields: BTreeSet<&'static str>,
 }
 
-/// The fields that every service of a stack declares.
+/// The spec fields that a Compose file always sets, even if it omits their keys.
 const ALWAYS_DECLARED_FIELDS: [&str; 3] = ["labels", "container-labels", "networks"];
 
 /// The fields that a service can declare, and the keys that set them. Undeclared fields keep their manually set values.
@@ -151,12 +151,12 @@ pub(super) fn declared_fields() -> impl Iterator<Item = &'static str> {
     FIELDS.iter().map(|(field, _)| *field).chain(ALWAYS_DECLARED_FIELDS)
 }
 
-/// Whether a path of keys leads to a value.
+/// Whether a dotted key path such as `deploy.replicas` has a non-null value.
 fn has_path(from: &Cursor<'_>, path: &str) -> bool {
     path.split('.').try_fold(from.clone(), |at, key| at.get(key)).is_some()
 }
 
-/// Reads a service, without the settings that other services impose on it.
+/// Parses a service's own keys. Settings that come from other services, such as link aliases, are added later.
 pub(super) fn read(from: &Cursor<'_>, objects: &Rc<Objects>) -> Draft {
     let present_fields = FIELDS.iter().filter(|(_, paths)| paths.split(' ').any(|path| has_path(from, path)));
     let mut draft = Draft {

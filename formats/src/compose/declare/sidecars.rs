@@ -10,27 +10,30 @@ use std::sync::Arc;
 const ROLES: [(&str, ContainerRole); 3] =
     [("main", ContainerRole::Main), ("init", ContainerRole::Init), ("sidecar", ContainerRole::Sidecar)];
 
-/// Keys that describe a whole service. Under `deploy`, all but `resources` and `restart_policy` do.
+/// Keys that apply to a whole service, and so are rejected together with `network_mode: service:NAME`. The same holds
+/// for all `deploy` keys except `resources` and `restart_policy`.
 const OWNER_ONLY_KEYS: &str = "networks platform ports scale x-autoscale x-canary x-cron x-endpoints x-http \
     x-max-disrupted x-on-node-loss x-order x-preempt x-priority x-restart-in-place";
 
-/// A service of the file that runs in the tasks of `owner`.
+/// A Compose service with `network_mode: service:NAME`, which runs as an extra container in the tasks of that service,
+/// its `owner`.
 pub(super) struct SidecarService<'a> {
     key: &'a str,
     owner: &'a str,
     from: Cursor<'a>,
-    /// The members of the same owner that must start first.
+    /// The Compose keys of the containers in the same task that must start first.
     after: Vec<String>,
 }
 
 /// The key of the service whose network namespace a service joins.
 pub(super) fn owner_key<'a>(from: &Cursor<'a>) -> Option<&'a str> {
     let mode = from.get("network_mode")?;
-    // The key's own parser reports a wrong type.
+    // Discard type errors here, because the `network_mode` parser reports them.
     from.scope.capture_diagnostics(|| mode.text()).0?.strip_prefix("service:")
 }
 
-/// Finds the members, in the order of their start, and moves their names and dependencies to their owners.
+/// Returns the services with `network_mode: service:NAME` in start order, and moves their aliases and dependencies to
+/// the service whose tasks they join.
 pub(super) fn link<'a>(
     services: &[(&'a str, Cursor<'a>)],
     drafts: &mut BTreeMap<&'a str, Draft>,
@@ -84,7 +87,8 @@ pub(super) fn link<'a>(
     ordered
 }
 
-/// Turns dependencies within a task into its start order, and all others into dependencies between owners.
+/// Turns `depends_on` between containers of one task into a start order, and moves all other dependencies to the
+/// services that own the tasks.
 fn move_dependencies(
     services: &[(&str, Cursor<'_>)],
     owners: &BTreeMap<&str, &str>,
@@ -108,7 +112,8 @@ fn move_dependencies(
                     "cannot wait for `{name}` to complete, because it shares a task; use `x-role: init`"
                 ));
             } else if !is_same_task {
-                // A task is healthy only after its init containers have completed.
+                // To wait for another task's init container, wait for that task to be healthy, which implies that its
+                // init containers have completed.
                 let condition = if role == ContainerRole::Init { Condition::Healthy } else { condition };
                 moved.push((owner_of(key), owner_of(&other), condition, optional.contains(&other)));
             } else if role == ContainerRole::Main && (member.is_none() || draft.container.role != role) {
@@ -155,7 +160,7 @@ fn reject_owner_only_keys(from: &Cursor<'_>, owner: &str) {
     }
 }
 
-/// Adds the members' containers to their owners.
+/// Moves the container of each service with `network_mode: service:NAME` into the task spec of the named service.
 pub(super) fn merge(members: &[SidecarService<'_>], services: &mut BTreeMap<String, ServiceDraft>) {
     for SidecarService { key, owner: owner_key, from, .. } in members {
         let Some(mut member) = services.remove(&from.scope.service_name(key)) else { continue };
@@ -164,7 +169,7 @@ pub(super) fn merge(members: &[SidecarService<'_>], services: &mut BTreeMap<Stri
         name_container(&mut owner.spec, owner_key);
         let is_on_host = owner.spec.task.uses_host_network();
         let (task, member_task) = (Arc::make_mut(&mut owner.spec.task), &member.spec.task);
-        // As under Docker, one container's exit does not take down the others.
+        // Restart containers in place by default, so that, as in Docker, one container's exit does not stop the others.
         task.restart.in_place |= owner.fields.insert("restart-in-place".into());
         let (name, mut container) = (sanitize_for_display(owner_key), member_task.containers[0].clone());
         let has_other_policy = (member_task.restart.condition, member_task.restart.max_attempts)

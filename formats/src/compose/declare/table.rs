@@ -12,7 +12,7 @@ pub(super) type Key<T> = (&'static str, KeyHandling<T>, &'static str);
 pub(super) enum KeyHandling<T> {
     /// A function applies the value.
     Applied(fn(&Cursor<'_>, &mut T)),
-    /// The value is ignored, which is harmless.
+    /// The value is ignored with a warning.
     Noted,
     /// Only these values, which match the default behavior, are accepted.
     Only(&'static [&'static str]),
@@ -21,7 +21,7 @@ pub(super) enum KeyHandling<T> {
 }
 
 impl<T> KeyHandling<T> {
-    /// The outcome shown in the manual.
+    /// Whether the reference documentation lists the key as applied, ignored or rejected.
     pub(super) fn outcome(&self) -> Outcome {
         match self {
             Self::Applied(_) => Outcome::Applied,
@@ -101,7 +101,8 @@ pub(super) fn check_extension(parent: &Cursor<'_>, name: &str, value: &Cursor<'_
     if !std::ptr::eq(parent.node, parent.scope.root().node) {
         return value.reject(format!("this extension is not supported here; {fix}"));
     }
-    // Top-level extensions hold YAML anchors, under any name.
+    // A top-level extension may just hold a YAML anchor, so warn only if it looks like a real setting that no service
+    // or volume uses.
     let mut objects = parent.node.get(section).into_iter().flat_map(|all| all.entries());
     if (!value.is_map() || value.get(key).is_some()) && objects.all(|(_, it)| it.get(name).is_none()) {
         value.warn(format!("this extension has no effect at the top level; {fix}"));

@@ -9,12 +9,12 @@ const BYTES_MAX: usize = 64 << 20;
 /// The maximum nesting depth of lists and mappings.
 pub const DEPTH_MAX: usize = 100;
 
-/// The size of a value with everything in it.
+/// The total size of a YAML value, including all nested values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Size {
     pub nodes: usize,
     pub bytes: usize,
-    /// The nesting depth of its deepest value.
+    /// The maximum nesting depth within the YAML value.
     pub depth: usize,
 }
 

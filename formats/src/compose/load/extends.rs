@@ -48,7 +48,7 @@ impl Loader<'_> {
     ) -> Option<Node> {
         let Some(service) = find_service(source.tree, name) else {
             let earlier = source.earlier_files.and_then(|tree| find_service(tree, name));
-            // The base service might be in a file that has not been loaded yet.
+            // Report a missing base service only once all files are loaded, because it might be in one of them.
             if earlier.is_none() && self.needed_files.is_empty() {
                 let text = format!("`{}` has no service `{name}` that can be extended", source.file);
                 self.reject(from, &[], text);

@@ -35,7 +35,7 @@ fn indentation_hint(line: &str) -> Option<&'static str> {
     }
 }
 
-/// The fix for `image:nginx`, and for a no-break space after the colon.
+/// Suggests a fix if a key's colon is not followed by a regular space, as in `image:nginx`.
 pub fn missing_space_hint(line: &str) -> Option<String> {
     let (key, value) = line.trim_start().split_once(':')?;
     let is_key = key.starts_with(|c: char| c.is_ascii_alphabetic())

@@ -118,7 +118,7 @@ impl Expansion<'_> {
     }
 }
 
-/// The length of the name at the beginning of a text.
+/// The length of the variable name at the start of `text`.
 fn name_length(text: &str) -> usize {
     match text.starts_with(|c: char| c.is_ascii_digit()) {
         true => 0,

@@ -13,7 +13,7 @@ pub struct MergeConflict {
     pub location: Location,
     /// The field path of the conflicting values.
     pub path: Vec<String>,
-    /// The cause and the fix.
+    /// The error message, with a suggested fix.
     pub text: String,
 }
 
@@ -27,7 +27,7 @@ pub fn merge(
     if merge_tags.get(&overlay).is_some() || merge_tags.get(&base) == Some(MergeTag::Reset) {
         return Ok(overlay);
     }
-    // A service that is included twice is the same service.
+    // Do not merge an object with itself, as when the same service is included twice.
     if path.len() == 2 && base == overlay {
         return Ok(base);
     }

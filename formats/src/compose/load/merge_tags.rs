@@ -5,7 +5,7 @@ use crate::compose::tree::{Location, Node, Value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A tag for merging.
+/// A YAML tag that controls how a value is merged: `!reset` or `!override`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MergeTag {
     /// The value is removed.

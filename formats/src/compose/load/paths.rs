@@ -22,7 +22,7 @@ pub fn normalize_path(path: &str) -> String {
     }
 }
 
-/// The directory of a file; empty for the directory of the first file.
+/// The directory part of a path; empty for a file in the project directory.
 pub fn parent_directory(path: &str) -> &str {
     match path.rsplit_once('/') {
         Some(("", _)) => "/",
@@ -80,7 +80,7 @@ pub fn rebase_paths(folder: &str, root: &mut Node) {
     });
 }
 
-/// Makes the directory of an included project the context of its `build` sections that name none.
+/// Defaults `build.context` in an included project to that project's directory.
 pub fn set_default_contexts(folder: &str, root: &mut Node) {
     for_each_entry(root, "services", |service| {
         if let Some(build) = service.get_mut("build")

@@ -27,7 +27,8 @@ pub enum MergeRule {
 /// The rule for the value at a path.
 pub fn merge_rule(path: &[&str]) -> MergeRule {
     match path.split_last() {
-        // `A:` in `environment` refers to a shell variable, so it is not an absent value.
+        // Entries of `environment` and similar keys are replaced even by null, because `A:` means "take `A` from the
+        // shell", not "no value".
         Some((_, parent)) if matches!(rule_for_path(parent), MergeRule::Pairs) => MergeRule::Replaced,
         _ => rule_for_path(path),
     }
@@ -85,7 +86,7 @@ impl MergeRule {
             (Self::Distinct(_), text @ Value::Text { .. }) => {
                 Value::List(vec![Node { location: at.clone(), value: text }])
             }
-            // `extra_hosts` and others take `NAME:VALUE`, too.
+            // Convert the mapping form of keys such as `extra_hosts` to a list of `NAME:VALUE`.
             (Self::Distinct(_), Value::Map(entries)) => {
                 Value::List(entries.into_iter().flat_map(entry_to_items).collect())
             }
@@ -158,7 +159,7 @@ fn port_identity(item: &Node) -> Option<String> {
     Some(format!("{address}:{published}:{target}/{protocol}"))
 }
 
-/// The path of a mount or a device in the container.
+/// The merge identity of a mount or device: its path in the container.
 fn mount_identity(item: &Node) -> Option<String> {
     let Some(short) = item.text() else {
         return item.get("target").and_then(text_identity);
@@ -170,7 +171,7 @@ fn mount_identity(item: &Node) -> Option<String> {
     Some(parts.next().unwrap_or(first).to_owned())
 }
 
-/// The path of a secret or a config in the container.
+/// The merge identity of a secret or config: its path in the container.
 fn file_identity(item: &Node, folder: &str) -> Option<String> {
     let name = item.text().or_else(|| item.get("target")?.text()).or_else(|| item.get("source")?.text())?;
     Some(if name.starts_with('/') { name.to_owned() } else { format!("{folder}{name}") })

@@ -1,6 +1,6 @@
 //! Decodes a file as editors may save it: with a byte order mark, as UTF-16, or with CRLF line endings.
 
-/// Largest file, in bytes.
+/// The maximum size of a Compose or env file, in bytes.
 const BYTES_MAX: usize = 4 << 20;
 
 /// The reason why a file cannot be read, with its line.
@@ -8,7 +8,7 @@ const BYTES_MAX: usize = 4 << 20;
 pub struct SyntaxError {
     /// The line, from 1.
     pub line: usize,
-    /// The cause and the fix, for the user.
+    /// The error message for the user, with a suggested fix.
     pub text: String,
 }
 

@@ -74,7 +74,7 @@ enum Frame {
 #[derive(Default)]
 struct Entries {
     finished: Vec<(Key, Node)>,
-    /// The lines of the keys so far.
+    /// The line number of each key seen so far, for reporting duplicates.
     key_lines: BTreeMap<String, usize>,
     /// The key whose value comes next.
     next: Option<Expecting>,
@@ -88,10 +88,10 @@ enum Expecting {
     Merged,
 }
 
-/// The meaning of a tag.
+/// How a YAML tag, such as `!!str` or `!reset`, affects a value.
 #[derive(PartialEq)]
 enum TagKind {
-    /// The tag adds nothing to the scalar's text.
+    /// There is no tag, or a core tag other than `!!str`, which is ignored.
     Ignored,
     Text,
     Merge(MergeTag),

@@ -12,7 +12,7 @@ use std::time::Duration;
 pub(super) fn parse_spec(from: &mut Fields, before: &ContainerSpec) -> ContainerSpec {
     from.accept_only("Isolation", &["default"]);
     let image_name = from.text("Image").unwrap_or_default();
-    // A client that is not changing the image sends it back as it was shown, including the digest.
+    // Keep the previous image name and digest if the client sent the pinned image reference back unchanged.
     let (image, image_digest) = match image_name == before.pinned_image() {
         true => (before.image.clone(), before.image_digest.clone()),
         false => (image_name, None),
@@ -21,7 +21,7 @@ pub(super) fn parse_spec(from: &mut Fields, before: &ContainerSpec) -> Container
     let mounts = from.objects("Mounts", |from, _| mount(from, &before.mounts, &mut subpaths));
     let keeps_subpaths = !from.has("Subpaths");
     let mut options = profile::options(from, &before.options);
-    // A subpath that the client has not seen goes away with its mount.
+    // If the client omitted `Subpaths`, keep each previous subpath only while its mount still has the same source.
     options.subpaths.retain(|target, _| {
         !keeps_subpaths
             || mount_source_for_target(&mounts, target) == mount_source_for_target(&before.mounts, target)
@@ -76,12 +76,12 @@ fn mount_source_for_target<'a>(mounts: &'a [Mount], target: &str) -> Option<&'a 
 }
 
 fn mount(from: &mut Fields, before: &[Mount], subpaths: &mut BTreeMap<String, String>) -> Option<Mount> {
-    // This only applies to non-Linux hosts.
+    // Ignore `Consistency`, which only applies to non-Linux hosts.
     from.skip(&["Consistency"]);
     let source = from.text("Source").unwrap_or_default();
     let target = from.text("Target").unwrap_or_default();
     let read_only = from.boolean("ReadOnly");
-    // Docker's clients drop keys that they do not know.
+    // Default `Scope` to that of the previous mount with the same source, because Docker's clients drop unknown keys.
     let previous = before.iter().find(|previous| match previous {
         Mount::Bind { source: known, .. } | Mount::Volume { source: known, .. } => *known == source,
         Mount::Tmpfs { .. } => false,
@@ -152,7 +152,7 @@ fn parse_volume_options(from: &mut Fields) -> (bool, VolumeSpec) {
     (from.boolean("NoCopy"), VolumeSpec { labels: from.string_map("Labels"), options })
 }
 
-/// A nonzero duration. Zero selects the default.
+/// Parses a duration. Returns `None` for zero, which selects the default.
 fn nonzero_duration(from: &mut Fields, key: &str) -> Option<Duration> {
     from.duration(key).filter(|time| !time.is_zero())
 }

@@ -7,7 +7,7 @@ use base64::prelude::BASE64_STANDARD;
 use rswarm_control::model::{ContentKind, RedactedBytes};
 
 pub(super) fn parse_content_draft(from: &mut Fields, kind: ContentKind) -> ContentDraft {
-    // The decoder's error would leak part of the data.
+    // Replace the Base64 decoder's error, which would leak part of the secret.
     let decoded = |text: &str| BASE64_STANDARD.decode(text).map_err(|_| "invalid Base64");
     let template = from.object("Templating", |from| from.parse_with("Name", check_template_driver));
     ContentDraft {

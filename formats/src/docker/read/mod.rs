@@ -66,8 +66,8 @@ pub fn parse_service(json: &Json, absent: AbsentKeys) -> Result<(ServiceDraft, V
     fields::read(json, |from| service::parse_spec(from, &before))
 }
 
-/// Like [`parse_service`], and also returns the request with its keys in their canonical case, for its
-/// [spelling](super::spelling).
+/// Like [`parse_service`], but also returns the request JSON with its keys in canonical case, so that the client's
+/// original form (its [spelling](super::spelling)) can be recorded.
 ///
 /// # Errors
 /// As for [`parse_service`].

@@ -9,7 +9,8 @@ const MTU_OPTION: &str = "com.docker.network.driver.mtu";
 const VNI_OPTION: &str = "com.docker.network.driver.overlay.vxlanid_list";
 
 pub(super) fn parse_spec(from: &mut Fields) -> NetworkSpec {
-    // Read-only state of an existing network, and an option of old clients that is always in effect.
+    // Ignore the read-only fields of an existing network, and the legacy `CheckDuplicate` option, which is always in
+    // effect.
     from.skip(&["Id", "Created", "Containers", "Services", "Peers", "Status", "CheckDuplicate"]);
     from.skip(&["OfferedTo", "SharedWith"]);
     from.accept_only("Driver", &["overlay"]);

@@ -44,7 +44,7 @@ const EXTENSION_KEYS: &[&str] = &[
     "CreatedSources",
 ];
 
-/// Reads a field that has a key of its own.
+/// Parses one field of `RuntimeOptions` if its declaration names a single JSON key; other fields are skipped.
 macro_rules! field {
     ($from:ident, $before:ident, $options:ident.$field:ident [$key:literal $(by $function:ident)?]) => {
         $options.$field = parse_value($from, $key, &$before.$field)
@@ -56,8 +56,8 @@ macro_rules! read {
     (struct RuntimeOptions $level:tt $wire:tt $kind:tt {$(
         $field:ident $own:tt $max:tt $parts:tt $json:tt
     ),+}) => {
-        /// Reads the options that have a key. In Docker's JSON, the log driver and the networks are outside the
-        /// container spec.
+        /// Parses the runtime options in a container spec. The log driver and host networking are reset, because
+        /// Docker's JSON has them outside the container spec.
         pub(super) fn options(from: &mut Fields, before: &RuntimeOptions) -> RuntimeOptions {
             let mut profile = RuntimeOptions { log: LogDriver::default(), host_network: false, ..before.clone() };
             $(field!(from, before, profile.$field $json);)+
@@ -151,7 +151,7 @@ fn parse_hook(from: &mut Fields) -> LifecycleHook {
 
 fn parse_privileges(from: &mut Fields, profile: &mut RuntimeOptions) {
     let (seccomp, apparmor) = from.object("Privileges", |from| {
-        // This is the default for all containers.
+        // Ignore `NoNewPrivileges`, which is already the default for all containers.
         from.skip(&["NoNewPrivileges"]);
         let is_disabled = |mode: &str| match mode {
             "default" | "disabled" => Ok(mode == "disabled"),
@@ -171,7 +171,8 @@ fn parse_privileges(from: &mut Fields, profile: &mut RuntimeOptions) {
 /// Reads a secret or config reference. `kind` is the prefix of its ID and name keys.
 fn parse_file_reference(from: &mut Fields, kind: &str) -> ContentFile {
     let name = from.text(&format!("{kind}Name")).unwrap_or_default();
-    // An ID from another cluster is meaningless here, but the name is still valid.
+    // Ignore an ID that does not parse, such as one from another cluster; the name still identifies the secret or
+    // config.
     let content = from.text(&format!("{kind}ID")).and_then(|id| id.parse().ok()).unwrap_or_default();
     let on_change = from.parse_with("OnChange", on_change);
     let file = from.object("File", |from| ContentFile {
@@ -191,7 +192,8 @@ fn parse_file_reference(from: &mut Fields, kind: &str) -> ContentFile {
 /// Otherwise a reference would move to the current version, which would replace the tasks.
 fn keep_versions(files: &mut [ContentFile], before: &[ContentFile]) {
     for file in files {
-        // A variable stays one, also if another secret supplies its value now.
+        // Preserve `as_env` from the previous reference with the same target, even if another secret now supplies the
+        // value.
         let mut same_target = before.iter().filter(|old| old.display_target() == file.display_target());
         let old = same_target.clone().find(|old| old.content == file.content).or_else(|| same_target.next());
         file.as_env |= file.version == 0 && old.is_some_and(|old| old.as_env);

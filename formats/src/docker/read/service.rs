@@ -16,7 +16,7 @@ pub(super) fn parse_spec(from: &mut Fields, before: &ServiceSpec) -> ServiceDraf
         let networks = from.objects("Networks", |from, _| parse_attachment(from));
         (task::parse_spec(from, &before.task), networks)
     });
-    // Old clients name the networks here.
+    // Old clients put `Networks` at the top level of the spec instead of in `TaskTemplate`.
     let older = from.objects("Networks", |from, _| parse_attachment(from));
     if networks.is_empty() {
         networks = older;
@@ -75,7 +75,8 @@ fn parse_attachment(from: &mut Fields) -> Option<Joined> {
     let aliases = from.strings("Aliases").into_iter().collect();
     let address = from.parse_with("IPv4Address", str::parse);
     for option in from.string_map("DriverOpts").into_keys() {
-        // These are the only options that Docker applies on an overlay network.
+        // Reject endpoint options, the only ones that Docker applies on an overlay network. Others just cause a
+        // warning.
         if option.starts_with("com.docker.network.endpoint.") {
             from.reject(
                 "DriverOpts",
@@ -106,7 +107,8 @@ fn parse_mode(from: &mut Fields, before: &Mode) -> Mode {
         from.object("ReplicatedJob", |from| {
             let concurrency = from.number("MaxConcurrent").unwrap_or(1);
             let completions = from.number("TotalCompletions").unwrap_or(concurrency);
-            // Docker has no value for unlimited concurrency, and shows the total number of completions instead.
+            // Docker's JSON shows unlimited concurrency as the total number of completions, so map that back to 0
+            // (unlimited), unless the value is unchanged.
             let max_concurrent = match before {
                 Mode::ReplicatedJob { max_concurrent, .. } if concurrency == before.max_concurrency() => {
                     *max_concurrent

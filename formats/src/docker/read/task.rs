@@ -10,7 +10,7 @@ use rswarm_control::model::{
 use rswarm_control::model::{ContainerRole, RestartPolicy, TaskSpec};
 use std::collections::BTreeMap;
 
-/// Reads everything but the networks.
+/// Parses a `TaskTemplate`, except for its networks.
 pub(super) fn parse_spec(from: &mut Fields, before: &TaskSpec) -> TaskSpec {
     from.accept_only("Runtime", &["container"]);
     if !from.has("ContainerSpec") {
@@ -70,11 +70,11 @@ fn parse_resources(from: &mut Fields, before: &Bounds) -> TaskResources {
         from.object("Limits", |from| (parse_resource_amounts(from), parse_bounds(from, before)));
     let (reservations, generic) =
         from.object("Reservations", |from| (parse_resource_amounts(from), parse_generic_resources(from)));
-    // Docker puts swap here, while rswarm shows it among the limits.
+    // Also accept `SwapBytes` directly under `Resources`, where Docker has it; rswarm renders it under `Limits`.
     if from.has("SwapBytes") {
         bounds.swap = parse_swap(from, "SwapBytes");
     }
-    // For this key, 0 is an explicit setting too.
+    // Reject `MemorySwappiness` even if it is 0, which for this key does not mean unset.
     if from.number::<i64>("MemorySwappiness").is_some() {
         from.reject("MemorySwappiness", "not supported by rswarm");
     }
@@ -94,7 +94,7 @@ fn parse_generic_resources(from: &mut Fields) -> BTreeMap<String, u64> {
         Some((kind?, count))
     };
     let resources = from.objects("GenericResources", |from, _| {
-        // Swarm stores such a request, but never schedules its tasks.
+        // Reject reservations of named resources. Swarm accepts them, but never schedules the tasks.
         if from.has("NamedResourceSpec") {
             from.reject(
                 "NamedResourceSpec",
@@ -188,8 +188,8 @@ fn parse_affinities(from: &mut Fields, before: &[Affinity]) -> Vec<Affinity> {
     }
 }
 
-/// `before` is the previous preference at the same index. Docker clients send an empty object for a preference that
-/// they do not know.
+/// Parses a placement preference. An empty object keeps `before`, the previous preference at this index, if that is a
+/// weighted one, which Docker clients do not know.
 fn parse_preference(from: &mut Fields, before: Option<&PlacementPreference>) -> Option<PlacementPreference> {
     let spread = from.object("Spread", |from| from.parse_with("SpreadDescriptor", str::parse));
     let weighted = from.object("Weighted", |from| {

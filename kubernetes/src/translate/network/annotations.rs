@@ -5,13 +5,13 @@ use crate::object::Object;
 use rswarm_control::model::Labels;
 
 const PREFIXES: [&str; 2] = ["nginx.ingress.kubernetes.io/", "ingress.kubernetes.io/"];
-/// Words in the domains of annotations that configure ingress controllers and certificates.
+/// Substrings of an annotation's domain prefix that mark it as configuring an ingress controller or certificates.
 const CONTROLLER_KEYWORDS: &str =
     "ingress nginx traefik haproxy konghq contour apisix cert-manager external-dns gke.io";
-/// Words in the names of their annotations that may restrict access.
+/// Substrings of an ingress annotation's name that suggest it restricts access.
 const ACCESS_CONTROL_KEYWORDS: &str = "auth jwt allowlist allow-list whitelist denylist deny-list blacklist blocklist source-range \
     cidr snippet middlewares plugins security waf tls.options";
-/// The longest value that becomes options, which every route copies.
+/// The maximum length of an annotation value that is converted to route options, which are copied into every route.
 const OPTION_BYTES_MAX: usize = 4096;
 
 /// The value of an ingress-nginx annotation.
@@ -19,7 +19,7 @@ pub(super) fn nginx_annotation<'a>(ingress: &'a Object, name: &str) -> Option<&'
     PREFIXES.iter().find_map(|prefix| ingress.annotation(&format!("{prefix}{name}")))
 }
 
-/// The options of all routes of an Ingress.
+/// Converts an Ingress's annotations to the options that all its routes share.
 pub(super) fn options(routes: &mut RouteTranslator<'_, '_>, ingress: &Object) -> Vec<String> {
     let mut options = Vec::new();
     for (key, field) in ingress.at("metadata.annotations").map() {
@@ -45,7 +45,8 @@ pub(super) fn options(routes: &mut RouteTranslator<'_, '_>, ingress: &Object) ->
                         format!("requests get 503 until Secret {secret} has the key `auth`"),
                     );
                 }
-                // Without any route, a less specific one would serve the protected path.
+                // If the Secret is missing, keep the route in maintenance mode. Dropping it would let a less specific
+                // route serve the protected path.
                 options.push(name.map_or("maintenance".into(), |name| format!("basic-auth={name}")));
             }
             ("auth-secret", _) if nginx_annotation(ingress, "auth-type").is_some() => {}

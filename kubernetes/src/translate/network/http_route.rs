@@ -1,4 +1,5 @@
-//! An HTTPRoute becomes routes of the built-in gateway. Its Gateways supply only hostnames and certificates.
+//! Translates an HTTPRoute to routes of the built-in gateway. Its parent Gateways supply only hostnames and
+//! certificates.
 
 use super::routes::{EXACT_PATH, ROUTES_MAX, RouteTranslator};
 use crate::diagnostic::Diagnostics;
@@ -44,7 +45,7 @@ pub(super) fn translate<'a>(routes: &mut RouteTranslator<'a, '_>, route: &'a Obj
     }
 }
 
-/// The route's hosts. They require TLS if all its listeners do.
+/// The HTTPRoute's hostnames, prefixed with `https://` if all the listeners that it attaches to use HTTPS.
 fn origins(routes: &mut RouteTranslator<'_, '_>, spec: &Field<'_>) -> BTreeSet<String> {
     let mut listeners = Vec::new();
     for parent in spec.at("parentRefs").list().into_iter().take(ITEMS_MAX) {

@@ -1,4 +1,5 @@
-//! An Ingress becomes routes of the built-in gateway, with the behavior of ingress-nginx where the API leaves it open.
+//! Translates an Ingress to routes of the built-in gateway. Where the Ingress API leaves behavior unspecified, this
+//! follows ingress-nginx.
 
 use super::annotations::{self, nginx_annotation};
 use super::routes::{EXACT_PATH, RouteTranslator};
@@ -70,7 +71,7 @@ fn add<'a>(routes: &mut RouteTranslator<'a, '_>, address: &str, backend: &Field<
     routes.add(address, &service, service["port"].get("name").unwrap_or(&service["port"]["number"]), options);
 }
 
-/// The path of a route, and the options that belong to it.
+/// Converts an Ingress path to a route path and its path-specific options (`exact-path`, `strip-prefix`).
 fn parse_path<'a>(entry: &Field<'a>) -> Result<(&'a str, Vec<String>), &'static str> {
     let text = entry.at("path").text();
     let (path, strip) = WILDCARDS

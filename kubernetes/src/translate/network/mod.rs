@@ -51,8 +51,8 @@ pub(crate) const FIELDS: &[Support] = &[
     whole("NetworkPolicySpec", "podSelector ingress egress"),
 ];
 
-/// Sets the networks and endpoints of the workloads, and adds a placeholder for each Service that does not lead to
-/// exactly one.
+/// Sets the networks and endpoints of the workloads. A Service that does not select exactly one workload gets a
+/// placeholder service without tasks.
 pub fn translate<'a>(
     context: &Context<'a>,
     workloads: &mut Vec<Workload<'a>>,

@@ -1,5 +1,5 @@
-//! The networks that workloads join. Those that a cluster admin creates also join one network that spans namespaces.
-//! They join it from the start, because joining later would restart them.
+//! Decides which networks workloads join. Workloads created by a cluster admin also join a network that spans
+//! namespaces. They join it at creation, because joining later would restart them.
 
 use super::policy::is_default_deny;
 use super::service::uses_host_network;
@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 /// The annotation of a workload that lists additional networks, separated by commas.
 const NETWORKS_ANNOTATION: &str = "rswarm.networks";
 
-/// What a namespace's workloads need of networks.
+/// The network changes that a namespace's workloads require.
 #[derive(Clone, Debug, Default)]
 pub struct NetworkPlan {
     namespace: String,
@@ -48,8 +48,8 @@ impl NetworkPlan {
         }
     }
 
-    /// Connects workloads to other namespaces, and returns the requests that must precede their deployment. An
-    /// existing workload keeps its connectivity, whoever writes it, unless its service is among the `replaced` ones.
+    /// Attaches workloads to the cross-namespace network, and returns the requests to apply before deploying them. An
+    /// existing workload keeps its connectivity no matter who updates it, unless its service is in `replaced`.
     pub fn connect(
         &self,
         state: &State,
@@ -74,7 +74,8 @@ impl NetworkPlan {
             if joins && service.networks.iter().all(|it| it.network != CLUSTER_NETWORK) {
                 service.networks.push(network_attachment(CLUSTER_NETWORK));
             }
-            // A selector must not reveal the workloads of namespaces that cannot connect anyway.
+            // Drop allow list entries for namespaces that share no network with the workload, so that a selector cannot
+            // reveal their workloads.
             let networks = service
                 .networks
                 .iter()
@@ -108,7 +109,7 @@ fn create_cluster_network(state: &State) -> Vec<Request> {
     let name = namespace_of(CLUSTER_NETWORK).to_owned();
     let action = NamespaceAction::Create(Box::new(Namespace { name: name.clone(), ..Namespace::default() }));
     let namespace = (!state.has_namespace(&name)).then_some(Request::ChangeNamespace { name, action });
-    // A network cannot grow, so it takes a /16, or a sixteenth of a smaller pool.
+    // A subnet cannot be resized later, so reserve a /16, or a sixteenth of the address pool if that is smaller.
     let prefix = state.cluster().and_then(|cluster| {
         let widest = cluster.settings.address_pools.iter().map(|pool| pool.prefix_len()).min()?;
         Some((widest + 4).max(16).min(cluster.settings.address_pool_prefix))

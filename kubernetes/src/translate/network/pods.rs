@@ -12,21 +12,21 @@ use rswarm_control::model::{SlotSelector, TaskSelector, TaskSubset, qualify};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The most pods that one expression of a selector can name.
+/// The maximum number of pods that one selector expression can list by name or index.
 const VALUES_MAX: usize = 64;
 
-/// Pods with the same labels and ports. A workload's classes are ordered by template, with the current one last, and
-/// each template ends with the class of the remaining ordinals.
+/// A group of pods with the same labels and ports. A workload's classes are ordered by template, current template last.
+/// Each template's final class covers all ordinals that no selector names.
 pub(crate) struct PodClass {
     template: u64,
     pub(super) ordinal: Option<u32>,
     /// The labels and the container ports, in the form of a pod.
     pub(super) pod: Value,
-    /// How the pods are reached.
+    /// The allow list, named endpoints and target ports that apply to these pods.
     pub(super) rules: TaskSubset,
 }
 
-/// The pod names and ordinals in a namespace's selectors.
+/// The individual StatefulSet pods that a namespace's selectors pick by name or ordinal.
 #[derive(Default)]
 pub(super) struct NamedPods {
     by_workload: BTreeMap<String, BTreeSet<u32>>,
@@ -90,7 +90,7 @@ impl NamedPods {
     }
 }
 
-/// The classes of an object's pods; empty if it is not a workload.
+/// Groups an object's pods into the classes that selectors can tell apart; empty if it is not a workload.
 pub(super) fn classes(context: &Context<'_>, named_pods: &NamedPods, object: &Object) -> Vec<PodClass> {
     let Some(current) = object.pod_template() else { return Vec::new() };
     let (kind, name, hash) = (object.kind(), object.name(), template_hash(&current));
@@ -117,7 +117,8 @@ pub(super) fn classes(context: &Context<'_>, named_pods: &NamedPods, object: &Ob
     classes
 }
 
-/// The task selectors for the classes that match; a single `None` if all do.
+/// Builds task selectors that cover the pod classes that `matches` accepts. Returns a single `None` if it accepts all
+/// of them.
 pub(super) fn selectors(classes: &[PodClass], matches: impl Fn(&Value) -> bool) -> Vec<Option<TaskSelector>> {
     let slots = |classes: &[PodClass]| {
         let includes_rest = matches(&classes.last()?.pod);
@@ -140,7 +141,8 @@ pub(super) fn selectors(classes: &[PodClass], matches: impl Fn(&Value) -> bool) 
     template_slots.into_iter().take(if is_uniform { 1 } else { usize::MAX }).filter_map(selector).collect()
 }
 
-/// Gives a workload's service the allow list of its current template, and subsets for the pods that differ.
+/// Sets the service's allow list from the workload's current pod template, and adds task subsets for pods whose network
+/// rules differ.
 pub(super) fn finish(workload: &mut Workload<'_>) {
     let (classes, endpoint) = (std::mem::take(&mut workload.pods), &mut workload.service.spec.endpoint);
     let templates = Vec::from_iter(by_template(&classes));
@@ -170,7 +172,7 @@ fn catch_all_rules(template: &[PodClass]) -> &TaskSubset {
     &template[template.len() - 1].rules
 }
 
-/// The subsets of one template's pods: ordinals with the same rules together, then the rest.
+/// Converts one template's pod classes to task subsets: one per group of ordinals with equal rules, then a catch-all.
 fn subsets(classes: &[PodClass], template: Option<u64>) -> Vec<TaskSubset> {
     let mut groups: Vec<(&TaskSubset, BTreeSet<u32>)> = Vec::new();
     for class in classes.iter().filter(|it| it.rules != *catch_all_rules(classes)) {
@@ -186,7 +188,7 @@ fn subsets(classes: &[PodClass], template: Option<u64>) -> Vec<TaskSubset> {
         .collect()
 }
 
-/// The other templates that a workload's pods run or can be replaced from, with their hashes.
+/// The workload's previous pod templates, with their hashes, that running pods or their replacements can still use.
 fn earlier_templates(context: &Context<'_>, object: &Object, current: &str) -> Vec<(String, Value)> {
     let state = context.state;
     let service = state.service_by_name(&qualify(object.namespace(), &service_name(object.name())));
@@ -201,7 +203,7 @@ fn earlier_templates(context: &Context<'_>, object: &Object, current: &str) -> V
     earlier.filter_map(|it| Some((it.hash.clone(), it.json.parse().ok()?))).collect()
 }
 
-/// Whether a Job's name is that of a CronJob with a timestamp.
+/// Whether `name` looks like a run of a CronJob: the CronJob's name followed by a timestamp.
 fn is_cron_run(context: &Context<'_>, name: &str) -> bool {
     let is_run_of = |job: &&Object| {
         let suffix = name.strip_prefix(&service_name(job.name())).and_then(|it| it.strip_prefix('-'));

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 /// The label that every namespace has.
 const NAME_LABEL: &str = "kubernetes.io/metadata.name";
 
-/// A service or a pattern, and which of its tasks.
+/// A source in an allow list: a service name or pattern, optionally narrowed to some of its tasks.
 type Client = (String, Option<TaskSelector>);
 
 pub(super) fn translate(
@@ -67,13 +67,13 @@ pub(super) fn translate(
     }
 }
 
-/// Adds a policy's rules to the allow list of some pods. The error is the rule that makes it too long.
+/// Adds a policy's ingress rules to the allow list of a pod class. Fails with the rule that makes the list too long.
 fn extend_allow_list<'a, 'b>(
     class: &mut PodClass,
     rules: &[(&'b Field<'a>, BTreeSet<Client>)],
 ) -> Result<(), &'b Field<'a>> {
     let allow_nobody = Allow { from: Allow::NOBODY.to_owned(), port: None, tasks: None };
-    // Errors do not stop a deletion, so the list must stay closed after one.
+    // Fail closed: leave a deny-all list in place on error, because a deletion proceeds despite translation errors.
     let mut allowed =
         BTreeSet::from_iter(std::mem::replace(&mut class.rules.allow, vec![allow_nobody.clone()]));
     allowed.insert(allow_nobody);
@@ -127,7 +127,7 @@ fn matches_pod(selector: &Value, pod: &Value) -> bool {
     selects_all(selector) || selector::matches(selector, &pod["metadata"]["labels"])
 }
 
-/// The clients of a rule, as an allow list names them.
+/// Converts the `from` peers of an ingress rule to allow list sources.
 fn clients(
     context: &Context<'_>,
     candidates: &[(&Object, Vec<PodClass>)],
@@ -197,7 +197,8 @@ fn namespaces<'a>(context: &Context<'a>, selector: &'a Value) -> BTreeSet<&'a st
         .collect()
 }
 
-/// The container ports that a rule allows, up to a number that no allow list can hold. `None` stands for all.
+/// The container ports that a rule allows; a `None` entry means all ports. Ranges stop expanding once they would
+/// overflow an allow list.
 fn ports(rule: &Value, pod: &Value) -> BTreeSet<Option<(u16, Protocol)>> {
     let mut ports = BTreeSet::from_iter(rule["ports"].items().is_empty().then_some(None));
     for port in rule["ports"].items() {

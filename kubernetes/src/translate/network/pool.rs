@@ -1,5 +1,6 @@
-//! A Service that leads to several workloads, at once or in turn, becomes a [pool](PoolRole). Its placeholder is the
-//! frontend, and stays until the Service is deleted, so that later changes move neither ports nor routes.
+//! A Service that selects several workloads, simultaneously or over time, becomes a load-balancing [pool](PoolRole). A
+//! placeholder service acts as the frontend until the Service is deleted, so that ports and routes stay in place when
+//! the backends change.
 
 use super::service::{endpoint, has_endpoints, placeholder, placeholder_name};
 use super::{Context, Workload};
@@ -7,7 +8,7 @@ use crate::object::Object;
 use rswarm_control::model::{EndpointSpec, InvalidEndpoint, NamedEndpoint, PoolRole, qualify};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The indexes of the workloads that each Service has led to before this write.
+/// For each Service, the indexes of the workloads that were its backends before this write.
 pub(super) fn former_backends<'a>(
     context: &Context<'a>,
     workloads: &[Workload<'_>],
@@ -25,12 +26,12 @@ pub(super) fn former_backends<'a>(
     backends
 }
 
-/// Whether a Service is a pool already.
+/// Whether a pool frontend is already deployed for this Service.
 pub(super) fn exists(context: &Context<'_>, service: &Object) -> bool {
     deployed_endpoint(context, &placeholder_name(service)).is_some_and(|it| it.frontend().is_some())
 }
 
-/// Turns the endpoints of a Service into backends, adds their frontend, and returns its index.
+/// Marks a Service's endpoints as pool backends, appends a frontend to `workloads`, and returns the frontend's index.
 pub(super) fn create<'a>(
     service: &'a Object,
     workloads: &mut Vec<Workload<'a>>,

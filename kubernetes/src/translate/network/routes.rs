@@ -12,10 +12,10 @@ use serde_json::Value;
 
 /// The route option that matches only the path itself.
 pub(super) const EXACT_PATH: &str = "exact-path";
-/// The most routes that a service can have.
+/// The maximum number of HTTP routes per service.
 pub(super) const ROUTES_MAX: usize = 128;
 
-/// The state of the translation of routes.
+/// The shared state for translating Ingresses and HTTPRoutes to gateway routes.
 pub(super) struct RouteTranslator<'a, 'b> {
     pub context: &'b Context<'a>,
     pub workloads: &'b mut Vec<Workload<'a>>,
@@ -29,7 +29,8 @@ impl<'a> RouteTranslator<'a, '_> {
     pub fn add(&mut self, address: &str, backend: &Field<'a>, port: &Value, mut options: Vec<String>) {
         let (Backend { workload: index, target, targets }, app_protocol) =
             self.find_backend(backend, port).unwrap_or_else(|reason| {
-                // Without the route, its requests would match a shorter path, and escape its restrictions.
+                // Keep the route and respond with 503. Otherwise its requests would match a shorter prefix and bypass
+                // this route's access restrictions.
                 self.diagnostics.warn(backend, format!("the route responds with 503 until {reason}"));
                 (self.unavailable_backend(backend.object), "")
             });
@@ -50,7 +51,8 @@ impl<'a> RouteTranslator<'a, '_> {
         }
         let Workload { service, pods, .. } = &mut self.workloads[index];
         let routes = &mut service.spec.endpoint.http;
-        // Gateways tell a workload's routes apart by their port.
+        // Gateways distinguish a workload's routes only by target port, so check whether another route to this port
+        // selects different pods.
         let differs = |at: usize, by_ordinal: bool| {
             let is_same = |(class, target): &(&PodClass, &u16)| class.rules.route_targets[at] == **target;
             let pod_targets = Vec::from_iter(pods.iter().zip(&targets));
@@ -84,7 +86,8 @@ impl<'a> RouteTranslator<'a, '_> {
         }
     }
 
-    /// The pods behind a port of a Service with the port's `appProtocol`, or what is missing.
+    /// Resolves a Service port to its backend and `appProtocol`. The error is the unmet condition, such as "Service web
+    /// exists".
     fn find_backend(&mut self, backend: &Field<'_>, port: &Value) -> Result<(Backend, &'a str), String> {
         let name = backend["name"].text();
         let found = self.context.get("Service", name).zip(self.backends.get_mut(name));
@@ -94,7 +97,7 @@ impl<'a> RouteTranslator<'a, '_> {
         };
         let found = service.at("spec.ports").list().into_iter().find(is_requested_port);
         let port = found.ok_or_else(|| format!("Service {name} has a TCP port {port}"))?;
-        // A headless Service needs a frontend only for routes.
+        // A headless Service with several workloads gets its pool frontend only now, because only routes need one.
         if serving.len() > 1 {
             *serving = Vec::from_iter(pool::create(service, self.workloads).ok());
         }
@@ -105,7 +108,7 @@ impl<'a> RouteTranslator<'a, '_> {
         ))
     }
 
-    /// A service without tasks for the routes of an Ingress or HTTPRoute that lead nowhere.
+    /// A placeholder backend without tasks, for Ingress or HTTPRoute routes whose real backend is missing.
     fn unavailable_backend(&mut self, object: &'a Object) -> Backend {
         let workload =
             self.workloads.iter().position(|it| std::ptr::eq(it.object, object)).unwrap_or_else(|| {
@@ -124,7 +127,8 @@ impl<'a> RouteTranslator<'a, '_> {
         }
     }
 
-    /// Declares a secret that joins these values of a Secret, and returns its name. `None` if any is missing.
+    /// Declares an rswarm secret that concatenates the values of `keys` in a Kubernetes Secret, and returns its name.
+    /// Returns `None` if the Secret or a key is missing.
     pub fn add_secret(
         &mut self,
         secret: &str,

@@ -1,5 +1,5 @@
-//! A Service becomes a named endpoint of each workload that it selects, and published ports of the only one or of
-//! their [pool].
+//! Translates a Service to a named endpoint on each workload that it selects. Its ports are published on that workload
+//! or, if there are several, on their [pool].
 
 use super::{Context, PodClass, Workload, pool};
 use crate::diagnostic::Diagnostics;
@@ -15,15 +15,18 @@ use rswarm_control::model::{
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The label of a service without tasks, which only holds the name of a Service, or routes without a backend.
+/// Marks a placeholder: an rswarm service without tasks that only holds a Kubernetes Service's name, or routes that
+/// have no backend.
 const PLACEHOLDER_LABEL: &str = "rswarm.kubernetes.service";
 /// The default of `sessionAffinityConfig.clientIP.timeoutSeconds`.
 const AFFINITY_SECONDS: u32 = 10_800;
 
-/// The indexes of the workloads that each Service leads to, or that of its frontend. Only a headless one has several.
+/// Maps each Service's name to the indexes of its backend workloads, or of its pool frontend. Only a headless Service
+/// has more than one index.
 pub(super) type Backends<'a> = BTreeMap<&'a str, Vec<usize>>;
 
-/// Whether a service only holds the name of a Service that selects no workload or several, or routes without a backend.
+/// Whether `spec` is a placeholder without tasks, created for a Kubernetes Service that selects zero or several
+/// workloads, or for routes that have no backend.
 pub fn is_placeholder(spec: &ServiceSpec) -> bool {
     spec.labels.contains_key(PLACEHOLDER_LABEL) && spec.mode.replicas() == Some(0)
 }
@@ -109,12 +112,12 @@ pub(super) fn translate<'a>(
     backends
 }
 
-/// The indexes of the workloads that concern a Service.
+/// The indexes of the workloads that may need an endpoint for a Service.
 struct RelatedWorkloads {
     selected: Vec<usize>,
-    /// Those that it has led to before this write.
+    /// The workloads that were the Service's backends before this write.
     former: BTreeSet<usize>,
-    /// The one that has the Service's name.
+    /// The workload that has the same name as the Service.
     same_name_workload: Option<usize>,
 }
 
@@ -145,17 +148,18 @@ fn connect<'a>(
     Ok(if is_pool { vec![pool::create(service, workloads)?] } else { serving })
 }
 
-/// Where a port of a Service leads external clients.
+/// The workload and container ports that receive external traffic for a Service port.
 pub(super) struct Backend {
     /// The index of the workload.
     pub workload: usize,
-    /// The container port of its newest pods that have one.
+    /// The target container port in the newest pod template that has it.
     pub target: u16,
-    /// The container port for each class of its pods; 0 if the port does not lead there.
+    /// The target container port for each of the workload's pod classes; 0 for a class that receives no traffic.
     pub targets: Vec<u16>,
 }
 
-/// The backend of a Service's port, given its only workload or its frontend.
+/// Resolves a Service port to its backend. `serving` must hold exactly one index: the Service's only workload or its
+/// pool frontend.
 pub(super) fn find_backend(
     port: &Field<'_>,
     serving: &[usize],
@@ -171,7 +175,8 @@ pub(super) fn find_backend(
     Some(Backend { workload, target: *targets.iter().rfind(|it| **it != 0)?, targets })
 }
 
-/// The container port behind a host port, which an earlier template may have had another of.
+/// The container port that a host port maps to in `pod`. It can differ from `port.target` if the pod runs an older
+/// template.
 fn host_port_target(port: &PortSpec, pod: &Value) -> u16 {
     let is_same =
         |it: &&Value| it["hostPort"].integer() == port.published && protocol(it) == Some(port.protocol);
@@ -180,8 +185,9 @@ fn host_port_target(port: &PortSpec, pod: &Value) -> u16 {
     targets.first().copied().filter(|_| !targets.contains(&port.target)).unwrap_or(port.target)
 }
 
-/// Gives a Service's name to a workload. If it is not selected, the name still belongs to the Service, and not to the
-/// workload that happens to have it too. A former backend gets it so that its open connections stay.
+/// Adds a Service's named endpoint to a workload. An unselected workload gets an endpoint without ports: if it has the
+/// same name, so that the name still resolves to the Service; if it is a former backend, so that its open connections
+/// survive.
 fn add_endpoint(
     service: &Object,
     workload: &mut Workload<'_>,
@@ -248,7 +254,8 @@ fn select(
     selected
 }
 
-/// Kubernetes names have no underscore, so no workload has this name.
+/// The name of an object's placeholder service. It contains an underscore, which Kubernetes names cannot, so it never
+/// collides with a workload.
 pub(super) fn placeholder_name(object: &Object) -> String {
     service_name(&format!("{}_{}", object.name(), object.kind().to_ascii_lowercase()))
 }
@@ -296,11 +303,11 @@ pub(super) fn endpoint(
     };
     let mut endpoint = NamedEndpoint::new(service.name(), kind)?;
     for (name, (port, protocol, target)) in ports {
-        // Clients of a headless Service connect to the pods themselves.
+        // The SRV records of a headless Service use the container port, because clients connect directly to the pods.
         let port = if is_headless { target } else { port };
         endpoint = match name.len() {
             0 if is_headless && port != 0 => endpoint.with_srv(&format!("_{protocol}"), port)?,
-            // With its underscore, a longer name is no DNS label.
+            // A longer port name, with its `_` prefix, would exceed the 63-byte limit of a DNS label.
             1..63 if port != 0 => endpoint.with_srv(&format!("_{name}._{protocol}"), port)?,
             _ => endpoint,
         };
@@ -338,7 +345,7 @@ fn publish(port: &Field<'_>, backend: &Backend, workload: &mut Workload<'_>, dia
     }
 }
 
-/// Reports the values that have no effect, or that restrict access in a way that is not enforced.
+/// Warns about Service fields that have no effect, and rejects access restrictions that rswarm does not enforce.
 fn check_unsupported_values(context: &Context<'_>, service: &Object, diagnostics: &mut Diagnostics) {
     let spec = service.at("spec");
     for port in spec.at("ports").list() {
@@ -366,7 +373,7 @@ fn check_unsupported_values(context: &Context<'_>, service: &Object, diagnostics
             }
         }
     }
-    // Clients write back the address that they have read.
+    // Do not warn about a `clusterIP` that rswarm allocated: clients send it back when they update the Service.
     let address = spec["clusterIP"].text();
     let is_allocated = || {
         let namespace_services =

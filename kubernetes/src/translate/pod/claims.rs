@@ -96,7 +96,8 @@ pub fn check_claims(context: &Context<'_>, diagnostics: &mut Diagnostics) {
     }
 }
 
-/// The PersistentVolume that the write has bound to a claim.
+/// The PersistentVolume bound to a claim. Reports a missing reference if the named volume does not exist or is reserved
+/// for another claim.
 fn bound_volume<'a>(
     context: &Context<'a>,
     claim: &Value,
@@ -121,7 +122,7 @@ fn host_path(storage: &Value) -> Option<String> {
 fn nfs_spec(storage: &Value) -> VolumeSpec {
     let (nfs, mut options) = (&storage["nfs"], storage["mountOptions"].strings());
     options.insert(0, format!("addr={}", nfs["server"].text()));
-    // `mount.nfs` would negotiate a version, but the kernel's own default is 3.
+    // Default to NFSv4. `mount.nfs` would negotiate a version, but a direct kernel mount defaults to version 3.
     if !options.iter().any(|it| it.contains("vers=")) {
         options.push("nfsvers=4".into());
     }
@@ -133,7 +134,8 @@ fn nfs_spec(storage: &Value) -> VolumeSpec {
     }
 }
 
-/// Mounts `storage`: a pod's volume, a PersistentVolume's spec, or null for a plain volume. `name` is empty for the first.
+/// Adds a mount of `storage`, which is an inline pod volume, a PersistentVolume's spec, or null for a plain named
+/// volume. `name` is empty for an inline volume.
 fn add_mount(
     name: String,
     storage: &Value,
@@ -161,7 +163,8 @@ fn add_mount(
         "Bidirectional" => Propagation::Shared,
         _ => Propagation::Private,
     };
-    // A pod's own hostPath is whatever its node has, whereas a claim's data keeps its pods on one node.
+    // An inline hostPath uses the directory of whichever node runs the pod, whereas a claim pins its pods to the node
+    // that holds the data.
     let scope = if name.is_empty() { VolumeScope::Node } else { VolumeScope::Auto };
     let bind = Mount::Bind { source: source.clone(), target, read_only, propagation, scope };
     let is_created = match storage["hostPath"]["type"].text() {

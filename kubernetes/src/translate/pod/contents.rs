@@ -11,10 +11,11 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The most secrets, configs or field files in a container.
+/// The maximum number of secrets, of configs, and of downward API files per container.
 pub(super) const FILES_MAX: usize = 256;
 
-/// The name of the content for a key. Object names have no underscores, so different keys get different names.
+/// The name of the rswarm secret or config for one key of a Secret or ConfigMap. Object names have no underscores, so
+/// different keys get different names.
 pub fn content_name(object: &str, key: &str) -> String {
     let name = format!("{object}_{key}");
     if name.len() < 64 && name.ends_with(|c: char| c.is_ascii_alphanumeric()) {
@@ -24,7 +25,7 @@ pub fn content_name(object: &str, key: &str) -> String {
     format!("{name:.47}-{hash}")
 }
 
-/// The contents of the namespace's ConfigMaps and Secrets.
+/// Translates the namespace's ConfigMaps and Secrets to configs, secrets and registry credentials.
 pub fn contents<'a>(context: &Context<'a>, diagnostics: &mut Diagnostics) -> Vec<Content<'a>> {
     let mut contents = Vec::new();
     for (source, kind) in [("ConfigMap", ContentKind::Config), ("Secret", ContentKind::Secret)] {
@@ -61,7 +62,8 @@ fn is_helm_record(object: &Object) -> bool {
     object.0["type"] == "helm.sh/release.v1"
 }
 
-/// A namespace has one credential for each registry.
+/// Translates image pull secrets to registry credentials, keyed by host. A namespace can have only one credential per
+/// registry.
 fn credentials<'a>(context: &Context<'a>, diagnostics: &mut Diagnostics) -> BTreeMap<String, Content<'a>> {
     let pods = context.all().filter_map(|it| Some(it.pod_template()?.at("spec")));
     let users = pods.chain(context.objects_of_kind("ServiceAccount").into_iter().map(Object::root));
@@ -151,7 +153,8 @@ impl<'a> PodTranslator<'a> {
         exists
     }
 
-    /// Adds a key as the file or variable that `file` describes. Returns `None` if the container has too many.
+    /// Exposes a ConfigMap or Secret key as the file or environment variable that `file` describes. Returns `None` if
+    /// the container has reached `FILES_MAX`.
     pub(super) fn add_content(
         &mut self,
         source: &Object,

@@ -1,4 +1,4 @@
-//! A container's variables, and the downward API.
+//! Translates a container's environment variables, including the downward API.
 
 use super::contents::{FILES_MAX, keys};
 use super::{PodTranslator, resources};
@@ -10,7 +10,7 @@ use rswarm_control::model::{ContainerSpec, ContentFile, EnvVar, RuntimeOptions, 
 const VARIABLES_MAX: usize = 4096;
 const ENV_BYTES_MAX: usize = 1 << 20;
 
-/// Literal text, followed by a value that only the node knows.
+/// A downward API value: literal text, optionally followed by a task field that the node resolves at run time.
 pub(super) type DownwardValue = (String, Option<TaskField>);
 
 impl PodTranslator<'_> {
@@ -103,7 +103,8 @@ impl PodTranslator<'_> {
             ("status.podIP" | "status.podIPs", "") => field(TaskField::Ip),
             ("status.hostIP" | "status.hostIPs", "") => field(TaskField::NodeIp),
             (map @ ("metadata.labels" | "metadata.annotations"), "") => {
-                // The last applied configuration contains variables, which viewers may not read.
+                // Omit the last-applied-configuration annotation: it contains environment variables, which the viewer
+                // role may not read.
                 let all = self
                     .template
                     .at(map)
@@ -150,7 +151,8 @@ impl PodTranslator<'_> {
 }
 
 impl<'a> PodTranslator<'a> {
-    /// The ConfigMap or the Secret that one of these fields names, with that field.
+    /// Finds the ConfigMap that `fields[0]` of `parent` refers to, or the Secret that `fields[1]` refers to, and
+    /// returns it with the referring field.
     pub(super) fn find_config_map_or_secret<'f>(
         &mut self,
         parent: &Field<'f>,
@@ -170,7 +172,8 @@ fn remove_env_source(name: &str, options: &mut RuntimeOptions) {
 }
 
 fn add_literal(name: &str, mut value: String, container: &mut ContainerSpec) {
-    // A variable has one source, so one that is extended, as in `OPTS=$(OPTS) -v`, gets another name.
+    // A variable can have only one source. If the value extends the variable, as in `OPTS=$(OPTS) -v`, move the
+    // original to an alias.
     let (reference, options) = (format!("$({name})"), &mut container.options);
     if value.contains(&reference) {
         let alias = format!("RSWARM_ORIGINAL_{name}");
@@ -194,7 +197,8 @@ fn add_downward_env(name: &str, (text, field): DownwardValue, container: &mut Co
             container.options.field_env.insert(name.into(), field);
             return;
         }
-        // Pod names end with one of these, which every container has anyway.
+        // A pod name ends with the task's slot or ID, so expand it from `RSWARM_SLOT` or `RSWARM_TASK`, which every
+        // container has anyway.
         let suffix = if field == TaskField::Slot { "RSWARM_SLOT" } else { "RSWARM_TASK" };
         container.options.field_env.insert(suffix.into(), field);
         value.extend(["$(", suffix, ")"]);
@@ -202,7 +206,8 @@ fn add_downward_env(name: &str, (text, field): DownwardValue, container: &mut Co
     container.env.push(EnvVar { name: name.into(), value });
 }
 
-/// Docker link variables for a Service. They contain its name, since its address is allocated later.
+/// The Docker link variables for a Service, such as `WEB_SERVICE_HOST`. They hold its DNS name, because its IP is not
+/// allocated yet.
 fn service_links(service: &Object) -> Vec<EnvVar> {
     let upper = |name: &str| name.to_ascii_uppercase().replace('-', "_");
     let (host, spec, mut variables) = (service.name(), &service.0["spec"], Vec::new());

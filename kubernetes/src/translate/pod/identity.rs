@@ -7,7 +7,7 @@ use crate::object::Field;
 use rswarm_control::model::{ContainerSpec, PortMode, PortSpec, Protocol, RuntimeOptions, TaskField};
 use std::net::IpAddr;
 
-/// The kernel's limit for a hostname, and for a domain name.
+/// The kernel's length limit for a hostname and for a domain name.
 const NAME_MAX: usize = 64;
 /// The longest name of a CronJob whose pod names always fit in a hostname.
 const CRON_NAME_MAX: usize = 30;
@@ -97,7 +97,8 @@ impl PodTranslator<'_> {
     pub(super) fn add_host_ports(&mut self, container: &Field<'_>, ports: &mut Vec<PortSpec>) {
         for port in container.at("ports").list() {
             let Some(target) = port["containerPort"].integer::<u16>() else { continue };
-            // On the host network, this keeps pods that need the same port on different nodes.
+            // On the host network, treat each container port as a host port, so that pods that need the same port are
+            // scheduled on different nodes.
             let published =
                 port["hostPort"].integer::<u16>().or(self.spec["hostNetwork"].is_true().then_some(target));
             if published.is_none_or(|number| number == 0) {

@@ -1,4 +1,4 @@
-//! Translates a pod template into a task, and ConfigMaps and Secrets into the contents that tasks use.
+//! Translates a pod template into a task spec, and ConfigMaps and Secrets into the configs and secrets that tasks use.
 
 mod claims;
 mod contents;
@@ -105,7 +105,8 @@ impl PodTranslator<'_> {
     }
 }
 
-/// The path without empty components. Container runtimes take a relative one to start at the root.
+/// Makes a path absolute and drops empty and `.` components. Container runtimes also resolve a relative path from the
+/// root.
 fn absolute_path(path: &str) -> String {
     let names: Vec<_> = path.split('/').filter(|name| !matches!(*name, "" | ".")).collect();
     format!("/{}", names.join("/"))

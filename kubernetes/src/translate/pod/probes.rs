@@ -37,7 +37,7 @@ impl PodTranslator<'_> {
         container.options.pre_stop.extend(self.hook(from, "lifecycle.preStop"));
     }
 
-    /// A probe and its initial delay.
+    /// Translates the container's probe field `name`, and returns the probe with its initial delay.
     fn probe(&mut self, from: &Field<'_>, name: &str) -> Option<(Readiness, Duration)> {
         let field = from.at(name).present()?;
         let probe = self.translate_handler(&field, from)?;

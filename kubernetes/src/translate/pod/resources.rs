@@ -6,7 +6,7 @@ use crate::quantity::{nanos, units};
 use rswarm_control::model::{ContainerSpec, Resources};
 use serde_json::Value;
 
-/// The smallest amounts that admission accepts.
+/// The smallest CPU and memory amounts that admission control accepts.
 const NANO_CPUS_MIN: u64 = 1_000_000;
 const MEMORY_BYTES_MIN: u64 = 4 << 20;
 

@@ -18,7 +18,8 @@ impl PodTranslator<'_> {
         options.fs_group = self.parse_id(&shared.at("fsGroup"));
         let groups = shared.at("supplementalGroups").list();
         options.groups = groups.iter().filter_map(|it| Some(self.parse_id(it)?.to_string())).collect();
-        // With an explicit primary group, the image's group memberships do not apply.
+        // `Strict` requires `runAsGroup`, because the image's group memberships are ignored only when a primary group
+        // is set.
         if shared["supplementalGroupsPolicy"] == "Strict" && options.run_as_group.is_none() {
             self.diagnostics
                 .error(&shared.at("supplementalGroupsPolicy"), "`Strict` needs runAsGroup; set it");
@@ -63,7 +64,7 @@ impl PodTranslator<'_> {
         if self.spec["hostUsers"].as_bool() == Some(false) {
             options.userns = Userns::Auto;
         }
-        // In a shared PID namespace, Kubernetes' pause process reaps zombies.
+        // Run an init process to reap zombies, as Kubernetes' pause process does in a shared PID namespace.
         container.init = self.spec["shareProcessNamespace"].is_true();
         if container.init && !self.task.containers.is_empty() {
             self.diagnostics.warn(

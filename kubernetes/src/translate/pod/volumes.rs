@@ -1,4 +1,5 @@
-//! Volume mounts. ConfigMaps, Secrets and the downward API become single files in a content directory.
+//! Translates volume mounts. ConfigMap, Secret and downward API volumes become directories of individually declared
+//! files.
 
 use super::contents::{FILES_MAX, keys};
 use super::{PodTranslator, absolute_path};
@@ -20,7 +21,7 @@ impl PodTranslator<'_> {
                 .diagnostics
                 .error(&from.at("volumeMounts"), format!("use at most {FILES_MAX} mounts"));
         }
-        // A mount hides what its parents have at its path.
+        // Process parent paths first, so that a nested mount hides the parent's files at its path.
         mounts.sort_by_cached_key(|mount| absolute_path(mount["mountPath"].text()));
         let (volumes, claims) =
             (self.spec.at("volumes").list(), self.template.object.at("spec.volumeClaimTemplates").list());
@@ -101,7 +102,8 @@ impl PodTranslator<'_> {
         }
     }
 
-    /// Adds the files of one source. Returns `None` if the container has too many.
+    /// Adds the files of one ConfigMap, Secret or downward API source. Returns `None` if the container exceeds its file
+    /// limits.
     fn add_projected_files(
         &mut self,
         part: &Field<'_>,
@@ -149,19 +151,20 @@ impl PodTranslator<'_> {
     }
 }
 
-/// A mount of a volume that consists of generated files.
+/// A mount of a ConfigMap, Secret, downward API or projected volume.
 struct Projection {
     target: String,
     /// The mounted part of the volume, as an absolute path.
     subpath: String,
     default_mode: u32,
     count: usize,
-    /// Whether that part is a single file.
+    /// Whether `subpath` names a single file rather than a directory.
     is_file: bool,
 }
 
 impl Projection {
-    /// Makes room for a file of the volume, and returns its path in the container and its mode, if it is mounted.
+    /// Returns the container path and mode for a file of the volume, and removes earlier files at that path. Returns
+    /// `None` if the file is outside `subpath`.
     fn reserve_target(
         &mut self,
         path: &str,
@@ -178,7 +181,7 @@ impl Projection {
     }
 }
 
-/// The rest of `path`, if it is `parent` or inside it.
+/// Strips the directory `parent` from `path`. Returns `None` unless `path` is `parent` or inside it.
 fn strip_parent<'a>(path: &'a str, parent: &str) -> Option<&'a str> {
     path.strip_prefix(parent.trim_end_matches('/')).filter(|rest| rest.is_empty() || rest.starts_with('/'))
 }

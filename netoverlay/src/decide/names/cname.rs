@@ -7,19 +7,19 @@ use hickory_proto::{
 
 use super::{Resolution, TTL, Transport, build_response};
 
-/// The maximum length of a chain, which also ends loops.
+/// The maximum length of a CNAME chain. The limit also breaks loops.
 const TARGETS_MAX: usize = 8;
 /// The TC flag in the third byte of a message.
 const TRUNCATED: u8 = 0x02;
 
-/// The CNAMEs in the overlay that a query leads through.
+/// The overlay CNAME records that were followed while resolving a query.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CnameChain {
     pub(super) targets: Vec<Name>,
 }
 
 impl CnameChain {
-    /// The container's query, rewritten for the end of the chain.
+    /// Rewrites the container's query to ask the upstream DNS server for the chain's last target.
     pub fn upstream_query(&self, query_bytes: &[u8]) -> Option<Vec<u8>> {
         let mut request = Message::from_vec(query_bytes).ok()?;
         let query = request.queries.first_mut()?;

@@ -7,10 +7,11 @@ use hickory_proto::rr::Name;
 use super::{NameEntry, NetworkNames, Owner, normalize_name, split_namespace, srv};
 use crate::table::{NamedEndpoint, NetworkId, Service, Table};
 
-/// A network, namespace, stack and name. A lookup combines the endpoints that have all four in common.
+/// An endpoint's (network, namespace, stack, name). A DNS lookup combines the endpoints that share this key.
 type SharedName<'a> = (NetworkId, &'a str, &'a str, &'a str);
 
-/// The names that lead to more than virtual IPs that refuse all connections.
+/// The endpoint names that can serve traffic. Excludes names that resolve only to virtual IPs without backends or
+/// ports.
 pub(super) fn served_names(table: &Table) -> HashSet<SharedName<'_>> {
     let mut names = HashSet::new();
     for service in &table.services {

@@ -1,5 +1,5 @@
-//! The SRV records of named endpoints, as in the Kubernetes DNS specification. `_http._tcp.web` has those of one port,
-//! and `web` those of all. The target is the virtual IP's name, or each task of a headless endpoint.
+//! The SRV records of named endpoints, as in the Kubernetes DNS specification. `_http._tcp.web` returns the records of
+//! one port, and `web` those of all ports. The target is the virtual IP's name, or each task of a headless endpoint.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -14,12 +14,12 @@ use hickory_proto::{
 use super::{NameTable, NetworkNames, Owner, TTL, normalize_name, split_namespace};
 use crate::table::{NetworkId, PortMap, Service, SrvPorts, Table};
 
-/// The most records in a response. More do not fit in a message.
+/// The maximum number of SRV records in a response. More would not fit in a DNS message.
 const RECORDS_MAX: usize = 512;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct SrvRecord {
-    /// `_http._tcp`, `_tcp` or nothing.
+    /// The prefix of the record's name, such as `_http._tcp` or `_tcp`; may be empty.
     label: String,
     port: u16,
     target: String,
@@ -42,7 +42,8 @@ pub(super) fn virtual_ip_records(service: &Service, name: &str, ports: &PortMap)
 }
 
 impl NetworkNames {
-    /// Returns the records of a headless endpoint. A task without a hostname in it is named after its address.
+    /// Registers a DNS name for each task of a headless endpoint, and returns the SRV records. A task without a
+    /// hostname under the endpoint is named after its address, as in `10-0-0-5`.
     pub(super) fn add_srv_targets(
         &mut self,
         service: &Service,
@@ -53,7 +54,8 @@ impl NetworkNames {
     ) -> Vec<SrvRecord> {
         let short = format!(".{name}.{}", owner.namespace);
         let (full, mut records) = (format!("{short}.svc.cluster.local"), Vec::new());
-        // Peers are often discovered through an endpoint that declares no port.
+        // Use port 0 if the endpoint declares no ports, because applications often use such endpoints for peer
+        // discovery.
         let no_ports = SrvPorts::from([(String::new(), 0)]);
         for &task in tasks {
             let names = hostnames.get(&(service.network, task)).copied().unwrap_or_default();
@@ -91,7 +93,7 @@ impl NameTable {
             _ => (None, text.as_str()),
         };
         let lists = self.search(networks, name, |networks, namespace, name| {
-            // A task is on several networks, so only the first with this name counts.
+            // Use only the first network that has this name, so that a task on several networks is listed once.
             networks.iter().filter_map(|(id, _)| self.nets.get(id)).find_map(|net| {
                 let lists = Vec::from_iter(net.entries(namespace, name).filter_map(|it| it.srv.clone()));
                 Some(lists).filter(|it| !it.is_empty())

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use super::Load;
 use crate::table::Protocol;
 
-/// An ephemeral port, for the client's end.
+/// The ephemeral source port of the hypothetical packet.
 pub(super) const SOURCE_PORT: u16 = 49_999;
 pub(super) const SYN: u8 = 0x02;
 const ACK: u8 = 0x10;
@@ -13,9 +13,9 @@ const ACK: u8 = 0x10;
 /// A network interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Interface {
-    /// Its index.
+    /// The kernel's interface index.
     pub index: u32,
-    /// Its name.
+    /// The interface name, such as `eth0`.
     pub name: String,
 }
 
@@ -28,13 +28,13 @@ pub struct Packet {
     pub input: Interface,
     /// The output interface, if the packet is forwarded.
     pub output: Option<Interface>,
-    /// Its source address; `None` means any.
+    /// The source address; `None` means any.
     pub source: Option<IpAddr>,
-    /// Its destination address; `None` means any.
+    /// The destination address; `None` means any.
     pub destination: Option<IpAddr>,
-    /// Its protocol.
+    /// The transport protocol.
     pub protocol: Protocol,
-    /// Its destination port.
+    /// The destination port.
     pub port: u16,
     /// `true` if the packet belongs to an established connection, `false` if it opens a new connection.
     pub is_reply: bool,
@@ -68,7 +68,7 @@ impl Packet {
             // The packet type: unicast to this host.
             Load::Meta(19) => vec![0],
             Load::Conntrack(0) => self.state().to_ne_bytes().into(),
-            // The status bits of a connection that is new, and not translated.
+            // `ct status`: no bits are set for a new connection without NAT.
             Load::Conntrack(2) if !self.is_reply => vec![0; 4],
             Load::Payload { base, offset, length } => {
                 let header = self.header(base, protocol);

@@ -56,7 +56,7 @@ pub enum Load {
     Payload { base: u32, offset: usize, length: usize },
 }
 
-/// The results of a bytewise comparison for which an expression matches.
+/// The operator of a bytewise nftables `cmp` expression.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Comparison {
@@ -92,11 +92,11 @@ pub struct Set {
 /// An element of a set.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Element {
-    /// Its key.
+    /// The key, as raw bytes.
     pub key: Vec<u8>,
     /// Whether the key is the first value after an interval.
     pub ends_interval: bool,
-    /// Its value in a verdict map.
+    /// The element's verdict, if the set is a verdict map.
     pub verdict: Option<Verdict>,
 }
 

@@ -134,15 +134,16 @@ pub(super) fn parse_link(message: &[u8]) -> Option<Link> {
     })
 }
 
-/// The link's index, and its address with the prefix length.
+/// Parses an address message into the link's index, the address and the prefix length.
 pub(super) fn parse_address(message: &[u8]) -> Option<(u32, (IpAddr, u8))> {
     let (header, attributes) = message.split_at_checked(ADDRESS_HEADER_LEN)?;
-    // On a point-to-point link, `IFA_ADDRESS` is the peer's address.
+    // Prefer `IFA_LOCAL`, because on a point-to-point link `IFA_ADDRESS` is the peer's address.
     let address = attribute(attributes, libc::IFA_LOCAL).or_else(|| attribute(attributes, libc::IFA_ADDRESS));
     Some((parse_number(&header[4..8])?, (parse_ip(address?)?, header[1])))
 }
 
-/// Parses a route of one address family. A kernel without IPv6 responds to an IPv6 query with all other families.
+/// Parses a route, or returns `None` if it is of another address family. A kernel without IPv6 responds to an IPv6
+/// query with the routes of all other families.
 pub(super) fn parse_route(message: &[u8], ipv6: bool, links: &[Link]) -> Option<Route> {
     let (header, attributes) = message.split_at_checked(ROUTE_HEADER_LEN)?;
     let number = |kind| attribute(attributes, kind).and_then(parse_number);
@@ -169,7 +170,7 @@ fn put_ip(writer: &mut Writer, kind: u16, address: IpAddr) {
     }
 }
 
-/// Writes the numbers that are set. Unlike netfilter, route netlink uses the host's byte order.
+/// Writes a `u32` attribute for each value that is `Some`. Unlike netfilter, route netlink uses the host's byte order.
 fn put_optional_u32s(writer: &mut Writer, numbers: impl IntoIterator<Item = (u16, Option<u32>)>) {
     for (kind, number) in numbers {
         if let Some(number) = number {

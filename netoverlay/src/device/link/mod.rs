@@ -24,7 +24,7 @@ pub const NAME_LEN_MAX: usize = 15;
 const NAME_IN_USE_ATTEMPTS: u32 = 11;
 const NAME_IN_USE_RETRY_DELAY: Duration = Duration::from_millis(1);
 
-/// The links of one namespace. Cheap to clone.
+/// A handle for managing the links, addresses and routes of one network namespace. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Links {
     socket: Arc<Mutex<Socket>>,
@@ -34,19 +34,19 @@ pub struct Links {
 /// A link as reported by the kernel.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Link {
-    /// Its interface index within the namespace.
+    /// The interface index within the network namespace.
     pub index: u32,
-    /// Its name, at most [`NAME_LEN_MAX`] bytes.
+    /// The interface name, at most [`NAME_LEN_MAX`] bytes.
     pub name: String,
-    /// Its MTU, in bytes.
+    /// The MTU, in bytes.
     pub mtu: u32,
-    /// Whether it is administratively up, regardless of carrier.
+    /// Whether the link is administratively up, regardless of carrier.
     pub up: bool,
     /// The link type, such as `veth`, `bridge` or `tun`; empty for physical devices and the loopback.
     pub kind: String,
     /// The index of the bridge to which this link is attached.
     pub controller: Option<u32>,
-    /// The index of its veth peer, valid in the peer's namespace.
+    /// The interface index of the link's veth peer, valid in the peer's namespace.
     pub peer: Option<u32>,
 }
 
@@ -59,7 +59,7 @@ pub struct Route {
     pub gateway: Option<IpAddr>,
     /// The outgoing link.
     pub dev: Option<String>,
-    /// The table; `None` is the main one.
+    /// The routing table ID; `None` means the main table.
     pub table: Option<u32>,
     /// Whether the destination is local to this namespace (`ip route add local …`).
     pub local: bool,
@@ -70,7 +70,7 @@ pub struct Route {
 /// A routing policy rule.
 #[derive(Clone, Debug, Default)]
 pub struct Rule<'a> {
-    /// Whether it applies to IPv6 instead of IPv4.
+    /// Whether the rule applies to IPv6 instead of IPv4.
     pub ipv6: bool,
     /// Rules with lower numbers are tried first.
     pub priority: u32,
@@ -220,7 +220,8 @@ impl Links {
         let request = Writer::request(libc::RTM_DELLINK, NLM_F_ACK, &action, |w| {
             message::put_link_header(w, link.index, None)
         });
-        // The kernel waits for RCU grace periods, which takes tens of milliseconds.
+        // Delete on a blocking thread, because the kernel waits for RCU grace periods, which takes tens of
+        // milliseconds.
         let socket = self.socket.clone().lock_owned().await;
         let deleted = tokio::task::spawn_blocking(move || socket.transact(&request)).await;
         ignore_error(deleted.map_err(|error| Error::new(action, &self.netns, error))?, Error::is_missing)

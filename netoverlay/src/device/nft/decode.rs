@@ -18,7 +18,8 @@ use crate::{
     },
 };
 
-/// Larger sets, such as block lists, are treated as unknown.
+/// The maximum number of elements read from an nftables set. Larger sets, such as block lists, are treated as having
+/// unknown contents.
 const ELEMENTS_MAX: usize = 4096;
 const TABLE_FLAGS: u16 = 2;
 const TABLE_DORMANT: u32 = 1;
@@ -89,7 +90,7 @@ impl Nft {
                         }
                     }
                 });
-                // The set may have been deleted since it was listed.
+                // Ignore a failed dump, because the set may have been deleted since it was listed.
                 if dumped.is_ok() && is_complete {
                     owner.sets.insert(name, set);
                 }

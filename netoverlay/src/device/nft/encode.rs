@@ -551,12 +551,12 @@ fn write_dnat(w: &mut Writer, family: Family, target: &Target, maps: &mut impl I
 
 /// Loads the port for a NAT expression, and returns its register.
 fn write_nat_port(w: &mut Writer, port: u16) -> u32 {
-    // IPv6 addresses take four registers.
+    // Put the port after the four registers that an IPv6 address can occupy.
     write_immediate(w, REGISTER + 4, &port.to_be_bytes());
     REGISTER + 4
 }
 
-/// Loads a number below `modulus`.
+/// Writes an expression that loads an index in `0..modulus`: round robin, random, or a hash of the source address.
 fn write_target_selection(w: &mut Writer, family: Family, pick: TargetSelection, modulus: u32) {
     match pick {
         TargetSelection::RoundRobin | TargetSelection::Random => write_expression(w, "numgen", |w| {

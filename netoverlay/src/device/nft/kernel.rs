@@ -13,7 +13,7 @@ use crate::device::{
     netns::Netns,
 };
 
-/// The size of a packet filter, over all tables.
+/// The numbers of nftables objects in a namespace, summed over all tables.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FilterSize {
     /// The number of tables.
@@ -96,7 +96,7 @@ impl Nft {
         Ok(tables)
     }
 
-    /// The size of the packet filter.
+    /// Counts the tables, chains, rules, sets and set elements in the namespace.
     pub fn size(&self) -> Result<FilterSize> {
         let mut size = FilterSize { tables: self.tables()?.len(), ..FilterSize::default() };
         for family in [Family::Inet, Family::Ip, Family::Ip6] {

@@ -78,9 +78,9 @@ impl Chain {
 /// The type, hook, priority and policy of a base chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Base {
-    /// The actions that the chain may take.
+    /// The chain type: `filter`, `nat` or `route`.
     pub kind: ChainKind,
-    /// The point in the packet's path.
+    /// The netfilter hook that the chain is attached to.
     pub hook: Hook,
     /// The order among chains of one hook, lower first: see [`priority`].
     pub priority: i32,
@@ -110,7 +110,7 @@ pub mod priority {
 /// The kind of a base chain: the actions it may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChainKind {
-    /// Accept, drop, mark.
+    /// A chain that accepts, drops or marks packets.
     Filter,
     /// Rewrite addresses; sees the first packet of a connection only.
     Nat,
@@ -175,7 +175,7 @@ pub mod ct {
     pub const NEW: u32 = 1 << 3;
     /// [`super::Field::CtState`]: not tracked.
     pub const UNTRACKED: u32 = 1 << 6;
-    /// [`super::Field::CtStatus`]: its destination was rewritten.
+    /// [`super::Field::CtStatus`]: the connection's destination was rewritten.
     pub const DNAT: u32 = 1 << 5;
 }
 
@@ -192,7 +192,7 @@ pub enum Value {
     Address(IpAddr),
     /// A port.
     Port(u16),
-    /// A protocol number, a direction, a flag.
+    /// A one-byte value, such as a protocol number, a conntrack direction or a flag.
     Byte(u8),
     /// A mark or bit mask, in host byte order.
     Number(u32),
@@ -214,9 +214,9 @@ pub enum Verdict {
 /// How one of several targets is picked, for each new connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TargetSelection {
-    /// In rotation.
+    /// Each target in turn (`numgen inc`).
     RoundRobin,
-    /// At random.
+    /// A random target (`numgen random`).
     Random,
     /// By source address hash, which is stable while the targets are unchanged.
     BySource,
@@ -225,10 +225,10 @@ pub enum TargetSelection {
 /// The target of an address translation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// This address, and this port if given.
+    /// A single address, with an optional port.
     One(IpAddr, Option<u16>),
-    /// One of these addresses; at least one, all of the table's family (which must not be `inet`).
-    /// The port changes too, if one is given.
+    /// An address selected from a list, with an optional port. The list must be non-empty and match the table's family,
+    /// which must not be `inet`.
     OneOf(TargetSelection, Vec<IpAddr>, Option<u16>),
 }
 
@@ -243,12 +243,12 @@ pub enum RejectWith {
     Prohibited,
 }
 
-/// A part of a rule.
+/// One match or action in an nftables rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Statement {
     /// Matches if the field has this value.
     Is(Field, Value),
-    /// Matches if the field has another value.
+    /// Matches if the field does not have this value.
     IsNot(Field, Value),
     /// Matches if one of the bits is set.
     AnyBitSet(Field, u32),
@@ -258,7 +258,8 @@ pub enum Statement {
     In(Vec<Field>, String),
     /// Matches if the concatenation of the fields is not an element of the set.
     NotIn(Vec<Field>, String),
-    /// Picks a number below the modulus, and matches if it is in the set, whose key is a [`Field::Mark`].
+    /// Generates a number below the given modulus, and matches if the named set contains it. The set's key type must be
+    /// [`Field::Mark`].
     SelectionInSet(TargetSelection, u32, String),
     /// Looks up the fields in a verdict map; continues if they are not found.
     VerdictMap(Vec<Field>, String),
@@ -270,7 +271,7 @@ pub enum Statement {
     Snat(IpAddr),
     /// Rewrites the source to the address of the outgoing link.
     Masquerade,
-    /// Rewrites the destination to this namespace and the port.
+    /// Redirects the packet to this port on the local host.
     Redirect(u16),
     /// Rejects the packet with an error.
     Reject(RejectWith),
@@ -293,7 +294,7 @@ pub enum Statement {
 pub struct Set {
     /// The name.
     pub name: String,
-    /// The fields its keys are made of.
+    /// The packet fields that are concatenated to form a key.
     pub key: Vec<Field>,
     /// The elements.
     pub elements: Elements,
@@ -302,7 +303,7 @@ pub struct Set {
 /// The elements of a set. Keys have one value for each field of the set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Elements {
-    /// A set.
+    /// The keys of a plain set.
     Keys(Vec<Vec<Value>>),
     /// A verdict map.
     Verdicts(BTreeMap<Vec<Value>, Verdict>),

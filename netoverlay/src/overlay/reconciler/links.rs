@@ -32,8 +32,8 @@ impl Reconciler {
             if *network.spec() == spec {
                 return Ok(network);
             }
-            // The descriptor is closed by the data thread; until then the TUN is busy, and this is tried
-            // again.
+            // The spec has changed, so reopen the network. Until the data thread has closed the old TUN descriptor,
+            // that fails with `EBUSY` and is retried.
             self.mesh.remove_device(id);
             self.networks.remove(id);
         }
@@ -67,9 +67,10 @@ impl Reconciler {
         }
     }
 
-    /// A container's attachment to the `number`-th of its networks.
+    /// Describes a container's attachment to `networks[number]`, and records which network provides its default route.
     pub(super) fn attachment(&self, networks: &[(NetworkId, Ipv4Addr)], number: usize) -> Attachment {
-        // A network that is missing from a cached table keeps any default route that it has.
+        // Assume that a network missing from a cached table has egress, so that the container's default route stays on
+        // it.
         let has_egress = |(id, _): &(NetworkId, Ipv4Addr)| {
             self.desired.network(*id).is_none_or(|network| !network.internal)
         };
@@ -116,7 +117,8 @@ impl Reconciler {
                 Err(error) => Err(error),
             };
             match attached {
-                // A table cached before the restart may be older than the container.
+                // Tolerate an unknown network when resuming: the table cached before the restart may predate the
+                // container.
                 Err(Error::UnknownNetwork(_)) if resumes => {}
                 Err(error) if resumes => self.record_problem(*id, &error),
                 attached => attached?,

@@ -1,6 +1,6 @@
-//! Barriers (`Barrier`). A barrier is sent after the packets queued in the devices, and is acknowledged once the peer
-//! has delivered them and sent its containers' immediate replies. This proves that no earlier packet is still in
-//! flight, however busy both machines are.
+//! Barriers: markers that flush the packet path to a peer. A barrier is sent after the packets queued in the TUN
+//! devices, and is acknowledged once the peer has delivered those packets and sent its containers' immediate replies.
+//! This proves that no earlier packet is still in flight, however busy both machines are.
 
 use std::mem;
 
@@ -17,14 +17,15 @@ use crate::{
 /// The maximum number of packets queued in a device (`TUN_READQ_SIZE` in the kernel). After this
 /// many reads, the packets from before the barrier have been read, even if the device is never empty.
 const DEVICE_QUEUE_LEN: usize = 500;
-/// The maximum number of queued barriers of one kind; more are dropped, and the caller has to retry.
+/// The limit on unsent barriers, and separately on unacknowledged barriers. Excess barriers are dropped, and the caller
+/// has to retry.
 const PENDING_MAX: usize = 4096;
 
-/// The barriers of all connections.
+/// Tracks the unsent and unacknowledged barriers (flush markers) of all connections.
 #[derive(Default)]
 pub(super) struct Barriers {
     count: u64,
-    /// Barriers to be sent when the devices have been read.
+    /// Barriers to send once the packets queued in the TUN devices have been read.
     due: Vec<PendingBarrier>,
     /// Barriers that have not been acknowledged yet.
     unacknowledged: FastMap<u64, (ConnectionHandle, mpsc::Sender<bool>)>,
@@ -70,7 +71,7 @@ impl Barriers {
         }
     }
 
-    /// Whether any barriers are waiting for the devices to be read.
+    /// Whether any barriers are waiting to be sent after the packets queued in the TUN devices.
     pub fn are_due(&self) -> bool {
         !self.due.is_empty()
     }

@@ -21,22 +21,23 @@ use crate::{
 
 /// Packets with fewer segments take the regular path, which batches several of them into one call.
 const SEGMENTS_MIN: usize = 16;
-/// After this many consecutive mispredictions, prediction is off until the next large packet.
+/// After this many consecutive wrong predictions of the segment sizes, prediction is disabled until the next large
+/// packet.
 const MISSES_MAX: u8 = 8;
 
 /// The result of a read from a device.
 pub(super) enum Read {
     /// No packet is queued.
     Nothing,
-    /// A packet was read, and is sent.
+    /// A packet was read and has already been sent.
     Sent,
     /// The buffer holds a virtio header and a packet, with this total length.
     Packet(usize),
 }
 
-/// The frames for the segments of one packet.
+/// The per-segment send buffers ("frames") into which one large packet is read.
 pub(super) struct Frames {
-    /// The shape that the next packet is expected to have.
+    /// The predicted header and segment sizes of the next packet.
     shape: Option<SegmentSizes>,
     misses: u8,
     /// The virtio header, and the packet's own headers.
@@ -90,7 +91,7 @@ impl Frames {
         (self.bytes.len() / stride(shape)).min(SEGMENTS_MAX) * shape.size
     }
 
-    /// Reassembles in `buffer` a packet that was read into the frames of `shape`.
+    /// Copies a packet from the per-segment buffers, which are laid out for `shape`, into the contiguous `buffer`.
     fn reassemble(&self, shape: SegmentSizes, length: usize, buffer: &mut [u8]) {
         let head = VIRTIO_HEADER_LEN + shape.headers;
         let (first, tail) =
@@ -101,7 +102,7 @@ impl Frames {
         }
     }
 
-    /// Predicts the shape of the next packet from a packet that took the regular path.
+    /// Predicts the header and segment sizes of the next packet from `read`, a packet that missed the zero-copy path.
     fn predict_shape(&mut self, read: &[u8]) {
         let headers =
             read.split_first_chunk().and_then(|(virtio, packet)| Headers::parse(virtio, packet).ok()?);
@@ -117,7 +118,7 @@ impl Frames {
         }
     }
 
-    /// Whether there is a prediction for the next packet.
+    /// Whether there is a prediction of the next packet's segment sizes.
     #[cfg(test)]
     pub fn has_prediction(&self) -> bool {
         self.shape.is_some()
@@ -125,8 +126,8 @@ impl Frames {
 }
 
 impl Driver {
-    /// Reads a packet from the device of `network`. If its shape was predicted, it is sent at once; otherwise it
-    /// is in `buffer`.
+    /// Reads a packet from the TUN device of `network`. If its segment sizes were predicted correctly, the packet is
+    /// sent immediately; otherwise it is left in `buffer`.
     pub(super) fn read_packet(&mut self, network: NetworkId, buffer: &mut [u8], now: Instant) -> Read {
         let Some(device) = self.devices.get(&network) else { return Read::Nothing };
         let predicted = self.frames.shape;
@@ -146,8 +147,8 @@ impl Driver {
         Read::Packet(length)
     }
 
-    /// Sends the packet that is in the frames. Returns `None` and changes nothing if it has a different shape or
-    /// cannot be sealed.
+    /// Sends the packet that was read into the per-segment buffers. Returns `None` and changes nothing if its segment
+    /// sizes differ from `shape` or it cannot be encrypted.
     fn send_frames(
         &mut self,
         network: NetworkId,
@@ -162,7 +163,7 @@ impl Driver {
         let Frames { head, bytes, .. } = &mut self.frames;
         let (virtio, packet) = head[..VIRTIO_HEADER_LEN + shape.headers].split_first_chunk()?;
         let headers = Headers::parse(virtio, packet).ok()?.filter(|headers| headers.sizes() == shape)?;
-        // If there is no route, the regular path counts the drop.
+        // Without a route, fall back to `Driver::send`, which counts the dropped packet.
         let slot = self.routes.route_outgoing_by_headers(network, packet, length - VIRTIO_HEADER_LEN).ok()?;
         let handle = self.peers.get(slot as usize)?.state.usable_connection()?;
         let link = self.links.get_mut(&handle)?;
@@ -170,7 +171,7 @@ impl Driver {
         if packet_max < shape.headers + shape.size || !link.keys.can_seal(now) {
             return None;
         }
-        // Packets that were read before go first.
+        // Flush the earlier packets first, to preserve the packet order.
         self.batch.flush(&self.socket);
         let count = payload.div_ceil(shape.size);
         let (mut sealed, mut sent) = (0, 0);

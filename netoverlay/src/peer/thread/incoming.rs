@@ -1,5 +1,5 @@
-//! The path of a packet from a peer into a device. The packets of one read are written before the next read,
-//! while they are still in the CPU cache.
+//! Receives packets from peers and writes them to the TUN devices. The packets of one socket read are written before
+//! the next read, while they are still in the CPU cache.
 
 use std::{io::IoSlice, os::fd::OwnedFd, sync::atomic::Ordering, time::Instant};
 
@@ -56,7 +56,8 @@ impl Driver {
         }
     }
 
-    /// Writes authenticated datagrams from the peers in these slots to their networks' devices, if the routes allow it.
+    /// Writes authenticated datagrams to their networks' TUN devices, if the routes allow it. Each datagram comes with
+    /// the index of the peer that sent it.
     pub(super) fn deliver<'p>(&self, datagrams: impl Iterator<Item = (Slot, &'p [u8])>) {
         let mut into: Option<(NetworkId, &OwnedFd)> = None;
         let mut coalescer = Coalescer::default();

@@ -29,11 +29,11 @@ use crate::{
 const TRANSMITS_MAX: usize = 16;
 /// The maximum number of segments in one transmit.
 const SEGMENTS_MAX: usize = 64;
-/// Packets of at least this length, in bytes, could be too large for a path.
+/// Packets of at least this length, in bytes, might exceed the path MTU.
 const LARGE_PACKET_BYTES: usize = 1100;
 /// How long path MTU discovery runs on a new connection. During this time, an oversized packet might fit soon.
 const PROBING_PERIOD: Duration = Duration::from_secs(1);
-/// While large packets are sent, the path is tested this often.
+/// The interval between path MTU probes while large packets are being sent.
 const MTU_PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// The delay from replacing a packet key to the QUIC key update, which covers both directions.
 const KEY_UPDATE_DELAY: Duration = Duration::from_secs(1);
@@ -62,7 +62,7 @@ impl TrackedConnection {
         self.is_dirty
     }
 
-    /// Notes that the connection has been driven.
+    /// Clears the dirty flag after the connection has been driven.
     pub fn mark_clean(&mut self) {
         self.is_dirty = false;
     }
@@ -91,9 +91,9 @@ impl DerefMut for TrackedConnection {
 pub(super) struct Link {
     pub connection: TrackedConnection,
     pub serial: u64,
-    /// When the connection was made, or first tried.
+    /// When the connection was established or, until then, when its handshake started.
     pub since: Instant,
-    /// The slot of the peer that has adopted the connection, to attribute packets to it.
+    /// The index of the peer that owns the connection, to which received packets are attributed.
     pub peer: Option<Slot>,
     /// The count of authenticated frames and packets at the last check.
     pub last_received_count: u64,
@@ -103,7 +103,7 @@ pub(super) struct Link {
     pub last_acked_count: u64,
     pub streams: HashMap<StreamId, stream::DriverStream>,
     pub keys: PacketKeys,
-    /// When the path was last tested for large packets.
+    /// When the path MTU was last probed.
     pub mtu_probed_at: Instant,
     /// Whether large non-QUIC packets were sent since the last MTU probe. They get no ACKs, so their loss is invisible.
     pub needs_mtu_probe: bool,
@@ -112,7 +112,7 @@ pub(super) struct Link {
 }
 
 impl Link {
-    /// Whether anything has happened since the last call.
+    /// Whether the connection is dirty or has decrypted packets since the last call.
     pub fn take_changed(&mut self) -> bool {
         let opened = self.keys.decrypted_count();
         mem::replace(&mut self.last_decrypted_count, opened) != opened || self.connection.is_dirty()
@@ -168,12 +168,12 @@ impl Link {
         }
     }
 
-    /// Offers a key.
+    /// Sends a packet key offer to the peer in a QUIC datagram.
     pub fn send_offer(&mut self, offer: &KeyOffer) {
         let _ = self.connection.datagrams().send(offer.to_datagram().into(), true);
     }
 
-    /// Notes that a sealed packet of this length was sent.
+    /// Records that a non-QUIC packet of `length` bytes was sent. A large packet schedules an MTU probe.
     pub fn record_sent(&mut self, length: usize) {
         self.needs_mtu_probe |= length >= LARGE_PACKET_BYTES;
     }

@@ -72,7 +72,7 @@ impl Driver {
     pub(super) fn handle_input(&mut self, slot: usize, input: Input<ConnectionHandle>, now: Instant) {
         for action in self.peers[slot].state.handle(input, now) {
             let peer = self.peers[slot].id.clone();
-            // The receiver of events is gone only while the handle is being dropped.
+            // Errors from sending events are ignored: the receiver is gone only during shutdown.
             match action {
                 Action::Dial => self.dial(slot, now),
                 Action::Ping(handle) => self.ping(handle, false, now),
@@ -97,7 +97,7 @@ impl Driver {
         }
     }
 
-    /// Runs the peers' timers, and tests the paths on which large packets were sent.
+    /// Runs the peers' timers, and probes the MTU of the paths on which large packets were sent.
     pub(super) fn check_peers(&mut self, now: Instant) {
         for slot in 0..self.peers.len() {
             self.handle_input(slot, Input::Tick, now);
@@ -159,11 +159,11 @@ impl Driver {
     pub(super) fn handle_link_event(&mut self, handle: ConnectionHandle, event: QuicEvent, now: Instant) {
         let Some(link) = self.links.get_mut(&handle) else { return };
         match event {
-            // Events that were queued before a connection was closed are still delivered.
+            // Ignore a stale event that was queued before the connection was closed.
             QuicEvent::Connected if link.connection.is_closed() => {}
             QuicEvent::Connected => self.authenticate_peer(handle, now),
             QuicEvent::ConnectionLost { reason } => {
-                // The streams' halves notice this, and report a reset.
+                // Dropping the streams' channels makes their senders and receivers report a reset.
                 link.streams.clear();
                 let (from, is_server) =
                     (link.connection.remote_address(), link.connection.side().is_server());
@@ -279,7 +279,7 @@ impl Driver {
         self.handle_input(slot, Input::Dialed(dialed), now);
     }
 
-    /// Sends a ping and, to test the path, a packet of the largest size.
+    /// Sends a ping, followed by an MTU probe if `test_path` is set.
     fn ping(&mut self, handle: ConnectionHandle, test_path: bool, now: Instant) {
         let Some(link) = self.links.get_mut(&handle) else { return };
         link.connection.ping();

@@ -49,12 +49,12 @@ impl Driver {
             self.counters.restarts.fetch_add(1, Ordering::Relaxed);
             thread::sleep(pause);
             self = self.into_restarted(pause, Instant::now());
-            // The receiver is gone only while the handle is being dropped.
+            // Ignore the error: the event receiver is gone only during shutdown.
             let _ = self.events.send(Event::Restarted { why: failure.to_string() });
         }
     }
 
-    /// The thread's state after a restart, without connections. `delay` is how long it was not receiving.
+    /// Rebuilds the driver after a failure, without its connections. `delay` is how long the thread was paused.
     fn into_restarted(self, delay: Duration, now: Instant) -> Self {
         let Self { config, quic, socket, wake, counters, events, accepted, .. } = self;
         let Self { pending, routes, peers, devices, endpoint, links, .. } = self;

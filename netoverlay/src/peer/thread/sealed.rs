@@ -73,7 +73,7 @@ impl Driver {
         }
     }
 
-    /// Offers the peer behind `handle` a key.
+    /// Generates a new packet key and offers it to the peer of the connection `handle`.
     pub(super) fn offer_key(&mut self, handle: ConnectionHandle, now: Instant) {
         let Some(link) = self.links.get_mut(&handle) else { return };
         let mut salt = [0; 32];
@@ -92,7 +92,7 @@ impl Driver {
         link.send_offer(&offer);
     }
 
-    /// Offers the key that is due, and removes expired keys.
+    /// Removes the connection's expired packet key, and performs any key update or key offer that is due.
     pub(super) fn renew_keys(&mut self, handle: ConnectionHandle, now: Instant) {
         let Some(link) = self.links.get_mut(&handle) else { return };
         if let Some(expired) = link.keys.remove_expired_key(now) {

@@ -56,7 +56,7 @@ pub(crate) use self::segment::segment_numbers;
 /// Maximum number of bytes gathered for one write.
 const BATCH_BYTES: usize = 4 << 20;
 
-/// The receiver of the result when an operation has reached the disk.
+/// How to notify the caller once a WAL operation is durable or has failed.
 pub(crate) enum Completion {
     Flushed(IOFlushed<Types>),
     Notify(oneshot::Sender<io::Result<()>>),
@@ -109,7 +109,7 @@ pub(crate) enum Op {
 pub(crate) struct Wal {
     ops: Sender<Op>,
     thread: Mutex<Option<JoinHandle<()>>>,
-    /// Set when the writer must no longer wait for space.
+    /// Set on shutdown, so that the writer stops waiting for disk space.
     closing: Arc<AtomicBool>,
     /// The simulated writer, which replaces the thread.
     #[cfg(feature = "sim")]
@@ -253,7 +253,7 @@ struct Writer {
     closed_segments: VecDeque<ClosedSegment>,
     state: State,
     segment: Option<Segment>,
-    /// Sealed frames that are not written yet.
+    /// Encrypted frames that have not been written to the segment yet.
     buffer: Vec<u8>,
     waiting: Vec<Completion>,
     /// Whether data in the buffer or the file must be synced before its callers are notified.
@@ -375,8 +375,8 @@ impl Writer {
         if !self.closed_segments.front().is_some_and(covered) {
             return Ok(());
         }
-        // The record of the purge must be on disk first. Otherwise the beginning of the log would seem to be
-        // missing.
+        // Sync the purge record before deleting segments. Otherwise, recovery after a crash would find the start of the
+        // log missing.
         self.dirty = true;
         self.flush()?;
         check_failpoint("log.purge.marked")?;
@@ -388,7 +388,8 @@ impl Writer {
         check_failpoint("log.purged")
     }
 
-    /// Seals a record into the buffer, and begins a new segment if it does not fit into the current one.
+    /// Encrypts a record into the write buffer, starting a new segment if the record does not fit into the current
+    /// segment.
     fn buffer_record(&mut self, kind: Kind) -> io::Result<()> {
         self.buffer_frame(&Record { kind: Some(kind) })
     }
@@ -448,7 +449,8 @@ impl Writer {
         }
     }
 
-    /// After a failed write or sync the content of the disk is unknown, so nothing more is written to it.
+    /// If `result` is an error, fails all waiting callers and rejects further operations: after a failed write or sync,
+    /// the disk's content is unknown.
     fn record_result(&mut self, result: io::Result<()>) {
         let Err(error) = result else { return };
         let segment = self.segment.as_ref().map_or(0, |segment| segment.number);
@@ -493,7 +495,7 @@ impl Writer {
         check_failpoint("log.roll.synced")?;
         segment.end_offset = bytes.len() as u64;
         segment.durable_offset = segment.end_offset;
-        // A file only gets a segment's name once its first frame is complete.
+        // Rename the spare file only now, so that every segment file has a complete first frame.
         std::fs::rename(self.dir.join(SPARE_FILE), segment_path(&self.dir, number))?;
         check_failpoint("log.roll.named")?;
         sync_dir(&self.dir)?;

@@ -13,13 +13,13 @@ use crate::format::{EntryPb, Malformed};
 use crate::types::{Entry, LogId, Vote};
 use crate::{ClusterEpoch, OpenError};
 
-/// The content of the log's files.
+/// The Raft state that was recovered from the WAL's segments.
 #[derive(Debug, Default)]
 pub(crate) struct RecoveredLog {
     pub(crate) vote: Option<Vote>,
     pub(crate) committed: Option<LogId>,
     pub(crate) purged: Option<LogId>,
-    /// The log id before `next`, if an entry was ever written.
+    /// The ID of the last entry, just before index `next`; `None` if no entry was ever written.
     pub(crate) last: Option<LogId>,
     pub(crate) entries: VecDeque<Entry>,
     pub(crate) epoch: ClusterEpoch,
@@ -112,7 +112,8 @@ impl RecoveredLog {
                 while self.entries.back().is_some_and(|entry| entry.log_id.index >= self.next) {
                     self.entries.pop_back();
                 }
-                // If no entries remain, the truncation point can lie within the range that a snapshot covers.
+                // Check the truncation point only if entries remain; otherwise it can lie within the range that a
+                // snapshot covers.
                 if self.entries.back().is_some_and(|entry| Some(entry.log_id) != after) {
                     return Err(Malformed("a truncation starts after an entry that was never written"));
                 }

@@ -1,4 +1,4 @@
-//! Copies the segments of a closed log under another key.
+//! Re-encrypts the WAL segments of a closed log with a new key.
 
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -10,7 +10,8 @@ use super::recover::recover;
 use super::segment::{FRAME_HEADER_BYTES, Frame, HEADER_BYTES, Header, checksum, segment_path};
 use crate::OpenError;
 
-/// Every frame keeps its offset, because later frames refer to it.
+/// Stages a copy of each segment, re-encrypted with the key `next`. Every frame keeps its offset, because later frames
+/// refer to offsets.
 pub(crate) fn stage_rekeyed(dir: &Dir, next: &MasterKey) -> Result<(), OpenError> {
     // Recovery verifies all frames, and truncates a torn write.
     let (_, segments) = recover(&dir.path, dir.identity, &dir.key)?;

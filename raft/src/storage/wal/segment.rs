@@ -81,9 +81,9 @@ pub(super) struct Record {
 
 /// The content of a frame.
 pub(super) trait Body {
-    /// The length in bytes.
+    /// Returns the encoded length of the frame's body, in bytes.
     fn size(&self) -> usize;
-    /// Appends the bytes.
+    /// Appends the encoded body to `out`.
     fn put(&self, out: &mut Vec<u8>);
 }
 
@@ -99,7 +99,7 @@ impl Body for Record {
 
 const ENTRY_TAG: u32 = 2;
 
-/// A [`Record`] of [`Kind::Entry`].
+/// Encodes a log entry exactly like a [`Record`] of [`Kind::Entry`].
 impl Body for EntryField<'_> {
     fn size(&self) -> usize {
         self.encoded_len(ENTRY_TAG)
@@ -142,7 +142,7 @@ impl Segment {
     }
 }
 
-/// The checksum of a frame, which covers everything except itself.
+/// Computes a frame's CRC-32C, which covers all bytes except the checksum field.
 pub(super) fn checksum(frame: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&frame[..16]), &frame[FRAME_HEADER_BYTES..])
 }
@@ -236,7 +236,7 @@ pub(super) fn read_frames(
             offset as u64,
             "a record was not sealed with this key",
         ))?;
-        // One copy, which all entries of this record share.
+        // Copy the record into `Bytes` once, so that the decoded fields can share that buffer.
         let record = Record::decode(Bytes::copy_from_slice(record))
             .map_err(|_| OpenError::damaged(path, offset as u64, "a record cannot be decoded"))?;
         visit(offset, record)?;

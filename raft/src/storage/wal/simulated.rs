@@ -49,8 +49,7 @@ impl SimulatedWriter {
 
 async fn run(shared: Shared, mut queue: UnboundedReceiver<Op>, disk: Disk, sim: Sim) {
     while let Some(first) = queue.recv().await {
-        // Without space for another segment, the writer waits. This concerns the simulated disk, not the
-        // machine's own.
+        // Wait while the simulated disk (not the real disk) has no space for the next segment.
         while disk.is_full() && shared.writer().as_ref().is_some_and(Writer::is_segment_nearly_full) {
             tokio::time::sleep(DISK_FULL_POLL_INTERVAL).await;
         }

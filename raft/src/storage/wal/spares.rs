@@ -1,4 +1,4 @@
-//! Prepares segments before they are needed.
+//! Preallocates WAL segments before they are needed.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -46,7 +46,7 @@ impl SpareSegments {
         Ok(spares)
     }
 
-    /// A flag that ends all waiting for space.
+    /// Returns a flag that, once set, makes `take` stop waiting for disk space.
     pub(super) fn closing(&self) -> Arc<AtomicBool> {
         self.closing.clone()
     }
@@ -96,8 +96,8 @@ fn run_preallocator(
             match prepare_spare(&path, segment_bytes) {
                 Err(error) if waits_for_space && is_out_of_space(&error) => {
                     gauge.record_full(dir, segment_bytes);
-                    // The next request only comes after this segment was taken. So the wait ends with a
-                    // timeout, or when the log is closed.
+                    // Sleep before retrying, unless the log is closed. No request is lost here, because the next
+                    // request is sent only after this segment was taken.
                     if let Err(RecvTimeoutError::Disconnected) = requests.recv_timeout(RETRY_INTERVAL) {
                         return;
                     }
@@ -129,7 +129,7 @@ fn prepare_spare(path: &Path, segment_bytes: u64) -> io::Result<File> {
         file.sync_all()
     };
     if let Err(error) = fill() {
-        // Remove the incomplete file, so that its space can be used otherwise.
+        // Remove the incomplete file to free its disk space.
         drop(std::fs::remove_file(path));
         return Err(error);
     }

@@ -6,7 +6,7 @@ use std::ops::Range;
 
 /// The maximum number of tasks whose usage is retained.
 const TASKS_MAX: usize = 1_000;
-/// The value of a step without a sample, as encoded on the wire.
+/// The sentinel for a time step without a sample, as encoded on the wire.
 const MISSING_SAMPLE: Measurement = Measurement { milli_cpus: u32::MAX, memory_kib: u32::MAX };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,9 +20,9 @@ pub(super) type MeasurementsByTask = BTreeMap<String, Measurement>;
 
 #[derive(Debug)]
 pub(super) struct RingBuffers {
-    /// The maximum number of steps retained.
+    /// The maximum number of time steps (samples per series) retained.
     steps_max: usize,
-    /// The index one past the last step.
+    /// The index one past the newest time step.
     end_step: u64,
     series: BTreeMap<String, Series>,
 }
@@ -59,7 +59,7 @@ impl RingBuffers {
         self.end_step
     }
 
-    /// Adds the measurements of a step. Skipped steps become gaps.
+    /// Adds the measurements for the time step `step`. Skipped steps become gaps.
     pub(super) fn add(&mut self, step: u64, measured: MeasurementsByTask) {
         if step < self.end_step {
             return;
@@ -76,7 +76,7 @@ impl RingBuffers {
             let excess = series.values.len().saturating_sub(self.steps_max);
             series.values.drain(..excess);
         }
-        // Samples of exited tasks are retained as long as samples of running tasks.
+        // Drop an exited task's series only once all of its samples have aged out.
         let steps_max = self.steps_max as u64;
         self.series.retain(|_, series| series.end_step + steps_max > end);
         while self.series.len() > TASKS_MAX + 1 {
@@ -92,7 +92,7 @@ impl RingBuffers {
         means.collect()
     }
 
-    /// All measurements. All series end with the last step.
+    /// Encodes all series, padded so that each ends at the newest time step.
     pub(super) fn to_proto(&self) -> Vec<pb::UseSeries> {
         let message = |(task, series): (&String, &Series)| {
             let steps_behind = usize::try_from(self.end_step - series.end_step).unwrap_or(self.steps_max);

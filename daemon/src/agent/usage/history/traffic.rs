@@ -4,9 +4,9 @@ use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::traffic_step::Responses;
 use std::collections::BTreeMap;
 
-/// The length of a step and of the whole history, in milliseconds: for the hour, and for the day.
+/// The (bucket length, history length) in milliseconds, for the one-hour and the one-day history.
 const PERIODS_MS: [(u64, u64); 2] = [(30_000, 3_600_000), (600_000, 86_400_000)];
-/// The maximum number of services in a step.
+/// The maximum number of services recorded in one time bucket.
 const SERVICES_MAX: usize = 256;
 
 #[derive(Debug, Default)]
@@ -26,7 +26,8 @@ impl Traffic {
         self.histories[usize::from(use_last_day)].clone()
     }
 
-    /// Adds the increase since the last sample. The first sample is only a baseline: the gateway may be much older.
+    /// Records how much the gateway's counters have increased since the last sample. The first sample is only a
+    /// baseline, because the gateway may have been running long before it.
     pub(super) fn add(&mut self, now_ms: u64, counts: Vec<pb::HttpCount>) {
         let counters = BTreeMap::from_iter(counts.into_iter().map(|count| {
             let server_errors = count.classes.get(4).copied().unwrap_or_default();
@@ -51,7 +52,7 @@ impl Traffic {
                 steps.push(step);
             }
         }
-        // A gateway that did not respond still has its counters.
+        // Keep the previous baseline if the gateway did not respond, because its counters have not been reset.
         if !counters.is_empty() {
             self.counters = counters;
         }
@@ -59,7 +60,7 @@ impl Traffic {
 }
 
 fn add_increase(sum: &mut Responses, now: &Responses, before: Option<&Responses>) {
-    // Counters that have decreased were reset by a restart.
+    // If a counter has decreased, the gateway has restarted, so count from zero.
     let before =
         before.filter(|it| it.latencies.iter().zip(&now.latencies).all(|(before, now)| before <= now));
     let errors = now.server_errors.saturating_sub(before.map_or(0, |it| it.server_errors));

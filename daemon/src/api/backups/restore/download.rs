@@ -1,4 +1,4 @@
-//! Makes a node download a snapshot as a stale copy.
+//! Makes a node download a backup snapshot as an inactive (stale) copy of a volume.
 
 use super::super::snapshots::SnapshotSource;
 use crate::api::control::Control;
@@ -75,7 +75,7 @@ pub async fn download(
     Ok(Request::ChangeVolume { name: target.to_owned(), action })
 }
 
-/// Records what is wrong with a repository, for `status` and the next backup.
+/// Records that a backup repository is damaged or has lost its snapshots, for `rswarm status` and the next backup.
 pub async fn record_repository_problem(control: &Control, volume: &str, action: BackupAction) {
     let record = async {
         let (volume, now) = (volume.to_owned(), control.manager()?.wall_time().await?);
@@ -91,7 +91,7 @@ pub async fn record_repository_problem(control: &Control, volume: &str, action: 
     }
 }
 
-/// Returns whether the state has met the condition in time.
+/// Waits up to `limit` for the cluster state to satisfy `condition`, and returns whether it did.
 pub async fn wait_until(cluster: &Cluster, limit: Duration, condition: impl Fn(&State) -> bool) -> bool {
     let (mut changes, deadline) = (cluster.view().watch(), tokio::time::Instant::now() + limit);
     while !condition(&cluster.state()) {
@@ -102,7 +102,7 @@ pub async fn wait_until(cluster: &Cluster, limit: Duration, condition: impl Fn(&
     true
 }
 
-/// Whether the node is down or gone by now.
+/// Whether the node is down or no longer in the cluster, according to `state`.
 pub fn is_lost(state: &State, node: &Node) -> bool {
     state.node(node.id).is_none_or(|node| node.status.is_lost())
 }

@@ -18,12 +18,12 @@ use tonic::transport::Channel;
 
 /// The time limit for the start, the health check and the command together.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
-/// The delay before a command that stands in for a health check is repeated.
+/// The delay before the user's verification command is retried, in a container without a health check.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const TIMED_OUT: &str = "the command did not finish within --timeout";
 const LOG_TIMEOUT: Duration = Duration::from_secs(5);
 const LOG_LINES: i64 = 20;
-/// Only the end of longer output is kept.
+/// The maximum size of the captured output. Only the end of longer output is kept.
 const OUTPUT_BYTES_MAX: usize = 64 << 10;
 
 /// The result of a verification. `error` is empty if it passed.
@@ -90,7 +90,8 @@ impl VerifyJob {
         loop {
             let mut outcome = VerifyOutcome::failure(TIMED_OUT);
             let result = timeout_at(deadline, self.run_command(&task, &mut outcome)).await.unwrap_or(Ok(()));
-            // Without a health check, only the command can tell when the service has started.
+            // Without a health check, retry a failed command until the deadline, because the service may still be
+            // starting.
             let is_final =
                 outcome.error.is_empty() || is_checked || Instant::now() + 2 * RETRY_INTERVAL >= deadline;
             if result.is_ok() && is_final {

@@ -15,13 +15,14 @@ use tokio::time::sleep;
 const SCAN_INTERVAL: Duration = Duration::from_millis(200);
 /// The time between checks whether this node has become a manager.
 const ROLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause before a follow-up is repeated, as it is while a namespace waits for its nodes.
+/// The delay before a deferred rollout or deletion is repeated after a success, such as while a namespace's deletion
+/// waits for nodes.
 const REPEAT_DELAY: Duration = Duration::from_secs(1);
-/// The pause after a failure.
+/// The delay before a failed deferred rollout or deletion is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 impl Control {
-    /// Runs the follow-ups during each of this member's terms as leader. Never returns.
+    /// Runs deferred Kubernetes rollouts and deletions whenever this node is the leader. Never returns.
     pub(in crate::api) async fn drive_manifests(self) {
         loop {
             if let Ok(mut terms) = self.manager().map(|manager| manager.watch_leadership()) {
@@ -42,7 +43,8 @@ impl Control {
         }
     }
 
-    /// Follow-ups run concurrently, so that one namespace's slow registry does not delay the others.
+    /// Runs deferred rollouts and deletions as they become due. They run concurrently, so that one namespace's slow
+    /// registry does not delay the others.
     async fn run_follow_ups(&self, cluster: &Cluster) {
         let mut applied = cluster.view().watch();
         let (mut names, mut running) = (BTreeSet::new(), FuturesUnordered::new());

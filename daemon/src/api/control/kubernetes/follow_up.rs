@@ -1,4 +1,5 @@
-//! The writes that follow from another call: saved plans, and changes of stacks and namespaces.
+//! Kubernetes object writes that other API calls trigger: applying a saved plan, changing a stack, and deleting a
+//! namespace.
 
 use super::super::Control;
 use super::{wire, write::Mode};
@@ -18,7 +19,8 @@ use tonic::{Code, Status};
 const STOP_TIMEOUT: Duration = Duration::from_secs(40);
 
 impl Control {
-    /// Applies what a stack's rollback or removal means outside it: quotas, grants, isolation and other workloads.
+    /// Propagates a stack's rollback or removal to the rest of its namespace: quotas, grants, isolation and other
+    /// workloads.
     pub(in crate::api) async fn propagate_stack_change(
         &self,
         before: &Arc<State>,
@@ -48,7 +50,8 @@ impl Control {
     ) -> Result<pb::ApplyPlanResponse, Status> {
         let request = pb::WriteObjectsRequest::decode(request)
             .map_err(|_| Status::invalid_argument("not a valid plan file"))?;
-        // A stack's Secrets are never readable, so a reference to a payload cannot reveal it.
+        // Accept saved references to Secret payloads only for a stack. Its Secrets can never be read back, so a
+        // reference cannot reveal the data.
         let write = Write { is_saved: !request.stack.is_empty(), ..wire::parse(&request, self.caller())? };
         let mut other_sets = self.write_locally(write, Mode::Planned(planned)).await?.sets;
         Ok(pb::ApplyPlanResponse {

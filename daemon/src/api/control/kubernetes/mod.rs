@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
 
-/// The longest wait for a newer view.
+/// How long a `GetView` long poll waits for a newer state.
 const POLL_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[tonic::async_trait]

@@ -1,4 +1,4 @@
-//! Converts writes and their results to and from messages.
+//! Converts Kubernetes write requests and their results to and from protobuf messages.
 
 use prost::Message as _;
 use rswarm_control::access::Caller;
@@ -59,7 +59,8 @@ pub(super) fn parse(request: &pb::WriteObjectsRequest, caller: &Caller) -> Resul
     })
 }
 
-/// The diagnostics of a plan, and its outcomes if it leads from one state to another.
+/// Builds the response with a plan's diagnostics and, if the `(before, after)` states are given, the outcome for each
+/// object.
 pub(super) fn response(
     write: &Write,
     plan: &Plan,

@@ -1,4 +1,5 @@
-//! Executes a write: plans it, uploads its values, resolves its images and commits it.
+//! Executes a write of Kubernetes objects: plans it, stores its Secret and ConfigMap data, resolves its images and
+//! commits it.
 
 use super::super::{Control, is_already_applied, rejected};
 use super::wire;
@@ -19,11 +20,13 @@ use std::sync::Arc;
 use tokio::sync::Mutex;
 use tonic::Status;
 
-/// A translation reads all objects of its namespace, so writes to one namespace take turns.
+/// Striped locks that serialize writes to each namespace, because translating Kubernetes objects reads all objects of
+/// their namespace.
 static NAMESPACE_LOCKS: [Mutex<()>; 256] = [const { Mutex::const_new(()) }; 256];
-/// A log entry with payloads ends once it has this many bytes.
+/// Payloads are batched into one Raft log entry until it reaches this size.
 const PAYLOAD_BATCH_BYTES: usize = 1 << 20;
-/// A payload can expire between two attempts to plan.
+/// The maximum number of planning attempts. Several may be needed, because an uploaded payload can expire before the
+/// next one.
 const ATTEMPTS_MAX: usize = 4;
 
 #[derive(Clone, Copy)]
@@ -50,7 +53,7 @@ impl Control {
             };
             let mut stripes: BTreeSet<usize> =
                 write.namespaces(&state, self.caller()).into_iter().map(stripe).collect();
-            // The first workload of any namespace creates the network that they share.
+            // Also lock the namespace of the shared cluster network, which the first workload in any namespace creates.
             if self.caller().is_cluster_admin()
                 && state.network_by_name(rswarm_control::model::CLUSTER_NETWORK).is_none()
             {
@@ -62,7 +65,7 @@ impl Control {
             for stripe in stripes {
                 guards.push(NAMESPACE_LOCKS[stripe].lock().await);
             }
-            // Objects name their own namespaces.
+            // Drop the caller's namespace scope, because each object specifies its own namespace.
             let caller = Caller::new(self.caller.identity.clone(), self.caller.grants().to_vec());
             let control = Self { caller: Arc::new(caller), ..self.clone() };
             control.write_locked(write, origin_node, mode).await
@@ -85,7 +88,7 @@ impl Control {
             return Ok(wire::response(&write, &plan, None));
         }
         if !plan.deferred.is_empty() {
-            // What is deferred must be valid and allowed now, while the client can still get the error.
+            // Validate and authorize the deferred steps now, while the client can still receive the error.
             let full_plan = self.plan_write(&Write { may_defer: false, ..write.clone() }).await?;
             self.preview(full_plan.steps).await?;
         }
@@ -126,7 +129,7 @@ impl Control {
         })
     }
 
-    /// Returns a plan that has errors, or whose payloads all exist.
+    /// Plans a write, uploading missing payloads and replanning until the plan has errors or needs no more uploads.
     async fn plan_write(&self, write: &Write) -> Result<Plan, Status> {
         let wall = self.manager()?.wall_time().await?;
         for _ in 0..ATTEMPTS_MAX {
@@ -163,7 +166,8 @@ impl Control {
             set.services.extend(refreshed);
             match control.pin_set_digests(origin_node, &state, set).await {
                 Ok(resolved) => warnings.extend(resolved.warnings),
-                // The lookup cannot use credentials that arrive in the same entry, but the nodes can.
+                // Only warn: the digest lookup cannot use a pull secret that this same write creates, but the nodes
+                // will be able to.
                 Err(error) if set.contents.iter().any(|it| it.kind == ContentKind::Credential) => {
                     warnings
                         .push(format!("nodes will use the new pull secret; without it: {}", error.message()));
@@ -188,7 +192,7 @@ impl Control {
             .0)
     }
 
-    /// Evaluates the latest state on a blocking thread.
+    /// Runs `work` against the latest state on a blocking thread.
     async fn with_state_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&State, &Caller, Timestamp) -> Result<T, Rejection> + Send + 'static,

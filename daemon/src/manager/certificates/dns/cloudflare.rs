@@ -36,7 +36,7 @@ struct ApiError {
     message: String,
 }
 
-/// A zone, or a record.
+/// A zone or DNS record, as returned by the Cloudflare API.
 #[derive(Deserialize)]
 struct ApiObject {
     id: String,

@@ -20,7 +20,7 @@ const OUTPUT_BYTES_MAX: usize = 4_096;
 /// How long to wait for a running task of the service, which may still be starting after a deployment or an election.
 const TASK_START_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The first argument of a command.
+/// The action passed to a DNS-01 solver command: create or remove the TXT record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {
     Present,

@@ -23,12 +23,12 @@ const PROPAGATION_DELAY: Duration = Duration::from_secs(10);
 /// The maximum time to wait for propagation.
 const PROPAGATION_DELAY_MAX: Duration = Duration::from_secs(80);
 
-/// The records of one host or domain.
+/// Manages the DNS-01 TXT records for one hostname or wildcard domain.
 pub(super) struct ChallengeRecords<'a> {
     orders: &'a OrderManager,
     /// The domain without a leading `*.`, since a domain and its wildcard use the same records.
     domain: &'a str,
-    /// The name of the records.
+    /// The DNS name of the TXT records: `_acme-challenge.DOMAIN`, or its CNAME target.
     name: String,
     solver: DnsSolver,
     /// How many times the order has failed so far.
