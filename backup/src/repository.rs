@@ -78,7 +78,7 @@ impl Repository {
         };
         let is_forgotten = || self.store.list(FileKind::Snapshot).is_ok_and(|ids| !ids.contains(&found));
         match reader::restore(&self.store, &self.store.load(FileKind::Snapshot, found)?, sink) {
-            Err(Error::Damaged(_)) if is_orphaned_copy() => Err(Error::SnapshotNotFound(printable(id))),
+            Err(Error::Damaged(_)) if is_forgotten() => Err(Error::SnapshotNotFound(printable(id))),
             result => result,
         }
     }
