@@ -225,7 +225,7 @@ fn a_large_state_is_many_chunks() {
         chunk: Vec::new(),
         plaintext_range: 0..0,
         count: 0,
-        ended: false,
+        is_last_chunk: false,
     };
     let mut read = Vec::new();
     chunks.read_to_end(&mut read).unwrap();
