@@ -219,7 +219,9 @@ fn check_placement(placement: &Placement) -> Result<(), Rejection> {
         PlacementPreference::Spread(_) => None,
     });
     let weights = weights.chain(affinities.iter().filter_map(|affinity| affinity.weight));
-    if let Some(weight) = weights.into_iter().find(|weight| *weight == 0 || weight.abs() > WEIGHT_MAX) {
+    if let Some(weight) =
+        weights.into_iter().find(|weight| *weight == 0 || weight.saturating_abs() > WEIGHT_MAX)
+    {
         return invalid(format!("placement: invalid weight {weight}; must be between 1 and {WEIGHT_MAX}"));
     }
     for affinity in affinities {

@@ -126,7 +126,7 @@ pub enum ParsePlacementError {
 fn parse_weight(text: &str) -> Result<i32, ParsePlacementError> {
     let number = text.trim().parse::<i32>().ok();
     number
-        .filter(|weight| *weight != 0 && weight.abs() <= WEIGHT_MAX)
+        .filter(|weight| *weight != 0 && weight.saturating_abs() <= WEIGHT_MAX)
         .ok_or_else(|| ParsePlacementError::Weight(text.into()))
 }
 
@@ -392,5 +392,10 @@ mod tests {
         let built = Platform { os: "linux".into(), arch: "amd64".into() };
         assert!(built.runs_on("linux", "x86_64") && !built.runs_on("linux", "aarch64"));
         assert!(Platform::default().runs_on("plan9", "mips"));
+    }
+
+    #[test]
+    fn the_lowest_integer_is_not_a_weight() {
+        assert!(parse_weight(&i32::MIN.to_string()).is_err());
     }
 }
