@@ -231,7 +231,10 @@ fn reconcile_volumes(builder: &mut PlanBuilder) -> bool {
 pub(crate) fn pending_waits(state: &State, heartbeats: &Heartbeats, now: Timestamp) -> Vec<RecordedWait> {
     let mut builder = PlanBuilder::new(state, now);
     ControlLoop::default().build_plan(&mut builder, heartbeats);
-    builder.recorded_waits().to_vec()
+    let mut waits = builder.recorded_waits().to_vec();
+    // Callers find the waits of a subject by binary search.
+    waits.sort_by_key(|wait| wait.subject);
+    waits
 }
 
 #[cfg(test)]

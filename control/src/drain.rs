@@ -34,10 +34,8 @@ fn blocking_reason(state: &State, task: &Task) -> String {
         return "it is being stopped".into();
     }
     let Some(service) = state.service(task.service) else { return "its service was removed".into() };
-    let is_replacement = |other: &&Arc<Task>| {
-        other.slot == task.slot && other.id != task.id && other.is_live() && other.is_wanted()
-    };
-    if let Some(next) = state.tasks_of(service.id).find(is_replacement) {
+    let is_replacement = |other: &&Arc<Task>| other.id != task.id && other.is_live() && other.is_wanted();
+    if let Some(next) = state.tasks_in_slot(task.service, task.slot).find(is_replacement) {
         return format!("its replacement is {}", describe_state(next));
     }
     if crate::orchestrator::is_blocked_by_disruption_budget(state, task) {

@@ -14,6 +14,8 @@ use std::sync::Arc;
 /// The work budget, measured in nodes, tasks and scores examined. It covers every node in a cluster of a few hundred.
 /// In larger clusters, only the fullest nodes are checked, since their loss is the hardest to absorb.
 const WORK_MAX: usize = 4_000_000;
+/// The share of the work budget that each pending task uses, because every simulation tries to schedule it again.
+const PENDING_TASK_WORK: usize = 8;
 
 /// The result of the check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -76,6 +78,7 @@ fn headroom_within_budget(state: &State, now: Timestamp, mut work: usize) -> Hea
     candidates
         .sort_by_key(|(node, tasks)| (Reverse(reserved_share(node, tasks)), Reverse(tasks.len()), node.id));
     let task_count: usize = state.nodes().map(|node| state.tasks_on(node.id).count()).sum();
+    let task_count = task_count + state.unscheduled_tasks().count() * PENDING_TASK_WORK;
     let pinned_tasks = count_pinned_tasks(state);
     let mut report = Headroom { candidate_nodes: candidates.len(), pinned_tasks, ..Headroom::default() };
     for (node, tasks) in candidates {
@@ -143,7 +146,7 @@ fn simulate_node_loss(
     let mut short: BTreeMap<ServiceId, Shortfall> = BTreeMap::new();
     let slots: BTreeSet<(ServiceId, Slot)> = tasks.iter().map(|task| (task.service, task.slot)).collect();
     for (service, slot) in slots {
-        let in_slot = after.tasks_of(service).filter(|task| task.slot == slot);
+        let in_slot = after.tasks_in_slot(service, slot);
         let next: Vec<&Arc<Task>> =
             in_slot.filter(|task| task.is_live() && task.is_wanted() && !after.is_lost(task)).collect();
         let Some(waiting) = next.last().filter(|_| next.iter().all(|task| task.node.is_none())) else {

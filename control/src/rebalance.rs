@@ -204,9 +204,9 @@ pub(crate) fn abort_stuck_rebalances(builder: &mut PlanBuilder) -> bool {
     let waits = |task_id: &TaskId| {
         let task = state.task(*task_id).filter(|task| task.is_live() && task.is_wanted());
         task.is_some_and(|task| {
-            state.tasks_of(task.service).any(|other| {
+            state.tasks_in_slot(task.service, task.slot).any(|other| {
                 let waits = other.is_live() && other.is_wanted() && other.node.is_none();
-                other.slot == task.slot && waits && !other.note.is_empty()
+                waits && !other.note.is_empty()
             })
         })
     };

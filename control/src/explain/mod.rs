@@ -135,7 +135,8 @@ struct Explainer<'a> {
 impl Explainer<'_> {
     /// The waits that the next reconcile pass would record for an object.
     fn waits_for_subject(&self, subject: WaitSubject) -> impl Iterator<Item = &RecordedWait> {
-        self.pending_waits.iter().filter(move |wait| wait.subject == subject)
+        let first = self.pending_waits.partition_point(|wait| wait.subject < subject);
+        self.pending_waits[first..].iter().take_while(move |wait| wait.subject == subject)
     }
 
     fn hostname(&self, node: NodeId) -> String {

@@ -102,9 +102,10 @@ impl Explainer<'_> {
             } else {
                 self.task_waits(task)
             };
-            let successor = self.state.tasks_of(task.service).find(|other| {
-                other.slot == task.slot && other.meta.number > task.meta.number && other.is_live()
-            });
+            let successor = self
+                .state
+                .tasks_in_slot(task.service, task.slot)
+                .find(|other| other.meta.number > task.meta.number && other.is_live());
             if let Some(successor) = successor {
                 let mut successor_waits = self.task_waits(successor);
                 successor_waits.iter_mut().for_each(|wait| {

@@ -60,7 +60,7 @@ impl Explainer<'_> {
 
     /// The other tasks of a task's slot.
     fn slot_siblings<'a>(&'a self, task: &'a Task) -> impl Iterator<Item = &'a Arc<Task>> {
-        self.state.tasks_of(task.service).filter(|other| other.slot == task.slot && other.id != task.id)
+        self.state.tasks_in_slot(task.service, task.slot).filter(|other| other.id != task.id)
     }
 
     /// Whether a task on a lost node has already been replaced, so that it no longer blocks anything.

@@ -13,6 +13,8 @@ pub(crate) const SLOTS_PER_PASS_MAX: usize = 500;
 /// of visiting every node does not dominate a reconcile pass.
 const NODES_PER_BUDGET: usize = 500;
 const BUDGET_FACTOR_MAX: usize = 8;
+/// Each pass also revisits all pending tasks, so the budget grows by one slot for each this many of them.
+const PENDING_TASKS_PER_SLOT: usize = 20;
 /// A service within this many slots of its replica count is always scaled in one pass, regardless of the budget.
 const SMALL_SCALE_MAX: usize = 20;
 /// If a pass includes a small scale-up or scale-down, the budget is divided by this, so that the pass finishes quickly.
@@ -27,6 +29,9 @@ impl PassBudget {
     /// Distributes a budget of `slots`. Services that need the fewest slots come first; ties go to the older service.
     pub(crate) fn distribute(builder: &mut PlanBuilder, services: &[Arc<Service>], slots: usize) -> Self {
         let slots = slots * (builder.state().node_map().len() / NODES_PER_BUDGET).clamp(1, BUDGET_FACTOR_MAX);
+        let slots = slots
+            + builder.state().unscheduled_tasks().count().saturating_sub(SLOTS_PER_PASS_MAX * 2)
+                / PENDING_TASKS_PER_SLOT;
         let gaps = services.iter().filter_map(|service| {
             let gap = replica_gap(builder, service);
             (gap > 0).then_some((gap, service.meta.number, service.id))

@@ -17,7 +17,7 @@ pub(super) fn scale(builder: &mut PlanBuilder, service: &Service, replicas: u32)
     let open = u32::try_from(slots.len()).unwrap_or(u32::MAX);
     let missing = (replicas.saturating_sub(open) as usize).min(share);
     // If the slot numbers are contiguous, skip straight to the first number after them.
-    let first = if slots.contains_key(&Slot::Replica(open)) { open + 1 } else { 1 };
+    let first = if slots.keys().next_back() == Some(&Slot::Replica(open)) { open + 1 } else { 1 };
     let free: Vec<Slot> =
         (first..).map(Slot::Replica).filter(|slot| !slots.contains_key(slot)).take(missing).collect();
     if !free.is_empty() {
@@ -89,4 +89,27 @@ fn current_task<'a>(builder: &PlanBuilder, tasks: &'a [Arc<Task>]) -> Option<&'a
         .iter()
         .filter(|task| task.is_live() && task.is_wanted() && !builder.state().is_lost(task))
         .max_by_key(|task| task.observed)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::model::{Observed, Slot};
+    use crate::testing::{Testbed, spec};
+
+    #[test]
+    fn scaling_up_fills_the_lowest_free_slot() {
+        let mut testbed = Testbed::new();
+        testbed.node("n1", 64);
+        let web = testbed.service(spec("web", 3));
+        testbed.tick();
+        for task in &testbed.tasks(web)[1..] {
+            testbed.report(task.id, Observed::Running);
+        }
+        for (replicas, has_first_slot) in [(2, false), (3, true)] {
+            testbed.scale("web", replicas);
+            testbed.tick();
+            let mut tasks = testbed.state.tasks_in_slot(web, Slot::Replica(1));
+            assert_eq!(tasks.any(|task| task.is_wanted()), has_first_slot);
+        }
+    }
 }

@@ -205,7 +205,10 @@ pub(crate) fn has_exited_early(state: &State, service: &Service, task: &Task) ->
         return false;
     }
     let older = || state.tasks_of(service.id).filter(|other| other.spec_version < task.spec_version);
-    let before = older().filter(|other| other.slot == task.slot).max_by_key(|other| other.meta.number);
+    let before = state
+        .tasks_in_slot(task.service, task.slot)
+        .filter(|other| other.spec_version < task.spec_version)
+        .max_by_key(|other| other.meta.number);
     let was_stopped = before.is_some_and(|it| it.observed == Observed::Shutdown && uptime(it).is_some());
     let is_awaited = |other: &Arc<Service>| {
         other.desired_spec().depends_on.get(&service.spec.name) == Some(&Condition::Completed)

@@ -729,9 +729,8 @@ pub(crate) fn resolve_deadlocks(builder: &mut PlanBuilder) -> BTreeSet<ServiceId
         else {
             continue;
         };
-        let old = builder.state().tasks_of(service.id).find(|old| {
-            old.slot == new.slot
-                && old.id != new.id
+        let old = builder.state().tasks_in_slot(service.id, new.slot).find(|old| {
+            old.id != new.id
                 && old.is_live()
                 && old.is_wanted()
                 && !builder.state().is_lost(old)

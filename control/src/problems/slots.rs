@@ -265,9 +265,8 @@ impl<'a> SlotInspector<'a> {
         }
         let pinned_volumes: Vec<&str> =
             task.spec.volumes().filter(|_| task.spec.is_pinned_to_data()).collect();
-        let before = self.state.tasks_of(task.service).filter(|other| {
-            other.slot == task.slot
-                && other.meta.number < task.meta.number
+        let before = self.state.tasks_in_slot(task.service, task.slot).filter(|other| {
+            other.meta.number < task.meta.number
                 && other.status.running_at.is_some()
                 && other.spec.volumes().any(|name| pinned_volumes.contains(&name))
         });

@@ -142,3 +142,23 @@ fn after_a_restore_unresponsive_nodes_are_not_blamed_on_the_network() {
     testbed.alter(nodes[1], |node| node.role = Role::Manager);
     assert!(output(&testbed).contains("since the cluster was re-created"), "{}", output(&testbed));
 }
+
+#[test]
+#[allow(clippy::disallowed_types, reason = "the test compares running times")]
+fn reporting_pending_tasks_is_faster_than_creating_them() {
+    let mut testbed = Testbed::new();
+    let huge = testbed.service(spec("huge", 12_000));
+    let started = std::time::Instant::now();
+    while testbed.state.tasks_of(huge).count() < 12_000 {
+        let plan = crate::tick(&testbed.state, &testbed.heartbeats, testbed.now);
+        testbed.commit(plan.changes).expect("a plan can be applied");
+    }
+    let creation_time = started.elapsed();
+    let is_fast = |_attempt| {
+        let started = std::time::Instant::now();
+        let problems = collect_problems(&testbed.state, testbed.now);
+        assert!(problems.iter().any(|it| it.message.contains("11999 more tasks")), "{problems:?}");
+        started.elapsed() < creation_time / 2
+    };
+    assert!((0..5).any(is_fast));
+}

@@ -193,12 +193,9 @@ pub(super) fn under_disk_pressure(state: &State, task: &Task) -> BTreeSet<NodeId
 fn last_task_with_volumes<'a>(state: &'a State, task: &Task, sources: &[&str]) -> Option<&'a Arc<Task>> {
     let shares = |other: &Task| other.spec.volumes().any(|name| sources.contains(&name));
     let has_written = |other: &&Arc<Task>| {
-        other.slot == task.slot
-            && other.meta.number < task.meta.number
-            && other.status.running_at.is_some()
-            && shares(other)
+        other.meta.number < task.meta.number && other.status.running_at.is_some() && shares(other)
     };
-    state.tasks_of(task.service).filter(has_written).max_by_key(|other| other.meta.number)
+    state.tasks_in_slot(task.service, task.slot).filter(has_written).max_by_key(|other| other.meta.number)
 }
 
 /// How a task uses a volume, in ascending order of importance. Read-only volumes need not exist.
@@ -246,6 +243,9 @@ fn bind_to_existing_copies(
             is_required = false;
             if let Some(node) = other.node {
                 nodes.remove(&node);
+            }
+            if nodes.is_empty() {
+                return None;
             }
         }
     }

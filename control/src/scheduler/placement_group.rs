@@ -74,8 +74,7 @@ pub(super) fn initial_home_candidates(state: &State, task: &Task) -> Option<(BTr
 /// The node most likely to have a host path: the node of the slot's last task, or else the node that deployed it.
 fn likely_host_path_node<'a>(state: &'a State, task: &Task, has_host_path: bool) -> Option<&'a Arc<Node>> {
     let service = state.service(task.service).filter(|_| has_host_path)?;
-    let previous_tasks =
-        || state.tasks_of(task.service).filter(|other| other.slot == task.slot && other.node.is_some());
+    let previous_tasks = || state.tasks_in_slot(task.service, task.slot).filter(|other| other.node.is_some());
     match previous_tasks().max_by_key(|other| other.meta.number) {
         Some(last) => state.node_of_task(last).filter(|_| volume_use::has_run(last)),
         None => state.node(service.declaration.as_ref()?.compose.as_ref()?.node?),

@@ -59,6 +59,7 @@ impl State {
     }
 
     pub(super) fn index_task(&mut self, task: &Task) {
+        self.tasks_by_slot.insert((task.service, task.slot, task.id));
         if let Some(node) = task.node {
             self.tasks_by_node.entry(node).or_default().insert(task.id);
         }
@@ -81,6 +82,7 @@ impl State {
     pub(super) fn unindex_task(&mut self, task: &Task) {
         self.release_addresses(task);
         self.tasks.remove(&task.id);
+        self.tasks_by_slot.remove(&(task.service, task.slot, task.id));
         self.unplaced_tasks.remove(&task.id);
         if let Some(tasks) = self.tasks_by_service.get_mut(&task.service) {
             tasks.remove(&task.id);

@@ -72,6 +72,7 @@ macro_rules! define {
             /// The numbers of audit records for allowed and for denied requests.
             audit_counts: [u64; 2],
             tasks_by_node: OrdMap<NodeId, OrdSet<TaskId>>,
+            tasks_by_slot: OrdSet<(ServiceId, Slot, TaskId)>,
             service_names: OrdMap<String, ServiceId>,
             network_names: OrdMap<String, NetworkId>,
             content_names: OrdMap<(ContentKind, String), ContentId>,
@@ -253,6 +254,12 @@ impl State {
     /// The tasks of a service, including stopped ones, by id.
     pub fn tasks_of(&self, service: ServiceId) -> impl Iterator<Item = &Arc<Task>> {
         self.tasks_by_service.get(&service).into_iter().flat_map(TaskMap::values)
+    }
+
+    /// The tasks of one slot of a service, including stopped ones, by id.
+    pub fn tasks_in_slot(&self, service: ServiceId, slot: Slot) -> impl Iterator<Item = &Arc<Task>> {
+        let range = (service, slot, TaskId(0))..=(service, slot, TaskId(u64::MAX));
+        self.tasks_by_slot.range(range).map(|(_, _, id)| &self.tasks[id])
     }
 
     /// All tasks as a persistent map, which can be compared cheaply with that of another state.
