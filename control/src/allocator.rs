@@ -4,8 +4,10 @@
 //! leader's reconcile pass. A task's addresses are released when its terminal state is applied.
 
 pub(crate) mod cluster_ips;
+mod search;
 mod slots;
 
+use self::search::AddressSearch;
 use self::slots::SlotAddresses;
 use crate::ids::{NetworkId, ServiceId};
 use crate::model::{
@@ -36,18 +38,22 @@ pub(crate) fn allocate(builder: &mut PlanBuilder) {
         .collect();
     new.sort_by_key(|task| task.meta.number);
     crate::quota::defer_tasks_over_quota(builder, &mut new);
-    let mut exhausted_networks = BTreeSet::new();
     if new.is_empty() {
         return;
     }
     let (requested, slots) = (static_addresses(builder.state()), SlotAddresses::from_state(builder.state()));
     let reserved = requested.iter().copied().chain(slots.all()).collect();
+    let mut search = AddressSearch::new(builder.state(), reserved);
+    // Services with a short backlog go first, so that a restarted task gets the address that its predecessor released.
+    let mut backlogs = BTreeMap::<ServiceId, usize>::new();
+    new.iter().for_each(|task| *backlogs.entry(task.service).or_default() += 1);
+    new.sort_by_cached_key(|task| backlogs[&task.service]);
     for task in new {
         let mut fixed = slots.inherited_by(builder.state(), &task);
         fixed.retain(|_, address| !requested.contains(address));
         fixed.extend(&task.spec.addresses);
         reclaim_static_addresses(builder, &task, &fixed);
-        match allocate_addresses(builder.state(), &task, &fixed, &reserved, &mut exhausted_networks) {
+        match allocate_addresses(builder.state(), &task, &fixed, &mut search) {
             Ok(addresses) => builder.propose(Change::Allocate { task: task.id, addresses }),
             Err(note) => builder.record_pending_reason(&task, &note, Some(PendingReason::Other)),
         }
@@ -89,28 +95,21 @@ fn reclaim_static_addresses(builder: &mut PlanBuilder, task: &Task, fixed: &BTre
     }
 }
 
-/// Allocates a task's addresses. Networks in `exhausted_networks` are skipped: no address is released during a reconcile pass, so
-/// another search would only scan every address again.
+/// Allocates a task's address on each of its networks. `fixed` has its static and inherited addresses.
 fn allocate_addresses(
     state: &State,
     task: &Task,
     fixed: &BTreeMap<NetworkId, Ipv4Addr>,
-    reserved: &BTreeSet<Ipv4Addr>,
-    exhausted_networks: &mut BTreeSet<NetworkId>,
+    search: &mut AddressSearch,
 ) -> Result<Vec<(NetworkId, Ipv4Addr)>, String> {
     let mut addresses: Vec<(NetworkId, Ipv4Addr)> = Vec::new();
     for id in &task.spec.networks {
         let Some(network) = state.network(*id) else { return Err(format!("network {id} no longer exists")) };
-        let allocated = match fixed.get(id) {
-            Some(address) => Some(
-                address_in_use_error(state, &task.service_name, *id, *address).map_or(Ok(*address), Err)?,
-            ),
-            None if exhausted_networks.contains(id) => None,
-            None => free_address(state, network, task.meta.number, reserved),
-        };
-        let Some(address) = allocated else {
-            exhausted_networks.insert(*id);
-            return Err(network_exhausted_error(network));
+        let address = match fixed.get(id) {
+            Some(address) => {
+                address_in_use_error(state, &task.service_name, *id, *address).map_or(Ok(*address), Err)?
+            }
+            None => search.find(state, network, task)?,
         };
         addresses.push((*id, address));
     }
