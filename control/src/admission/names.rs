@@ -56,10 +56,17 @@ pub(super) fn check_dns_names(
     if claimed_names.is_empty() {
         return Ok(());
     }
-    for other in state
-        .services()
-        .filter(|other| other.spec.name != spec.name && same_namespace(&other.spec.name, &spec.name))
-    {
+    // This runs for every service, so rule out most of them cheaply: without aliases, only equal names conflict.
+    let has_aliases =
+        |spec: &ServiceSpec| !spec.endpoint.aliases.is_empty() || !spec.endpoint.named.is_empty();
+    let may_conflict = |other: &ServiceSpec| {
+        has_aliases(spec) || has_aliases(other) || other.name.eq_ignore_ascii_case(&spec.name)
+    };
+    for other in state.services().filter(|other| {
+        may_conflict(&other.spec)
+            && other.spec.name != spec.name
+            && same_namespace(&other.spec.name, &spec.name)
+    }) {
         for (network, name) in &claimed_names {
             if let Some(reason) =
                 discovery_names(&other.spec, *network).find_map(|held| conflict_reason(*name, held))
