@@ -152,7 +152,9 @@ fn with_port_names(endpoint: &Struct, spelling: &Spelling) -> Option<Struct> {
 
 fn render(spec: &ServiceSpec, spelling: &Spelling, view: ClientView) -> Json {
     let mut json = apply_spelling(spec, &spelling.differences);
-    let full = to_json(full_spec(spec));
+    let needs_defaults =
+        view.with_defaults || INSERT_DEFAULTS_POINTERS.iter().any(|path| json.pointer(path).is_some());
+    let full = if needs_defaults { to_json(full_spec(spec)) } else { Json::Null };
     for (path, defaults) in
         INSERT_DEFAULTS_POINTERS.iter().filter_map(|path| Some((path, full.pointer(path)?)))
     {
