@@ -147,11 +147,18 @@ pub(crate) struct IngressLimits {
 impl Default for IngressLimits {
     fn default() -> Self {
         Self {
-            connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
+            connections: Arc::new(Semaphore::new(connections_max())),
             datagram_bytes: Arc::new(Semaphore::new(QUEUED_DATAGRAM_BYTES_MAX)),
             measurements: Semaphore::new(measure::CONCURRENT_MAX),
         }
     }
+}
+
+/// The connection limit of this process. A connection needs two file descriptors, and a third of them must remain for
+/// the rest of the daemon.
+fn connections_max() -> usize {
+    let descriptors = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
+    descriptors.map_or(CONNECTIONS_MAX, |max| CONNECTIONS_MAX.min(max as usize / 3))
 }
 
 impl Ingress {

@@ -21,7 +21,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    CONNECT_TIMEOUT, CONNECTIONS_MAX, Ingress,
+    CONNECT_TIMEOUT, Ingress, connections_max,
     relay::{relay, set_reset_on_close},
     stream_header::{CONNECTED, NOT_PUBLISHED, Request},
 };
@@ -135,7 +135,8 @@ impl Ingress {
                     let Ok(permit) = self.limit.connections.clone().try_acquire_owned() else {
                         tracing::warn!(
                             port = port.port,
-                            "connection refused: this node has reached its limit of {CONNECTIONS_MAX} connections"
+                            "connection refused: this node has reached its limit of {} connections",
+                            connections_max()
                         );
                         reset(&client);
                         continue;
