@@ -1,5 +1,6 @@
 //! Access to the replicated state for the rest of a manager: read it, wait for it, and change it by requests.
 
+mod id_lock;
 mod views;
 
 use super::load::LoadMonitor;
@@ -7,6 +8,7 @@ use crate::clock;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use id_lock::{IdGuard, IdLock};
 use rswarm_control::access::Caller;
 use rswarm_control::admission::{self, Rejection, Request, RequestResult};
 use rswarm_control::level;
@@ -17,7 +19,7 @@ use rswarm_raft::{COMMAND_BYTES_MAX, DiskFull, Entry, Frozen, Log, ProposeError,
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Mutex, MutexGuard, watch};
+use tokio::sync::{Mutex, watch};
 use tonic::Status;
 use views::ViewCache;
 
@@ -33,7 +35,9 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Cluster {
     log: Arc<Log>,
     view: StateView,
-    id_allocation_lock: Arc<Mutex<()>>,
+    id_allocation_lock: Arc<IdLock>,
+    /// Lets one new request at a time run admission, so that a burst of requests cannot occupy all runtime threads.
+    admission_lock: Arc<Mutex<()>>,
     object_locks: Arc<[Mutex<()>; OBJECT_LOCKS]>,
     load: Arc<LoadMonitor>,
 }
@@ -92,7 +96,7 @@ pub enum WriteError {
     Level(u32),
     /// The request timed out. It may still be applied.
     #[error(
-        "timed out after {} s: more than half of the managers must be online (see `rswarm status`)",
+        "timed out after {} s: the managers are overloaded, or no majority of them is online (see `rswarm status`)",
         WRITE_TIMEOUT.as_secs()
     )]
     Timeout,
@@ -163,7 +167,14 @@ impl Cluster {
     /// Creates a handle from the Raft log and a read-only view of its state machine.
     pub fn new(log: Arc<Log>, view: StateView) -> Self {
         let object_locks = Arc::new(std::array::from_fn(|_| Mutex::default()));
-        Self { log, view, id_allocation_lock: Arc::default(), object_locks, load: Arc::default() }
+        Self {
+            log,
+            view,
+            id_allocation_lock: Arc::default(),
+            admission_lock: Arc::default(),
+            object_locks,
+            load: Arc::default(),
+        }
     }
 
     /// A handle that reads only what a caller may see, and authorizes and audits its requests.
@@ -185,9 +196,13 @@ impl Cluster {
         unbound
     }
 
-    /// Acquires the FIFO lock for creating objects. Object IDs are sequential, so concurrent requests would pick the
-    /// same ID and all but one would conflict.
-    pub async fn lock_id_allocation(&self) -> MutexGuard<'_, ()> {
+    /// Acquires the ID allocation lock for the control loop, which waits only briefly behind queued requests.
+    pub(super) async fn lock_id_allocation_with_priority(&self) -> IdGuard<'_> {
+        self.id_allocation_lock.lock_with_priority().await
+    }
+
+    /// Acquires the FIFO lock that must be held while proposing new objects.
+    pub async fn lock_id_allocation(&self) -> IdGuard<'_> {
         self.id_allocation_lock.lock().await
     }
 
@@ -246,6 +261,7 @@ impl Cluster {
     ) -> Result<(RequestResult, u64), WriteError> {
         let work = async {
             let (mut id_guard, mut object_guard) = (None, None);
+            let mut admission_guard = Some(self.lock_admission().await);
             for _ in 0..RETRIES_MAX {
                 let state = self.view.state.load_full();
                 let now = clock::cluster_time_after(state.cluster_time());
@@ -254,6 +270,7 @@ impl Cluster {
                     Some(caller) => admission::admit_as(&state, caller, id, request, now)?,
                     None => admission::admit_once(&state, id, request, now)?,
                 };
+                drop(admission_guard.take());
                 if changes.is_empty() {
                     return Ok((response, state.applied_index()));
                 }
@@ -290,6 +307,16 @@ impl Cluster {
             Err(WriteError::Stale)
         };
         tokio::time::timeout(WRITE_TIMEOUT, work).await.unwrap_or(Err(WriteError::Timeout))
+    }
+
+    async fn lock_admission(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        if let Ok(guard) = self.admission_lock.try_lock() {
+            return guard;
+        }
+        let guard = self.admission_lock.lock().await;
+        // Let the runtime poll its sockets and timers between queued requests.
+        tokio::task::yield_now().await;
+        guard
     }
 
     /// Proposes changes without admission checks. Returns `None` if they are stale, and otherwise the index of the

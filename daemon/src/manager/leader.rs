@@ -28,6 +28,8 @@ const SLEEP_MAX: Duration = Duration::from_secs(5);
 /// Any change except task progress ends the backoff early. Task progress is constant in a large cluster, and reacting
 /// to all of it would starve other work.
 const IDLE_BACKOFF_FACTOR: u32 = 2;
+/// How often a slow reconcile pass checks that heartbeats can still be received, and the longest acceptable delay.
+const PROBE_INTERVAL: Duration = Duration::from_millis(150);
 /// The maximum idle backoff.
 const IDLE_BACKOFF_MAX: Duration = Duration::from_millis(250);
 /// Passes up to this duration are not followed by a backoff.
@@ -127,7 +129,7 @@ pub async fn run_leader(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, sto
     loop {
         let id_guard = tokio::select! {
             () = stop.cancelled() => return,
-            id_guard = cluster.lock_id_allocation() => id_guard,
+            id_guard = cluster.lock_id_allocation_with_priority() => id_guard,
         };
         watch.mark_unchanged();
         let state = cluster.state();
@@ -167,19 +169,20 @@ pub async fn run_leader(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, sto
             (plan, moved_loop)
         };
         let plan;
-        (plan, control_loop) = match threads::run_with_priority(reconcile_pass).await {
-            Ok(moved_loop) => moved_loop,
-            Err(error) => match error.try_into_panic() {
-                Ok(panic) => std::panic::resume_unwind(panic),
-                Err(_) => return,
-            },
-        };
+        (plan, control_loop) =
+            match track_responsiveness(threads::run_with_priority(reconcile_pass), &mut due).await {
+                Ok(moved_loop) => moved_loop,
+                Err(error) => match error.try_into_panic() {
+                    Ok(panic) => std::panic::resume_unwind(panic),
+                    Err(_) => return,
+                },
+            };
         let (compute_time, changes) = (started_at.elapsed(), plan.changes.len());
         control_loop.record_compute_time(compute_time);
         if !plan.changes.is_empty() {
             let committed = tokio::select! {
                 () = stop.cancelled() => return,
-                committed = commit_plan(&cluster, plan, now) => committed,
+                committed = commit_plan(&cluster, plan, now, &mut due) => committed,
             };
             let (compute_ms, took_ms) =
                 (compute_time.as_millis() as u64, started_at.elapsed().as_millis() as u64);
@@ -222,11 +225,41 @@ pub async fn run_leader(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, sto
     }
 }
 
+/// Awaits `work`, and advances `responsive_at` for as long as the threads that receive heartbeats stay responsive.
+/// Otherwise each slow pass would count as a stall, and a busy leader would never detect a failed node.
+async fn track_responsiveness<T>(work: impl Future<Output = T>, responsive_at: &mut Timestamp) -> T {
+    let probes = async {
+        while let Ok(port) = threads::port_runtime() {
+            let started_at = Instant::now();
+            tokio::time::sleep(PROBE_INTERVAL).await;
+            if port.spawn(async {}).await.is_err() || started_at.elapsed() > PROBE_INTERVAL * 2 {
+                break;
+            }
+            *responsive_at = responsive_at.after(started_at.elapsed());
+        }
+        std::future::pending().await
+    };
+    tokio::select! {
+        result = work => result,
+        never = probes => never,
+    }
+}
+
 /// Commits a plan's log entries in order, and stops at the first one that is rejected as stale.
-async fn commit_plan(cluster: &Cluster, plan: Plan, now: Timestamp) -> Result<(), WriteError> {
+async fn commit_plan(
+    cluster: &Cluster,
+    plan: Plan,
+    now: Timestamp,
+    responsive_at: &mut Timestamp,
+) -> Result<(), WriteError> {
     for changes in plan.into_entries() {
-        if cluster.commit(changes, now).await?.is_none() {
+        let (started_at, mut probed_at) = (Instant::now(), *responsive_at);
+        if track_responsiveness(cluster.commit(changes, now), &mut probed_at).await?.is_none() {
             break;
+        }
+        // A slower commit counts as a stall, because this manager may have been cut off from the nodes.
+        if started_at.elapsed() < SUSPECT_AFTER {
+            *responsive_at = probed_at;
         }
     }
     Ok(())
@@ -336,5 +369,24 @@ mod tests {
             Heartbeats::new(now.after(RECONNECT_GRACE)),
             "this manager has just been started"
         );
+    }
+
+    #[tokio::test]
+    async fn slow_work_is_no_stall_but_a_blocked_thread_is() {
+        let mut responsive_at = Timestamp(0);
+        let blocked = async {
+            tokio::task::yield_now().await;
+            std::thread::sleep(PROBE_INTERVAL * 3);
+            tokio::time::sleep(PROBE_INTERVAL * 2).await;
+        };
+        track_responsiveness(blocked, &mut responsive_at).await;
+        assert_eq!(responsive_at, Timestamp(0));
+        for _ in 0..50 {
+            track_responsiveness(tokio::time::sleep(PROBE_INTERVAL * 3), &mut responsive_at).await;
+            if responsive_at > Timestamp(0) {
+                return;
+            }
+        }
+        panic!("no probe succeeded");
     }
 }
