@@ -128,6 +128,7 @@ async fn run_components(
     let router = Server::builder()
         .initial_stream_window_size(windows::LOCAL_STREAM_BYTES)
         .initial_connection_window_size(windows::CONNECTION_BYTES)
+        .http2_max_pending_accept_reset_streams(Some(crate::rpc::CANCELED_STREAMS_MAX))
         .max_concurrent_streams(STREAMS_MAX)
         .layer(access::layer(daemon.clone()))
         .layer(crate::scoped_names::layer())

@@ -12,9 +12,11 @@ use rswarm_control::model::Identity;
 use rswarm_docker_api::{Authenticator, RemoteClients, TlsFiles, TlsPort};
 use rswarm_metrics::OtlpEndpoint;
 use std::collections::BTreeSet;
+use std::future::poll_fn;
 use std::io::Write as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::process::ExitCode;
 use std::sync::Arc;
 use tokio::runtime::Builder;
@@ -25,6 +27,10 @@ const BLOCKING_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// How many new container sockets or remote connections may wait to be served.
 const SOCKET_QUEUE_CAPACITY: usize = 64;
+
+/// The Docker, Kubernetes and metrics APIs have their own threads, so that rendering large lists delays neither
+/// heartbeats nor published ports.
+const HTTP_API_THREADS: usize = 2;
 
 /// Runs a node until it is asked to stop.
 pub fn run_in_foreground(flags: Flags, socket: PathBuf) -> ExitCode {
@@ -40,6 +46,12 @@ pub fn run_in_foreground(flags: Flags, socket: PathBuf) -> ExitCode {
         idle_memory::set_release_hook(memory::release);
         let runtime = idle_memory::watch(&mut Builder::new_multi_thread()).enable_all().build();
         let runtime = runtime.context("cannot start the async runtime")?;
+        let http_runtime = idle_memory::watch(&mut Builder::new_multi_thread())
+            .worker_threads(HTTP_API_THREADS)
+            .thread_name("http-api")
+            .enable_all()
+            .build()
+            .context("cannot start the threads of the HTTP APIs")?;
         let result = runtime.block_on(async {
             let (docker, daemon) = (config.run_dir.join("docker.sock"), config.socket.clone());
             let metrics = serve_metrics(config.metrics_addr, daemon.clone());
@@ -47,17 +59,28 @@ pub fn run_in_foreground(flags: Flags, socket: PathBuf) -> ExitCode {
             let exported = export_telemetry(otlp, daemon.clone(), report);
             let (sender, sockets) = mpsc::channel(SOCKET_QUEUE_CAPACITY);
             let (remote_sender, remote) = mpsc::channel(SOCKET_QUEUE_CAPACITY);
+            let mut http_apis = pin!(async {
+                tokio::join!(
+                    serve_docker_api(&docker, daemon.clone()),
+                    serve_docker_api_tls(port, daemon.clone()),
+                    serve_http_apis_to_users(remote),
+                    serve_docker_api_in_containers(sockets),
+                    metrics,
+                    exported,
+                )
+            });
+            let http_apis = poll_fn(|context| {
+                // The servers spawn their connections on the runtime that is current while they are polled.
+                let _runtime = http_runtime.enter();
+                http_apis.as_mut().poll(context)
+            });
             tokio::select! {
                 ended = rswarm::daemon::run(config, sender, remote_sender, export_problems) => ended,
-                () = serve_docker_api(&docker, daemon.clone()) => unreachable!("never completes"),
-                () = serve_docker_api_tls(port, daemon) => unreachable!("never completes"),
-                () = serve_http_apis_to_users(remote) => unreachable!("never completes"),
-                () = metrics => unreachable!("never completes"),
-                () = exported => unreachable!("never completes"),
-                () = serve_docker_api_in_containers(sockets) => unreachable!("never completes"),
+                _ = http_apis => unreachable!("never completes"),
             }
         });
         // Use a timeout, because dropping the runtime would wait for threads that are blocked on a hung file system.
+        http_runtime.shutdown_background();
         runtime.shutdown_timeout(BLOCKING_TIMEOUT);
         result
     };

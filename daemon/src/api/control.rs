@@ -632,7 +632,11 @@ impl pb::control_server::Control for Control {
         let view_state = self.read_state(&request).await?;
         let mut request = request.into_inner();
         request.with_bytes &= !self.is_called_by_worker();
-        view_state.respond(contents::list(&view_state.state, &request)?)
+        let state = view_state.state.clone();
+        let count =
+            if request.contents.is_empty() { state.contents().count() } else { request.contents.len() };
+        view_state
+            .respond(crate::background::build_list(count, move || contents::list(&state, &request)).await??)
     }
 
     async fn apply_set(&self, request: Request<pb::DeclaredSet>) -> Reply<pb::ApplySetResponse> {
@@ -704,7 +708,7 @@ impl pb::control_server::Control for Control {
         let (member, manager, caller) = (self.member()?, self.manager()?, self.caller.clone());
         let state = view_state.state.clone();
         let count = move || super::status::count_problems(&member, &manager, &caller, &state);
-        let counts = crate::background::spawn_blocking(count).await;
+        let counts = crate::background::DIAGNOSTICS.run(count).await;
         view_state.respond(counts.map_err(|error| Status::internal(error.to_string()))?)
     }
 

@@ -41,9 +41,9 @@ impl pb::insight_server::Insight for Control {
         let failed = |error| Status::internal(format!("cannot compute the explanation: {error}"));
         if r#type == "cron" || r#type.is_empty() && view.cron_job(&of).is_some() {
             let job = find_cron_job(&view, &of).map_err(rejected)?;
-            let response =
-                crate::background::spawn_blocking(move || explain_cron_job(&state, &heartbeats, now, &job))
-                    .await;
+            let response = crate::background::DIAGNOSTICS
+                .run(move || explain_cron_job(&state, &heartbeats, now, &job))
+                .await;
             return Ok(Response::new(pb::Explanation {
                 r#type: "cron".into(),
                 ..response.map_err(failed)?.into()
@@ -68,11 +68,12 @@ impl pb::insight_server::Insight for Control {
         }
         // Use a blocking thread, because in a large cluster the explanation takes milliseconds and would delay other
         // calls.
-        let response = crate::background::spawn_blocking(move || match object {
-            ObjectRef::Node(node) => explain_node_in_view(&state, &view, &heartbeats, now, node),
-            ObjectRef::Task(_) | ObjectRef::Service(_) => explain(&state, &heartbeats, now, object),
-        })
-        .await;
+        let response = crate::background::DIAGNOSTICS
+            .run(move || match object {
+                ObjectRef::Node(node) => explain_node_in_view(&state, &view, &heartbeats, now, node),
+                ObjectRef::Task(_) | ObjectRef::Service(_) => explain(&state, &heartbeats, now, object),
+            })
+            .await;
         let response = response.map_err(failed)?;
         let mut response =
             response.ok_or_else(|| Status::not_found(format!("`{of}` has just been removed")))?;

@@ -127,7 +127,12 @@ impl pb::local_server::Local for Local {
         }
         // Use a blocking thread, because computing the impact of each node's failure is slow in a large cluster.
         let daemon = self.daemon.clone();
-        let response = crate::background::spawn_blocking(move || status(&daemon, &caller, request)).await;
+        let work = move || status(&daemon, &caller, request);
+        let response = if request.brief {
+            crate::background::spawn_blocking(work).await
+        } else {
+            crate::background::DIAGNOSTICS.run(work).await
+        };
         response
             .map(Response::new)
             .map_err(|error| Status::internal(format!("cannot determine the status: {error}")))

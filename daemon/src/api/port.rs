@@ -36,6 +36,7 @@ pub fn serve(member: &Arc<Member>, listener: TcpListener) -> Result<()> {
     let manager: Arc<dyn Fn() -> Option<Arc<Manager>> + Send + Sync> = Arc::new(move || this.manager());
     let router = Server::builder()
         .initial_connection_window_size(windows::CONNECTION_BYTES)
+        .http2_max_pending_accept_reset_streams(Some(crate::rpc::CANCELED_STREAMS_MAX))
         .layer(access::layer(member.clone()))
         .layer(forward::layer(member.clone()))
         .add_routes(super::control::Control::for_member(member).routes())

@@ -31,3 +31,7 @@ pub type Sink<T> = mpsc::Sender<Result<T, Status>>;
 pub fn stream_from_channel<T: Send + 'static>(receiver: mpsc::Receiver<Result<T, Status>>) -> Stream<T> {
     Box::pin(ReceiverStream::new(receiver))
 }
+
+/// How many calls a peer may cancel before the server has accepted them; more close the connection. The default of 20
+/// is too low for a connection that carries the calls of many clients, which may all disconnect at once.
+pub(crate) const CANCELED_STREAMS_MAX: usize = 4_096;

@@ -38,7 +38,7 @@ pub(super) async fn restore(
         plan::check_name(&request.volume).map_err(rejected)?;
     } else if names_one || request.replace {
         return Err(Status::invalid_argument(
-            "all: conflicts with volume, snapshot, target_volume and replace",
+            "the option `all` conflicts with volume, snapshot, target_volume and replace",
         ));
     }
     let source = SnapshotSource::open(control, request.source.take()).await?;

@@ -5,6 +5,7 @@ use super::{
     Control, is_already_applied, parse_spec, rejected, request_id, update_service_response, version,
     with_author,
 };
+use crate::background::{INLINE_OBJECTS_MAX, build_list};
 use crate::rpc::Reply;
 use rswarm_control::access::Action;
 use rswarm_control::admission::{
@@ -184,17 +185,18 @@ impl Control {
         } else {
             names.iter().map(|name| find_service(state, name)).collect::<Result<_, _>>().map_err(rejected)?
         };
-        let response = pb::ListServicesResponse {
+        let (state, count) = (state.clone(), services.len());
+        let build = move || pb::ListServicesResponse {
             statuses: services
                 .iter()
-                .map(|service| convergence::task_counts(state, service).into())
+                .map(|service| convergence::task_counts(&state, service).into())
                 .collect(),
             services: services
                 .iter()
                 .map(|service| brief_service(service, previous_max, without_tasks))
                 .collect(),
         };
-        view_state.respond(response)
+        view_state.respond(build_list(count, build).await?)
     }
 
     pub(super) async fn handle_list_tasks(
@@ -208,29 +210,38 @@ impl Control {
         if shared_view::share(&request, self.caller(), state) {
             return view_state.respond(pb::ListTasksResponse::default());
         }
-        let tasks: Vec<&Task> = requested.select_from(state).map(|task| &**task).collect();
-        // Build lookup tables once: thousands of tasks share only a few services and nodes.
-        let services_of: BTreeMap<ServiceId, &String> =
-            tasks.iter().map(|task| (task.service, &task.service_name)).collect();
-        let nodes_of: BTreeSet<NodeId> = tasks.iter().filter_map(|task| task.node).collect();
-        let blocked = requested.services.iter().filter_map(|id| {
-            let service = state.service(*id)?;
-            Some(format!("{} {}", service.spec.name, convergence::blocked_reason(state, service)?))
-        });
-        let response = pb::ListTasksResponse {
-            held: blocked.collect(),
-            service_names: services_of.iter().map(|(id, name)| (id.to_string(), (*name).clone())).collect(),
-            node_names: nodes_of
-                .iter()
-                .filter_map(|id| state.node(*id))
-                .map(|node| (node.id.to_string(), node.hostname.clone()))
-                .collect(),
-            lost_nodes: state.nodes().filter(|n| n.status.is_lost()).map(|n| n.id.to_string()).collect(),
-            tasks: match brief {
-                true => brief_tasks(tasks),
-                false => tasks.into_iter().map(Into::into).collect(),
-            },
-        };
-        view_state.respond(response)
+        let count = requested.select_from(state).take(INLINE_OBJECTS_MAX + 1).count();
+        let (state, brief) = (state.clone(), *brief);
+        view_state.respond(build_list(count, move || list_tasks(&state, &requested, brief)).await?)
+    }
+}
+
+fn list_tasks(
+    state: &rswarm_control::state::State,
+    requested: &TaskSelection,
+    brief: bool,
+) -> pb::ListTasksResponse {
+    let tasks: Vec<&Task> = requested.select_from(state).map(|task| &**task).collect();
+    // Build lookup tables once: thousands of tasks share only a few services and nodes.
+    let services_of: BTreeMap<ServiceId, &String> =
+        tasks.iter().map(|task| (task.service, &task.service_name)).collect();
+    let nodes_of: BTreeSet<NodeId> = tasks.iter().filter_map(|task| task.node).collect();
+    let blocked = requested.services.iter().filter_map(|id| {
+        let service = state.service(*id)?;
+        Some(format!("{} {}", service.spec.name, convergence::blocked_reason(state, service)?))
+    });
+    pb::ListTasksResponse {
+        held: blocked.collect(),
+        service_names: services_of.iter().map(|(id, name)| (id.to_string(), (*name).clone())).collect(),
+        node_names: nodes_of
+            .iter()
+            .filter_map(|id| state.node(*id))
+            .map(|node| (node.id.to_string(), node.hostname.clone()))
+            .collect(),
+        lost_nodes: state.nodes().filter(|n| n.status.is_lost()).map(|n| n.id.to_string()).collect(),
+        tasks: match brief {
+            true => brief_tasks(tasks),
+            false => tasks.into_iter().map(Into::into).collect(),
+        },
     }
 }
