@@ -343,7 +343,7 @@ fn load_filter(filter: &[libc::sock_filter]) -> Result<()> {
     check(result, "load the seccomp filter").map(drop)
 }
 
-/// A command whose memory is all preallocated, because nothing may be allocated after the seccomp filters are loaded.
+/// A command whose arguments and candidate paths are validated before the seccomp filters are loaded.
 struct PreparedCommand {
     name: String,
     candidate_paths: Vec<CString>,
