@@ -234,7 +234,7 @@ impl Agent {
                     self.outbox.ack_table(update.generation);
                 }
                 // Only fenced tasks need these messages, and this node has none.
-                SessionMessage::Managers(_) | SessionMessage::Confirmed(_) => {}
+                SessionMessage::Managers(_) | SessionMessage::HeartbeatAcked(_) => {}
                 // Its tasks have no files.
                 SessionMessage::Payload(_) => {}
                 SessionMessage::Outdated(_) | SessionMessage::Rejected { .. } => return,

@@ -118,6 +118,7 @@ mod tests {
         testbed.node("n1", 64);
         let web = create(&mut testbed, "web", 1);
         create(&mut testbed, "huge", 20);
+        testbed.report_all_running();
         testbed.report(testbed.tasks(web)[0].id, Observed::Failed);
         testbed.tick();
         assert!(testbed.tasks(web).iter().any(|task| task.is_live() && task.node.is_some()));
