@@ -49,6 +49,7 @@ const ALLOWED: &[(&str, &[(&str, &str)])] = &[
         "the run directory, which is in memory",
         &[
             ("containers/src/executor/entry.rs", "wait_for_shim_exit"),
+            ("containers/src/executor/memory_files.rs", "commit_update"),
             ("containers/src/executor/shim.rs", "connect try_lock"),
             ("system/src/wall_clock.rs", "now"),
             ("docker-api/src/socket.rs", "file_identity listen"),
@@ -69,7 +70,7 @@ const ALLOWED: &[(&str, &[(&str, &str)])] = &[
             ("daemon/src/agent/route_ports.rs", "add_exposed_port"),
             ("daemon/src/api/local/membership.rs", "remove_membership_files"),
             ("daemon/src/blobs/replicate.rs", "has_disk_space"),
-            ("daemon/src/daemon.rs", "run_parts lock"),
+            ("daemon/src/daemon.rs", "run_components lock_directories"),
             ("daemon/src/identity/mod.rs", "load"),
             ("daemon/src/manager/log_identity.rs", "read_marker discard_log"),
         ],
