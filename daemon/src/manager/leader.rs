@@ -1,6 +1,7 @@
 //! The leader's loop: read the state, decide (`control::tick`), propose, and sleep until something changes.
 //! All state that the next leader needs is in the Raft log.
 
+mod reception;
 mod wall_time;
 
 use super::cluster::{Cluster, WriteError};
@@ -28,8 +29,6 @@ const SLEEP_MAX: Duration = Duration::from_secs(5);
 /// Any change except task progress ends the backoff early. Task progress is constant in a large cluster, and reacting
 /// to all of it would starve other work.
 const IDLE_BACKOFF_FACTOR: u32 = 2;
-/// How often a slow reconcile pass checks that heartbeats can still be received, and the longest acceptable delay.
-const PROBE_INTERVAL: Duration = Duration::from_millis(150);
 /// The maximum idle backoff.
 const IDLE_BACKOFF_MAX: Duration = Duration::from_millis(250);
 /// Passes up to this duration are not followed by a backoff.
@@ -49,6 +48,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Tracks the nodes' heartbeats, in memory only.
 pub struct HeartbeatMonitor {
     heartbeats: Mutex<Heartbeats>,
+    reception: Mutex<reception::Reception>,
     wake: Notify,
     /// Set when nodes have been redirected because this leader has no quorum.
     has_redirected_nodes: AtomicBool,
@@ -63,6 +63,7 @@ impl HeartbeatMonitor {
         let since = if needs_reconnect_grace { now.after(RECONNECT_GRACE) } else { now };
         Self {
             heartbeats: Mutex::new(Heartbeats::new(since)),
+            reception: Mutex::default(),
             wake: Notify::new(),
             has_redirected_nodes: AtomicBool::new(false),
         }
@@ -74,6 +75,7 @@ impl HeartbeatMonitor {
         let is_new = last_heartbeats.last_heartbeat_at(node).is_none();
         last_heartbeats.record_heartbeat(node, now);
         drop(last_heartbeats);
+        self.reception.lock().unwrap_or_else(PoisonError::into_inner).record(node, now);
         if is_new {
             // Wake the control loop, because pending tasks may fit on the new node.
             self.wake();
@@ -88,6 +90,14 @@ impl HeartbeatMonitor {
     /// Records the node on which the leader runs.
     fn set_leader_node(&self, node: NodeId) {
         self.heartbeats.lock().unwrap_or_else(PoisonError::into_inner).set_leader_node(node);
+        self.reception.lock().unwrap_or_else(PoisonError::into_inner).leader_node = Some(node);
+    }
+
+    /// Whether heartbeats kept arriving from `since` until `now`. In a cluster that is large enough for a longer heartbeat
+    /// interval, this is never assumed: some nodes may have been waiting while others were served.
+    fn was_receiving(&self, since: Timestamp, now: Timestamp) -> bool {
+        self.interval() == rswarm_control::liveness::HEARTBEAT_INTERVAL
+            && self.reception.lock().unwrap_or_else(PoisonError::into_inner).is_unbroken(since, now)
     }
 
     /// Records that this manager could not receive heartbeats until `now`, so earlier missed heartbeats are ignored.
@@ -139,7 +149,7 @@ pub async fn run_leader(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, sto
             tracing::info!(ahead_s, "the clock was ahead; setting the cluster time back");
             heartbeats.set_back(now);
         }
-        if now.since(due) > SUSPECT_AFTER {
+        if now.since(due) > SUSPECT_AFTER && !heartbeats.was_receiving(due, now) {
             // The process was suspended, got no CPU time, or was blocked by a write; heartbeats may
             // have been missed.
             tracing::warn!(
@@ -169,20 +179,19 @@ pub async fn run_leader(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, sto
             (plan, moved_loop)
         };
         let plan;
-        (plan, control_loop) =
-            match track_responsiveness(threads::run_with_priority(reconcile_pass), &mut due).await {
-                Ok(moved_loop) => moved_loop,
-                Err(error) => match error.try_into_panic() {
-                    Ok(panic) => std::panic::resume_unwind(panic),
-                    Err(_) => return,
-                },
-            };
+        (plan, control_loop) = match threads::run_with_priority(reconcile_pass).await {
+            Ok(moved_loop) => moved_loop,
+            Err(error) => match error.try_into_panic() {
+                Ok(panic) => std::panic::resume_unwind(panic),
+                Err(_) => return,
+            },
+        };
         let (compute_time, changes) = (started_at.elapsed(), plan.changes.len());
         control_loop.record_compute_time(compute_time);
         if !plan.changes.is_empty() {
             let committed = tokio::select! {
                 () = stop.cancelled() => return,
-                committed = commit_plan(&cluster, plan, now, &mut due) => committed,
+                committed = commit_plan(&cluster, plan, now) => committed,
             };
             let (compute_ms, took_ms) =
                 (compute_time.as_millis() as u64, started_at.elapsed().as_millis() as u64);
@@ -225,41 +234,11 @@ pub async fn run_leader(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, sto
     }
 }
 
-/// Awaits `work`, and advances `responsive_at` for as long as the threads that receive heartbeats stay responsive.
-/// Otherwise each slow pass would count as a stall, and a busy leader would never detect a failed node.
-async fn track_responsiveness<T>(work: impl Future<Output = T>, responsive_at: &mut Timestamp) -> T {
-    let probes = async {
-        while let Ok(port) = threads::port_runtime() {
-            let started_at = Instant::now();
-            tokio::time::sleep(PROBE_INTERVAL).await;
-            if port.spawn(async {}).await.is_err() || started_at.elapsed() > PROBE_INTERVAL * 2 {
-                break;
-            }
-            *responsive_at = responsive_at.after(started_at.elapsed());
-        }
-        std::future::pending().await
-    };
-    tokio::select! {
-        result = work => result,
-        never = probes => never,
-    }
-}
-
 /// Commits a plan's log entries in order, and stops at the first one that is rejected as stale.
-async fn commit_plan(
-    cluster: &Cluster,
-    plan: Plan,
-    now: Timestamp,
-    responsive_at: &mut Timestamp,
-) -> Result<(), WriteError> {
+async fn commit_plan(cluster: &Cluster, plan: Plan, now: Timestamp) -> Result<(), WriteError> {
     for changes in plan.into_entries() {
-        let (started_at, mut probed_at) = (Instant::now(), *responsive_at);
-        if track_responsiveness(cluster.commit(changes, now), &mut probed_at).await?.is_none() {
+        if cluster.commit(changes, now).await?.is_none() {
             break;
-        }
-        // A slower commit counts as a stall, because this manager may have been cut off from the nodes.
-        if started_at.elapsed() < SUSPECT_AFTER {
-            *responsive_at = probed_at;
         }
     }
     Ok(())
@@ -369,24 +348,5 @@ mod tests {
             Heartbeats::new(now.after(RECONNECT_GRACE)),
             "this manager has just been started"
         );
-    }
-
-    #[tokio::test]
-    async fn slow_work_is_no_stall_but_a_blocked_thread_is() {
-        let mut responsive_at = Timestamp(0);
-        let blocked = async {
-            tokio::task::yield_now().await;
-            std::thread::sleep(PROBE_INTERVAL * 3);
-            tokio::time::sleep(PROBE_INTERVAL * 2).await;
-        };
-        track_responsiveness(blocked, &mut responsive_at).await;
-        assert_eq!(responsive_at, Timestamp(0));
-        for _ in 0..50 {
-            track_responsiveness(tokio::time::sleep(PROBE_INTERVAL * 3), &mut responsive_at).await;
-            if responsive_at > Timestamp(0) {
-                return;
-            }
-        }
-        panic!("no probe succeeded");
     }
 }

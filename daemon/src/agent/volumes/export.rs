@@ -28,7 +28,7 @@ pub(in crate::agent) async fn measure(volumes: &NodeVolumes, moves_only: bool) -
         return Ok(measured);
     }
     let store = volumes.store.clone();
-    // Use the thread pool for paths that may hang, because an administrator may have mounted a file system inside a
+    // Use a separate thread for paths that may hang, because an administrator may have mounted a file system inside a
     // volume.
     let stored = host_path::run("the volume store", move || {
         let copies = store.list_copies(&Default::default())?.into_values().flatten();
