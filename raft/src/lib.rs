@@ -28,6 +28,7 @@ mod reads;
 mod serve;
 #[cfg(feature = "sim")]
 pub mod sim;
+mod stall;
 mod status;
 mod storage;
 mod types;

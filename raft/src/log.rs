@@ -115,7 +115,7 @@ impl Log {
             disk_full_members: Mutex::default(),
         });
         let machine = Machine::new(machine, snapshots.clone());
-        let applied = machine.applied();
+        let (applied, is_applying) = (machine.applied(), machine.busy_probe());
         let started =
             Raft::new(config.id.0, settings, Network(context.clone()), store.clone(), machine).await;
         let raft = match started {
@@ -151,6 +151,7 @@ impl Log {
             publisher.clone(),
             context.clone(),
             (heartbeat, config.stall_timeout),
+            is_applying,
         );
         let mut tasks = vec![tokio::spawn(publishing)];
         let (reads, read_requests) = ReadQueue::new();

@@ -120,19 +120,16 @@ pub(crate) async fn publish(
     status: Arc<watch::Sender<Status>>,
     context: Arc<PeerContext>,
     (heartbeat, stall): (Duration, Duration),
+    is_applying: impl Fn() -> bool + Send,
 ) {
     let mut members = MemberCache::default();
-    let mut progress = (0, Instant::now());
+    let mut stalls = crate::stall::StallDetector::new(stall, Instant::now());
     let mut membership = 0;
     let mut polled_at = tokio::time::Instant::now();
     loop {
         let now = metrics.current();
         let mut next = members.status(&now);
-        if next.applied != progress.0 || next.committed <= next.applied {
-            progress = (next.applied, Instant::now());
-        }
-        let is_behind = next.committed > next.applied;
-        next.stalled = is_behind && progress.1.elapsed() >= stall;
+        next.stalled = stalls.is_stalled(next.applied, next.committed, is_applying(), Instant::now());
         if next.role != Role::Leader {
             next.quorum_seen_at = context.leader_contact.last_contact();
         }

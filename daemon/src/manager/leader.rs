@@ -178,8 +178,11 @@ pub async fn run_leader(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, sto
             let plan = moved_loop.reconcile(&snapshot, &last_heartbeats, now);
             (plan, moved_loop)
         };
+        let Some(result) = stop.run_until_cancelled(threads::run_with_priority(reconcile_pass)).await else {
+            return;
+        };
         let plan;
-        (plan, control_loop) = match threads::run_with_priority(reconcile_pass).await {
+        (plan, control_loop) = match result {
             Ok(moved_loop) => moved_loop,
             Err(error) => match error.try_into_panic() {
                 Ok(panic) => std::panic::resume_unwind(panic),

@@ -47,6 +47,16 @@ impl Machine {
         self.applied.subscribe()
     }
 
+    /// Returns a function that tells whether the state machine is applying entries or restoring a snapshot right now.
+    pub(crate) fn busy_probe(&self) -> impl Fn() -> bool + Send + use<> {
+        let shared = Arc::downgrade(&self.shared);
+        move || {
+            shared
+                .upgrade()
+                .is_some_and(|state| matches!(state.try_lock(), Err(std::sync::TryLockError::WouldBlock)))
+        }
+    }
+
     fn publish_applied(&self, id: Option<LogId>) {
         self.applied.send_replace(id.map_or(0, |id| id.index));
     }
