@@ -33,7 +33,7 @@ pub(super) fn stalled_slots(builder: &mut PlanBuilder, service: &Service, slots:
     };
     let ports = last_good.spec.endpoint.ports.iter().filter(|port| port.mode == PortMode::Host);
     let ports: Vec<_> = ports.filter_map(|port| Some((port.published?, port.protocol))).collect();
-    let mut node_set = NodeSet::from_cache(builder);
+    let mut node_set = NodeSet::for_service(builder, service.id);
     let state = builder.state();
     // Slots that may use the same nodes share one result. Slots bound to a node or to local data do not.
     let mut cache: BTreeMap<Option<Slot>, bool> = BTreeMap::new();

@@ -11,10 +11,17 @@ use std::sync::Arc;
 
 /// Marks tasks that will stop once a newer task in their slot runs. They keep their resources and count against the
 /// per-node maximum, but are ignored for spreading.
-pub(super) fn mark_outgoing_tasks(state: &State, capacities: &mut [NodeCapacity]) {
+/// `only_service` limits this to the tasks of one service.
+pub(super) fn mark_outgoing_tasks(
+    state: &State,
+    capacities: &mut [NodeCapacity],
+    only_service: Option<ServiceId>,
+) {
     let is_pending = |task: &&Arc<Task>| task.observed == Observed::Pending && task.is_wanted();
-    let services: BTreeSet<ServiceId> =
-        state.unscheduled_tasks().filter(is_pending).map(|task| task.service).collect();
+    let services: BTreeSet<ServiceId> = match only_service {
+        Some(service) => BTreeSet::from([service]),
+        None => state.unscheduled_tasks().filter(is_pending).map(|task| task.service).collect(),
+    };
     for service in services.into_iter().filter(|service| is_start_first(state, *service)) {
         let mut youngest: BTreeMap<Slot, &Arc<Task>> = BTreeMap::new();
         let mut outgoing = Vec::new();

@@ -67,6 +67,7 @@ impl NodeSet {
         Self::from_capacities(
             state,
             state.nodes().map(|node| NodeCapacity::new(state, node, now, excluded_task, &ports)).collect(),
+            None,
         )
     }
 
@@ -74,16 +75,30 @@ impl NodeSet {
     pub(crate) fn from_cache(builder: &mut PlanBuilder) -> Self {
         let now = builder.now;
         let (capacities, state) = builder.cache_and_state::<CapacityCache>();
-        Self::from_capacities(state, capacities.node_capacities(state, now))
+        Self::from_capacities(state, capacities.node_capacities(state, now), None)
+    }
+
+    /// Like [`Self::from_cache`], but only for checking whether one service's tasks fit. It does not visit the pending
+    /// tasks of other services, so it is cheap enough to call for each service.
+    pub(crate) fn for_service(builder: &mut PlanBuilder, service: ServiceId) -> Self {
+        let now = builder.now;
+        let (capacities, state) = builder.cache_and_state::<CapacityCache>();
+        Self::from_capacities(state, capacities.node_capacities(state, now), Some(service))
     }
 
     /// Builds the node set from `capacities`, which must be sorted by node id.
-    fn from_capacities(state: &State, mut capacities: Vec<NodeCapacity>) -> Self {
-        mark_outgoing_tasks(state, &mut capacities);
+    fn from_capacities(
+        state: &State,
+        mut capacities: Vec<NodeCapacity>,
+        only_service: Option<ServiceId>,
+    ) -> Self {
+        mark_outgoing_tasks(state, &mut capacities, only_service);
         let index_by_node: BTreeMap<NodeId, u32> =
             (0u32..).zip(&capacities).map(|(index, capacity)| (capacity.node.id, index)).collect();
         let mut anti_affine_services: BTreeMap<String, Vec<_>> = BTreeMap::new();
+        let mut rebalances = Vec::new();
         for service in state.services() {
+            rebalances.extend(&service.rebalance);
             let rules = service.spec.task.placement.affinities.iter();
             for rule in rules.filter(|rule| rule.rule == AffinityRule::Apart && rule.weight.is_none()) {
                 anti_affine_services
@@ -94,9 +109,10 @@ impl NodeSet {
         }
         let strategy =
             state.cluster().map_or(PlacementStrategy::default(), |cluster| cluster.settings.placement);
-        let moving_tasks = state.services().filter_map(|service| service.rebalance.as_ref());
-        let moving_tasks =
-            moving_tasks.flat_map(|rebalance| rebalance.moving.keys()).filter_map(|task| state.task(*task));
+        let moving_tasks = rebalances
+            .into_iter()
+            .flat_map(|rebalance| rebalance.moving.keys())
+            .filter_map(|task| state.task(*task));
         let (mut movers, mut vacating_nodes) = (BTreeSet::new(), BTreeSet::new());
         for task in moving_tasks.filter(|task| task.is_live()) {
             movers.insert((task.service, task.slot));
