@@ -2,6 +2,7 @@
 //!
 //! Returns a command, or a user-facing error with custom suggestions.
 
+mod after_image;
 mod flags;
 pub mod help;
 mod names;
@@ -13,6 +14,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::error::Error;
 use clap::{Command, Parser};
 use std::ffi::OsString;
+use std::io::Write as _;
 
 /// Parses the arguments. The first is the binary name.
 ///
@@ -29,6 +31,9 @@ pub fn parse<P: Parser>(args: impl IntoIterator<Item = OsString>) -> Result<P, E
     root = flags::with_optional_bool_values(help::with_help_text(root));
     let matches = root.try_get_matches_from_mut(&args);
     let parsed = matches.and_then(|mut matches| {
+        if let Some(warning) = after_image::warning(&root, &matches) {
+            let _ = writeln!(std::io::stderr(), "Warning: {warning}");
+        }
         P::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut root))
     });
     parsed.map_err(|error| {

@@ -83,7 +83,7 @@ pub struct SpecOptions {
     #[command(flatten)]
     http: super::http_flags::HttpOptions,
     /// Attach a volume, bind or tmpfs mount
-    #[arg(long = "mount", value_name = "type=bind|tmpfs,…", value_parser = mount)]
+    #[arg(long = "mount", value_name = "type=volume|bind|tmpfs,…", value_parser = mount)]
     mounts: Vec<Mount>,
     /// Attach to a network, optionally with aliases; `host` is the node's network
     #[arg(long = "network", value_name = "NETWORK|name=NETWORK,alias=…")]

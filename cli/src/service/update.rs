@@ -102,7 +102,7 @@ pub struct SpecChanges {
     #[command(flatten)]
     http: super::http_flags::HttpChanges,
     /// Add or replace a mount
-    #[arg(long, value_name = "type=bind|tmpfs,…", value_parser = mount)]
+    #[arg(long, value_name = "type=volume|bind|tmpfs,…", value_parser = mount)]
     mount_add: Vec<Mount>,
     /// Remove a mount by its target path
     #[arg(long, value_name = "TARGET")]
