@@ -425,11 +425,11 @@ fn rejections_say_what_to_do() {
         ("imgae: x", "unknown key; did you mean `image`?"),
         ("ports: ['1-3:1-2']", "cannot map 3 published ports to 2"),
         ("ports: [80/sctp]", "expected tcp or udp"),
-        ("volumes: ['dta:/data']", "add it under `volumes:`; did you mean `data`?"),
+        ("volumes: ['dta:/data']", "add it under the top-level `volumes:`; did you mean `data`?"),
         ("volumes: [data]", "use `data:/PATH`"),
         ("volumes: ['./src:/src']", "into the cluster: no such file"),
         ("volumes: [{type: cluster, source: data, target: /data}]", "expected volume, bind or tmpfs"),
-        ("networks: [back]", "add it under `networks:`"),
+        ("networks: [back]", "add it under the top-level `networks:`"),
         ("networks: {front: {ipv4_address: 10.0.0.5}}", "`ipv4_address` needs a subnet"),
         ("network_mode: 'container:db'", "attach both to the same network"),
         ("secrets: [kee]", "did you mean `key`?"),
@@ -836,4 +836,10 @@ fn services_that_share_a_network_namespace_become_one_task() {
     ] {
         assert!(diagnostics(&project(app), Outcome::Rejected).concat().contains(expected), "{app}");
     }
+}
+
+#[test]
+fn an_empty_volume_source_is_noted() {
+    let notes = diagnostics(&with("volumes: [':/data']"), Outcome::Noted);
+    assert!(notes.iter().any(|note| note.contains("the source is empty")), "{notes:?}");
 }

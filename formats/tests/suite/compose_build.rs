@@ -106,7 +106,7 @@ fn problems_of_a_section_are_only_reported_when_it_is_built() {
         ("dockerfile: a, dockerfile_inline: b", Outcome::Rejected, "remove one"),
         ("network: front", Outcome::Rejected, "expected default or host or none"),
         ("entitlements: [security.insecure]", Outcome::Rejected, "expected network.host"),
-        ("secrets: [npm]", Outcome::Rejected, "add it under `secrets:`"),
+        ("secrets: [npm]", Outcome::Rejected, "add it under the top-level `secrets:`"),
         ("tags: ['a@sha256:0']", Outcome::Rejected, "use NAME or NAME:TAG"),
         ("additional_contexts: {a: 'service:db'}", Outcome::Rejected, "no service `db`"),
         ("additional_contexts: {a: 'service:web'}", Outcome::Rejected, "cycle"),

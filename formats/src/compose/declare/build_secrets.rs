@@ -54,7 +54,9 @@ fn parse_item(from: &Cursor<'_>) -> Option<(String, Secret)> {
         let known =
             section.iter().flat_map(|section| section.node.entries()).map(|(known, _)| known.name.as_str());
         let (hint, key) = (typo_hint(key, known.filter(|known| *known != key)), sanitize_for_display(key));
-        from.reject(format!("the file does not declare `{key}`; add it under `secrets:`{hint}"));
+        from.reject(format!(
+            "the file does not declare `{key}`; add it under the top-level `secrets:`{hint}"
+        ));
         return None;
     };
     let id = from.get("target").and_then(|target| target.text()).unwrap_or(key);

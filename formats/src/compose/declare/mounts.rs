@@ -109,7 +109,12 @@ fn volumes(from: &Cursor<'_>, into: &mut Draft) {
             parse_object(&item, &[MOUNT_KEYS], &mut entry);
             Some(MountEntry { scope: parse_scope(&item), ..entry })
         } else {
-            item.parse_with(parse_short_form)
+            item.parse_with(|text| {
+                if text.starts_with(':') {
+                    item.warn("the source is empty, so this is an anonymous volume; is a variable unset?");
+                }
+                parse_short_form(text)
+            })
         };
         let Some(entry) = entry else { continue };
         if !entry.target.starts_with('/') {

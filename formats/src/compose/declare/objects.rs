@@ -92,7 +92,7 @@ pub(super) fn find<'o, T>(
     if found.is_none() {
         let hint = typo_hint(key, objects.keys().map(String::as_str));
         from.reject(format!(
-            "the file does not declare `{}`; add it under `{section}:`{hint}",
+            "the file does not declare `{}`; add it under the top-level `{section}:`{hint}",
             sanitize_for_display(key)
         ));
     }
