@@ -118,7 +118,7 @@ pub use control_loop::{ControlLoop, tick};
 pub use ids::{ClusterId, ContentId, NetworkId, NodeId, PayloadId, RaftId, ServiceId, TaskId};
 pub use liveness::Heartbeats;
 pub use plan::Plan;
-pub use service_warnings::{canary_only_warning, cron_job_warnings, service_warnings};
+pub use service_warnings::{canary_only_warning, cron_job_warnings, service_warnings, warnings_by_service};
 pub use state::events;
 pub use state::{
     ApplyResult, Change, NewTask, Proposal, Report, RequestCache, RequestId, Rollback, Snapshot,

@@ -6,11 +6,21 @@ use crate::state::State;
 use crate::{
     api_programs, conditions, host_network, orchestrator, route_status, unschedulable, volumes, writers,
 };
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 /// All warnings about a service as it is now.
 pub fn service_warnings(state: &State, service: ServiceId) -> Vec<String> {
+    all_warnings(state, service, route_status::service_warnings(state, service))
+}
+
+/// The [`service_warnings`] of many services, which is much faster than a call for each.
+pub fn warnings_by_service(state: &State, services: &[ServiceId]) -> BTreeMap<ServiceId, Vec<String>> {
+    let route_warnings = route_status::warnings_by_service(state, services).into_iter();
+    route_warnings.map(|(id, warnings)| (id, all_warnings(state, id, warnings))).collect()
+}
+
+fn all_warnings(state: &State, service: ServiceId, route_warnings: Vec<String>) -> Vec<String> {
     let mut warnings = writers::shared_write_warnings(state, service);
     warnings.extend(volumes::volume_warnings(state, service));
     warnings.extend(unschedulable::global_service_reasons(state, service));
@@ -26,7 +36,7 @@ pub fn service_warnings(state: &State, service: ServiceId) -> Vec<String> {
     warnings.extend(paused_nodes_warning(state, service));
     warnings.extend(state.service(service).into_iter().flat_map(|it| crate::canary::warnings(state, it)));
     warnings.extend(state.service(service).and_then(|it| canary_only_warning(it)));
-    warnings.extend(route_status::service_warnings(state, service));
+    warnings.extend(route_warnings);
     warnings.extend(state.service(service).into_iter().flat_map(|it| crate::namespaces::warnings(state, it)));
     warnings
 }

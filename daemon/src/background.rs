@@ -20,10 +20,12 @@ pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
     tokio::task::spawn_blocking(work)
 }
 
-/// The longest list that is built directly on the async runtime.
+/// Work on more objects than this does not run directly on the async runtime.
 pub(crate) const INLINE_OBJECTS_MAX: usize = 100;
 /// Builds the responses of list requests.
 static LISTINGS: WorkQueue = WorkQueue::new(2);
+/// Simulates dry runs, which can take much longer than other requests.
+pub(crate) static DRY_RUNS: WorkQueue = WorkQueue::new(4);
 /// Computes the problems and explanations that `status` and `why` show.
 pub(crate) static DIAGNOSTICS: WorkQueue = WorkQueue::new(2);
 

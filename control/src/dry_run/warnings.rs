@@ -4,10 +4,10 @@ use super::simulation::Simulation;
 use crate::admission::{Request, admit, find_release, find_service, rollback_warnings, stack_warnings};
 use crate::model::{Availability, Task};
 use crate::orchestrator::is_blocked_by_disruption_budget;
-use crate::service_warnings;
 use crate::state::{Proposal, State};
 use crate::time::Timestamp;
 use crate::volumes::switch_warnings;
+use crate::warnings_by_service;
 
 /// Warnings about the services that a request creates or changes. A rejected request has none.
 pub fn request_warnings(state: &State, request: &Request, now: Timestamp) -> Vec<String> {
@@ -17,11 +17,8 @@ pub fn request_warnings(state: &State, request: &Request, now: Timestamp) -> Vec
         return Vec::new();
     }
     let is_changed = |id: &_| super::comparable_spec(state, *id) != super::comparable_spec(&requested, *id);
-    let of_services = requested
-        .service_ids()
-        .into_iter()
-        .filter(is_changed)
-        .flat_map(|id| service_warnings(&requested, id));
+    let changed = Vec::from_iter(requested.service_ids().into_iter().filter(is_changed));
+    let of_services = warnings_by_service(&requested, &changed).into_values().flatten();
     let changed_jobs =
         requested.cron_jobs().filter(|job| state.cron_job(&job.name).is_none_or(|it| it.job != job.job));
     let of_jobs =

@@ -31,7 +31,10 @@ pub fn route_problems(state: &State, certificates: &[ParsedCertificate], now: Ti
             let has_failed_order = || {
                 inspector.route_certificate(route).and_then(|it| it.order_record?.failure.as_ref()).is_some()
             };
-            match inspector.route_problem(routed.service, route) {
+            match inspector
+                .route_problem(routed.service, route)
+                .or_else(|| inspector.plain_http_problem(routed.service, route))
+            {
                 // These problems are already reported for the service or for the ACME order.
                 None | Some(RouteProblem::NoReadyTask(_)) => {}
                 Some(RouteProblem::Certificate(_)) if has_failed_order() => {}

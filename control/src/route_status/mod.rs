@@ -12,6 +12,7 @@ mod webhooks;
 pub use certificate::{CertificateStatus, ParsedCertificate};
 pub use exposure::describe_settings_effects as settings_warnings;
 pub(crate) use warnings::ignored_labels_reason;
+pub(crate) use warnings::warnings_by_service;
 pub use warnings::{cluster_warnings, service_warnings};
 
 use crate::http::{self, GATEWAY_PORTS, ServiceRoutes};
@@ -155,6 +156,12 @@ impl<'a> RouteInspector<'a> {
             problem.or_else(|| self.redirect_loop(route)).or_else(|| self.upstream_problem(service, route));
         let is_redirected = uses_tls && !request.is_tls && !route.redirects_to_https();
         Some(RoutingExplanation { service, route, uses_tls, is_redirected, problem })
+    }
+
+    /// The problem of a plain HTTP route whose port a service publishes, even if HTTPS still reaches the route.
+    pub(crate) fn plain_http_problem(&self, service: &Service, route: &Route) -> Option<RouteProblem> {
+        self.port_problem(service, false)
+            .filter(|_| route.entry_points.accept(false) && !route.requires_tls())
     }
 
     /// Why gateways cannot serve the HTTP or HTTPS port, if they cannot.

@@ -281,3 +281,25 @@ fn the_passwords_of_a_route_stay_usable_and_reach_gateways() {
         crate::assignment::for_node(&testbed.state, testbed.state.nodes().next().expect("a node").id);
     assert!(assignment.payload_ids.contains(&good) && assignment.route_files.password_files["users"] == good);
 }
+
+#[test]
+fn status_reports_a_plain_route_whose_port_is_published() {
+    let mut testbed = testbed();
+    testbed.service(native("web", &["web.test=80"]));
+    let mut proxy = spec("proxy", 0);
+    proxy.endpoint.ports = vec![crate::testing::port(Some(80), 80, crate::model::PortMode::Ingress)];
+    testbed.service(proxy);
+    run(&mut testbed);
+    let problems = crate::problems::route_problems(&testbed.state, &[], testbed.now);
+    assert!(problems.iter().any(|it| it.message.contains("service proxy publishes port 80")), "{problems:?}");
+}
+
+#[test]
+fn a_route_conflicts_with_other_spellings_of_itself() {
+    for (first, second) in [("Web.Test./=80", "web.test=80"), ("https://*.a.test/x=80", "*.A.test/x=80")] {
+        let mut testbed = testbed();
+        testbed.service(native("first", &[first]));
+        let create = Admit::CreateService { spec: native("second", &[second]), networks: Vec::new() };
+        assert!(testbed.message(&create).contains("already serves"), "{second}");
+    }
+}

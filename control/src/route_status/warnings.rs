@@ -7,29 +7,55 @@ use crate::ids::ServiceId;
 use crate::model::{ACME_LABEL, Service, Settings};
 use crate::state::State;
 use rswarm_routes::{Middleware, Route, labels};
-use std::collections::BTreeSet;
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
 
-/// The problems of a service's routes that will not resolve on their own.
-pub fn service_warnings(state: &State, id: ServiceId) -> Vec<String> {
-    let (Some(cluster), Some(service)) = (state.cluster(), state.service(id)) else { return Vec::new() };
-    let settings = &cluster.settings;
-    let mut warnings = Vec::from_iter(unread_labels_warning(settings, service));
-    let had_routes = service
-        .previous
-        .last()
-        .is_some_and(|it| !it.spec.endpoint.http.is_empty() || http::has_traefik_labels(settings, &it.spec));
-    if !had_routes && !http::is_routed(state, settings, service) {
-        return warnings;
+/// The problems of these services' routes that will not resolve on their own. The cluster's routes are compiled at most
+/// once.
+pub(crate) fn warnings_by_service(state: &State, ids: &[ServiceId]) -> BTreeMap<ServiceId, Vec<String>> {
+    let Some(settings) = state.cluster().map(|cluster| &cluster.settings) else { return BTreeMap::new() };
+    let routed_services = LazyCell::new(|| http::routed_services(state));
+    let inspector =
+        LazyCell::new(|| RouteInspector::new(state, settings, &routed_services, &[], state.cluster_time()));
+    let gaps = LazyCell::new(|| exposure::protection_gaps(&routed_services, &inspector.router));
+    let has_user_certificate = LazyCell::new(|| {
+        state.contents().any(|it| it.is_certificate() && !it.labels.contains_key(ACME_LABEL))
+    });
+    let mut by_service = BTreeMap::new();
+    for service in ids.iter().filter_map(|id| state.service(*id)) {
+        let mut warnings = Vec::from_iter(unread_labels_warning(settings, service));
+        let had_routes = service.previous.last().is_some_and(|it| {
+            !it.spec.endpoint.http.is_empty() || http::has_traefik_labels(settings, &it.spec)
+        });
+        if had_routes || http::is_routed(state, settings, service) {
+            warnings.extend(exposure::removed_protections(
+                settings,
+                service,
+                &routed_services,
+                &inspector.router,
+            ));
+            let own_gaps = gaps.iter().filter(|(names, _)| names.contains(&service.spec.name.as_str()));
+            warnings.extend(own_gaps.map(|(_, text)| text.clone()));
+            if let Some(routed) = routed_services.iter().find(|routed| routed.service.id == service.id) {
+                warnings.extend(current_route_warnings(&inspector, routed, *has_user_certificate));
+            }
+        }
+        by_service.insert(service.id, warnings);
     }
-    let routed_services = http::routed_services(state);
-    let inspector = RouteInspector::new(state, settings, &routed_services, &[], state.cluster_time());
-    warnings.extend(exposure::removed_protections(settings, service, &routed_services, &inspector.router));
-    let gaps = exposure::protection_gaps(&routed_services, &inspector.router).into_iter();
-    warnings
-        .extend(gaps.filter(|(names, _)| names.contains(&service.spec.name.as_str())).map(|(_, text)| text));
-    let Some(routed) = routed_services.iter().find(|routed| routed.service.id == id) else { return warnings };
-    let has_user_certificate =
-        state.contents().any(|it| it.is_certificate() && !it.labels.contains_key(ACME_LABEL));
+    by_service
+}
+
+/// The problems of one service's routes that will not resolve on their own.
+pub fn service_warnings(state: &State, id: ServiceId) -> Vec<String> {
+    warnings_by_service(state, &[id]).remove(&id).unwrap_or_default()
+}
+
+fn current_route_warnings(
+    inspector: &RouteInspector<'_>,
+    routed: &ServiceRoutes<'_>,
+    has_user_certificate: bool,
+) -> Vec<String> {
+    let (state, settings, service) = (inspector.state, inspector.settings, routed.service);
     let uncertified =
         routed.routes.iter().filter(|it| it.requires_tls() && !has_user_certificate).filter_map(|route| {
             let host =
@@ -37,7 +63,8 @@ pub fn service_warnings(state: &State, id: ServiceId) -> Vec<String> {
             let reason = certificates::select_issuer(state, settings, &host).err()?;
             Some(format!("service {}: {host} has no certificate: {reason}", service.spec.name))
         });
-    warnings.extend(route_warnings(&inspector, routed).chain(uncertified).collect::<BTreeSet<_>>());
+    let mut warnings =
+        Vec::from_iter(route_warnings(inspector, routed).chain(uncertified).collect::<BTreeSet<_>>());
     warnings.extend(label_warnings(routed));
     warnings
 }

@@ -283,7 +283,7 @@ fn a_rotated_secret_outlasts_deployments_until_its_file_changes() {
         assert_eq!(current(&shop), Some(rotated));
     }
     assert!(
-        stack_warnings(&shop.world.state, &with(3, leaked)).concat().contains("secret key keeps the value")
+        stack_warnings(&shop.world.state, &with(3, leaked)).concat().contains("secret key uses the value")
     );
     shop.world
         .submit(&Request::RollbackSet { owner: "shop".into(), to: Some(1) })
@@ -293,7 +293,7 @@ fn a_rotated_secret_outlasts_deployments_until_its_file_changes() {
     assert_eq!(current(&shop), Some(edited));
     let (state, rollback) = (&shop.world.state, Request::RollbackSet { owner: "shop".into(), to: Some(2) });
     let warnings = rswarm_control::dry_run::request_warnings(state, &rollback, state.cluster_time());
-    assert!(warnings.concat().contains("secret key keeps the value"), "{warnings:?}");
+    assert!(warnings.concat().contains("secret key uses the value"), "{warnings:?}");
     shop.world.submit(&rollback).expect("it is in the history");
     assert_eq!(current(&shop), Some(rotated), "release 2 ran with it");
     shop.deploy(with(2, leaked));

@@ -39,7 +39,7 @@ impl Control {
         self.check_uploads(&decision_inputs.state, &operation).await?;
         let (state, planned, now) = (decision_inputs.state.clone(), operation.clone(), decision_inputs.now);
         let found =
-            crate::background::spawn_blocking(move || dry_run::request_warnings(&state, &planned, now)).await;
+            crate::background::DRY_RUNS.run(move || dry_run::request_warnings(&state, &planned, now)).await;
         warnings.extend(found.map_err(|error| Status::internal(format!("the dry run failed: {error}")))?);
         let (outcome, _) = run_simulation(decision_inputs, self.caller().clone(), operation).await?;
         let response = pb::Rehearsal::from(&outcome);
@@ -344,12 +344,13 @@ async fn run_simulation(
     caller: Arc<Caller>,
     operation: AdmissionRequest,
 ) -> Result<(DryRunOutcome, RequestResult), Status> {
-    let result = crate::background::spawn_blocking(move || {
-        let (state, now) = (&decision_inputs.state, decision_inputs.now);
-        let (changes, _) = admit_as(state, &caller, None, &operation, now)?;
-        crate::manager::interpreted_secrets::check(state, &changes, now)?;
-        simulate_as(state, &caller, &operation, now)
-    })
-    .await;
+    let result = crate::background::DRY_RUNS
+        .run(move || {
+            let (state, now) = (&decision_inputs.state, decision_inputs.now);
+            let (changes, _) = admit_as(state, &caller, None, &operation, now)?;
+            crate::manager::interpreted_secrets::check(state, &changes, now)?;
+            simulate_as(state, &caller, &operation, now)
+        })
+        .await;
     result.map_err(|error| Status::internal(format!("the dry run failed: {error}")))?.map_err(rejected)
 }

@@ -13,7 +13,7 @@ use rswarm_control::admission::{
 use rswarm_control::model::{ContentKind, CronJob, DeclaredService, Release, namespace_of, qualify};
 use rswarm_control::rollout::RequestCommit;
 use rswarm_control::state::State;
-use rswarm_control::{cron_job_warnings, service_warnings, volumes};
+use rswarm_control::{cron_job_warnings, volumes, warnings_by_service};
 use rswarm_proto::v1 as pb;
 use tonic::{Request, Status};
 
@@ -49,8 +49,12 @@ impl Control {
         let (_, _, commit) = self.commit(request_id, operation).await?;
         // Use the unfiltered state, because warnings depend on the ports and routes of all namespaces.
         let after = self.unrestricted_state()?;
-        let mut response = apply_set_response(&before, &after, commit, &set);
-        response.warnings.extend(stack_warnings(&after, &set));
+        let response = crate::background::build_list(set.services.len(), move || {
+            let mut response = apply_set_response(&before, &after, commit, &set);
+            response.warnings.extend(stack_warnings(&after, &set));
+            response
+        })
+        .await?;
         Ok(pb::ApplySetResponse {
             warnings: [warnings, response.warnings].concat(),
             images,
@@ -171,11 +175,17 @@ pub(super) fn apply_set_response(
     let (owner, release) = (set.owner.clone(), release.map_or(0, |release| release.number));
     let mut response = pb::ApplySetResponse { owner, release, ..Default::default() };
     response.warnings.extend(rswarm_control::sync::pause_notice(after, &set.owner));
+    let outcomes = Vec::from_iter(outcomes);
+    let services = outcomes
+        .iter()
+        .filter(|it| it.kind == "service")
+        .filter_map(|it| Some(after.service_by_name(&it.name)?.id));
+    let mut warnings = warnings_by_service(after, &Vec::from_iter(services));
     for outcome in outcomes {
         let mut object = pb::apply_set_response::Object::from(&outcome);
         if let Some(service) = after.service_by_name(&outcome.name).filter(|_| outcome.kind == "service") {
             (object.version, object.revision) = (commit.version(service), service.revision);
-            response.warnings.extend(service_warnings(after, service.id));
+            response.warnings.extend(warnings.remove(&service.id).unwrap_or_default());
             response.warnings.extend(volumes::switch_warnings(before, Some(set), service.desired_spec()));
         }
         if outcome.kind == "cron job" {
@@ -196,7 +206,7 @@ pub(super) fn list(state: &State, owners: &[String]) -> Result<pb::ListSetsRespo
         by_owner.entry(release.set.owner.clone()).or_default();
     }
     if let Some(unknown) = owners.iter().find(|owner| !by_owner.contains_key(*owner)) {
-        return Err(Status::not_found(format!("nothing is deployed under the name {unknown}")));
+        return Err(Status::not_found(format!("no such stack: {unknown}")));
     }
     let matching = by_owner.into_iter().filter(|(owner, _)| owners.is_empty() || owners.contains(owner));
     Ok(pb::ListSetsResponse {

@@ -4,6 +4,7 @@ mod id_lock;
 mod views;
 
 use super::load::LoadMonitor;
+use crate::background::{INLINE_OBJECTS_MAX, spawn_blocking};
 use crate::clock;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -96,7 +97,8 @@ pub enum WriteError {
     Level(u32),
     /// The request timed out. It may still be applied.
     #[error(
-        "timed out after {} s: the managers are overloaded, or no majority of them is online (see `rswarm status`)",
+        "timed out after {} s: the managers are overloaded, or no majority of them is online (see `rswarm status`); \
+         a requested change may still take effect",
         WRITE_TIMEOUT.as_secs()
     )]
     Timeout,
@@ -266,10 +268,7 @@ impl Cluster {
                 let state = self.view.state.load_full();
                 let now = clock::cluster_time_after(state.cluster_time());
                 let caller = self.view.caller.as_deref();
-                let (mut changes, response) = match caller {
-                    Some(caller) => admission::admit_as(&state, caller, id, request, now)?,
-                    None => admission::admit_once(&state, id, request, now)?,
-                };
+                let (mut changes, response) = self.run_admission(&state, id, request, now).await?;
                 drop(admission_guard.take());
                 if changes.is_empty() {
                     return Ok((response, state.applied_index()));
@@ -309,6 +308,33 @@ impl Cluster {
         tokio::time::timeout(WRITE_TIMEOUT, work).await.unwrap_or(Err(WriteError::Timeout))
     }
 
+    /// Runs admission, on a blocking thread if the request or the state is large enough to delay other tasks.
+    async fn run_admission(
+        &self,
+        state: &Arc<State>,
+        id: Option<RequestId>,
+        request: &Request,
+        now: Timestamp,
+    ) -> Result<(Vec<Change>, RequestResult), WriteError> {
+        let (state, caller) = (state.clone(), self.view.caller.clone());
+        let is_large = caller.is_some()
+            && state.services().take(INLINE_OBJECTS_MAX).count() + declared_service_count(request)
+                >= INLINE_OBJECTS_MAX;
+        let admit = move |request: &Request| match &caller {
+            Some(caller) => admission::admit_as(&state, caller, id, request, now),
+            None => admission::admit_once(&state, id, request, now),
+        };
+        if !is_large {
+            return Ok(admit(request)?);
+        }
+        let request = request.clone();
+        match spawn_blocking(move || admit(&request)).await.map_err(|error| error.try_into_panic()) {
+            Ok(result) => Ok(result?),
+            Err(Ok(panic)) => std::panic::resume_unwind(panic),
+            Err(Err(_shutdown)) => Err(ProposeError::Unavailable.into()),
+        }
+    }
+
     async fn lock_admission(&self) -> tokio::sync::MutexGuard<'_, ()> {
         if let Ok(guard) = self.admission_lock.try_lock() {
             return guard;
@@ -346,6 +372,14 @@ impl Cluster {
             }
             _ => Err(WriteError::RequestResult),
         }
+    }
+}
+
+fn declared_service_count(request: &Request) -> usize {
+    match request {
+        Request::By { request, .. } | Request::WithData { request, .. } => declared_service_count(request),
+        Request::ApplySet(set) => set.services.len(),
+        _ => 0,
     }
 }
 

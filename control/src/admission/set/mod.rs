@@ -107,7 +107,7 @@ pub(super) fn remove(state: &State, owner: &str, now: Timestamp) -> AdmissionRes
         ));
     }
     if owned.is_empty() && !is_released {
-        return Err(Rejection::NotFound(format!("nothing is deployed under the name {owner}")));
+        return Err(Rejection::NotFound(format!("no such stack: {owner}")));
     }
     let set = DeclaredSet { owner: owner.to_owned(), prune: true, ..DeclaredSet::default() };
     let (mut changes, _) = plan_changes(state, &set, &owned, &[], now)?;

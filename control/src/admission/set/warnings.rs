@@ -35,7 +35,7 @@ pub fn stack_warnings(state: &State, set: &DeclaredSet) -> Vec<String> {
     let mut warnings: Vec<String> = rotated
         .map(|spec| {
             format!(
-                "{0} {1} keeps the value from `rswarm {0} update`, which is newer than this release's; update the \
+                "{0} {1} uses the value from `rswarm {0} update`, which is newer than this release's; update the \
                 project's files to match",
                 spec.kind, spec.name
             )

@@ -189,5 +189,5 @@ fn all_objects_of_an_owner_are_removed_with_its_releases() {
     testbed.report(task, Observed::Shutdown);
     testbed.tick();
     assert!(testbed.state.network_by_name("back").is_none());
-    assert_eq!(testbed.message(&remove), "NotFound: nothing is deployed under the name shop");
+    assert_eq!(testbed.message(&remove), "NotFound: no such stack: shop");
 }
