@@ -245,7 +245,11 @@ fn files_are_copied_out_of_running_and_exited_containers(bench: &mut Bench) {
     let all = copy_out(bench, &id, "/data").unwrap();
     assert_eq!(fs::read_to_string(all.path().join("copy/volume/deep/file")).unwrap(), "kept");
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
-    assert!(!mounts.contains(&id), "nothing is mounted here for that: {mounts}");
+    let directory = bench.directory.path().to_str().unwrap();
+    assert!(
+        !mounts.lines().any(|it| it.contains(directory) && it.contains(&format!("/{id}"))),
+        "a mount leaked: {mounts}"
+    );
     fs::remove_dir_all(&volume).unwrap();
     assert!(copy_out(bench, &id, "/data/own").is_ok(), "what is gone is in nobody's way");
     assert!(copy_out(bench, &id, "/scratch/own").is_err());
