@@ -122,6 +122,14 @@ impl ShortMount {
         let (source, target, options) = match parts[..] {
             [target] => ("", target, ""),
             [source, target] => (source, target, ""),
+            [drive, path, target, ..]
+                if drive.len() == 1 && path.starts_with(['\\', '/']) && target.starts_with('/') =>
+            {
+                return Err(
+                    "the source is a Windows path; use a relative path, a path on the node or a volume"
+                        .into(),
+                );
+            }
             [source, target, options] => (source, target, options),
             _ => return Err(format!("`{}` is not SOURCE:TARGET[:ro]", sanitize_for_display(text))),
         };

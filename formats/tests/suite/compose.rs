@@ -843,3 +843,21 @@ fn an_empty_volume_source_is_noted() {
     let notes = diagnostics(&with("volumes: [':/data']"), Outcome::Noted);
     assert!(notes.iter().any(|note| note.contains("the source is empty")), "{notes:?}");
 }
+
+#[test]
+fn a_common_mistake_gets_one_error_with_the_fix() {
+    for (line, fix) in [
+        ("ports: [8080: 80]", "replace `: ` with `:`"),
+        ("volumes: [data: /data]", "replace `: ` with `:`"),
+        ("environment: [PASSWORD: hunter2]", "replace `: ` with `=`"),
+        ("labels: [header=Accept: all]", "put it in quotes"),
+        ("deploy: {ports: [80]}", "move it out of `deploy:`"),
+        (r"volumes: ['C:\data:/data:ro']", "a Windows path"),
+    ] {
+        let errors = diagnostics(&with(line), Outcome::Rejected);
+        assert!(
+            matches!(&errors[..], [error] if error.contains(fix) && !error.contains("hunter2")),
+            "{line}: {errors:?}"
+        );
+    }
+}

@@ -234,6 +234,30 @@ impl<'a> Cursor<'a> {
         items.map(item).collect()
     }
 
+    /// Rejects a list item such as `- 8080: 80`, which YAML reads as a mapping because of the space, unless its key
+    /// belongs to the long syntax. Returns whether it was rejected.
+    pub(super) fn reject_accidental_mapping(
+        &self,
+        separator: char,
+        is_long_syntax: impl Fn(&str) -> bool,
+    ) -> bool {
+        if !self.is_map() {
+            return false;
+        }
+        let [(key, value)] = &self.entries()[..] else { return false };
+        if is_long_syntax(key) || value.node.text().is_none() {
+            return false;
+        }
+        // The value is not repeated, because it may be a password.
+        let fix = if key.contains('=') {
+            "put it in quotes".into()
+        } else {
+            format!("replace `: ` with `{separator}`")
+        };
+        self.reject(format!("YAML reads this item as a mapping; {fix}"));
+        true
+    }
+
     /// The items of a list. A scalar is treated as a list of one.
     pub(super) fn one_or_many(&self) -> Vec<Self> {
         if self.node.text().is_some() { vec![self.clone()] } else { self.items() }
@@ -321,7 +345,9 @@ impl<'a> Cursor<'a> {
                 Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
                 None => (text, None),
             };
-            return self.strings().into_iter().map(pair).collect();
+            let items =
+                self.items().into_iter().filter(|item| !item.reject_accidental_mapping('=', |_| false));
+            return items.filter_map(|item| Some(pair(item.text()?.to_owned()))).collect();
         }
         let pair = |(name, value): (&str, Self)| {
             let text = if value.is_null() { None } else { Some(value.text()?) };

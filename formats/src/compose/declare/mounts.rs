@@ -104,6 +104,9 @@ fn parse_propagation(text: &str) -> Result<Propagation, String> {
 
 fn volumes(from: &Cursor<'_>, into: &mut Draft) {
     for (index, item) in from.items().into_iter().enumerate() {
+        if item.reject_accidental_mapping(':', |key| MOUNT_KEYS.iter().any(|(known, ..)| *known == key)) {
+            continue;
+        }
         let entry = if item.is_map() {
             let mut entry = MountEntry::default();
             parse_object(&item, &[MOUNT_KEYS], &mut entry);

@@ -39,6 +39,9 @@ pub(super) const PORT_KEYS: &[Key<Port>] = &[
 
 fn parse_ports(from: &Cursor<'_>, into: &mut Draft) {
     for item in from.items() {
+        if item.reject_accidental_mapping(':', |key| key.starts_with(char::is_alphabetic)) {
+            continue;
+        }
         let port = if item.is_map() {
             let (address, published, target) = (String::new(), String::new(), String::new());
             let mut port =

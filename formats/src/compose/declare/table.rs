@@ -61,7 +61,13 @@ pub(super) fn parse_object<T>(from: &Cursor<'_>, tables: &[&[Key<T>]], into: &mu
         }
         let Some((_, handling, warning)) = keys().find(|(known, ..)| *known == name) else {
             let is_service = keys().any(|(known, ..)| *known == "deploy");
+            let is_deploy = keys().any(|(known, ..)| *known == "update_config");
             let hint = match name {
+                "ports" | "volumes" | "networks" | "environment" | "healthcheck" | "secrets" | "configs"
+                    if is_deploy =>
+                {
+                    "; move it out of `deploy:`, beside `image`".into()
+                }
                 "placement" | "replicas" | "resources" | "restart_policy" | "update_config" if is_service => {
                     "; move it under `deploy:`".into()
                 }

@@ -301,8 +301,8 @@ fn to_syntax_error(error: &ScanError, text: &str) -> SyntaxError {
         }
         ErrorKind::UnclosedFlowCollection { open } => format!("the bracket `{open}` is not closed"),
         ErrorKind::UnknownAnchor | ErrorKind::MissingAnchorOrAliasName => {
-            "unknown anchor: `*` and `&` begin an alias or an anchor, so a string that begins with one \
-             needs quotes"
+            "unknown anchor: define `&name` before `*name`, in the same file; a string that begins with `*` or \
+             `&` needs quotes"
                 .to_owned()
         }
         ErrorKind::UnexpectedCharacter { character } => {
