@@ -52,10 +52,10 @@ pub use self::{
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a peer may take to send the first message on a stream.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The retry interval for a port that could not be bound.
-const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// The bind retry delay right after a listener was closed.
-const REBIND_DELAY: Duration = Duration::from_millis(50);
+/// The longest delay before another attempt to bind a port.
+const BIND_RETRY_MAX: Duration = Duration::from_secs(2);
+/// The first such delay, which doubles with each attempt.
+const BIND_RETRY_MIN: Duration = Duration::from_millis(50);
 /// The maximum number of concurrent connections through this node's published ports.
 const CONNECTIONS_MAX: usize = 16 << 10;
 /// The maximum bytes of queued datagrams on this node, across all published ports.
@@ -182,9 +182,11 @@ impl Ingress {
     async fn listen(self: Arc<Self>, events: mpsc::UnboundedSender<PortEvent>) {
         let mut view = self.view.clone();
         let mut listeners: BTreeMap<(Protocol, Binding, IpAddr), CancellationToken> = BTreeMap::new();
+        // The first retries are quick, because the port may belong to a listener or a gateway that is just closing it.
+        let mut retry = BIND_RETRY_MIN;
         loop {
             let table = view.borrow_and_update().table.clone();
-            let (mut states, open) = (BTreeMap::new(), listeners.len());
+            let mut states = BTreeMap::new();
             listeners.retain(|(protocol, port, _), listener| {
                 let keep = table.ports.iter().any(|it| it.protocol == *protocol && it.binding() == *port);
                 if !keep {
@@ -192,8 +194,6 @@ impl Ingress {
                 }
                 keep
             });
-            // A socket that was just closed can briefly block a new bind to the same port.
-            let retry = if listeners.len() < open { REBIND_DELAY } else { BIND_RETRY_INTERVAL };
             for published in &table.ports {
                 let state = states.entry((published.protocol, published.port)).or_insert(PortState::Open);
                 for ip in listen::bind_addresses(published.host_ip.unwrap_or(self.listen)) {
@@ -218,8 +218,11 @@ impl Ingress {
             self.report_port_states(states, &events);
             tokio::select! {
                 () = self.closing.cancelled() => return,
-                () = tokio::time::sleep(retry), if failed => {}
-                changed = view.changed() => if changed.is_err() { return },
+                () = tokio::time::sleep(retry), if failed => retry = BIND_RETRY_MAX.min(retry * 2),
+                changed = view.changed() => match changed {
+                    Ok(()) => retry = BIND_RETRY_MIN,
+                    Err(_) => return,
+                },
             }
         }
     }
