@@ -16,10 +16,12 @@ pub use crate::lookup::ObjectRef;
 pub use sync::explain_sync;
 
 use crate::control_loop;
-use crate::ids::NodeId;
+use crate::ids::{NodeId, ServiceId};
 use crate::liveness::{self, Heartbeats};
 use crate::model::CronJob;
 use crate::plan::{RecordedWait, WaitReason, WaitSubject};
+use crate::problems::{Subject, route_problems};
+use crate::route_status::ParsedCertificate;
 pub use crate::scheduler::{Criterion, PlacementRank};
 use crate::state::State;
 use crate::time::Timestamp;
@@ -100,6 +102,20 @@ pub fn explain(
             .map(|service| sync::with_sync_status(state, service, now, explainer.explain_service(service))),
         ObjectRef::Node(node) => state.node(node).map(|node| explainer.explain_node(node, state)),
     }
+}
+
+/// Returns the problems of a service's HTTP routes, as facts of its explanation. `now` is the wall-clock time.
+pub fn route_facts(
+    state: &State,
+    certificates: &[ParsedCertificate],
+    now: Timestamp,
+    service: ServiceId,
+) -> Vec<(&'static str, String)> {
+    let problems = route_problems(state, certificates, now).into_iter();
+    problems
+        .filter(|it| matches!(it.subject, Subject::Service(_, id) if id == service))
+        .map(|it| ("Trouble", it.message))
+        .collect()
 }
 
 /// Like [`explain`], for a node. It names only the objects in `view`, but its totals are those of the whole `state`.

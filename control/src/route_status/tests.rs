@@ -283,7 +283,7 @@ fn the_passwords_of_a_route_stay_usable_and_reach_gateways() {
 }
 
 #[test]
-fn status_reports_a_plain_route_whose_port_is_published() {
+fn status_and_why_report_a_plain_route_whose_port_is_published() {
     let mut testbed = testbed();
     testbed.service(native("web", &["web.test=80"]));
     let mut proxy = spec("proxy", 0);
@@ -292,6 +292,12 @@ fn status_reports_a_plain_route_whose_port_is_published() {
     run(&mut testbed);
     let problems = crate::problems::route_problems(&testbed.state, &[], testbed.now);
     assert!(problems.iter().any(|it| it.message.contains("service proxy publishes port 80")), "{problems:?}");
+    let facts = |name| {
+        let service = testbed.state.service_by_name(name).expect("it exists").id;
+        crate::explain::route_facts(&testbed.state, &[], testbed.now, service)
+    };
+    assert!(facts("web").iter().any(|(_, text)| text.contains("service proxy publishes port 80")));
+    assert_eq!(facts("proxy"), []);
 }
 
 #[test]

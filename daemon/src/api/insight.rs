@@ -5,7 +5,7 @@ use super::control::{Control, rejected};
 use crate::clock;
 use crate::rpc::Reply;
 use rswarm_control::admission::{find_any, find_cron_job};
-use rswarm_control::explain::{ObjectRef, explain, explain_cron_job, explain_node_in_view};
+use rswarm_control::explain::{ObjectRef, explain, explain_cron_job, explain_node_in_view, route_facts};
 use rswarm_control::liveness::Heartbeats;
 use rswarm_control::state::State;
 use rswarm_control::time::Timestamp;
@@ -71,7 +71,13 @@ impl pb::insight_server::Insight for Control {
         let response = crate::background::DIAGNOSTICS
             .run(move || match object {
                 ObjectRef::Node(node) => explain_node_in_view(&state, &view, &heartbeats, now, node),
-                ObjectRef::Task(_) | ObjectRef::Service(_) => explain(&state, &heartbeats, now, object),
+                ObjectRef::Task(_) => explain(&state, &heartbeats, now, object),
+                ObjectRef::Service(service) => {
+                    let mut explanation = explain(&state, &heartbeats, now, object)?;
+                    let (certificates, _) = crate::host_certificates::load_all(&state);
+                    explanation.facts.extend(route_facts(&state, &certificates, clock::now(), service));
+                    Some(explanation)
+                }
             })
             .await;
         let response = response.map_err(failed)?;
