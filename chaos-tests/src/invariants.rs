@@ -107,21 +107,21 @@ macro_rules! invariants {
 invariants! {
     REPLICAS_AGREE = "replicas agree",
         "Managers that have applied the same entries hold the same state.", Check::Harness;
-    SNAPSHOT_ROUND_TRIPS = "snapshot whole",
+    SNAPSHOT_ROUND_TRIPS = "snapshot round trip",
         "A state restored from its snapshot equals the original.", Check::Harness;
-    ACKNOWLEDGED_IS_APPLIED = "acknowledged stays",
+    ACKNOWLEDGED_IS_APPLIED = "acknowledged writes persist",
         "An acknowledged request has been applied.", Check::Harness;
     IDS_NEVER_REPEAT = "ids never repeat",
         "No object gets an id that another object has had.", Check::Harness;
     STATES_MOVE_FORWARD = "states move forward",
         "The observed and the desired state of a task only move forward.", Check::Step(check_states_move_forward);
-    PLACEMENT_IS_VALID = "placed well",
+    PLACEMENT_IS_VALID = "placement is valid",
         "A task is assigned only to a node that is ready, active and meets its constraints, and to its own if it has one.",
         Check::Step(check_placement);
-    PLACEMENT_RULES_HOLD = "rules are kept",
+    PLACEMENT_RULES_HOLD = "placement rules hold",
         "No assignment violates a taint, the limit of replicas per node or an anti-affinity rule.",
         Check::Step(rules::check_colocation);
-    ONE_DESIRED_TASK = "one wanted task",
+    ONE_DESIRED_TASK = "one desired task",
         "A slot has at most one live task whose desired state is running, unless a node is or was lost.",
         Check::Containers(check_one_desired_task);
     ONE_RUNNING_CONTAINER = "one container runs",
@@ -130,31 +130,31 @@ invariants! {
     FENCED_RUNS_ONCE = "fenced runs once",
         "A slot has at most one running container of tasks that are fenced, whatever happens to nodes that are members.",
         Check::Containers(check_fencing);
-    SLOTS_STAY_RESERVED = "places are kept",
+    SLOTS_STAY_RESERVED = "slots stay reserved",
         "A slot whose task waits for its lost node, or has not certainly stopped there, gets no replacement.",
         Check::Step(check_slots_reserved);
     WITHIN_CAPACITY = "within capacity",
         "The reservations of a node's live tasks do not exceed its capacity.", Check::State(check_capacity);
-    RESOURCES_CLAIMED_ONCE = "given once",
+    RESOURCES_CLAIMED_ONCE = "resources claimed once",
         "No generic resource is overcommitted, and no named resource is assigned twice.",
         Check::State(rules::check_generic_resources);
-    PAYLOADS_EXIST = "bytes are kept",
+    PAYLOADS_EXIST = "payloads exist",
         "Every payload that a version, a service, a revision, a release or a live task references exists.",
         Check::State(contents::check_payloads_exist);
-    PAYLOADS_ARE_DELIVERED = "bytes are delivered",
+    PAYLOADS_ARE_DELIVERED = "payloads are delivered",
         "A node's assignment names the secrets, configs and credentials that its live tasks and its gateway need, and no others.",
         Check::State(contents::check_payloads_delivered);
-    FILES_MATCH_TASKS = "files follow",
+    FILES_MATCH_TASKS = "files match tasks",
         "A node has the payloads that its containers need and, once converged, no others; files match their task's spec.",
         Check::Harness;
-    ORDERS_RESUME = "orders go on",
+    ORDERS_RESUME = "ACME orders resume",
         "The next leader resumes an order that the CA has accepted, until it completes or fails.",
         Check::Step(certificates::check_orders_resume);
-    CERTIFICATES_STAY = "certificates stay",
+    CERTIFICATES_STAY = "certificates are retained",
         "A host with a route keeps its certificate until it expires.", Check::Step(certificates::check_retained);
-    ACME_LIMITS_RESPECTED = "authority is spared",
+    ACME_LIMITS_RESPECTED = "ACME limits respected",
         "The CA receives no more orders than it allows, and almost none while it is rate-limiting.", Check::Harness;
-    HOSTS_ARE_CERTIFIED = "hosts are certified",
+    HOSTS_ARE_CERTIFIED = "hosts have certificates",
         "Once converged, each host of a route has a certificate, which exactly the nodes with a gateway hold.",
         Check::Harness;
     ADDRESSES_UNIQUE = "addresses unique",
@@ -162,15 +162,15 @@ invariants! {
     PORTS_UNIQUE = "ports unique",
         "A port published on every node belongs to one service; one on a task's node to one task there.",
         Check::State(check_ports);
-    NETWORKS_DISJOINT = "networks apart",
+    NETWORKS_DISJOINT = "networks are disjoint",
         "No two networks share a subnet, a VNI or a name.", Check::State(check_networks);
-    BACKENDS_ARE_VALID = "routes lead somewhere",
+    BACKENDS_ARE_VALID = "backends are valid",
         "Every backend is a desired, running, healthy and ready task on a node that is not marked down.",
         Check::State(check_routes);
-    ROUTED_WHEN_HEALTHY = "routed when well",
+    ROUTED_WHEN_HEALTHY = "routed only when healthy",
         "No traffic is routed to a container that has never passed a probe.",
         Check::Containers(check_routed_only_when_healthy);
-    NOT_RUN_AGAIN = "not run again",
+    NOT_RUN_AGAIN = "jobs are not rerun",
         "A completed slot of a job is not run again, and a job stays within its concurrency limit.",
         Check::Step(check_jobs_not_rerun);
     ONE_RUN_PER_TIME = "one run per time", "No scheduled time of a cron job gets a second run.", Check::Harness;
@@ -184,7 +184,7 @@ invariants! {
     RUNS_FINISH = "runs finish",
         "Once converged, no backup is in progress, and a run of a cron job is running only if it has an active task.",
         Check::Converged(schedules::check_runs_finish);
-    WAITS_ONCE = "waits once",
+    WAITS_ONCE = "dependencies block once",
         "A new service that waits for dependencies has no task, and is never blocked again once it has started.",
         Check::Step(check_dependency_wait);
     FAILURES_STOP = "failures stop updates",
@@ -194,32 +194,32 @@ invariants! {
         "A revision that fails every request never gets beyond its canary.", Check::Harness;
     PLAN_IS_FIXPOINT = "plan is a fixpoint",
         "A plan can be applied to the state it was computed from, and leaves nothing to plan.", Check::Harness;
-    INCREMENTAL_PLAN_MATCHES = "memory matters not",
+    INCREMENTAL_PLAN_MATCHES = "incremental plan matches",
         "Incremental reconciliation produces the same plan as reconciliation from scratch.",
         Check::Harness;
-    AFFECTED_NODES_COMPLETE = "told what concerns it",
+    AFFECTED_NODES_COMPLETE = "affected nodes are notified",
         "A node whose assignment or table an entry changes is reported as affected by that entry.",
         Check::Harness;
     STARTED_ONCE = "started once",
         "No task's container is started twice.", Check::Harness;
     RUNS_ONLY_ASSIGNED = "runs only what was assigned",
         "A node starts only tasks that were assigned to it.", Check::Harness;
-    FEATURE_LEVEL_RESPECTED = "all understand",
+    FEATURE_LEVEL_RESPECTED = "feature level respected",
         "Nothing is written that a manager of this cluster does not support yet.", Check::Harness;
-    TOLERATES_MANAGER_LOSS = "any one may be lost",
+    TOLERATES_MANAGER_LOSS = "tolerates manager loss",
         "With three managers or more, writes survive the loss of any one after operations have completed.",
         Check::Harness;
     NOTHING_PANICS = "nothing panics", "No decision panics, whatever happened before it.", Check::Harness;
-    CONVERGES_IN_TIME = "comes to rest",
+    CONVERGES_IN_TIME = "converges in time",
         "After faults have ended the cluster converges in bounded time.", Check::Harness;
-    IDLE_WRITES_NOTHING = "idle is silent", "A converged cluster proposes nothing.", Check::Harness;
+    IDLE_WRITES_NOTHING = "no writes when idle", "A converged cluster proposes nothing.", Check::Harness;
     REPLACED_IN_TIME = "replaced in time",
         "Tasks of an unresponsive node are replaced within 3 s (4 s for the leader), plus their start time.",
         Check::Harness;
-    STATE_MATCHES_CONTAINERS = "belief is fact",
+    STATE_MATCHES_CONTAINERS = "state matches containers",
         "Once converged, the tasks recorded as running match the running containers.",
         Check::Converged(check_state_matches_containers);
-    NO_ORPHANS = "nothing left over",
+    NO_ORPHANS = "no orphaned containers",
         "Once converged, no node has a container of an unknown task.", Check::Converged(check_no_orphans);
     CONVERGED = "converged",
         "Once converged, each slot of each service runs, has exhausted its restart policy, or reports why it is pending.",

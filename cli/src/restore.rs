@@ -247,7 +247,10 @@ fn render(response: &pb::RestoreResponse, now_ms: u64) -> String {
         step("Then restore their volumes", "rswarm volume restore --all");
     }
     if response.has_backup_policies {
-        step("Backups are suspended. Unless this is a rehearsal, resume them", "rswarm backup resume --all");
+        step(
+            "Backups are suspended. Unless this is a test restore, resume them",
+            "rswarm backup resume --all",
+        );
     }
     text + &crate::autolock::unlock_instructions(&response.unlock_key)
 }

@@ -209,7 +209,7 @@ pub fn machine() -> String {
     let load: f64 = load.split(' ').next().and_then(|load| load.parse().ok()).unwrap_or(0.0);
     let busy = if load < cpus as f64 { "not busy before" } else { "busy with other things" };
     let build = if cfg!(debug_assertions) { "debug build" } else { "release build" };
-    format!("{cpus} processors, Linux {}, {busy}, {build}", kernel.unwrap_or_default())
+    format!("{cpus} CPUs, Linux {}, {busy}, {build}", kernel.unwrap_or_default())
 }
 
 /// Like [`machine`], plus the lab's backend if its nodes do not run this binary on the host kernel.
@@ -225,7 +225,7 @@ pub fn machine_of(lab: &Lab) -> String {
         (false, _) => String::new(),
         (true, 1) => ", nodes with a kernel of their own".to_owned(),
         (true, time_scale) => {
-            format!(", nodes on emulated processors that may take {time_scale} times longer")
+            format!(", nodes on emulated CPUs that may take {time_scale} times longer")
         }
     };
     format!("{}{runs}{kernel}", machine())

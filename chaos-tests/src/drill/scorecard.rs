@@ -255,7 +255,7 @@ mod tests {
         };
         Report {
             rounds: 1,
-            machine: "two processors".into(),
+            machine: "two CPUs".into(),
             drill: "leader-kill",
             promise: "Writes continue.",
             verdict,
@@ -286,7 +286,7 @@ mod tests {
         assert!(trials.read("{}").is_err());
         let page = render(&trials);
         assert!(page.contains("**no**, 1 failed") && page.contains("**missed**"), "{page}");
-        assert!(page.contains("Commit abc.") && page.contains("Measured on: two processors."), "{page}");
+        assert!(page.contains("Commit abc.") && page.contains("Measured on: two CPUs."), "{page}");
     }
 
     #[test]

@@ -99,7 +99,7 @@ fn race(dialer: &Daemon, peer: &Daemon) -> Result<()> {
     let (stopped, mut logged) = (Instant::now(), Vec::new());
     // The message only sharpens the timing; without it the race is less likely.
     while stopped.elapsed() < Duration::from_millis(700)
-        && !String::from_utf8_lossy(&logged).contains("overlay peer does not answer")
+        && !String::from_utf8_lossy(&logged).contains("overlay peer is not responding")
     {
         sleep(Duration::from_millis(1));
         log.read_to_end(&mut logged)?;

@@ -174,7 +174,7 @@ fn progress_lines(
     state_label: &str,
 ) -> Vec<String> {
     let mut head = match removal {
-        true => format!("{name}: {} still to stop", format_task_count(progress.tasks.len())),
+        true => format!("{name}: {} still stopping", format_task_count(progress.tasks.len())),
         false if progress.job => {
             let (completed, running) = (progress.completed, progress.running);
             format!(
@@ -377,7 +377,7 @@ mod tests {
     #[test]
     fn a_removal_counts_remaining_tasks() {
         let lines = progress_lines("web", &progress(State::Converging, 0, 0), true, "running");
-        assert_eq!(lines[0], "web: 2 tasks still to stop");
+        assert_eq!(lines[0], "web: 2 tasks still stopping");
     }
 
     #[test]

@@ -116,7 +116,7 @@ async fn serve(options: Demo) -> io::Result<ExitCode> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let failure = ExitCode::from(options.exit_code);
     if options.fail_at_start {
-        log_line(&format!("failing at the start with exit code {}, as told", options.exit_code));
+        log_line(&format!("failing at startup with exit code {}, as requested", options.exit_code));
         return Ok(failure);
     }
     let mut fail_timer = std::pin::pin!(sleep_or_never(options.fail_after));
@@ -162,12 +162,12 @@ async fn serve(options: Demo) -> io::Result<ExitCode> {
                 if !options.ignore_sigterm {
                     break;
                 }
-                log_line("SIGTERM ignored, as told");
+                log_line("SIGTERM ignored, as requested");
             }
             _ = interrupt.recv() => break,
         }
     }
-    log_line("stopping: no new connections, open requests end");
+    log_line("stopping: finishing open requests");
     stop.cancel();
     let drained = async { while servers.join_next().await.is_some() {} };
     if tokio::time::timeout(DRAIN_TIMEOUT, drained).await.is_err() {
@@ -185,7 +185,7 @@ fn append(path: &Path, row: u64) -> io::Result<String> {
 
 fn fail_after(options: &Demo) -> ExitCode {
     log_line(&format!(
-        "failing after {:?} with exit code {}, as told",
+        "failing after {:?} with exit code {}, as requested",
         options.fail_after.unwrap_or_default(),
         options.exit_code
     ));
@@ -344,7 +344,7 @@ async fn handle(
         }
         "/fail" => match number("code", 1).ok().and_then(|code| u8::try_from(code).ok()) {
             Some(code) => {
-                log_line(&format!("failing with exit code {code}, as told by {client}"));
+                log_line(&format!("failing with exit code {code}, as requested by {client}"));
                 tokio::spawn(async move {
                     tokio::time::sleep(EXIT_DELAY).await;
                     std::process::exit(i32::from(code));
@@ -355,8 +355,8 @@ async fn handle(
         },
         "/hang" => {
             state.is_hanging.store(true, Ordering::Relaxed);
-            log_line("answering no more, as told");
-            text_response(StatusCode::OK, "no more answers from now on\n")
+            log_line("no longer responding, as requested");
+            text_response(StatusCode::OK, "not responding from now on\n")
         }
         "/burn" => match parse_size(query("mem").unwrap_or("64m")) {
             Some(bytes) => allocate_memory(state, bytes),

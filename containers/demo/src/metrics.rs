@@ -83,7 +83,7 @@ async fn proxy_request(client: &mut TcpStream, socket: &Path, part: &str) -> io:
     let Some(head) = read_headers(client).await? else { return Ok(()) };
     let from = client.peer_addr()?.ip().to_canonical();
     let Some(target) = upstream_path(&head, part, from) else {
-        let message = "only GET /metrics and GET /v1/sd/tasks are answered here\n";
+        let message = "only GET /metrics and GET /v1/sd/tasks are supported\n";
         return write_response(client, "404 Not Found", message).await;
     };
     let accept = accept_header(&head);

@@ -45,7 +45,7 @@ fn invalid_specs_are_rejected() {
     refused_task(|t| t.containers[0].image = " ".into(), expect!["Invalid: a service needs a container image of at most 512 characters"]);
     refused_task(|t| t.containers.push(ContainerSpec::new("other")), expect!["Invalid: two containers are named main; rename one"]);
     refused_task(|t| t.resources.limits.nano_cpus = 999_999, expect!["Invalid: limit: must be at least 0.001 CPUs"]);
-    refused_task(|t| t.resources.reservations.memory_bytes = 4 * MIB - 1, expect!["Invalid: reservation: must be at least 4 MiB of memory"]);
+    refused_task(|t| t.resources.reservations.memory_bytes = 4 * MIB - 1, expect!["Invalid: reservation: must be at least 4 MiB of memory; a number without a unit is bytes"]);
     refused_task(|t| (t.resources.limits.memory_bytes, t.resources.reservations.memory_bytes) = (8 * MIB, 9 * MIB), expect!["Invalid: resources: the reservation exceeds the limit"]);
     refused_task(|t| t.containers[0].env.push(EnvVar { name: "A=B".into(), value: String::new() }), expect!["Invalid: env: invalid variable name `A=B`; expected NAME=VALUE"]);
     refused_task(|t| t.containers[0].args.push("a\0b".into()), expect!["Invalid: commands, arguments and environment values must not contain NUL or exceed 64 KiB each"]);

@@ -190,7 +190,9 @@ fn check_resources(kind: &str, resources: Resources) -> Result<(), Rejection> {
         return invalid(format!("{kind}: must be at least 0.001 CPUs"));
     }
     if (1..MEMORY_BYTES_MIN).contains(&resources.memory_bytes) {
-        return invalid(format!("{kind}: must be at least 4 MiB of memory"));
+        return invalid(format!(
+            "{kind}: must be at least 4 MiB of memory; a number without a unit is bytes"
+        ));
     }
     Ok(())
 }

@@ -21,7 +21,7 @@ pub(super) fn add_autoscaling_details(service: &Service, explanation: &mut Expla
             author: decision
                 .author
                 .as_deref()
-                .map_or("autoscaler", |it| if it.is_empty() { "somebody" } else { it })
+                .map_or("autoscaler", |it| if it.is_empty() { "unknown" } else { it })
                 .into(),
             reason: decision.reason.clone(),
         }

@@ -44,7 +44,7 @@ impl Explainer<'_> {
         if let Some(warning) = tasks.find_map(|task| Some(format!("{} {}", task.name(), task.warning()?))) {
             explanation.facts.push(("Trouble", warning));
         }
-        let author = if service.author.is_empty() { "somebody" } else { &service.author };
+        let author = if service.author.is_empty() { "unknown" } else { &service.author };
         explanation.facts.push(("Revision", format!("{} by {author}", service.revision)));
         if let Some(status) = &service.update_status {
             explanation.facts.push(("Update", format_update_status(status)));
@@ -155,7 +155,7 @@ impl Explainer<'_> {
             index: 0,
             subject: service.spec.name.clone(),
             event: format!("revision {number}"),
-            author: if author.is_empty() { "somebody".into() } else { author.into() },
+            author: if author.is_empty() { "unknown".into() } else { author.into() },
             reason: String::new(),
         };
         let previous = service

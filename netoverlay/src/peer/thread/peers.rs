@@ -86,7 +86,7 @@ impl Driver {
                     let _ = self.events.send(Event::Connected(peer));
                 }
                 Action::Report(Change::Suspect) => {
-                    tracing::warn!(%peer, "overlay peer does not answer");
+                    tracing::warn!(%peer, "overlay peer is not responding");
                     let _ = self.events.send(Event::Suspect(peer));
                 }
                 Action::Report(Change::Recovered) => {
