@@ -6,7 +6,7 @@ use crate::model::{
     Bounds, Device, LOG_DRIVERS, LogDriver, RuntimeOptions, Seccomp, Ulimit, Userns, is_namespaced,
     parse_cdi_name,
 };
-use crate::spelling::sanitize_for_display;
+use crate::spelling::{sanitize_for_display, typo_hint};
 
 /// Maximum number of entries in each list of container options.
 const ENTRIES_MAX: usize = 256;
@@ -16,6 +16,27 @@ const TEXT_MAX: usize = 4096;
 const SHM_BYTES_MIN: u64 = 4096;
 /// Maximum length of a domain name in the kernel, in bytes.
 const DOMAINNAME_MAX: usize = 64;
+
+/// The names in capabilities(7), without the `CAP_` prefix, and `ALL`.
+const CAPABILITIES: &str = "\
+    ALL AUDIT_CONTROL AUDIT_READ AUDIT_WRITE BLOCK_SUSPEND BPF CHECKPOINT_RESTORE CHOWN DAC_OVERRIDE \
+    DAC_READ_SEARCH FOWNER FSETID IPC_LOCK IPC_OWNER KILL LEASE LINUX_IMMUTABLE MAC_ADMIN MAC_OVERRIDE MKNOD \
+    NET_ADMIN NET_BIND_SERVICE NET_BROADCAST NET_RAW PERFMON SETFCAP SETGID SETPCAP SETUID SYSLOG SYS_ADMIN \
+    SYS_BOOT SYS_CHROOT SYS_MODULE SYS_NICE SYS_PACCT SYS_PTRACE SYS_RAWIO SYS_RESOURCE SYS_TIME \
+    SYS_TTY_CONFIG WAKE_ALARM";
+
+fn check_capability(name: &str) -> Result<(), Rejection> {
+    let upper = name.to_ascii_uppercase();
+    let bare = upper.strip_prefix("CAP_").unwrap_or(&upper);
+    if CAPABILITIES.split(' ').any(|known| known == bare) {
+        return Ok(());
+    }
+    invalid(format!(
+        "unknown capability `{}`{}",
+        sanitize_for_display(name),
+        typo_hint(bare, CAPABILITIES.split(' '))
+    ))
+}
 
 pub(super) fn check_container_options(profile: &RuntimeOptions) -> Result<(), Rejection> {
     let RuntimeOptions { groups, hosts, dns, cap_add, cap_drop, sysctls, ulimits, devices, .. } = profile;
@@ -42,6 +63,7 @@ pub(super) fn check_container_options(profile: &RuntimeOptions) -> Result<(), Re
             sanitize_for_display(token)
         ));
     }
+    cap_add.iter().chain(cap_drop).try_for_each(|name| check_capability(name))?;
     for (name, value) in sysctls {
         if !is_namespaced(name) {
             return invalid(format!(

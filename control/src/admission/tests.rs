@@ -46,11 +46,13 @@ fn invalid_specs_are_rejected() {
     refused_task(|t| t.containers.push(ContainerSpec::new("other")), expect!["Invalid: two containers are named main; rename one"]);
     refused_task(|t| t.resources.limits.nano_cpus = 999_999, expect!["Invalid: limit: must be at least 0.001 CPUs"]);
     refused_task(|t| t.resources.reservations.memory_bytes = 4 * MIB - 1, expect!["Invalid: reservation: must be at least 4 MiB of memory; a number without a unit is bytes"]);
-    refused_task(|t| (t.resources.limits.memory_bytes, t.resources.reservations.memory_bytes) = (8 * MIB, 9 * MIB), expect!["Invalid: resources: the reservation exceeds the limit"]);
+    refused_task(|t| (t.resources.limits.memory_bytes, t.resources.reservations.memory_bytes) = (8 * MIB, 9 * MIB), expect!["Invalid: memory: the reservation exceeds the limit"]);
+    refused_task(|t| t.containers[0].options.cap_drop = vec!["cap_chown".into(), "NET_RAWW".into()], expect!["Invalid: unknown capability `NET_RAWW`; did you mean `NET_RAW`?"]);
+    refused_task(|t| t.containers[0].hostname = Some("{{.Node.Name}}".into()), expect!["Invalid: invalid hostname `{{.Node.Name}}`: use at most 64 letters, digits, `-`, `_` and `.`, or placeholders such as {{.Node.Hostname}} and {{.Task.Slot}}"]);
     refused_task(|t| t.containers[0].env.push(EnvVar { name: "A=B".into(), value: String::new() }), expect!["Invalid: env: invalid variable name `A=B`; expected NAME=VALUE"]);
     refused_task(|t| t.containers[0].args.push("a\0b".into()), expect!["Invalid: commands, arguments and environment values must not contain NUL or exceed 64 KiB each"]);
     refused_task(|t| t.containers[0].workdir = Some("tmp".into()), expect!["Invalid: workdir: `tmp` is not an absolute path"]);
-    refused_task(|t| t.containers[0].hostname = Some("a b".into()), expect!["Invalid: invalid hostname `a b`: use at most 64 letters, digits, `-`, `_` and `.`"]);
+    refused_task(|t| t.containers[0].hostname = Some("a b".into()), expect!["Invalid: invalid hostname `a b`: use at most 64 letters, digits, `-`, `_` and `.`, or placeholders such as {{.Node.Hostname}} and {{.Task.Slot}}"]);
     refused_task(|t| t.containers[0].stop_signal = Some("SIGNOPE".into()), expect!["Invalid: invalid stop signal `SIGNOPE`; use a form such as SIGTERM, TERM or 15"]);
     refused_task(|t| t.containers[0].stop_grace = Duration::from_secs(1 << 20), expect!["Invalid: stop grace period: must not exceed one week"]);
     refused_task(|t| t.containers[0].mounts.push(tmpfs("data")), expect!["Invalid: mount: target `data` is not an absolute path below /"]);

@@ -8,10 +8,11 @@ use crate::model::{
 };
 use crate::model::{
     Allow, ContainerSpec, EndpointMode, EndpointSpec, Mount, Placement, PortMode, PortSpec, Protocol,
-    Resources, ServiceSpec, TaskSpec,
+    Resources, ServiceSpec, Slot, TaskSpec,
 };
 use crate::model::{HealthSpec, HealthTest, HttpProbe, Probe, VolumeScope, signal_number};
 use crate::spelling::sanitize_for_display;
+use crate::template::Placeholders;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
@@ -179,8 +180,11 @@ fn check_limits_and_reservations((limits, reserved): (Resources, Resources)) -> 
     check_resources("limit", limits)?;
     check_resources("reservation", reserved)?;
     let exceeds = |reserved: u64, limit: u64| limit != 0 && reserved > limit;
-    if exceeds(reserved.memory_bytes, limits.memory_bytes) || exceeds(reserved.nano_cpus, limits.nano_cpus) {
-        return invalid("resources: the reservation exceeds the limit");
+    if exceeds(reserved.memory_bytes, limits.memory_bytes) {
+        return invalid("memory: the reservation exceeds the limit");
+    }
+    if exceeds(reserved.nano_cpus, limits.nano_cpus) {
+        return invalid("CPUs: the reservation exceeds the limit");
     }
     Ok(())
 }
@@ -270,7 +274,8 @@ fn check_container(spec: &ContainerSpec) -> Result<(), Rejection> {
     labels(spec.labels.keys())?;
     if let Some(hostname) = spec.hostname.as_ref().filter(|hostname| !is_hostname(hostname)) {
         return invalid(format!(
-            "invalid hostname `{}`: use at most 64 letters, digits, `-`, `_` and `.`",
+            "invalid hostname `{}`: use at most 64 letters, digits, `-`, `_` and `.`, or placeholders such as \
+             {{{{.Node.Hostname}}}} and {{{{.Task.Slot}}}}",
             sanitize_for_display(hostname)
         ));
     }
@@ -508,10 +513,11 @@ pub(super) fn is_path(path: &str) -> bool {
     path.starts_with('/') && path.len() < 4096 && !path.contains('\0') && !has_parent_component
 }
 
-/// Whether `text` is a valid hostname or a template. The task's node validates a template after expanding it.
+/// Whether `text` is a valid hostname or a template. The task's node checks a template's length after expanding it.
 fn is_hostname(text: &str) -> bool {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-    text.contains("{{") || (1..=64).contains(&text.len()) && text.chars().all(is_allowed)
+    let sample = Placeholders::for_planned_service("s", Slot::Replica(1), "n", "n");
+    (text.contains("{{") || (1..=64).contains(&text.len())) && sample.expand(text).chars().all(is_allowed)
 }
 
 pub(super) fn invalid<T>(reason: impl Into<String>) -> Result<T, Rejection> {
