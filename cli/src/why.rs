@@ -99,7 +99,7 @@ pub(crate) fn render(explanation: &pb::Explanation, now_ms: u64, no_trunc: bool)
     }
     if !explanation.past.is_empty() {
         text += "\nHistory\n";
-        let mut lines = "AT\tINDEX\tWHO\tWHAT\tBY\tWHY\n".to_owned();
+        let mut lines = "TIME\tINDEX\tOBJECT\tEVENT\tBY\tREASON\n".to_owned();
         for entry in &explanation.past {
             let index = if entry.index == 0 { "-".to_owned() } else { entry.index.to_string() };
             let reason =

@@ -80,7 +80,8 @@ impl Why {
         if is_tls.is_none() && !has_working_route(&response) {
             let http_routes =
                 ls::fetch_routes(&mut client, request(Probe { is_tls: false, ..probe })).await?;
-            response = if has_working_route(&http_routes) || response.routes.is_empty() {
+            let is_served = !http_routes.routes.is_empty() && !http_routes.is_redirected;
+            response = if is_served || has_working_route(&http_routes) || response.routes.is_empty() {
                 http_routes
             } else {
                 response

@@ -8,8 +8,8 @@ use std::str::FromStr;
 /// A filter, such as `name=web`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Filter {
-    key: String,
-    value: String,
+    pub(crate) key: String,
+    pub(crate) value: String,
 }
 
 impl FromStr for Filter {

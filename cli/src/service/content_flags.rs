@@ -1,6 +1,7 @@
 //! `--secret`, `--config`, `--secret-add`, …: the secrets and configs that a container gets as files.
 
 use super::removals::removal_warnings;
+use rswarm_client::Client;
 use rswarm_control::PayloadId;
 use rswarm_control::model::{ContainerSpec, ContentFile, ContentKind, OnChange, RuntimeOptions, local_name};
 use rswarm_formats::short::parse_content_file;
@@ -43,6 +44,30 @@ pub struct ContentChanges {
 }
 
 impl ContentChanges {
+    /// Replaces ID prefixes in `--secret-rm` and `--config-rm` with full IDs. The managers resolve them, because a
+    /// name takes precedence and a prefix must be unique.
+    pub async fn resolve_prefixes(
+        &mut self,
+        client: &mut Client,
+        options: &RuntimeOptions,
+    ) -> anyhow::Result<()> {
+        for (kind, names, files) in [
+            (ContentKind::Secret, &mut self.secret_rm, &options.secrets),
+            (ContentKind::Config, &mut self.config_rm, &options.configs),
+        ] {
+            for name in names.iter_mut().filter(|name| !name.is_empty()) {
+                if !files.iter().any(|file| is_from_source(file, name))
+                    && files.iter().any(|file| file.content.to_string().starts_with(name.as_str()))
+                    && let Some((found, _)) =
+                        crate::content::list(client, kind, std::slice::from_ref(name), false).await?.pop()
+                {
+                    *name = found.id.to_string();
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Warnings about attempts to remove a secret or config that the container does not have.
     pub fn removal_warnings(&self, runtime_options: &RuntimeOptions) -> Vec<String> {
         let is_in = |files: &[ContentFile], name: &str| files.iter().any(|file| is_from_source(file, name));

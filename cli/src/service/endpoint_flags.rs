@@ -144,10 +144,11 @@ impl NetworkArg {
             warnings.extend(removal_warnings("--network-rm", &[name], |_| network.is_attached(spec)));
             network.detach(spec);
         }
+        let mut seen = BTreeSet::new();
         for Self(joined) in joined {
             let network = find(&joined.network)?;
             network.check_aliases(joined).map_err(|rejection| Failure::usage_error(rejection.to_string()))?;
-            if let Some(id) = network.id() {
+            if let Some(id) = network.id().filter(|id| seen.insert(*id)) {
                 spec.endpoint.aliases.remove(&id);
             }
             network.attach(spec, joined);
@@ -252,6 +253,7 @@ mod tests {
         };
         assert_eq!(change(&["name=back,alias=db"], &[]), Ok((false, 1, "db".into(), 0)));
         assert_eq!(change(&["name=back,alias=store"], &[]), Ok((false, 1, "store".into(), 0)));
+        assert_eq!(change(&["name=back,alias=x", "name=back,alias=y"], &[]), Ok((false, 1, "x,y".into(), 0)));
         assert_eq!(change(&["host"], &["back"]), Ok((true, 0, String::new(), 0)));
         assert_eq!(change(&["back"], &["host"]), Ok((false, 1, String::new(), 0)));
         assert_eq!(change(&[], &["host"]), Ok((false, 1, String::new(), 1)), "it had not joined");

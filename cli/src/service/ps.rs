@@ -97,6 +97,11 @@ pub async fn print(
     mut options: PsOptions,
 ) -> Result<()> {
     options.list.age = cx.response_age();
+    for filter in options.list.filters.iter_mut().filter(|filter| filter.key == "node") {
+        if response.node_names.values().all(|name| *name != filter.value) {
+            filter.value = client.resolve_node_name(&filter.value).await?;
+        }
+    }
     let tasks = decode_all(response.tasks)?;
     let usage_fields = LISTING.columns[BASE_COLUMN_COUNT..].iter().map(|(name, _)| *name);
     let used = match options.usage || usage::uses_any_field(options.list.format.as_deref(), usage_fields) {
@@ -184,7 +189,12 @@ fn render(
         filter::matches_any(filters, "id", |id| task.id.to_string().starts_with(id))
             && filter::matches_any(filters, "name", |name| task.name().starts_with(name))
             && filter::matches_any(filters, "node", |value| {
-                node(task) == value || task.node.is_some_and(|id| id.to_string().starts_with(value))
+                let id = task.node.map(|id| id.to_string());
+                node(task) == value
+                    || id.is_some_and(|id| {
+                        id.starts_with(value)
+                            || node_info.names_by_id.get(&id).is_some_and(|name| name == value)
+                    })
             })
             && filter::matches_any(filters, "desired-state", |state| {
                 desired_state(task).eq_ignore_ascii_case(state)

@@ -108,13 +108,18 @@ pub(super) async fn check_external(
     let kinds: BTreeSet<&str> = external.iter().map(|(kind, _)| *kind).collect();
     let mut existing = BTreeSet::from([("network", HOST_NETWORK.to_owned())]);
     for kind in kinds {
-        let names: Vec<String> = match kind {
-            "network" => client.networks(&[]).await?.into_iter().map(|network| network.name).collect(),
-            "secret" => list_content_names(client, ContentKind::Secret).await?,
-            "config" => list_content_names(client, ContentKind::Config).await?,
-            "volume" => list_existing_volumes(client, external).await?,
-            _ => Vec::new(),
+        let (names, ids): (Vec<String>, Vec<String>) = match kind {
+            "network" => {
+                client.networks(&[]).await?.into_iter().map(|network| (network.name, network.id)).collect()
+            }
+            "secret" => list_names_and_ids(client, ContentKind::Secret).await?,
+            "config" => list_names_and_ids(client, ContentKind::Config).await?,
+            "volume" => (list_existing_volumes(client, external).await?, Vec::new()),
+            _ => continue,
         };
+        // Admission resolves an ID prefix, and rejects an ambiguous one.
+        let is_id = |text: &str| ids.iter().any(|id| id.starts_with(text));
+        existing.extend(external.iter().filter(|it| it.0 == kind && is_id(&it.1)).cloned());
         existing.extend(names.into_iter().map(|name| (kind, name)));
     }
     match missing_external_failure(external, &existing) {
@@ -149,8 +154,12 @@ async fn list_existing_volumes(
         .collect())
 }
 
-async fn list_content_names(client: &mut Client, kind: ContentKind) -> Result<Vec<String>> {
-    Ok(list(client, kind, &[], false).await?.into_iter().map(|(content, _)| content.name).collect())
+async fn list_names_and_ids(client: &mut Client, kind: ContentKind) -> Result<(Vec<String>, Vec<String>)> {
+    Ok(list(client, kind, &[], false)
+        .await?
+        .into_iter()
+        .map(|(content, _)| (content.name, content.id.to_string()))
+        .collect())
 }
 
 /// The error for missing external objects. It includes the commands that create them.
