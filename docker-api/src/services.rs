@@ -1,9 +1,9 @@
 //! The `/services` endpoints.
 
+use crate::hijack::is_docker_cli;
 use crate::service_cache::ServiceCache;
 use crate::{AUTHOR, Api, Call, Failure, Filters, Reply, pb, registry_auth, versions};
 use http::StatusCode;
-use http::header::USER_AGENT;
 use rswarm_client::{Client, decode_one, lists};
 use rswarm_control::admission::{DEFAULT_NETWORK, NetworkRef, Rejection, apply_job_defaults, generate_name};
 use rswarm_control::model::{Network, Service, ServiceSpec, local_name, namespace_of, qualify};
@@ -17,7 +17,6 @@ use rswarm_proto::shared_view::ViewSlot;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
-use std::sync::Arc;
 
 pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &["id", "label", "mode", "name", "runtime"])?;
@@ -103,6 +102,14 @@ pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure
     let mut client = api.client();
     let mut service = find(&mut client, &name).await?;
     api.shared.no_op_updates.fill_previous_spec(&mut service);
+    // `docker service update` applies `--network-add` and `--network-rm` to the list that it reads here, so it must see
+    // the implicit default network. Other clients compare the list with what they sent.
+    if is_docker_cli(&call.headers)
+        && !view.with_defaults
+        && let Some(spelling) = &mut service.spec.spelling
+    {
+        spelling.omits_networks = false;
+    }
     let networks = lists::networks(&mut client).await?;
     Ok(Reply::value(&render_service(&service, &networks, view).into()))
 }
@@ -227,20 +234,20 @@ async fn parse_submitted_spec(
     // jobs.
     apply_job_defaults(&mut spec);
     spelling::record(&mut spec, sent, before, |name| find(name).ok()?.id());
-    // Keep the implicit default network for Docker's CLI, whose `service update --network-add` appends to a list that
-    // omits it. Other clients send the complete list.
-    let is_docker_cli =
-        call.headers.get(USER_AGENT).is_some_and(|it| it.as_bytes().starts_with(b"Docker-Client/"));
-    if is_docker_cli
-        && let Some(before) = before.filter(|it| it.spelling.as_ref().is_some_and(|it| it.omits_networks))
-        && let ([default], false) = (&before.task.networks[..], spec.task.networks.is_empty())
-        && !spec.task.networks.contains(default)
-        && networks.get(default).is_some_and(|network| local_name(&network.name) == DEFAULT_NETWORK)
-    {
-        Arc::make_mut(&mut spec.task).networks.insert(0, *default);
-        warnings.push(
-            "the service also stays on the network default; to leave it, use `--network-rm default`".into(),
-        );
+    if let Some(before) = before {
+        let was_implicit = before.spelling.as_ref().is_some_and(|it| it.omits_networks);
+        let is_cli = is_docker_cli(&call.headers);
+        if spec.task.networks.is_empty() && !spec.task.uses_host_network() && (is_cli || !was_implicit) {
+            warnings.push("the service now lists no network, so it joins the network `default`, where other services can reach it".into());
+        }
+        // The CLI only returned the implicit network that `inspect` gave it.
+        if is_cli
+            && was_implicit
+            && spec.task.networks == before.task.networks
+            && let Some(spelling) = &mut spec.spelling
+        {
+            spelling.omits_networks = true;
+        }
     }
     Ok((spec, warnings))
 }

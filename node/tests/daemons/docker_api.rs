@@ -1,6 +1,7 @@
 //! The Docker API on real daemons, tested with plain HTTP and with the Docker CLI if it is installed.
 
 mod fidelity;
+mod references;
 mod shepherd;
 mod tls;
 
@@ -25,11 +26,21 @@ fn call(node: &Node<'_>, method: &str, path: &str, body: &Json) -> (u16, Vec<u8>
 }
 
 pub(crate) fn call_with_bytes(node: &Node<'_>, method: &str, path: &str, body: &[u8]) -> (u16, Vec<u8>) {
+    call_with_headers(node, method, path, "", body)
+}
+
+fn call_with_headers(
+    node: &Node<'_>,
+    method: &str,
+    path: &str,
+    headers: &str,
+    body: &[u8],
+) -> (u16, Vec<u8>) {
     node.until("Docker's clients can connect", |node| socket(node).exists());
     let mut stream = UnixStream::connect(socket(node)).expect("the server listens");
     stream.set_read_timeout(Some(TIMEOUT)).expect("a nonzero timeout");
     // In HTTP/1.0, the server closes the connection after the response.
-    let request = format!("{method} {path} HTTP/1.0\r\nContent-Length: {}\r\n\r\n", body.len());
+    let request = format!("{method} {path} HTTP/1.0\r\n{headers}Content-Length: {}\r\n\r\n", body.len());
     stream.write_all(&[request.as_bytes(), body].concat()).expect("the write succeeds");
     let mut response = Vec::new();
     stream.read_to_end(&mut response).expect("the daemon responds");
