@@ -80,7 +80,7 @@ pub fn require_feature_level(state: &State, needed: u32) -> Result<(), Rejection
     }
     Err(Rejection::FailedPrecondition(format!(
         "some managers run an rswarm version that does not support these options (feature level {}, required: \
-         {needed}): upgrade all managers first",
+         {needed}): upgrade all managers first; `rswarm node ls` shows their versions",
         state.feature_level()
     )))
 }

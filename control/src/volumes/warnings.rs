@@ -89,7 +89,9 @@ fn anonymous_volume_warnings(state: &State, service: &Service) -> Vec<String> {
     let targets = service.spec.task.mounts().filter(is_anonymous).map(Mount::target);
     let mut warnings: Vec<String> = targets
         .map(|target| {
-            format!("{name} loses the files in {target} with each task; name the volume to keep them")
+            format!(
+                "{name} loses the files in {target} whenever a task is replaced; name the volume to keep them"
+            )
         })
         .collect();
     if state.volumes_with_prefix(&format!("{:016x}", service.id.0)).next().is_some() {

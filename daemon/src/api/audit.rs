@@ -29,7 +29,7 @@ impl pb::audit_server::Audit for Control {
         let state = self.cluster()?.unrestricted().state();
         if state.feature_level() < audit::LEVEL {
             return Err(Status::failed_precondition(
-                "the audit log begins once all managers are upgraded (see `rswarm status`)",
+                "the audit log begins once all managers are upgraded (see `rswarm node ls`)",
             ));
         }
         let records = audit::readable(&state, self.caller(), request.get_ref().after);

@@ -114,7 +114,7 @@ fn invalid_files_are_rejected_with_the_line_and_the_fix() {
         ("services: [web]\n", "compose.yaml:1: services: `services` must be a mapping"),
         (
             "services:\n  a:\n    image: ${IMAGE:?which one}\n",
-            "compose.yaml:3: services.a.image: the variable `IMAGE` is required and not set, or empty: which one",
+            "compose.yaml:3: services.a.image: the variable `IMAGE` is required but empty or not set: which one",
         ),
         (
             "services:\n  a:\n    command: echo ${5\n",

@@ -120,7 +120,10 @@ fn parse_platform(from: &Cursor<'_>, into: &mut Draft) {
     let mut parts = platform.split('/');
     let (os, arch, variant) = (parts.next().unwrap_or_default(), parts.next(), parts.next());
     if !os.eq_ignore_ascii_case("linux") {
-        from.reject(format!("nodes run Linux, not `{}`", sanitize_for_display(os)));
+        from.reject(format!(
+            "nodes run Linux, not `{}`; use a platform such as linux/amd64",
+            sanitize_for_display(os)
+        ));
     }
     if variant.is_some() {
         from.warn("the platform variant is ignored: nodes are selected by architecture only");

@@ -89,10 +89,10 @@ impl Expansion<'_> {
                 None => {
                     let reason = self.expand_text(word, depth + 1)?;
                     let colon = if reason.is_empty() { "" } else { ": " };
-                    let state = if empty_is_set { "not set" } else { "not set, or empty" };
+                    let state = if empty_is_set { "not set" } else { "empty or not set" };
                     self.used.required.insert(name.to_owned());
                     self.error.get_or_insert(format!(
-                        "the variable `{name}` is required and {state}{colon}{reason}"
+                        "the variable `{name}` is required but {state}{colon}{reason}"
                     ));
                     Ok(String::new())
                 }
@@ -185,8 +185,8 @@ mod tests {
     #[test]
     fn errors_name_the_variable_and_the_fix() {
         for (text, message) in [
-            ("${DOMAIN?set it to your domain}", "`DOMAIN` is required and not set: set it to your domain"),
-            ("${EMPTY:?}", "`EMPTY` is required and not set, or empty"),
+            ("${DOMAIN?set it to your domain}", "`DOMAIN` is required but not set: set it to your domain"),
+            ("${EMPTY:?}", "`EMPTY` is required but empty or not set"),
             ("${}", "use `$$`"),
             ("${A", "no closing `}`"),
             ("${A/b/c}", "`${A:-default}`"),
