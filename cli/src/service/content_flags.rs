@@ -1,7 +1,6 @@
 //! `--secret`, `--config`, `--secret-add`, …: the secrets and configs that a container gets as files.
 
 use super::removals::removal_warnings;
-use rswarm_client::Client;
 use rswarm_control::PayloadId;
 use rswarm_control::model::{ContainerSpec, ContentFile, ContentKind, OnChange, RuntimeOptions, local_name};
 use rswarm_formats::short::parse_content_file;
@@ -29,45 +28,21 @@ impl ContentOptions {
 /// The options of `update`.
 #[derive(Debug, Default, clap::Args)]
 pub struct ContentChanges {
-    /// Add a secret, or update one to its current version
+    /// Mount the current version of a secret, replacing any secret at the same target
     #[arg(long, value_name = "SECRET|source=SECRET,target=…", value_parser = parse_content_file)]
     secret_add: Vec<ContentFile>,
-    /// Remove a secret
+    /// Remove a secret by name or full ID
     #[arg(long, value_name = "SECRET")]
     secret_rm: Vec<String>,
-    /// Add a config, or update one to its current version
+    /// Mount the current version of a config, replacing any config at the same target
     #[arg(long, value_name = "CONFIG|source=CONFIG,target=…", value_parser = parse_content_file)]
     config_add: Vec<ContentFile>,
-    /// Remove a config
+    /// Remove a config by name or full ID
     #[arg(long, value_name = "CONFIG")]
     config_rm: Vec<String>,
 }
 
 impl ContentChanges {
-    /// Replaces ID prefixes in `--secret-rm` and `--config-rm` with full IDs. The managers resolve them, because a
-    /// name takes precedence and a prefix must be unique.
-    pub async fn resolve_prefixes(
-        &mut self,
-        client: &mut Client,
-        options: &RuntimeOptions,
-    ) -> anyhow::Result<()> {
-        for (kind, names, files) in [
-            (ContentKind::Secret, &mut self.secret_rm, &options.secrets),
-            (ContentKind::Config, &mut self.config_rm, &options.configs),
-        ] {
-            for name in names.iter_mut().filter(|name| !name.is_empty()) {
-                if !files.iter().any(|file| is_from_source(file, name))
-                    && files.iter().any(|file| file.content.to_string().starts_with(name.as_str()))
-                    && let Some((found, _)) =
-                        crate::content::list(client, kind, std::slice::from_ref(name), false).await?.pop()
-                {
-                    *name = found.id.to_string();
-                }
-            }
-        }
-        Ok(())
-    }
-
     /// Warnings about attempts to remove a secret or config that the container does not have.
     pub fn removal_warnings(&self, runtime_options: &RuntimeOptions) -> Vec<String> {
         let is_in = |files: &[ContentFile], name: &str| files.iter().any(|file| is_from_source(file, name));

@@ -165,7 +165,7 @@ impl Update {
 impl SpecChanges {
     /// Applies the options to `spec`, and warns about `--*-rm` options that match nothing.
     pub async fn update_spec(
-        mut self,
+        self,
         cx: &mut Context,
         client: &mut Client,
         spec: &mut ServiceSpec,
@@ -178,7 +178,6 @@ impl SpecChanges {
         }
         let task = Arc::make_mut(&mut spec.task);
         task.addresses.retain(|network, _| task.networks.contains(network));
-        self.contents.resolve_prefixes(client, &main_container(task).options).await?;
         spec.remove_defaults();
         absent.extend(self.removal_warnings(spec));
         self.apply(spec)?;

@@ -117,10 +117,8 @@ pub(super) async fn check_external(
             "volume" => (list_existing_volumes(client, external).await?, Vec::new()),
             _ => continue,
         };
-        // Admission resolves an ID prefix, and rejects an ambiguous one.
-        let is_id = |text: &str| ids.iter().any(|id| id.starts_with(text));
-        existing.extend(external.iter().filter(|it| it.0 == kind && is_id(&it.1)).cloned());
-        existing.extend(names.into_iter().map(|name| (kind, name)));
+        // ID prefixes are not accepted, because the name of a missing secret, such as `2fa`, could match another's ID.
+        existing.extend(names.into_iter().chain(ids).map(|name| (kind, name)));
     }
     match missing_external_failure(external, &existing) {
         Some(failure) => Err(failure.with_kind(ErrorKind::MissingExternal).into()),

@@ -44,20 +44,23 @@ fn the_docker_cli_can_replace_the_implicit_default_network() {
 }
 
 #[test]
-fn id_prefixes_and_self_work_in_compose_files_removals_and_filters() {
+fn full_ids_and_self_work_in_compose_files_removals_and_filters() {
     let Some(sandbox) = Sandbox::open() else { return };
     let nodes = cluster(&sandbox, 1, 0);
     let node = &nodes[0];
     let run = |line: &str| node.rswarm(&Vec::from_iter(line.split(' '))).success();
     let network = run("network create private");
     let secret = call_ok(node, "POST", "/secrets/create", &json!({ "Name": "key", "Data": "eA==" }));
-    let secret = &secret["ID"].as_str().expect("an ID")[..8];
+    let secret = secret["ID"].as_str().expect("an ID");
     let project = json!({
         "services": { "web": { "image": "rswarm/demo", "networks": ["n"], "secrets": ["s"] } },
-        "networks": { "n": { "external": true, "name": network[..8] } },
+        "networks": { "n": { "external": true, "name": network.trim() } },
         "secrets": { "s": { "external": true, "name": secret } },
     });
     let file = sandbox.path("compose.yaml");
+    fs::write(&file, project.to_string().replace(secret, &secret[..3])).expect("the directory is writable");
+    node.rswarm(&["stack", "deploy", "-c", &file.to_string_lossy(), "shop"])
+        .rejected(1, &["not found: secret"]);
     fs::write(&file, project.to_string()).expect("the directory is writable");
     run(&format!("stack deploy -c {} shop", file.display()));
     let template = || get(node, "/services/shop_web")["Spec"]["TaskTemplate"].take();
