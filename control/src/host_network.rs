@@ -2,7 +2,7 @@
 //! port in the cluster, so options about these are rejected.
 
 use crate::ids::ServiceId;
-use crate::model::{PortMode, ServiceSpec};
+use crate::model::{HOST_NETWORK, PortMode, ServiceSpec, local_name, namespace_of};
 use crate::rejection::Rejection;
 use crate::state::State;
 
@@ -50,6 +50,22 @@ pub fn unserved_ports_warning(state: &State, service: ServiceId) -> Option<Strin
     ))
 }
 
+/// Rejects a new network named `host` while a service of its namespace uses the host network. The next update of that
+/// service would move it to the new network.
+pub(crate) fn check_not_shadowed(state: &State, name: &str) -> Result<(), Rejection> {
+    if local_name(name) != HOST_NETWORK {
+        return Ok(());
+    }
+    let mut specs = state.services().map(|service| &service.spec);
+    match specs.find(|spec| spec.task.uses_host_network() && namespace_of(&spec.name) == namespace_of(name)) {
+        Some(spec) => Err(Rejection::FailedPrecondition(format!(
+            "the name `host` refers to the host network, which service {} uses; choose another name",
+            spec.name
+        ))),
+        None => Ok(()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -83,6 +99,8 @@ mod tests {
         agent.mode = Mode::Global;
         agent.endpoint.ports.push(port(Some(9100), 9100, PortMode::Host));
         assert_eq!(testbed.message(&create(agent, &["host"])), "done");
+        let shadow = Request::CreateNetwork(NetworkSpec::new("host"));
+        assert!(testbed.message(&shadow).contains("choose another name"));
         let agent = named(&testbed, "agent");
         assert!(agent.spec.task.uses_host_network() && agent.spec.task.networks.is_empty());
         assert!(agent.endpoint.vips.is_empty());

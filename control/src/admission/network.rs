@@ -38,6 +38,7 @@ pub(super) fn allocate(state: &State, spec: &NetworkSpec, now: Timestamp) -> Adm
         let (name, id) = (&spec.name, other.id);
         return Err(Rejection::AlreadyExists(format!("a network named {name} already exists ({id})")));
     }
+    crate::host_network::check_not_shadowed(state, &spec.name)?;
     let subnet = match spec.subnet {
         Some(subnet) => check_subnet(state, subnet, &spec.name)?,
         None => address_pools::free_subnet(state, &cluster.settings, spec.prefix).ok_or_else(|| {
