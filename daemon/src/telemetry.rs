@@ -7,8 +7,8 @@ use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
-/// The log filter if `RUST_LOG` sets none.
-const DEFAULT_FILTER: &str = "info,openraft=warn";
+/// The log filter if `RUST_LOG` sets none. openraft would warn about every heartbeat to a manager that is down.
+const DEFAULT_FILTER: &str = "info,openraft=warn,openraft::core::heartbeat=error";
 
 /// Starts logging and recording panics. `RUST_LOG` takes directives such as `debug` or `info,rswarm::agent=trace`.
 pub fn init() {
