@@ -66,7 +66,7 @@ pub(crate) fn render(explanation: &pb::Explanation, now_ms: u64, no_trunc: bool)
     let mut facts = if matches!(&*explanation.r#type, "cron" | "sync") {
         String::new()
     } else {
-        format!("Id\t{}\n", explanation.id)
+        format!("ID\t{}\n", explanation.id)
     };
     for fact in &explanation.facts {
         // Relabel some facts for display only: their names are also JSON keys, which cannot change.

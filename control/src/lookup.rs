@@ -255,7 +255,7 @@ fn find_with_descriptions<T: Clone>(
                     several.iter().take(3).map(|(id, _, object)| describe(id, object)).collect();
                 let (count, ids) = (several.len(), ids.join(", "));
                 return Err(Rejection::Invalid(format!(
-                    "`{text}` is ambiguous: it matches {count} {kind}s ({ids}{}); use a longer id",
+                    "`{text}` is ambiguous: it matches {count} {kind}s ({ids}{}); use a longer ID",
                     if count > 3 { ", …" } else { "" },
                 )));
             }

@@ -195,8 +195,7 @@ fn render(plan: &pb::Rehearsal, volumes: &[String]) -> Result<String> {
         )?;
     }
     if !plan.peaks.is_empty() {
-        let mut rows =
-            "\nRESERVED ON\tCPUS NOW\tAT MOST\tTHEN\tOF\tMEMORY NOW\tAT MOST\tTHEN\tOF\n".to_owned();
+        let mut rows = "\nRESERVED ON\tCPUS NOW\tPEAK\tAFTER\tOF\tMEMORY NOW\tPEAK\tAFTER\tOF\n".to_owned();
         for Peak { node, before, most, after, capacity } in &plan.peaks {
             let columns = [before, most, after, capacity].map(|resources| resources.unwrap_or_default());
             let cpu_cells: Vec<String> =
@@ -233,7 +232,7 @@ pub fn format_task_changes(plan: &pb::Rehearsal) -> Result<String> {
     if rows.is_empty() {
         return Ok(rows);
     }
-    Ok(table::align_columns(&format!("TASK\tNOW\tTHEN\tWHAT\n{rows}")))
+    Ok(table::align_columns(&format!("TASK\tBEFORE\tAFTER\tACTION\n{rows}")))
 }
 
 fn format_difference(difference: &pb::rehearsal::Difference) -> String {

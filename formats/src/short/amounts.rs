@@ -38,7 +38,7 @@ fn format_decimal(value: u128, scale: u128) -> String {
 
 /// Parses the output of [`format_duration`], and any other sequence of numbers with units.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let error = || format!("`{text}` is not a duration; use for example 10s, 1m30s or 250ms");
+    let error = || format!("`{text}` is not a duration; use a value such as 10s, 1m30s or 250ms");
     let mut rest = text;
     let mut nanos: u128 = 0;
     if text == "0" {
@@ -101,7 +101,7 @@ pub fn humanize_duration(duration: Duration) -> String {
 
 /// Parses a size in bytes: `64m`, `1g`, `512k`, `1.5GiB`, `100`. Units are powers of 1024.
 pub fn parse_bytes(text: &str) -> Result<u64, String> {
-    let error = || format!("`{text}` is not a size; use for example 64m, 1g or 1048576");
+    let error = || format!("`{text}` is not a size; use a value such as 64m, 1g or 1048576");
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, unit) = text.split_at(end);
     let exponent = match unit.trim().to_ascii_lowercase().as_str() {
@@ -119,7 +119,7 @@ pub fn parse_bytes(text: &str) -> Result<u64, String> {
 
 /// Parses a CPU count such as `0.5` or `2` into nano-CPUs.
 pub fn parse_cpus(text: &str) -> Result<u64, String> {
-    let error = || format!("`{text}` is not a number of CPUs; use for example 0.5 or 2");
+    let error = || format!("`{text}` is not a number of CPUs; use a value such as 0.5 or 2");
     if text.split_once('.').is_some_and(|(_, fraction)| fraction.len() > 9) {
         return Err(format!("`{text}` has more than nine decimals"));
     }

@@ -40,7 +40,7 @@ pub fn on_change(text: &str) -> Result<OnChange, String> {
         None if text == "restart" => Ok(OnChange::Restart),
         None if text == "none" => Ok(OnChange::Nothing),
         Some(("signal", name)) if signal_number(name).is_some() => Ok(OnChange::Signal(name.to_owned())),
-        Some(("signal", name)) => Err(format!("unknown signal `{name}`; use for example signal=HUP")),
+        Some(("signal", name)) => Err(format!("unknown signal `{name}`; use a value such as signal=HUP")),
         _ => Err(format!("invalid value `{text}`; expected restart, signal=HUP or none")),
     }
 }

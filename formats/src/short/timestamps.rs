@@ -24,8 +24,9 @@ pub fn parse_time_ms(text: &str, now_ms: u64) -> Result<u64, String> {
 /// Like [`parse_time_ms`], but a time without a zone is local. `offset` receives that time read as UTC, and returns the
 /// local zone's offset from UTC in seconds.
 pub fn parse_time_ms_in(text: &str, now_ms: u64, offset: impl Fn(u64) -> i32) -> Result<u64, String> {
-    let error =
-        || format!("`{text}` is not a time; use for example 10m, 2026-11-20T23:07:07+01:00 or 1795215600");
+    let error = || {
+        format!("`{text}` is not a time; use a value such as 10m, 2026-11-20T23:07:07+01:00 or 1795215600")
+    };
     if let Ok(duration) = parse_duration(text) {
         let ago_ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         return Ok(now_ms.saturating_sub(ago_ms));

@@ -368,7 +368,7 @@ fn an_invalid_service_is_rejected() {
     let mut initials: Vec<String> = listed().lines().map(|line| line[..1].to_owned()).collect();
     initials.sort();
     let twice = initials.windows(2).find(|pair| pair[0] == pair[1]).expect("two alike")[0].clone();
-    node.rswarm(&["service", "rm", &twice]).rejected(1, &["ambiguous", "use a longer id"]);
+    node.rswarm(&["service", "rm", &twice]).rejected(1, &["ambiguous", "use a longer ID"]);
     assert_eq!(listed().lines().count(), 5);
 }
 

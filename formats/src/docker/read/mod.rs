@@ -330,9 +330,6 @@ mod tests {
         assert_eq!(notes.len(), 2);
         let bridge = json!({ "Name": "bridge", "Driver": "bridge", "Scope": "local", "EnableIPv6": true });
         let rejected = parse_network(&bridge).expect_err("there are only overlays").to_string();
-        assert!(
-            rejected.contains("Driver: invalid value `bridge`") && rejected.contains("EnableIPv6"),
-            "{rejected}"
-        );
+        assert!(rejected.contains("use `--driver overlay`") && rejected.contains("EnableIPv6"), "{rejected}");
     }
 }

@@ -3,6 +3,7 @@
 use crate::docker::fields::Fields;
 use rswarm_control::admission::NetworkSpec;
 use rswarm_control::model::Subnet;
+use rswarm_control::spelling::sanitize_for_display;
 use std::net::Ipv4Addr;
 
 const MTU_OPTION: &str = "com.docker.network.driver.mtu";
@@ -13,7 +14,10 @@ pub(super) fn parse_spec(from: &mut Fields) -> NetworkSpec {
     // effect.
     from.skip(&["Id", "Created", "Containers", "Services", "Peers", "Status", "CheckDuplicate"]);
     from.skip(&["OfferedTo", "SharedWith"]);
-    from.accept_only("Driver", &["overlay"]);
+    from.parse_with("Driver", |driver| match driver {
+        "overlay" => Ok(()),
+        _ => Err(format!("`{}` is not supported; use `--driver overlay`", sanitize_for_display(driver))),
+    });
     from.accept_only("Scope", &["swarm"]);
     if from.has("EnableIPv4") && !from.boolean("EnableIPv4") {
         from.reject("EnableIPv4", "IPv4 cannot be disabled");
