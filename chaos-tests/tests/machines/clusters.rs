@@ -763,12 +763,7 @@ fn a_cluster_is_set_up_upgraded_and_removed_on_bare_machines() {
         for (node, (state, before)) in nodes.iter().zip(state.iter().zip(before)) {
             stop_daemon(cluster, node)?;
             cluster.lab.node(node).exec(&["rm", "-r", state])?.ok()?;
-            let (before, after) = (before?, traces(cluster, node)?);
-            // Mounts that the node inherited with its namespace may have been unmounted since, so only new entries
-            // matter.
-            let new: Vec<&str> =
-                after.lines().filter(|line| !before.lines().any(|old| old == *line)).collect();
-            ensure!(new.is_empty(), "{node} keeps {new:#?}");
+            ensure_no_new_traces(&before?, &traces(cluster, node)?).context(*node)?;
         }
         for task in &tasks {
             ensure!(container(&task.id).is_err(), "{} has exited", task.name);
@@ -815,7 +810,7 @@ fn a_machine_joins_and_leaves_ten_times() {
             cluster.ok("n1", &["node", "rm", &id.with_context(|| format!("n2 has left: {listed}"))?])?;
             let now = traces(cluster, "n2")?;
             let before = left.get_or_insert_with(|| now.clone());
-            ensure!(*before == now, "round {round} left something:\n{before}\nand now:\n{now}");
+            ensure_no_new_traces(before, &now).with_context(|| format!("round {round}"))?;
             let kept: Vec<_> =
                 std::fs::read_dir(&states[1])?.flatten().map(|entry| entry.file_name()).collect();
             ensure!(!kept.iter().any(|name| name == "identity" || name == "raft"), "{kept:?}");
@@ -850,6 +845,15 @@ fn a_machine_joins_and_leaves_ten_times() {
 fn traces(cluster: &Cluster, node: &str) -> Result<String> {
     let script = "cut -d' ' -f5- /proc/self/mountinfo | sort; ls /sys/class/net; find /run/rswarm ! -type d";
     cluster.lab.node(node).exec(&["sh", "-c", script])?.ok()
+}
+
+/// Compares two results of [`traces`]. Lines may disappear, because a node inherits the mounts of concurrent tests and
+/// loses them when those tests remove their directories.
+fn ensure_no_new_traces(before: &str, after: &str) -> Result<()> {
+    let count = |text: &str, line: &str| text.lines().filter(|other| *other == line).count();
+    let new: Vec<&str> = after.lines().filter(|line| count(after, line) > count(before, line)).collect();
+    ensure!(new.is_empty(), "left behind: {new:#?}");
+    Ok(())
 }
 
 /// The cgroups below a directory that are named after a task.

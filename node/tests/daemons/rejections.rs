@@ -778,8 +778,7 @@ fn a_volume_on_another_file_system_is_mounted_for_its_tasks_alone() {
     let copy = files.path().join("copy").display().to_string();
     node.rswarm(&["cp", "web.1:/files/file", &copy]).success();
     assert_eq!(fs::read_to_string(&copy).expect("the copy exists"), "theirs");
-    let here = fs::read_to_string("/proc/self/mounts").expect("proc is mounted");
-    assert!(!here.contains("/mounts/"), "nothing stays mounted outside: {here}");
+    assert_no_volume_mounted_on_host(&sandbox);
     assert_eq!(node.rswarm(&["volume", "inspect", "-f", "{{.Options.type}}", "memory"]).success(), "tmpfs\n");
     node.rswarm(&["volume", "snapshot", "files", "one"]).rejected(1, &["take the snapshot there"]);
 
@@ -821,8 +820,7 @@ fn files_are_copied_out_of_the_volumes_of_a_stopped_task() {
             .success();
         assert_eq!(fs::read_to_string(copy).expect("the copy exists"), text);
     }
-    let here = fs::read_to_string("/proc/self/mounts").expect("proc is mounted");
-    assert!(!here.contains("/mounts/"), "nothing stays mounted outside: {here}");
+    assert_no_volume_mounted_on_host(&sandbox);
     let users = node.rswarm(&["volume", "inspect", "-f", "{{json .UsedBy}}", "data"]).success();
     assert_eq!(users, "[\"db.1\"]\n", "each slot is listed once");
 }
@@ -868,4 +866,12 @@ fn a_volume_outlives_its_tasks_and_is_not_removed_while_in_use() {
     node.rswarm(&["volume", "rm", "nosuch"]).rejected(1, &["no volume `nosuch`"]);
     node.rswarm(&["volume", "create", "../x"]).rejected(1, &["invalid volume name"]);
     assert_eq!(node.rswarm(&["volume", "create", "--name", "scripted"]).success(), "scripted\n");
+}
+
+/// Ignores mounts outside the sandbox, which belong to concurrent tests.
+#[track_caller]
+fn assert_no_volume_mounted_on_host(sandbox: &Sandbox) {
+    let mounts = fs::read_to_string("/proc/self/mounts").expect("proc is mounted");
+    let root = sandbox.path("").display().to_string();
+    assert_eq!(mounts.lines().find(|line| line.contains(&root) && line.contains("/mounts/")), None);
 }
