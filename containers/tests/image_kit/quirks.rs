@@ -2,7 +2,7 @@
 
 /// The quirks of a registry; none by default.
 #[derive(Clone, Debug, Default)]
-pub struct Habits {
+pub struct Quirks {
     /// A request that starts an upload must have a `Content-Length`, as in Google's registry.
     pub wants_length: bool,
     /// Challenges always name the scope `repository:user/image:pull`, as in GitHub's registry. A valid token is issued
@@ -20,7 +20,7 @@ pub struct Habits {
     pub retry_after: Option<u64>,
 }
 
-impl Habits {
+impl Quirks {
     /// The URL that the registry advertises for itself.
     pub fn address(&self, base: &str) -> String {
         if self.forgets_tls { base.replace("https://", "http://") } else { base.to_owned() }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use rswarm_containers::image::{Digest, Reference};
 
-use super::quirks::Habits;
+use super::quirks::Quirks;
 use super::{gzip, oci_blobs};
 
 #[derive(Clone, Copy, Debug)]
@@ -36,27 +36,27 @@ pub enum Auth {
 
 /// The contents and the behavior of the registry.
 #[derive(Default)]
-pub struct Shelves {
+pub struct RegistryState {
     /// Media type and bytes by path.
     pub content: BTreeMap<String, (String, Vec<u8>)>,
     /// The faults to inject into the next responses for a path, in order.
     pub faults: BTreeMap<String, Vec<Fault>>,
     /// The access control.
-    pub door: Auth,
+    pub auth: Auth,
     /// The registry's deviations from the protocol.
-    pub habits: Habits,
+    pub quirks: Quirks,
     /// Requests for a range get the whole blob.
     pub no_ranges: bool,
     /// Redirects: the `Location` for each path.
-    pub moved: BTreeMap<String, String>,
+    pub redirects: BTreeMap<String, String>,
     /// The bandwidth that all connections share, in bytes per second; `None` means unlimited.
-    pub line: Option<u64>,
+    pub bandwidth: Option<u64>,
     /// The time until which the simulated link is busy.
-    pub busy: Option<Instant>,
+    pub busy_until: Option<Instant>,
     /// Method, path and range of each request, in order.
-    pub seen: Vec<String>,
+    pub requests: Vec<String>,
     /// The `Authorization` header of each request, in order.
-    pub shown: Vec<Option<String>>,
+    pub auth_headers: Vec<Option<String>>,
 }
 
 /// The chunk size for response bodies, in bytes.
@@ -68,7 +68,7 @@ const TOKEN: &str = "opensesame";
 /// A registry on loopback, which runs until the test process exits.
 pub struct Registry {
     pub address: SocketAddr,
-    pub shelves: Arc<Mutex<Shelves>>,
+    pub state: Arc<Mutex<RegistryState>>,
     /// The CA certificate (PEM) that signed the registry's certificate, if it uses TLS.
     pub root: Option<String>,
 }
@@ -114,18 +114,18 @@ impl Registry {
 
     fn listen(tls: Option<Arc<rustls::ServerConfig>>, root: Option<String>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let registry = Self { address: listener.local_addr().unwrap(), shelves: Arc::default(), root };
-        let (shelves, base) = (registry.shelves.clone(), registry.base());
+        let registry = Self { address: listener.local_addr().unwrap(), state: Arc::default(), root };
+        let (state, base) = (registry.state.clone(), registry.base());
         std::thread::spawn(move || {
             for stream in listener.incoming() {
-                let (shelves, tls, base) = (shelves.clone(), tls.clone(), base.clone());
+                let (state, tls, base) = (state.clone(), tls.clone(), base.clone());
                 std::thread::spawn(move || {
                     let stream = stream?;
                     match tls {
-                        None => respond(stream, &base, &shelves),
+                        None => respond(stream, &base, &state),
                         Some(tls) => {
                             let connection = rustls::ServerConnection::new(tls).map_err(io::Error::other)?;
-                            respond(rustls::StreamOwned::new(connection, stream), &base, &shelves)
+                            respond(rustls::StreamOwned::new(connection, stream), &base, &state)
                         }
                     }
                 });
@@ -143,16 +143,16 @@ impl Registry {
     pub fn offer(&self, name: &str, tag: &str, layers: &[Vec<u8>]) -> (Digest, Vec<Digest>) {
         let (manifest, blobs) = oci_blobs(layers, gzip);
         let digest = Digest::compute(&manifest);
-        let mut shelves = self.shelves.lock().unwrap();
+        let mut state = self.state.lock().unwrap();
         for name_or_digest in [tag, digest.as_str()] {
             let path = format!("/v2/{name}/manifests/{name_or_digest}");
-            shelves
+            state
                 .content
                 .insert(path, ("application/vnd.oci.image.manifest.v1+json".into(), manifest.clone()));
         }
         for (digest, blob) in blobs {
             let path = format!("/v2/{name}/blobs/{digest}");
-            shelves.content.insert(path, ("application/octet-stream".into(), blob));
+            state.content.insert(path, ("application/octet-stream".into(), blob));
         }
         (digest, layers.iter().map(|layer| Digest::compute(&gzip(layer))).collect())
     }
@@ -163,16 +163,16 @@ impl Registry {
 
     /// The requests whose path contains `part`.
     pub fn requests(&self, part: &str) -> Vec<String> {
-        self.shelves.lock().unwrap().seen.iter().filter(|line| line.contains(part)).cloned().collect()
+        self.state.lock().unwrap().requests.iter().filter(|line| line.contains(part)).cloned().collect()
     }
 
     /// Sets the faults to inject into the next responses for a path.
-    pub fn spoil(&self, path: &str, faults: &[Fault]) {
-        self.shelves.lock().unwrap().faults.insert(path.to_owned(), faults.to_vec());
+    pub fn inject_faults(&self, path: &str, faults: &[Fault]) {
+        self.state.lock().unwrap().faults.insert(path.to_owned(), faults.to_vec());
     }
 
-    pub fn guard(&self, door: Auth) {
-        self.shelves.lock().unwrap().door = door;
+    pub fn require_auth(&self, auth: Auth) {
+        self.state.lock().unwrap().auth = auth;
     }
 }
 
@@ -190,7 +190,7 @@ struct ParsedRequest {
 }
 
 fn read<S: Read>(stream: &mut io::BufReader<S>) -> io::Result<ParsedRequest> {
-    let (mut requested, mut first) = (ParsedRequest::default(), true);
+    let (mut request, mut first) = (ParsedRequest::default(), true);
     loop {
         let mut line = String::new();
         if stream.read_line(&mut line)? == 0 {
@@ -199,59 +199,59 @@ fn read<S: Read>(stream: &mut io::BufReader<S>) -> io::Result<ParsedRequest> {
         let line = line.trim_end();
         match line.split_once(": ") {
             _ if first => {
-                let mut words = line.split(' ').map(str::to_owned);
-                requested.method = words.next().unwrap_or_default();
-                let target = words.next().unwrap_or_default();
+                let mut fields = line.split(' ').map(str::to_owned);
+                request.method = fields.next().unwrap_or_default();
+                let target = fields.next().unwrap_or_default();
                 let (path, query) = target.split_once('?').unwrap_or((&target, ""));
-                (requested.path, requested.query) = (path.to_owned(), query.to_owned());
+                (request.path, request.query) = (path.to_owned(), query.to_owned());
                 first = false;
             }
             _ if line.is_empty() => break,
             None => {}
             Some((key, value)) => match &*key.to_ascii_lowercase() {
-                "range" => requested.range = Some(value.to_owned()),
-                "authorization" => requested.auth = Some(value.to_owned()),
-                "content-type" => requested.kind = value.to_owned(),
-                "content-length" => requested.length = Some(value.parse().unwrap()),
+                "range" => request.range = Some(value.to_owned()),
+                "authorization" => request.auth = Some(value.to_owned()),
+                "content-type" => request.kind = value.to_owned(),
+                "content-length" => request.length = Some(value.parse().unwrap()),
                 _ => {}
             },
         }
     }
-    requested.body.resize(requested.length.unwrap_or(0), 0);
-    stream.read_exact(&mut requested.body)?;
-    Ok(requested)
+    request.body.resize(request.length.unwrap_or(0), 0);
+    stream.read_exact(&mut request.body)?;
+    Ok(request)
 }
 
-fn respond<S: Read + Write>(stream: S, base: &str, shelves: &Mutex<Shelves>) -> io::Result<()> {
+fn respond<S: Read + Write>(stream: S, base: &str, state: &Mutex<RegistryState>) -> io::Result<()> {
     let mut stream = io::BufReader::new(stream);
-    let requested = read(&mut stream)?;
+    let request = read(&mut stream)?;
     let (head, body, fault) = {
-        let mut shelves = shelves.lock().unwrap();
-        let range = requested.range.as_ref().map_or(String::new(), |range| format!(" {range}"));
-        shelves.seen.push(format!("{} {}{range}", requested.method, requested.path));
-        shelves.shown.push(requested.auth.clone());
-        let fault = shelves.faults.get_mut(&requested.path).filter(|faults| !faults.is_empty());
+        let mut state = state.lock().unwrap();
+        let range = request.range.as_ref().map_or(String::new(), |range| format!(" {range}"));
+        state.requests.push(format!("{} {}{range}", request.method, request.path));
+        state.auth_headers.push(request.auth.clone());
+        let fault = state.faults.get_mut(&request.path).filter(|faults| !faults.is_empty());
         match fault.map(|faults| faults.remove(0)) {
             Some(Fault::Status(status)) => {
-                let after = shelves.habits.retry_after;
+                let after = state.quirks.retry_after;
                 let after = after.map_or(String::new(), |seconds| format!("\r\nRetry-After: {seconds}"));
                 (format!("{status} No{after}"), Vec::new(), None)
             }
             fault => {
-                let (head, body) = shelves.respond(&requested, base);
+                let (head, body) = state.respond(&request, base);
                 (head, body, fault)
             }
         }
     };
     let stream = stream.get_mut();
     write!(stream, "HTTP/1.1 {head}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n", body.len())?;
-    if requested.method != "HEAD" {
+    if request.method != "HEAD" {
         let end = match fault {
             Some(Fault::Cut(at) | Fault::Stall(at)) => at.min(body.len()),
             _ => body.len(),
         };
         for part in body[..end].chunks(PART) {
-            let until = shelves.lock().unwrap().occupy(part.len());
+            let until = state.lock().unwrap().occupy(part.len());
             std::thread::sleep(until.saturating_duration_since(Instant::now()));
             stream.write_all(part)?;
         }
@@ -264,92 +264,92 @@ fn respond<S: Read + Write>(stream: S, base: &str, shelves: &Mutex<Shelves>) -> 
     Ok(())
 }
 
-impl Shelves {
+impl RegistryState {
     /// Queues bytes on the simulated link, and returns the time at which they are sent.
     fn occupy(&mut self, bytes: usize) -> Instant {
         let now = Instant::now();
-        let Some(rate) = self.line else { return now };
-        let until = self.busy.unwrap_or(now).max(now) + Duration::from_secs_f64(bytes as f64 / rate as f64);
-        self.busy = Some(until);
+        let Some(rate) = self.bandwidth else { return now };
+        let until =
+            self.busy_until.unwrap_or(now).max(now) + Duration::from_secs_f64(bytes as f64 / rate as f64);
+        self.busy_until = Some(until);
         until
     }
 
-    fn respond(&mut self, requested: &ParsedRequest, base: &str) -> (String, Vec<u8>) {
+    fn respond(&mut self, request: &ParsedRequest, base: &str) -> (String, Vec<u8>) {
         let json = "Content-Type: application/json";
-        if requested.path == "/old-token" {
+        if request.path == "/old-token" {
             return (
-                format!("307 Temporary Redirect\r\nLocation: {base}/token?{}", requested.query),
+                format!("307 Temporary Redirect\r\nLocation: {base}/token?{}", request.query),
                 Vec::new(),
             );
         }
-        if requested.path == "/token" {
-            let is_open = self.habits.hides_names && requested.auth.is_none();
-            return match &self.door {
-                Auth::Bearer(expected) if is_open || requested.auth.as_ref() == Some(expected) => {
-                    let token = if self.habits.grants(&requested.query) { TOKEN } else { "useless" };
+        if request.path == "/token" {
+            let is_open = self.quirks.hides_names && request.auth.is_none();
+            return match &self.auth {
+                Auth::Bearer(expected) if is_open || request.auth.as_ref() == Some(expected) => {
+                    let token = if self.quirks.grants(&request.query) { TOKEN } else { "useless" };
                     (format!("200 OK\r\n{json}"), format!(r#"{{"token":"{token}"}}"#).into_bytes())
                 }
                 _ => {
-                    let words = br#"{"details":"incorrect username or password"}"#.to_vec();
-                    (format!("401 Unauthorized\r\n{json}"), words)
+                    let body = br#"{"details":"incorrect username or password"}"#.to_vec();
+                    (format!("401 Unauthorized\r\n{json}"), body)
                 }
             };
         }
-        let (needed, challenge) = match &self.door {
+        let (needed, challenge) = match &self.auth {
             Auth::Open => (None, String::new()),
             Auth::Basic(expected) => (Some(expected.clone()), "Basic realm=\"test\"".to_owned()),
-            Auth::Bearer(_) => (Some(format!("Bearer {TOKEN}")), self.habits.challenge(base)),
+            Auth::Bearer(_) => (Some(format!("Bearer {TOKEN}")), self.quirks.challenge(base)),
         };
-        let is_hidden = self.habits.hides_names
-            && requested.method == "GET"
-            && !self.content.contains_key(&requested.path);
-        if needed.is_some() && (needed != requested.auth || is_hidden) {
-            let words =
+        let is_hidden =
+            self.quirks.hides_names && request.method == "GET" && !self.content.contains_key(&request.path);
+        if needed.is_some() && (needed != request.auth || is_hidden) {
+            let body =
                 br#"{"errors":[{"code":"UNAUTHORIZED","message":"authentication required for the vault"}]}"#;
-            return (format!("401 Unauthorized\r\nWWW-Authenticate: {challenge}\r\n{json}"), words.to_vec());
+            return (format!("401 Unauthorized\r\nWWW-Authenticate: {challenge}\r\n{json}"), body.to_vec());
         }
-        if let Some(to) = self.moved.get(&requested.path) {
+        if let Some(to) = self.redirects.get(&request.path) {
             return (format!("307 Temporary Redirect\r\nLocation: {to}"), Vec::new());
         }
-        match &*requested.method {
-            "HEAD" if self.habits.no_head => ("405 Method Not Allowed".into(), Vec::new()),
-            "POST" if self.habits.wants_length && requested.length.is_none() => {
+        match &*request.method {
+            "HEAD" if self.quirks.no_head => ("405 Method Not Allowed".into(), Vec::new()),
+            "POST" if self.quirks.wants_length && request.length.is_none() => {
                 ("411 Length Required".into(), Vec::new())
             }
-            "POST" if requested.path.ends_with("/blobs/uploads/") => {
-                let address = if self.habits.forgets_tls { self.habits.address(base) } else { String::new() };
-                (format!("202 Accepted\r\nLocation: {address}{}1?state=x", requested.path), Vec::new())
+            "POST" if request.path.ends_with("/blobs/uploads/") => {
+                let address = if self.quirks.forgets_tls { self.quirks.address(base) } else { String::new() };
+                (format!("202 Accepted\r\nLocation: {address}{}1?state=x", request.path), Vec::new())
             }
-            "PUT" if requested.path.contains("/blobs/uploads/") => {
-                let digest = requested.query.split("digest=sha256%3A").nth(1).unwrap_or_default();
-                if Digest::compute(&requested.body).hex() != digest {
-                    let words = br#"{"errors":[{"code":"DIGEST_INVALID","message":"not what it says"}]}"#;
-                    return (format!("400 Bad Request\r\n{json}"), words.to_vec());
+            "PUT" if request.path.contains("/blobs/uploads/") => {
+                let digest = request.query.split("digest=sha256%3A").nth(1).unwrap_or_default();
+                if Digest::compute(&request.body).hex() != digest {
+                    let body = br#"{"errors":[{"code":"DIGEST_INVALID","message":"not what it says"}]}"#;
+                    return (format!("400 Bad Request\r\n{json}"), body.to_vec());
                 }
-                let repository = requested.path.split("/blobs/").next().unwrap_or_default();
+                let repository = request.path.split("/blobs/").next().unwrap_or_default();
                 let path = format!("{repository}/blobs/sha256:{digest}");
-                self.content.insert(path, ("application/octet-stream".into(), requested.body.clone()));
+                self.content.insert(path, ("application/octet-stream".into(), request.body.clone()));
                 ("201 Created".into(), Vec::new())
             }
             "PUT" => {
-                let digest = Digest::compute(&requested.body);
-                let (name, _) = requested.path.rsplit_once('/').unwrap_or_default();
-                for path in [requested.path.clone(), format!("{name}/{digest}")] {
-                    self.content.insert(path, (requested.kind.clone(), requested.body.clone()));
+                let digest = Digest::compute(&request.body);
+                let (name, _) = request.path.rsplit_once('/').unwrap_or_default();
+                for path in [request.path.clone(), format!("{name}/{digest}")] {
+                    self.content.insert(path, (request.kind.clone(), request.body.clone()));
                 }
                 ("201 Created".into(), Vec::new())
             }
-            _ if requested.path == "/v2/" => (format!("200 OK\r\n{json}"), b"{}".to_vec()),
-            _ => self.get(requested),
+            _ if request.path == "/v2/" => (format!("200 OK\r\n{json}"), b"{}".to_vec()),
+            _ => self.get(request),
         }
     }
 
-    fn get(&self, requested: &ParsedRequest) -> (String, Vec<u8>) {
-        let Some((kind, bytes)) = self.content.get(&requested.path) else {
-            let words = br#"{"errors":[{"code":"MANIFEST_UNKNOWN","message":"manifest unknown"}]}"#;
-            return ("404 Not Found\r\nContent-Type: application/json".into(), words.to_vec());
+    fn get(&self, request: &ParsedRequest) -> (String, Vec<u8>) {
+        let Some((kind, bytes)) = self.content.get(&request.path) else {
+            let body = br#"{"errors":[{"code":"MANIFEST_UNKNOWN","message":"manifest unknown"}]}"#;
+            return ("404 Not Found\r\nContent-Type: application/json".into(), body.to_vec());
         };
-        let range = requested.range.as_ref().filter(|_| !self.no_ranges);
+        let range = request.range.as_ref().filter(|_| !self.no_ranges);
         let from = range.and_then(|range| range.strip_prefix("bytes=")?.strip_suffix('-')?.parse().ok());
         let digest = Digest::compute(bytes);
         match from {

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use crate::image_kit::quirks::Habits;
+use crate::image_kit::quirks::Quirks;
 use crate::image_kit::registry::{Auth, Fault, Registry};
 use crate::image_kit::{Fixture, Layer, docker_archive, pull, pull_with};
 use rswarm_containers::image::{Error, RegistrySettings};
@@ -31,9 +31,9 @@ fn settings(registry: &Registry, directory: &tempfile::TempDir) -> RegistrySetti
 }
 
 /// Pushes an image to a registry that requires a token, and pulls it again.
-fn round_trip(registry: &Registry, habits: Habits) -> Result<(), Error> {
-    registry.guard(Auth::Bearer("Basic dTpw".into()));
-    registry.shelves.lock().unwrap().habits = habits;
+fn round_trip(registry: &Registry, quirks: Quirks) -> Result<(), Error> {
+    registry.require_auth(Auth::Bearer("Basic dTpw".into()));
+    registry.state.lock().unwrap().quirks = quirks;
     let (directory, fixture, reference) =
         (tempfile::tempdir().unwrap(), Fixture::new(), registry.reference("x:1"));
     let registries = settings(registry, &directory);
@@ -49,46 +49,46 @@ fn round_trip(registry: &Registry, habits: Habits) -> Result<(), Error> {
 
 #[test]
 fn an_upload_states_its_length_from_the_beginning() {
-    round_trip(&Registry::start(), Habits { wants_length: true, ..Habits::default() }).unwrap();
+    round_trip(&Registry::start(), Quirks { wants_length: true, ..Quirks::default() }).unwrap();
 }
 
 #[test]
 fn a_placeholder_in_a_challenge_does_not_set_the_token_scope() {
     let registry = Registry::start();
-    let push = Habits { scope: Some("repository%3Ax%3Apull%2Cpush"), ..Habits::default() };
-    registry.guard(Auth::Bearer("Basic dTpw".into()));
-    registry.shelves.lock().unwrap().habits = push;
+    let push = Quirks { scope: Some("repository%3Ax%3Apull%2Cpush"), ..Quirks::default() };
+    registry.require_auth(Auth::Bearer("Basic dTpw".into()));
+    registry.state.lock().unwrap().quirks = push;
     let (directory, fixture, reference) =
         (tempfile::tempdir().unwrap(), Fixture::new(), registry.reference("x:1"));
     let registries = settings(&registry, &directory);
     fixture.load(docker_archive(&[&reference.to_string()], &small())).unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(fixture.store.push(&reference, &registries, |_| {})).unwrap();
-    registry.shelves.lock().unwrap().habits.scope = Some("repository%3Ax%3Apull");
+    registry.state.lock().unwrap().quirks.scope = Some("repository%3Ax%3Apull");
     pull_with(&Fixture::new(), &reference, &registries, |_| {}).unwrap();
 }
 
 #[test]
 fn a_registry_without_head_support_works() {
-    round_trip(&Registry::start(), Habits { no_head: true, ..Habits::default() }).unwrap();
+    round_trip(&Registry::start(), Quirks { no_head: true, ..Quirks::default() }).unwrap();
 }
 
 #[test]
 fn http_urls_from_a_proxied_registry_are_upgraded_to_tls() {
     // The registry only accepts TLS, so a plaintext request would fail.
-    round_trip(&Registry::start_tls(), Habits { forgets_tls: true, ..Habits::default() }).unwrap();
+    round_trip(&Registry::start_tls(), Quirks { forgets_tls: true, ..Quirks::default() }).unwrap();
 }
 
 #[test]
 fn a_token_server_may_redirect() {
-    round_trip(&Registry::start(), Habits { token_moved: true, ..Habits::default() }).unwrap();
+    round_trip(&Registry::start(), Quirks { token_moved: true, ..Quirks::default() }).unwrap();
 }
 
 #[test]
 fn a_missing_repository_is_not_reported_only_as_an_auth_error() {
     let registry = Registry::start();
-    registry.guard(Auth::Bearer("Basic dTpw".into()));
-    registry.shelves.lock().unwrap().habits.hides_names = true;
+    registry.require_auth(Auth::Bearer("Basic dTpw".into()));
+    registry.state.lock().unwrap().quirks.hides_names = true;
     let reference = registry.reference("ngnix:1");
     let error = pull(&Fixture::new(), &reference).unwrap_err().to_string();
     assert!(error.contains("the repository does not exist, or credentials are required: "), "{error}");
@@ -163,8 +163,8 @@ fn a_self_signed_certificate_may_be_among_those_of_the_machine() {
 fn a_registry_is_not_contacted_during_a_long_retry_after() {
     let registry = Registry::start();
     registry.offer("x", "1", &small());
-    registry.shelves.lock().unwrap().habits.retry_after = Some(3600);
-    registry.spoil("/v2/x/manifests/1", &[Fault::Status(429)]);
+    registry.state.lock().unwrap().quirks.retry_after = Some(3600);
+    registry.inject_faults("/v2/x/manifests/1", &[Fault::Status(429)]);
     let error = pull(&Fixture::new(), &registry.reference("x:1")).unwrap_err().to_string();
     assert!(error.contains("429") && error.contains("after 3600 s"), "{error}");
     assert_eq!(registry.requests("/manifests/1").len(), 1);

@@ -46,7 +46,7 @@ fn a_registry_with_tokens_over_tls_is_understood() {
     let (registry, fixture) = (Registry::start_tls(), Fixture::new());
     let directory = tempfile::tempdir().unwrap();
     let (digest, _) = registry.offer("x", "1", &two_layers());
-    registry.guard(Auth::Bearer("Basic dTpw".into()));
+    registry.require_auth(Auth::Bearer("Basic dTpw".into()));
     let reference = registry.reference("x:1");
 
     // A client that does not trust the registry's CA sends no request.
@@ -75,8 +75,8 @@ fn a_registry_with_tokens_over_tls_is_understood() {
     let looked_up = block_on(fixture.store.resolve_remote(&reference, &registries)).unwrap();
     assert_eq!(looked_up.digest, digest);
     // Only the token server gets the password.
-    let shelves = registry.shelves.lock().unwrap();
-    for (seen, rendered) in shelves.seen.iter().zip(&shelves.shown) {
+    let state = registry.state.lock().unwrap();
+    for (seen, rendered) in state.requests.iter().zip(&state.auth_headers) {
         let password = rendered.as_ref().is_some_and(|rendered| rendered.starts_with("Basic"));
         assert!(!password || seen.contains("/token"), "{seen}");
     }
@@ -88,8 +88,8 @@ fn a_login_is_checked_before_it_is_kept() {
     let directory = tempfile::tempdir().unwrap();
     registry.offer("x", "1", &small());
     let host = registry.address.to_string();
-    for door in [Auth::Basic("Basic dTpw".into()), Auth::Bearer("Basic dTpw".into())] {
-        registry.guard(door);
+    for auth in [Auth::Basic("Basic dTpw".into()), Auth::Bearer("Basic dTpw".into())] {
+        registry.require_auth(auth);
         let logins = directory.path().join("logins.json");
         let registries = RegistrySettings { login_file: Some(logins.clone()), ..RegistrySettings::default() };
         let error = block_on(registries.login(&host, "u", "wrong")).unwrap_err().to_string();
@@ -109,7 +109,7 @@ fn a_login_is_checked_before_it_is_kept() {
 fn credential_helpers_are_asked() {
     let (registry, fixture) = (Registry::start(), Fixture::new());
     registry.offer("x", "1", &small());
-    registry.guard(Auth::Basic("Basic dTpw".into()));
+    registry.require_auth(Auth::Basic("Basic dTpw".into()));
     let directory = tempfile::tempdir().unwrap();
     let helper = directory.path().join("docker-credential-vault");
     let host = registry.address.to_string();
@@ -156,12 +156,12 @@ fn a_repeatedly_interrupted_blob_is_resumed_until_complete() {
         let (registry, fixture) = (Registry::start(), Fixture::new());
         let (_, blobs) = registry.offer("x", "1", &two_layers());
         let path = format!("/v2/x/blobs/{}", blobs[0]);
-        registry.shelves.lock().unwrap().no_ranges = no_ranges;
-        let length = registry.shelves.lock().unwrap().content[&path].1.len();
+        registry.state.lock().unwrap().no_ranges = no_ranges;
+        let length = registry.state.lock().unwrap().content[&path].1.len();
         // There are more faults than allowed retries, but each attempt makes progress.
         let cuts: Vec<Fault> =
             (1..=6).map(|n| Fault::Cut(if no_ranges { n * 1000 } else { length / 10 })).collect();
-        registry.spoil(&path, &cuts);
+        registry.inject_faults(&path, &cuts);
         let pulled = pull(&fixture, &registry.reference("x:1"));
         let requests = registry.requests(&path);
         assert!(pulled.is_ok(), "{pulled:?} {requests:?}");
@@ -180,12 +180,12 @@ fn a_stalled_registry_is_retried_a_limited_number_of_times() {
     let path = format!("/v2/x/blobs/{}", blobs[0]);
     let registries =
         RegistrySettings { idle_timeout: Duration::from_millis(300), ..RegistrySettings::default() };
-    registry.spoil(&path, &[Fault::Stall(1000)]);
+    registry.inject_faults(&path, &[Fault::Stall(1000)]);
     pull_with(&fixture, &registry.reference("x:1"), &registries, |_| {}).unwrap();
     assert!(registry.requests(&path)[1].ends_with("bytes=1000-"));
 
     let fixture = Fixture::new();
-    registry.spoil(&path, &[Fault::Stall(0); 20]);
+    registry.inject_faults(&path, &[Fault::Stall(0); 20]);
     let error = pull_with(&fixture, &registry.reference("x:1"), &registries, |_| {}).unwrap_err().to_string();
     assert!(error.contains("no data received for 0.3 s"), "{error}");
     fixture.assert_empty("given up");
@@ -195,13 +195,13 @@ fn a_stalled_registry_is_retried_a_limited_number_of_times() {
 fn a_registry_that_is_overloaded_is_retried_and_a_refusal_is_final() {
     let (registry, fixture) = (Registry::start(), Fixture::new());
     registry.offer("x", "1", &small());
-    registry.spoil("/v2/x/manifests/1", &[Fault::Status(503), Fault::Status(429), Fault::Cut(10)]);
+    registry.inject_faults("/v2/x/manifests/1", &[Fault::Status(503), Fault::Status(429), Fault::Cut(10)]);
     pull(&fixture, &registry.reference("x:1")).unwrap();
     assert_eq!(registry.requests("/manifests/1").len(), 4);
 
     let (registry, fixture) = (Registry::start(), Fixture::new());
     registry.offer("x", "1", &small());
-    registry.spoil("/v2/x/manifests/1", &[Fault::Status(403)]);
+    registry.inject_faults("/v2/x/manifests/1", &[Fault::Status(403)]);
     let error = pull(&fixture, &registry.reference("x:1")).unwrap_err().to_string();
     assert!(error.contains("403") && error.contains("credentials"), "{error}");
     assert_eq!(registry.requests("/manifests/1").len(), 1);
@@ -212,9 +212,9 @@ fn a_manifest_is_rejected_for_its_size_before_it_is_read() {
     let (registry, fixture) = (Registry::start(), Fixture::new());
     let huge = vec![b' '; 5 << 20];
     let kind = "application/vnd.oci.image.manifest.v1+json".to_owned();
-    registry.shelves.lock().unwrap().content.insert("/v2/x/manifests/1".into(), (kind, huge));
+    registry.state.lock().unwrap().content.insert("/v2/x/manifests/1".into(), (kind, huge));
     // The rest is never sent, so a client that waits for it does not notice the size.
-    registry.spoil("/v2/x/manifests/1", &[Fault::Stall(10)]);
+    registry.inject_faults("/v2/x/manifests/1", &[Fault::Stall(10)]);
     let registries =
         RegistrySettings { idle_timeout: Duration::from_secs(20), ..RegistrySettings::default() };
     let began = Instant::now();
@@ -227,24 +227,24 @@ fn a_manifest_is_rejected_for_its_size_before_it_is_read() {
 fn blob_redirects_are_followed_without_forwarding_credentials() {
     let (registry, elsewhere, fixture) = (Registry::start(), Registry::start(), Fixture::new());
     let (_, blobs) = registry.offer("x", "1", &two_layers());
-    registry.guard(Auth::Basic("Basic dTpw".into()));
+    registry.require_auth(Auth::Basic("Basic dTpw".into()));
     let path = format!("/v2/x/blobs/{}", blobs[0]);
-    let blob = registry.shelves.lock().unwrap().content[&path].clone();
-    elsewhere.shelves.lock().unwrap().content.insert("/there".into(), blob);
+    let blob = registry.state.lock().unwrap().content[&path].clone();
+    elsewhere.state.lock().unwrap().content.insert("/there".into(), blob);
     let to = format!("{}/there", elsewhere.base());
-    registry.shelves.lock().unwrap().moved.insert(path.clone(), to);
+    registry.state.lock().unwrap().redirects.insert(path.clone(), to);
     let directory = tempfile::tempdir().unwrap();
     let registries = RegistrySettings {
         docker_config_file: Some(docker_config(&directory, &registry)),
         ..RegistrySettings::default()
     };
-    elsewhere.spoil("/there", &[Fault::Cut(5000)]);
+    elsewhere.inject_faults("/there", &[Fault::Cut(5000)]);
     pull_with(&fixture, &registry.reference("x:1"), &registries, |_| {}).unwrap();
     assert_eq!(elsewhere.requests("/there"), ["GET /there", "GET /there bytes=5000-"]);
-    assert_eq!(elsewhere.shelves.lock().unwrap().shown, [None, None]);
+    assert_eq!(elsewhere.state.lock().unwrap().auth_headers, [None, None]);
 
     // A path that redirects to itself.
-    registry.shelves.lock().unwrap().moved.insert(path.clone(), path.clone());
+    registry.state.lock().unwrap().redirects.insert(path.clone(), path.clone());
     let error = pull_with(&Fixture::new(), &registry.reference("x:1"), &registries, |_| {}).unwrap_err();
     assert!(error.to_string().contains("refusing to follow a redirect"), "{error}");
 }
@@ -379,7 +379,7 @@ fn push(
 #[test]
 fn blobs_that_the_registry_has_are_not_sent_again() {
     let (registry, fixture) = (Registry::start(), Fixture::new());
-    registry.guard(Auth::Bearer("Basic dTpw".into()));
+    registry.require_auth(Auth::Bearer("Basic dTpw".into()));
     let directory = tempfile::tempdir().unwrap();
     let registries = RegistrySettings {
         docker_config_file: Some(docker_config(&directory, &registry)),
@@ -389,7 +389,7 @@ fn blobs_that_the_registry_has_are_not_sent_again() {
     let [big, small] = two_layers();
     fixture.load(docker_archive(&[&first.to_string()], std::slice::from_ref(&big))).unwrap();
     fixture.load(docker_archive(&[&second.to_string()], &[big, small])).unwrap();
-    registry.spoil("/v2/x/blobs/uploads/", &[Fault::Status(500)]);
+    registry.inject_faults("/v2/x/blobs/uploads/", &[Fault::Status(500)]);
     push(&fixture, &first, &registries).unwrap();
     let sent = |registry: &Registry| registry.requests("PUT /v2/x/blobs").len();
     assert_eq!(sent(&registry), 2, "a layer and a configuration");
@@ -402,7 +402,7 @@ fn blobs_that_the_registry_has_are_not_sent_again() {
     assert_eq!(known, [second.with_digest_only(pushed.digest)], "now it has a digest there");
 
     assert!(matches!(push(&fixture, &registry.reference("y:1"), &registries), Err(Error::NotFound(_))));
-    registry.guard(Auth::Basic("another".into()));
+    registry.require_auth(Auth::Basic("another".into()));
     let error = push(&fixture, &first, &registries).unwrap_err().to_string();
     assert!(error.contains("cannot push `") && error.contains("authentication required"), "{error}");
     let error = push(&fixture, &"rswarm/demo".parse().unwrap(), &registries).unwrap_err().to_string();

@@ -818,7 +818,7 @@ fn the_image_for_this_platform_is_chosen() {
         let bytes = index.to_string().into_bytes();
         let top = Digest::compute(&bytes);
         let kind = "application/vnd.oci.image.index.v1+json".to_owned();
-        registry.shelves.lock().unwrap().content.insert(format!("/v2/x/manifests/{tag}"), (kind, bytes));
+        registry.state.lock().unwrap().content.insert(format!("/v2/x/manifests/{tag}"), (kind, bytes));
         top
     };
     let other = Digest::compute(b"other");
@@ -848,7 +848,7 @@ fn an_interrupted_blob_is_resumed_where_it_broke_off() {
     let (registry, fixture) = (Registry::start(), Fixture::new());
     let (_, blobs) = registry.offer("x", "1", &two_layers());
     let path = format!("/v2/x/blobs/{}", blobs[0]);
-    registry.spoil(&path, &[Fault::Cut(100_000)]);
+    registry.inject_faults(&path, &[Fault::Cut(100_000)]);
     pull(&fixture, &registry.reference("x:1")).unwrap();
     let requests = registry.requests(&path);
     assert_eq!(requests.len(), 2, "{requests:?}");
@@ -859,9 +859,9 @@ fn an_interrupted_blob_is_resumed_where_it_broke_off() {
 fn the_responses_of_a_registry_are_checked() {
     let registry = Registry::start();
     let (digest, blobs) = registry.offer("x", "1", &two_layers());
-    let spoil = |path: &str, change: &dyn Fn(&mut Vec<u8>)| {
-        let mut shelves = registry.shelves.lock().unwrap();
-        let (_, bytes) = shelves.content.get_mut(path).unwrap();
+    let inject_faults = |path: &str, change: &dyn Fn(&mut Vec<u8>)| {
+        let mut state = registry.state.lock().unwrap();
+        let (_, bytes) = state.content.get_mut(path).unwrap();
         let before = bytes.clone();
         change(bytes);
         before
@@ -879,11 +879,11 @@ fn the_responses_of_a_registry_are_checked() {
     ];
     for (what, path, reference, change, why) in cases {
         let fixture = Fixture::new();
-        let before = spoil(path, change);
+        let before = inject_faults(path, change);
         let error = pull(&fixture, reference).unwrap_err().to_string();
         assert!(error.contains(why), "{what}: {error}");
         fixture.assert_empty(what);
-        spoil(path, &|bytes| bytes.clone_from(&before));
+        inject_faults(path, &|bytes| bytes.clone_from(&before));
     }
     pull(&Fixture::new(), &by_tag).unwrap();
 }
@@ -903,7 +903,7 @@ fn an_unknown_image_and_a_dead_registry_are_distinguished() {
 fn credentials_come_from_dockers_configuration() {
     let (registry, fixture) = (Registry::start(), Fixture::new());
     registry.offer("x", "1", &[Layer::new().file("a", "").end()]);
-    registry.guard(Auth::Basic("Basic dTpw".into()));
+    registry.require_auth(Auth::Basic("Basic dTpw".into()));
     let error = pull(&fixture, &registry.reference("x:1")).unwrap_err().to_string();
     assert!(error.contains("credentials"), "{error}");
 

@@ -158,7 +158,7 @@ fn nodes_that_never_logged_in_pull_with_the_clusters_credentials() {
     let Some(sandbox) = Sandbox::open() else { return };
     let registry = sandbox.netns.run(Registry::start).expect("the namespace exists");
     let (image, _) = registry.offer("x", "1", &[Layer::new().file("what", "vault").end()]);
-    registry.guard(Auth::Basic("Basic dTpw".into()));
+    registry.require_auth(Auth::Basic("Basic dTpw".into()));
     let nodes = cluster(&sandbox, 1, 1);
     let address = registry.address.to_string();
     create(&nodes[0], pb::ContentKind::Credential, &address, r#"{"username":"u","password":"p"}"#);

@@ -70,7 +70,7 @@ fn a_large_image_rolls_out_to_five_nodes_by_one_pull_from_the_registry() {
     let trials = if setting("ROLLOUT_MB").is_some() { 3 } else { 1 };
     let images: Vec<_> =
         (0..trials).map(|trial| (image(&format!("a{trial}")), image(&format!("b{trial}")))).collect();
-    registry.shelves.lock().expect("the lock is not poisoned").line =
+    registry.state.lock().expect("the lock is not poisoned").bandwidth =
         setting("ROLLOUT_LINE").map(|line| (line << 20) as u64);
     let nodes = cluster(&sandbox, 3, 2);
     let pull = |nodes: &[Node<'_>], manifest: &Digest| {

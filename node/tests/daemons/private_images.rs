@@ -116,7 +116,7 @@ fn a_namespace_uses_only_its_own_logins_and_allowed_registries() {
     let (node, registry) = (sandbox.manager("n1"), sandbox.netns.run(Registry::start).unwrap());
     let ([admin, shop, blog], address) = (users(&node), registry.address);
     let (digest, _) = registry.offer("app", "1", &[Layer::new().file("what", "1").end()]);
-    registry.guard(Auth::Basic("Basic dTpw".into()));
+    registry.require_auth(Auth::Basic("Basic dTpw".into()));
     let (name, pull) = (format!("{address}/app:1"), format!("image pull {address}/app:1"));
     admin.run(&format!("login --cluster -u u -p p {address}")).success();
     shop.run(&format!("login -u u -p p {address}")).success();

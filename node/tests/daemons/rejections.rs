@@ -745,7 +745,7 @@ fn a_task_without_credentials_is_rejected_with_the_registry_error() {
     let Some(sandbox) = Sandbox::open() else { return };
     let registry = sandbox.netns.run(Registry::start).expect("the namespace exists");
     registry.offer("vault/web", "1", &[Layer::new().file("a", "").end()]);
-    registry.guard(Auth::Basic("Basic dTpw".into()));
+    registry.require_auth(Auth::Basic("Basic dTpw".into()));
     let node = sandbox.manager("n1");
     let (host, message) = (registry.address.to_string(), "authentication required for the vault");
     let image = format!("{host}/vault/web:1");

@@ -100,7 +100,7 @@ fn a_login_on_the_contacted_manager_is_enough_for_all_nodes() {
     let Some(sandbox) = Sandbox::open() else { return };
     let registry = sandbox.netns.run(Registry::start).expect("the namespace exists");
     let (image, _) = registry.offer("x", "1", &layers("vault"));
-    registry.guard(Auth::Basic("Basic dTpw".into()));
+    registry.require_auth(Auth::Basic("Basic dTpw".into()));
     let nodes = cluster(&sandbox, 2, 1);
     let address = registry.address.to_string();
     nodes[1].rswarm(&["login", "-u", "u", "-p", "p", &address]).success();
@@ -173,9 +173,9 @@ fn an_expired_login_does_not_hide_the_clusters_credentials() {
     let registry = sandbox.netns.run(Registry::start).expect("the namespace exists");
     let (digest, _) = registry.offer("app", "1", &layers("1"));
     let (nodes, address) = (cluster(&sandbox, 2, 0), registry.address.to_string());
-    registry.guard(Auth::Basic("Basic dTpw".into()));
+    registry.require_auth(Auth::Basic("Basic dTpw".into()));
     nodes[0].rswarm(&["login", "--cluster", "-u", "u", "-p", "p", &address]).success();
-    registry.guard(Auth::Basic("Basic dTpx".into()));
+    registry.require_auth(Auth::Basic("Basic dTpx".into()));
     nodes[1].rswarm(&["login", "--cluster", "-u", "u", "-p", "q", &address]).success();
     nodes[1].rswarm(&["logout", &address]).success();
     let here = format!("node.id=={}", nodes[0].node_id());
