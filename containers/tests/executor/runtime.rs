@@ -48,7 +48,7 @@ fn by_runc(bench: &mut Bench) -> bool {
 
 /// The expected differences inside: the beginning of a line that only one of the two has, a text that the line
 /// contains, and the reason.
-const MEANT: &[(&str, &str, &str)] = &[
+const EXPECTED_DIFFERENCES: &[(&str, &str, &str)] = &[
     ("dies with its parent", "", "nobody but a parent can ask for it: a guard kills what runc has made"),
     (
         "mount /proc/acpi ",
@@ -136,8 +136,9 @@ fn a_container_looks_the_same_inside_as_one_of_runc(bench: &mut Bench) {
             .map(|line| ("only by the shim", line))
             .chain(theirs.difference(ours).map(|line| ("only by runc", line)))
         {
-            let meant =
-                MEANT.iter().find(|(begins, holds, _)| line.starts_with(begins) && line.contains(holds));
+            let meant = EXPECTED_DIFFERENCES
+                .iter()
+                .find(|(begins, holds, _)| line.starts_with(begins) && line.contains(holds));
             match meant {
                 Some((begins, ..)) => drop(met.insert(*begins)),
                 None => unmeant.push(format!("{what}, {whose}: {line}")),
@@ -145,7 +146,7 @@ fn a_container_looks_the_same_inside_as_one_of_runc(bench: &mut Bench) {
         }
     }
     assert!(unmeant.is_empty(), "these differ:\n{}", unmeant.join("\n"));
-    println!("    {} of {} differences that are meant were met", met.len(), MEANT.len());
+    println!("    {} of {} differences that are meant were met", met.len(), EXPECTED_DIFFERENCES.len());
 }
 
 /// The output of the test commands in containers with these settings.
@@ -255,7 +256,7 @@ fn claims_about_containers_hold_for_runc_too(bench: &mut Bench) {
         super::sandboxes::CLAIMS,
     ];
     for (name, claim) in all.into_iter().flatten() {
-        if let Some((_, why)) = NOT_OF_RUNC.iter().find(|(other, _)| other == name) {
+        if let Some((_, why)) = SKIPPED_FOR_RUNC.iter().find(|(other, _)| other == name) {
             println!("    {name}: not looked at: {why}");
             continue;
         }
@@ -268,7 +269,7 @@ fn claims_about_containers_hold_for_runc_too(bench: &mut Bench) {
 }
 
 /// The test cases that do not apply to `runc`, with the reasons.
-const NOT_OF_RUNC: &[(&str, &str)] = &[(
+const SKIPPED_FOR_RUNC: &[(&str, &str)] = &[(
     "every_kind_of_exit_is_recorded_and_explained",
     "it needs an init of ours, and runc has its own words; the codes are compared above",
 )];

@@ -18,7 +18,7 @@ pub const STEP: Duration = Duration::from_millis(50);
 /// Run time of a task with the image `work`.
 const WORK: Duration = Duration::from_secs(10);
 /// Time that the image `lingers` takes to exit when it is stopped.
-const LINGERS: Duration = Duration::from_secs(3);
+const SLOW_STOP: Duration = Duration::from_secs(3);
 /// Time that a slow image takes to start.
 const SLOW: Duration = Duration::from_secs(5);
 /// The leader's own machine: it does not accept tasks, and its heartbeats always arrive.
@@ -574,7 +574,7 @@ impl World {
                 Action::Stop { task, .. }
                     if self.image(task) == "lingers" && self.machines[&id].runs(task) =>
                 {
-                    self.stops.push((self.now.after(LINGERS), id, task));
+                    self.stops.push((self.now.after(SLOW_STOP), id, task));
                     continue;
                 }
                 Action::Stop { task, .. } | Action::Evict { task, .. } => {

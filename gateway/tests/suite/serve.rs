@@ -48,7 +48,7 @@ async fn start_listener(gateway: Arc<Gateway>, table: &Table, is_tls: bool) -> L
 
 /// What a task does after reading the request headers.
 #[derive(Clone, Copy, PartialEq)]
-enum Manner {
+enum Behavior {
     /// Echoes the request headers.
     Repeats,
     /// Closes the connection.
@@ -58,36 +58,36 @@ enum Manner {
 }
 
 /// Starts tasks on the same port at different addresses. Returns the port and a request counter for each task.
-async fn tasks(manners: &[Manner]) -> (u16, Vec<Arc<AtomicUsize>>) {
+async fn tasks(behaviors: &[Behavior]) -> (u16, Vec<Arc<AtomicUsize>>) {
     let mut port = 0;
     let mut seen = Vec::new();
-    for (last, manner) in (1..).zip(manners) {
+    for (last, behavior) in (1..).zip(behaviors) {
         let listener = TcpListener::bind((Ipv4Addr::new(127, 0, 0, last), port)).await.expect("a free port");
         port = listener.local_addr().expect("it has an address").port();
         let count = Arc::new(AtomicUsize::new(0));
         seen.push(count.clone());
-        tokio::spawn(run(listener, *manner, count));
+        tokio::spawn(run(listener, *behavior, count));
     }
     (port, seen)
 }
 
-async fn run(listener: TcpListener, manner: Manner, seen: Arc<AtomicUsize>) {
+async fn run(listener: TcpListener, behavior: Behavior, seen: Arc<AtomicUsize>) {
     while let Ok((mut stream, _)) = listener.accept().await {
         let seen = seen.clone();
         tokio::spawn(async move {
             while let Some(header) = header(&mut stream).await {
                 seen.fetch_add(1, Ordering::SeqCst);
-                let response = match manner {
-                    Manner::Dies => return,
-                    Manner::Repeats => format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{header}", header.len()),
-                    Manner::Echoes => {
+                let response = match behavior {
+                    Behavior::Dies => return,
+                    Behavior::Repeats => format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{header}", header.len()),
+                    Behavior::Echoes => {
                         "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n".into()
                     }
                 };
                 if stream.write_all(response.as_bytes()).await.is_err() {
                     return;
                 }
-                if manner == Manner::Echoes {
+                if behavior == Behavior::Echoes {
                     let (mut read, mut write) = stream.split();
                     let _ = tokio::io::copy(&mut read, &mut write).await;
                     return;
@@ -137,7 +137,7 @@ async fn send_request(listener: &Listener, line: &str, host: &str) -> String {
 
 #[tokio::test]
 async fn a_request_reaches_the_service_of_its_route() {
-    let (port, _) = tasks(&[Manner::Repeats]).await;
+    let (port, _) = tasks(&[Behavior::Repeats]).await;
     let mut shut = route("shut.test", port);
     shut.middlewares.push(Middleware::Blocked("auth@file".into()));
     let mut guarded = route("guarded.test", port);
@@ -167,7 +167,7 @@ async fn a_request_reaches_the_service_of_its_route() {
 
 #[tokio::test]
 async fn acme_challenges_are_served_regardless_of_the_route() {
-    let (port, _) = tasks(&[Manner::Repeats]).await;
+    let (port, _) = tasks(&[Behavior::Repeats]).await;
     let mut moved = route("a.test", port);
     moved.middlewares.push(Middleware::Blocked("auth@file".into()));
     let response = HttpChallenge { host: "a.test".into(), token: "x-7_Y".into(), text: "x-7_Y.thumb".into() };
@@ -184,7 +184,7 @@ async fn acme_challenges_are_served_regardless_of_the_route() {
 
 #[tokio::test]
 async fn only_idempotent_requests_are_retried() {
-    let (port, seen) = tasks(&[Manner::Dies, Manner::Repeats]).await;
+    let (port, seen) = tasks(&[Behavior::Dies, Behavior::Repeats]).await;
     let table = Table { services: vec![service("web", vec![route("a.test", port)], 2)], ..Table::default() };
     let listener = listener(&table, false, ClientTimeouts::default()).await;
     let died = || seen[0].load(Ordering::SeqCst);
@@ -235,7 +235,7 @@ async fn a_request_for_an_unreachable_task_is_retried_with_the_next_table() {
 
 #[tokio::test]
 async fn a_client_stays_with_its_task_by_a_cookie() {
-    let (port, seen) = tasks(&[Manner::Repeats, Manner::Repeats]).await;
+    let (port, seen) = tasks(&[Behavior::Repeats, Behavior::Repeats]).await;
     let mut sticky = route("a.test", port);
     sticky.cookie = Some("home".into());
     let table =
@@ -265,7 +265,7 @@ async fn a_client_stays_with_its_task_by_a_cookie() {
 
 #[tokio::test]
 async fn a_tunnel_outlives_other_routes_and_its_own() {
-    let (port, _) = tasks(&[Manner::Echoes]).await;
+    let (port, _) = tasks(&[Behavior::Echoes]).await;
     let table = Table { services: vec![service("web", vec![route("a.test", port)], 1)], ..Table::default() };
     let listener = listener(&table, false, ClientTimeouts::default()).await;
     let mut stream = TcpStream::connect(listener.port).await.expect("the gateway listens");
@@ -314,7 +314,7 @@ async fn a_closing_gateway_serves_newly_accepted_clients() {
 
 #[tokio::test]
 async fn each_host_has_its_certificate() {
-    let (port, _) = tasks(&[Manner::Repeats]).await;
+    let (port, _) = tasks(&[Behavior::Repeats]).await;
     let generated = rcgen::generate_simple_self_signed(["a.test".to_owned()]).expect("a certificate");
     let pem = format!("{}{}", generated.cert.pem(), generated.signing_key.serialize_pem());
     let certificates = vec![Certificate { name: "a".into(), pem }];
