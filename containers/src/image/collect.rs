@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::path::PathBuf;
+use std::sync::atomic::Ordering;
 
 use super::index::Index;
 use super::scratch::{discard_path, list_file_names, tree_bytes};
@@ -191,11 +192,18 @@ impl Store {
         Ok(leases)
     }
 
+    /// Whether a sweep was skipped and should be repeated.
+    pub fn is_sweep_deferred(&self) -> bool {
+        self.inner.is_sweep_deferred.load(Ordering::SeqCst)
+    }
+
     /// Removes blobs and layers that belong to no image, unless an image is being added.
-    pub(super) fn sweep_unreferenced(&self) -> Result<SweepResult> {
+    pub fn sweep_unreferenced(&self) -> Result<SweepResult> {
         let Some(_lock) = self.try_lock_exclusive()? else {
+            self.inner.is_sweep_deferred.store(true, Ordering::SeqCst);
             return Ok(SweepResult { is_deferred: true, ..SweepResult::default() });
         };
+        self.inner.is_sweep_deferred.store(false, Ordering::SeqCst);
         let index = self.in_namespace(None).update(|index| {
             let leased: BTreeSet<Digest> = self.leases()?.into_values().collect();
             for images in

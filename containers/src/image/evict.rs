@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Instant, SystemTime};
 
 use super::retained::resolves_to;
 use super::{Digest, Image, Reference, Result, Store, SweepResult, is_builtin};
@@ -19,9 +19,18 @@ pub struct EvictableImage {
     pub added_at: SystemTime,
 }
 
+/// A pull that failed because the disk was full.
+#[derive(Clone, Debug)]
+pub struct DiskFullPull {
+    /// The image's name. Private images are redacted, since all users may see it.
+    pub image: String,
+    /// When the pull started.
+    pub started_at: Instant,
+}
+
 impl Store {
-    /// Returns and clears the name of the last image whose download failed because the disk was full.
-    pub fn take_disk_full_image(&self) -> Option<String> {
+    /// Returns and clears the last pull that failed because the disk was full.
+    pub fn take_disk_full_pull(&self) -> Option<DiskFullPull> {
         self.inner.last_disk_full.swap(None).map(Arc::unwrap_or_clone)
     }
 

@@ -40,7 +40,7 @@ pub use collect::{PruneResult, SweepResult};
 pub use config::{Healthcheck, ImageConfig};
 pub use credentials::{Credentials, find as find_credentials};
 pub use digest::Digest;
-pub use evict::EvictableImage;
+pub use evict::{DiskFullPull, EvictableImage};
 pub use incoming::{BlobProgress, IncomingBlob};
 pub use load::LoadedImage;
 pub use lookup::{NotFound, ResolvedImage, UnresponsiveHosts};

@@ -144,6 +144,7 @@ impl Store {
         }
         let lock = self.pull_lock(reference);
         let _guard = lock.lock().await;
+        let started_at = std::time::Instant::now();
         let workers = BlockingWorkers::with_add_lock(self).await?;
         let mut result = Err(Error::NotFound(reference.to_string()));
         for host in registries.candidate_hosts(reference.registry()) {
@@ -169,8 +170,8 @@ impl Store {
         workers.finish().await;
         if matches!(&result, Err(Error::Io { source, .. }) if source.kind() == std::io::ErrorKind::StorageFull)
         {
-            let name = self.namespace().map_or_else(|| reference.familiar_string(), |_| "(private)".into());
-            self.inner.last_disk_full.store(Some(Arc::new(name)));
+            let image = self.namespace().map_or_else(|| reference.familiar_string(), |_| "(private)".into());
+            self.inner.last_disk_full.store(Some(Arc::new(super::DiskFullPull { image, started_at })));
         }
         if result.is_err() {
             let store = self.clone();

@@ -4,11 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 
 use arc_swap::ArcSwapOption;
 use rustix::fs::{FlockOperation, XattrFlags};
 
+use super::evict::DiskFullPull;
 use super::incoming::{IncomingBlobReader, IncomingBlobs};
 use super::index::{ImageRecord, Index};
 use super::peers::{BlobPeers, PeerFetcher};
@@ -103,9 +105,9 @@ pub(super) struct Inner {
     pub(super) peer_fetcher: ArcSwapOption<PeerFetcher>,
     pub(super) services: ArcSwapOption<ServiceImageSource>,
     pub(super) incoming_blobs: Arc<IncomingBlobs>,
-    /// The name of the last image whose download failed on a full disk. Private images are redacted, since all users
-    /// may see it.
-    pub(super) last_disk_full: ArcSwapOption<String>,
+    pub(super) last_disk_full: ArcSwapOption<DiskFullPull>,
+    /// Set when a sweep was skipped, until the next one starts.
+    pub(super) is_sweep_deferred: AtomicBool,
 }
 
 /// The digest and platform of a local image that was looked up by name or ID.
@@ -157,6 +159,7 @@ impl Store {
                 services: ArcSwapOption::empty(),
                 incoming_blobs: Arc::default(),
                 last_disk_full: ArcSwapOption::empty(),
+                is_sweep_deferred: AtomicBool::new(false),
             }),
             namespace: None,
         };

@@ -41,6 +41,8 @@ pub struct RegistryState {
     pub content: BTreeMap<String, (String, Vec<u8>)>,
     /// The faults to inject into the next responses for a path, in order.
     pub faults: BTreeMap<String, Vec<Fault>>,
+    /// Requests for this path wait until it is cleared.
+    pub paused_path: Option<String>,
     /// The access control.
     pub auth: Auth,
     /// The registry's deviations from the protocol.
@@ -243,6 +245,9 @@ fn respond<S: Read + Write>(stream: S, base: &str, state: &Mutex<RegistryState>)
             }
         }
     };
+    while state.lock().unwrap().paused_path.as_ref() == Some(&request.path) {
+        std::thread::sleep(Duration::from_millis(10));
+    }
     let stream = stream.get_mut();
     write!(stream, "HTTP/1.1 {head}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n", body.len())?;
     if request.method != "HEAD" {

@@ -31,24 +31,38 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Garbage collects images until the member stops.
 pub async fn run(member: Arc<Member>) {
     let watch = async {
-        let (mut next_pass, mut reported) = (Instant::now(), None);
+        let (mut next_pass, mut reported, mut freed_at) = (Instant::now(), None, None);
         loop {
             sleep_coalesced(INTERVAL).await;
-            let disk_full_image = member.host_services().images.take_disk_full_image();
+            finish_deferred_sweep(&member.host_services().images).await;
+            let disk_full_pull = member.host_services().images.take_disk_full_pull();
             if reported.take_if(|at: &mut Instant| at.elapsed() >= DISK_FULL_REPORT_PERIOD).is_some() {
                 member.set_conditions("images", Vec::new());
             }
-            if disk_full_image.is_none() && (Instant::now() < next_pass || !needs_gc(&member, false).await) {
+            if disk_full_pull.is_none() && (Instant::now() < next_pass || !needs_gc(&member, false).await) {
                 continue;
             }
-            let pruned = prune_build_cache(&member, disk_full_image.is_some()).await;
-            let removed = collect(&member, disk_full_image.is_some()).await.unwrap_or_else(|error| {
+            let pruned = prune_build_cache(&member, disk_full_pull.is_some()).await;
+            let removed = collect(&member, disk_full_pull.is_some()).await.unwrap_or_else(|error| {
                 tracing::warn!("cannot remove unused images: {error:#}");
                 0
             });
-            if let Some(image) = disk_full_image.filter(|_| pruned + removed == 0) {
-                member.set_conditions("images", vec![disk::image_disk_full_condition(&image)]);
-                reported = Some(Instant::now());
+            if pruned + removed > 0 {
+                freed_at = Some(Instant::now().into_std());
+            }
+            match disk_full_pull {
+                // An image that is removed during a pull keeps its files until the pull ends, so the next pull may fit.
+                Some(pull) if freed_at.is_some_and(|at| at >= pull.started_at) => {
+                    tracing::info!(
+                        image = pull.image,
+                        "a pull ran out of space, but some has been freed since"
+                    );
+                }
+                Some(pull) => {
+                    member.set_conditions("images", vec![disk::image_disk_full_condition(&pull.image)]);
+                    reported = Some(Instant::now());
+                }
+                None => {}
             }
             if needs_gc(&member, false).await {
                 next_pass = Instant::now() + BACKOFF;
@@ -56,6 +70,17 @@ pub async fn run(member: Arc<Member>) {
         }
     };
     member.stop_token().run_until_cancelled(join(watch, watch_namespaces(&member))).await;
+}
+
+/// Deletes the files of images that were removed while another image was being added.
+async fn finish_deferred_sweep(images: &Store) {
+    if !images.is_sweep_deferred() {
+        return;
+    }
+    let images = images.clone();
+    if let Ok(Err(error)) = spawn_blocking(move || images.sweep_unreferenced()).await {
+        tracing::warn!("cannot delete the files of removed images: {error}");
+    }
 }
 
 /// On a manager, deletes the images and build caches of removed namespaces, which a new namespace with the same name

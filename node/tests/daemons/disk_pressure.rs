@@ -2,7 +2,7 @@
 
 use crate::image_kit::registry::Registry;
 use crate::image_kit::{Layer, docker_archive};
-use crate::sandbox::{Node, Sandbox};
+use crate::sandbox::{CommandOutput, Node, Sandbox};
 use nix::mount::{MsFlags, mount};
 use std::fs;
 
@@ -103,4 +103,64 @@ fn a_pull_that_runs_out_of_space_removes_old_revisions_or_is_reported() {
     manager.until("status reports the disk", |node| {
         node.rswarm(&["status"]).out.contains("not enough disk space for image")
     });
+}
+
+/// Pulls an image of `mib` MiB, and runs `action` while the download of its layer is paused.
+fn pull_during(node: &Node<'_>, registry: &Registry, mib: usize, action: impl FnOnce()) -> CommandOutput {
+    let (_, blobs) = registry.offer("app", "new", &[Layer::new().file("data", &"n".repeat(mib << 20)).end()]);
+    let path = format!("/v2/app/blobs/{}", blobs[0]);
+    let pause = |path| registry.state.lock().expect("the lock is not poisoned").paused_path = path;
+    pause(Some(path.clone()));
+    std::thread::scope(|scope| {
+        let pull = scope.spawn(|| node.rswarm(&["image", "pull", &format!("{}/app:new", registry.address)]));
+        node.until("the layer is requested", |_| !registry.requests(&path).is_empty());
+        action();
+        pause(None);
+        pull.join().expect("the pull does not panic")
+    })
+}
+
+#[test]
+fn an_image_removed_during_a_pull_frees_its_space_afterwards() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let registry = sandbox.netns.run(Registry::start).expect("the namespace exists");
+    let manager = sandbox.manager("n1");
+    let worker = join_with_small_disk(&manager, sandbox.machine("n2"));
+    let free_mib = || {
+        let disk = nix::sys::statvfs::statvfs(&worker.state).expect("the disk exists");
+        (disk.blocks_available() * disk.fragment_size()) >> 20
+    };
+    registry.offer("app", "old", &[Layer::new().file("data", &"o".repeat(10 << 20)).end()]);
+    let old = format!("{}/app:old", registry.address);
+    worker.rswarm(&["image", "pull", &old]).success();
+    let before = free_mib();
+    pull_during(&worker, &registry, 1, || _ = worker.rswarm(&["image", "rm", &old]).success()).success();
+    worker.until("the space is free", |_| free_mib() > before + 5);
+}
+
+#[test]
+fn a_pull_that_started_before_space_was_freed_does_not_mark_the_disk_as_full() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let registry = sandbox.netns.run(Registry::start).expect("the namespace exists");
+    let manager = sandbox.manager("n1");
+    let worker = join_with_small_disk(&manager, sandbox.machine("n2"));
+    registry.offer("app", "old", &[Layer::new().file("data", &"o".repeat(20 << 20)).end()]);
+    let (old, on_worker) =
+        (format!("{}/app:old", registry.address), format!("node.id=={}", worker.node_id()));
+    let options = ["--restart-condition", "none", "--constraint", &on_worker, &old];
+    manager.rswarm(&[&["service", "create", "-d", "--name", "old"], &options[..]].concat()).success();
+    worker.until("the task has failed", |node| node.log().contains("cannot start the task"));
+    manager.rswarm(&["service", "rm", "old"]).success();
+
+    let pull = pull_during(&worker, &registry, 15, || {
+        fs::write(worker.state.join("filler"), vec![1; 68 << 20]).expect("it fits");
+        worker.until("the unused image is evicted", |node| node.log().contains("removed an unused image"));
+    });
+    pull.rejected(1, &["No space left on device"]);
+    let (is_full, was_freed) = ("not enough disk space for image", "has been freed since");
+    worker.until("the failure is handled", |node| {
+        [is_full, was_freed].iter().any(|it| node.log().contains(it))
+    });
+    assert!(!worker.log().contains(is_full), "{}", worker.log());
+    worker.rswarm(&["image", "pull", &format!("{}/app:new", registry.address)]).success();
 }
