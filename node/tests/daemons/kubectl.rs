@@ -223,11 +223,14 @@ fn kubectl_migrates_to_server_side_apply_and_diffs_only_changes() {
     admin.write("all.yaml", &[WEB, DATABASE, OTHERS].join("---"));
     let settle = "kubectl rollout status deploy/web; kubectl rollout status sts/db
         kubectl wait --for condition=Complete job/once; kubectl wait --for condition=Ready pod/single";
+    // A diff also shows what the leader changes between kubectl's two requests, such as the `resourceVersion` of a
+    // Secret whose deferred rollout starts. A difference that lasts times out.
+    let settles_without_diff = "until kubectl diff -f all.yaml && kubectl diff --server-side -f all.yaml; do [ $? = 1 ]; done; echo same";
     let keys = "kubectl get secret db -o go-template='{{range $key, $_ := .data}}{{$key}} {{end}}.'";
     for (script, text) in [
         ("kubectl apply -f all.yaml", "created"),
         (settle, "pod/single"),
-        ("kubectl diff -f all.yaml; kubectl diff --server-side -f all.yaml; echo same", "same"),
+        (settles_without_diff, "same"),
         (r#"kubectl patch secret db -p '{"stringData": {"token": "two"}}'"#, "patched"),
         (
             "sed -i 's/user: ann, password: one/password: new/' all.yaml; ! kubectl diff -f all.yaml",
@@ -238,7 +241,7 @@ fn kubectl_migrates_to_server_side_apply_and_diffs_only_changes() {
             "serverside-applied",
         ),
         (keys, "password token ."),
-        ("kubectl diff --server-side -f all.yaml; kubectl diff -f all.yaml; echo same", "same"),
+        (settles_without_diff, "same"),
         (
             "kubectl scale deploy/web --replicas 1; ! kubectl apply --server-side -f all.yaml 2>&1",
             r#"conflict with "kubectl" with subresource "scale" using apps/v1: .spec.replicas"#,
