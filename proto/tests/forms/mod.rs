@@ -1,8 +1,8 @@
 //! Messages and files of earlier versions remain readable. `tests/forms/VERSION` contains what that version
 //! wrote: a proposal with each kind of change, snapshots with each kind of record, each message of a node's
 //! session, and the list of all fields. `ADD_FORMS=1 cargo test -p rswarm-proto --test round_trip forms` adds
-//! missing ones under the current level; `0.1.0` has those of levels 1 to 6. Existing files never change,
-//! except that the lists follow a renamed message or field: names are not part of the encoding.
+//! missing ones under the current version. Existing files never change, except that
+//! the lists follow a renamed message or field: names are not part of the encoding.
 
 use super::strategies::Sample;
 use proptest::prelude::*;
@@ -84,7 +84,7 @@ fn complete(form: &str, wanted: &BTreeSet<&str>, make: impl FnOnce() -> BTreeMap
 }
 
 fn add(form: &str, name: &str, bytes: &[u8]) {
-    let path = root().join(format!("level-{}", rswarm_control::level::LATEST)).join(form).join(name);
+    let path = root().join(env!("CARGO_PKG_VERSION")).join(form).join(name);
     std::fs::create_dir_all(path.parent().expect("a directory")).expect("it can be made");
     assert!(!path.exists(), "{} stays as it is", path.display());
     std::fs::write(path, bytes).expect("it can be written");

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 /// The feature level of the last release.
-const RELEASED: u32 = 6;
+const RELEASED: u32 = 7;
 
 /// All declared fields and variants, with their levels.
 fn declared() -> Vec<(String, u32)> {

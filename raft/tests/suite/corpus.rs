@@ -102,7 +102,7 @@ async fn write_corpus(to: &Path) {
     log.shutdown().await;
     for file in std::fs::read_dir(to).unwrap() {
         let path = file.unwrap().path();
-        if path.extension().is_none_or(|extension| extension == "tmp") {
+        if path.extension().is_none_or(|extension| extension == "tmp" || extension == "spare") {
             std::fs::remove_file(path).unwrap();
             continue;
         }
