@@ -1,7 +1,10 @@
 //! The newer placement rules, deliberately reimplemented: a check that calls the code under test finds nothing.
 
 use super::{CheckResult, Step, fail};
-use rswarm_control::model::{AffinityRule, Effect, GenericResource, Node, Placement, Task};
+use rswarm_control::model::{
+    Affinity, AffinityRule, Effect, GenericResource, Node, Placement, ServiceSpec, Task, namespace_of,
+    qualify,
+};
 use rswarm_control::{Change, NodeId, ServiceId, State, level};
 use std::collections::BTreeSet;
 
@@ -48,11 +51,13 @@ pub(super) fn check_colocation(step: &Step<'_>) -> CheckResult {
                 node.hostname
             ));
         }
-        let hard = |rule: &&rswarm_control::model::Affinity| {
+        let hard = |rule: &&Affinity| {
             rule.rule == AffinityRule::Apart && rule.weight.is_none() && rule.topology_key.is_none()
         };
         for rule in placement.affinities.iter().filter(hard) {
-            let Some(target) = state.service_by_name(&rule.service) else { continue };
+            let Some(target) = state.service_by_name(&target_name(&task.service_name, rule)) else {
+                continue;
+            };
             if count_other_tasks(state, node.id, target.id, task) > 0 {
                 let (name, host) = (&rule.service, &node.hostname);
                 return fail(format!("{} is on {host}, beside {name}", task.name()));
@@ -60,6 +65,11 @@ pub(super) fn check_colocation(step: &Step<'_>) -> CheckResult {
         }
     }
     Ok(())
+}
+
+/// The stored name of the service that a rule of `owner` refers to, which is in the owner's namespace.
+fn target_name(owner: &str, rule: &Affinity) -> String {
+    qualify(namespace_of(owner), &rule.service)
 }
 
 /// How much of a resource the node's live tasks have.
@@ -106,8 +116,10 @@ pub(super) fn allows_placement(state: &State, node: &Node, task: &Task) -> bool 
 
 /// Whether a task may have to wait because of other services.
 pub(super) fn has_affinity_rules(state: &State, task: &Task) -> bool {
-    let keeps_apart =
-        |placement: &Placement| placement.affinities.iter().any(|rule| rule.service == task.service_name);
+    let refers_to_task = |spec: &ServiceSpec| {
+        let mut rules = spec.task.placement.affinities.iter();
+        rules.any(|rule| target_name(&spec.name, rule) == task.service_name)
+    };
     !task.spec.placement.affinities.is_empty()
-        || state.services().any(|service| keeps_apart(&service.spec.task.placement))
+        || state.services().any(|service| refers_to_task(&service.spec))
 }
