@@ -594,6 +594,8 @@ fn check_converged(view: &ClusterView<'_>) -> CheckResult {
             slots.entry(task.slot).or_default().push(task);
         }
         match service.effective_mode() {
+            Mode::Replicated { replicas }
+                if slots.len() < replicas as usize && awaits_predecessor(state, service, &slots) => {}
             Mode::Replicated { replicas } if slots.len() != replicas as usize => {
                 return fail(format!("{name} has {} slots, not {replicas}", slots.len()));
             }
@@ -635,6 +637,19 @@ fn check_converged(view: &ClusterView<'_>) -> CheckResult {
         }
     }
     Ok(())
+}
+
+/// Whether the first missing slot of an ordered service has to wait, because the slot before it does not serve. That
+/// slot must still report why.
+fn awaits_predecessor(
+    state: &State,
+    service: &Service,
+    slots: &BTreeMap<Slot, Vec<&std::sync::Arc<Task>>>,
+) -> bool {
+    let Some(ordering) = service.ordering().filter(|ordering| !ordering.parallel) else { return false };
+    let predecessor = (ordering.first_slot..).map_while(|number| slots.get(&Slot::Replica(number))).last();
+    let serves = |task: &Task| task.is_wanted() && task.is_serving() && !is_lost(state, task);
+    predecessor.is_some_and(|tasks| !tasks.iter().any(|task| serves(task)))
 }
 
 /// Checks that a job has finished, or that each remaining slot is running, waiting for a reason, or abandoned.
