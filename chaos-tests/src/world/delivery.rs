@@ -13,7 +13,8 @@ use rswarm_control::model::{
     SyncSpec, SyncState, TaskSpec,
 };
 use rswarm_control::sync::{self, Commit, StackSource};
-use rswarm_control::{Proposal, canary, level};
+use rswarm_control::{Proposal, ServiceId, canary, level};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The name of the sync and of its stack, and the prefix of its services.
@@ -31,6 +32,8 @@ pub(super) struct Delivery {
     rate: u64,
     /// The current canary's spec version, and its traffic so far.
     traffic: (u64, Comparison),
+    /// The image with which each incarnation of the web service was created.
+    first_images: BTreeMap<ServiceId, String>,
 }
 
 /// What a leader loses with its term.
@@ -141,8 +144,11 @@ impl World {
 
     fn serve_requests(&mut self, service: &Service) {
         let is_bad = |spec: &TaskSpec| spec.containers[0].image.starts_with(BAD_IMAGE);
+        let image = &service.spec.task.containers[0].image;
+        let first_image = self.delivery.first_images.entry(service.id).or_insert_with(|| image.clone());
         let Some(canary) = service.active_canary() else {
-            if is_bad(&service.spec.task) {
+            // A new service has no stable tasks to compare a canary with, so it starts with whatever is pushed.
+            if is_bad(&service.spec.task) && image != first_image {
                 self.fail(invariants::BAD_CANARY_IS_REJECTED, format!("{WEB}: {:?}", service.update_status));
             }
             return;
