@@ -112,10 +112,15 @@ impl Credentials {
 impl World {
     /// A root that is to replace the cluster's.
     pub(super) fn next_root(&mut self) -> Option<NextRoot> {
-        let replaces = self.log.committed_state.cluster()?.ca_cert_pem.clone();
         let number = self.next_id();
-        let (cert_pem, secret) =
-            (format!("root {number}"), |letter| SecretString(format!("{letter}{number}")));
+        self.generate_root(&number.to_string())
+    }
+
+    /// A root with a name that no other root of this run may have.
+    pub(super) fn generate_root(&self, name: &str) -> Option<NextRoot> {
+        let replaces = self.log.committed_state.cluster()?.ca_cert_pem.clone();
+        let cert_pem = format!("root {name}");
+        let secret = |letter| SecretString(format!("{letter}{name}"));
         Some(NextRoot {
             digest: digest(&cert_pem),
             key_pem: secret("k"),

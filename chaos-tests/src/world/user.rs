@@ -223,8 +223,22 @@ impl World {
 
     /// Retries a request whose response was lost. The response may then say that it was already applied.
     pub(super) fn on_lost_response(&mut self, number: u64) {
+        self.regenerate_root(number);
         let wait = self.rng.between(50, 1_000);
         self.schedule(wait, Event::SendRequest { request: number });
+    }
+
+    /// Gives a repeated rotation request a new root. The daemon generates one for each call, so two rotations never
+    /// have the same root.
+    fn regenerate_root(&mut self, number: u64) {
+        let Some(PendingRequest { request: Request::RotateRoot(_), tries, .. }) = self.requests.get(&number)
+        else {
+            return;
+        };
+        let root = self.generate_root(&format!("{number}.{tries}"));
+        if let (Some(root), Some(pending)) = (root, self.requests.get_mut(&number)) {
+            pending.request = Request::RotateRoot(root);
+        }
     }
 
     /// Makes the user's next request.
