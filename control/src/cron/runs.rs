@@ -2,7 +2,8 @@
 
 use super::outcome::{describe_omitted_nodes, outcome};
 use crate::admission::check_run;
-use crate::model::{CronJob, CronRun, CronRunState, Overlap, Transition};
+use crate::ids::ServiceId;
+use crate::model::{CronJob, CronRun, CronRunState, Overlap, Service, ServiceSpec, Transition};
 use crate::plan::PlanBuilder;
 use crate::state::{Change, State};
 use crate::time::WallTime;
@@ -19,14 +20,7 @@ pub(super) fn update_blocked_runs(builder: &mut PlanBuilder, job: &CronJob) {
         let Some(service) = service.filter(|it| it.held).cloned() else { continue };
         let spec = job.run_spec(run);
         if spec != service.spec {
-            builder.propose(Change::UpdateService {
-                service: service.id,
-                version: service.meta.version,
-                spec: Box::new(spec),
-                endpoint: service.endpoint.clone(),
-                author: service.author.clone(),
-                rollback: None,
-            });
+            builder.propose(set_spec(&service, spec));
         }
     }
 }
@@ -79,10 +73,35 @@ pub(super) fn start_queued(builder: &mut PlanBuilder, job: &CronJob, now: WallTi
         };
         let (number, run) = (state.next_number(), CronRun { started_at: Some(now), message, ..run.clone() });
         builder.propose(Change::StartCronRun { name: job.name.clone(), number, run });
+        guard_template(builder, job, ServiceId::mint(builder.state().id_seed(), number));
         *starts_left -= 1;
         if is_exclusive {
             return;
         }
+    }
+}
+
+/// Keeps a plan that starts a run from being applied with a newer template. The run's service is derived from the
+/// template when the entry is applied, but its tasks were counted and placed for the template that the leader saw.
+fn guard_template(builder: &mut PlanBuilder, job: &CronJob, run: ServiceId) {
+    if !job.suspended {
+        // This changes nothing, and is stale if the cron job has another version.
+        return builder.propose(job.advance(job.created_at, job.next, 0));
+    }
+    // A suspended cron job cannot be advanced, so the plan repeats the spec of the manual run instead.
+    if let Some(service) = builder.state().service(run).cloned() {
+        builder.propose(set_spec(&service, service.spec.clone()));
+    }
+}
+
+fn set_spec(service: &Service, spec: ServiceSpec) -> Change {
+    Change::UpdateService {
+        service: service.id,
+        version: service.meta.version,
+        spec: Box::new(spec),
+        endpoint: service.endpoint.clone(),
+        author: service.author.clone(),
+        rollback: None,
     }
 }
 
@@ -115,4 +134,59 @@ pub(super) fn prune(builder: &mut PlanBuilder, job: &CronJob, now: WallTime) {
 pub(crate) fn is_busy(state: &State, run: &CronRun) -> bool {
     run.state == CronRunState::Running
         || run.service.is_some_and(|id| state.possibly_running_tasks(id).next().is_some())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admission::{CronAction, Request, apply_cron_defaults};
+    use crate::control_loop::tick;
+    use crate::model::{CronSpec, Mode, Schedule};
+    use crate::testing::{Testbed, spec, testbed, with_task};
+
+    fn template(completions: u32, image: &str) -> Box<ServiceSpec> {
+        let mut job = with_task(spec("job", 1), |task| task.containers[0].image = image.into());
+        apply_cron_defaults(&mut job);
+        job.mode = Mode::ReplicatedJob { completions, max_concurrent: completions, deadline: Duration::ZERO };
+        Box::new(job)
+    }
+
+    fn daily() -> CronSpec {
+        let schedule = Schedule { expressions: vec!["@daily".into()], ..Schedule::default() };
+        CronSpec { schedule, ..CronSpec::default() }
+    }
+
+    fn act(testbed: &mut Testbed, action: CronAction) {
+        let request = Request::ChangeCronJob { name: "job".into(), action, now: WallTime(testbed.now.0) };
+        testbed.submit(&request).expect("the request is valid");
+    }
+
+    #[test]
+    fn a_run_follows_one_template_if_its_cron_job_is_updated_while_it_starts() {
+        for (is_suspended, image) in [(false, "old"), (false, "new"), (true, "old"), (true, "new")] {
+            let mut testbed = testbed();
+            act(
+                &mut testbed,
+                CronAction::Create { spec: daily(), job: template(3, "old"), networks: vec![] },
+            );
+            if is_suspended {
+                act(&mut testbed, CronAction::Suspend);
+            }
+            testbed.tick();
+            act(&mut testbed, CronAction::Run);
+
+            let plan = tick(&testbed.state, &testbed.heartbeats, testbed.now);
+            let job = template(1, image);
+            act(&mut testbed, CronAction::Update { version: None, spec: daily(), job, networks: vec![] });
+            if testbed.commit(plan.changes).is_err() {
+                testbed.tick();
+            }
+
+            let run = testbed.state.services().next().expect("the run has started");
+            let completions = run.spec.mode.replicas().expect("the job is replicated");
+            let started = (completions, run.spec.task.containers[0].image.as_str());
+            assert!([(3, "old"), (1, image)].contains(&started), "{started:?}");
+            assert_eq!(testbed.tasks(run.id).len(), completions as usize, "suspended: {is_suspended}");
+        }
+    }
 }
