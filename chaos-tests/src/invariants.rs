@@ -742,7 +742,7 @@ fn check_dependency_wait(step: &Step<'_>) -> CheckResult {
 /// Checks that a service waits only while one of its dependencies is not fully running.
 fn check_blocked_service(state: &State, service: &Service) -> CheckResult {
     let runs = |name: &str| {
-        let other = state.service_by_name(name)?;
+        let other = state.service_by_name(name).filter(|other| !is_deployment_undone(service, other))?;
         let tasks = state.tasks_of(other.id).filter(|task| task.is_serving() && task.is_wanted());
         let slots: BTreeSet<Slot> =
             tasks.filter(|task| !is_lost(state, task)).map(|task| task.slot).collect();
@@ -754,6 +754,15 @@ fn check_blocked_service(state: &State, service: &Service) -> CheckResult {
         true => fail(format!("{} is blocked although all its dependencies are running", service.spec.name)),
         false => Ok(()),
     }
+}
+
+/// Whether a dependency in the same stack was rolled back after the waiting service was deployed. Its tasks then run,
+/// but not with the spec that the deployment declared.
+fn is_deployment_undone(waiting: &Service, dependency: &Service) -> bool {
+    let declarations = waiting.declaration.as_ref().zip(dependency.declaration.as_ref());
+    declarations.is_some_and(|(one, other)| one.owner == other.owner)
+        && dependency.rollout.index > waiting.rollout.index
+        && dependency.update_status.as_ref().is_some_and(|status| status.state.is_rollback())
 }
 
 fn check_failures_stop_updates(step: &Step<'_>) -> CheckResult {

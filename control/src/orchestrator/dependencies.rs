@@ -26,8 +26,11 @@ pub(crate) fn start(builder: &mut PlanBuilder) -> Vec<ServiceId> {
 
 /// Describes each dependency that a service is still waiting for, such as `db to be healthy`.
 pub(crate) fn describe_unmet_dependencies(state: &State, service: &Service) -> Vec<String> {
+    let is_rolled_back =
+        |name: &str| state.service_by_name(name).is_some_and(|other| was_rolled_back(other, service));
     let describe = |(name, condition): (&str, Condition)| match condition {
         _ if state.service_by_name(name).is_none() => format!("{name}, which was removed"),
+        _ if is_rolled_back(name) => format!("{name}, which was rolled back"),
         Condition::Started => format!("{name} to start"),
         Condition::Healthy => format!("{name} to be healthy"),
         Condition::Completed => format!("{name} to complete"),
@@ -50,11 +53,19 @@ pub(crate) fn blocking_services<'a>(state: &'a State, service: &'a Service) -> V
     blockers
 }
 
-/// Whether a dependency has been rolled back since `waiting` was deployed. If so, it no longer runs the spec that the
-/// deployment is waiting for.
+/// Whether a dependency has been rolled back since it was deployed with `waiting`. If so, it no longer runs the spec
+/// that the deployment is waiting for.
 pub(crate) fn was_rolled_back(dependency: &Service, waiting: &Service) -> bool {
-    dependency.rollout.index > waiting.rollout.index
+    are_deployed_together(dependency, waiting)
+        && dependency.rollout.index > waiting.rollout.index
         && dependency.update_status.as_ref().is_some_and(|status| status.state.is_rollback())
+}
+
+/// Whether the same deployments declare both services. Only then does `waiting` need a particular spec of its
+/// dependency. A cron run is started by its schedule, with whichever spec the dependency has then.
+fn are_deployed_together(dependency: &Service, waiting: &Service) -> bool {
+    let declarations = dependency.declaration.as_ref().zip(waiting.declaration.as_ref());
+    waiting.run_of.is_none() && declarations.is_some_and(|(one, other)| one.owner == other.owner)
 }
 
 /// Whether all of a service's unmet dependencies have started and only need to complete successfully.

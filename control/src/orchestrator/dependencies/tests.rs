@@ -1,11 +1,11 @@
-use crate::admission::Request;
+use crate::admission::{DeclaredService, DeclaredSet, Request, field_names};
 use crate::explain::{ObjectRef, explain};
 use crate::ids::ServiceId;
 use crate::model::{Condition, Health, Mode, Observed, RestartCondition, ServiceSpec};
 use crate::rollout::{self, AwaitedChange, Stage};
 use crate::state::{Change, State};
 use crate::testing::{Testbed, spec, with_task};
-use crate::{dry_run, problems};
+use crate::{convergence, dry_run, problems};
 use std::time::Duration;
 
 /// A cluster of two workers, where services may wait for others.
@@ -190,6 +190,40 @@ fn a_waiting_service_takes_changes_and_starts_without_its_dependency() {
     assert_eq!(testbed.tasks(web).len(), 2);
     let service = testbed.state.service(web).expect("it is there");
     assert_eq!(service.update_status, None, "there was no task to replace");
+}
+
+fn deploy(testbed: &mut Testbed, owner: &str, specs: Vec<ServiceSpec>) {
+    let declare = |spec| DeclaredService {
+        spec,
+        fields: field_names().map(Into::into).collect(),
+        networks: Vec::new(),
+    };
+    let services = specs.into_iter().map(declare).collect();
+    let set = DeclaredSet { owner: owner.into(), services, ..DeclaredSet::default() };
+    testbed.submit(&Request::ApplySet(set)).expect("the set is valid");
+}
+
+#[test]
+fn a_rollback_blocks_only_the_services_that_were_deployed_with_the_dependency() {
+    let mut testbed = testbed();
+    deploy(&mut testbed, "shop", vec![spec("db", 1)]);
+    testbed.settle();
+
+    let newer = with_task(spec("db", 1), |task| task.containers[0].image = "newer".into());
+    let dependent = |name| after("db", Condition::Started, spec(name, 1));
+    deploy(&mut testbed, "shop", vec![newer, dependent("web")]);
+    deploy(&mut testbed, "blog", vec![dependent("comments")]);
+    testbed.service(dependent("report"));
+    testbed.submit(&Request::RollbackService { service: "db".into(), to: None }).expect("it was updated");
+    testbed.tick();
+
+    let blocked_reason = |name| {
+        let service = testbed.state.service_by_name(name).expect("it is there");
+        convergence::blocked_reason(&testbed.state, service)
+    };
+    assert_eq!(blocked_reason("report"), None);
+    assert_eq!(blocked_reason("comments"), None);
+    assert_eq!(blocked_reason("web").as_deref(), Some("waits for db, which was rolled back"));
 }
 
 #[test]
