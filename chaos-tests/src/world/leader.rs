@@ -9,11 +9,12 @@ use super::{Event, InjectedBug, MachineIndex, World};
 use crate::invariants;
 use rswarm_control::admission::{self, Rejection, Request, RequestResult, SessionRequest};
 use rswarm_control::assignment::Assignment;
-use rswarm_control::endpoints::{self, EndpointTable};
+use rswarm_control::endpoints::EndpointTable;
 use rswarm_control::model::{Description, Desired, Health, NodeStatus, Observed, Role};
 use rswarm_control::{Change, Heartbeats, NewTask, NodeId, Proposal, Report, State, TaskId, Timestamp};
 use rswarm_control::{ControlLoop, root_ca, tick};
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -79,7 +80,7 @@ pub(super) struct NodeSession {
     pub stream: u64,
     epoch: u64,
     sent_assignment: Option<Assignment>,
-    sent_table: Option<EndpointTable>,
+    sent_table: Option<Rc<EndpointTable>>,
     sent_managers: Option<(Vec<MachineIndex>, Option<MachineIndex>, Roots)>,
     /// The node's last report on its certificate: the digests of the roots it trusts, and of its issuer.
     certificate_report: Option<(Vec<String>, String)>,
@@ -565,9 +566,9 @@ impl World {
                 );
                 session.sent_managers = Some(list);
             }
-            let table = endpoints::table_for_node(&state, *node);
+            let table = self.node_views.table(&state, *node);
             if session.sent_table.as_ref() != Some(&table) {
-                self.send_to_node(session.stream, ManagerMessage::Table(Box::new(table.clone())));
+                self.send_to_node(session.stream, ManagerMessage::Table(table.clone()));
                 session.sent_table = Some(table);
             }
             let mut current = session.sent_assignment.clone().unwrap_or_default();

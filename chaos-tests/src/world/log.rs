@@ -7,7 +7,7 @@ use crate::invariants::{self, Check, Step};
 use rswarm_control::model::Rebalance;
 use rswarm_control::state::{EventKind, Object};
 use rswarm_control::{
-    Change, NodeId, Proposal, RaftId, StaleProposal, State, affected_nodes, assignment, endpoints, membership,
+    Change, NodeId, Proposal, RaftId, StaleProposal, State, affected_nodes, endpoints, membership,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -315,10 +315,10 @@ impl World {
         let touched = affected_nodes::affected_between(before, &self.log.committed_state);
         let is_change = !endpoints::deltas_between(before, &self.log.committed_state).is_empty();
         for node in before.nodes().map(|node| node.id) {
-            let assignment_in = |state| assignment::for_node(state, node);
-            let table_in = |state| endpoints::table_for_node(state, node);
-            if !touched.contains(node) && assignment_in(before) != assignment_in(&self.log.committed_state)
-                || !is_change && table_in(before) != table_in(&self.log.committed_state)
+            let after = &self.log.committed_state;
+            let views = &mut self.node_views;
+            if !touched.contains(node) && views.assignment(before, node) != views.assignment(after, node)
+                || !is_change && views.table(before, node) != views.table(after, node)
             {
                 let detail = format!("node {node} is not notified of {:?}", proposal.changes);
                 self.violation.get_or_insert((invariants::AFFECTED_NODES_COMPLETE, detail));

@@ -15,6 +15,7 @@ use rswarm_control::model::{Description, GenericResource, GenericResources, Reso
 use rswarm_control::worker::{Action, Observation, SequencedAction, Worker};
 use rswarm_control::{NodeId, PayloadId, Report, TaskId, Timestamp, WallTime};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::rc::Rc;
 use std::time::Duration;
 
 /// The interval of a node's heartbeats.
@@ -189,7 +190,7 @@ pub(super) enum Done {
 pub(super) struct Agent {
     pub worker: Worker,
     pub assignment: Assignment,
-    pub table: Option<EndpointTable>,
+    pub table: Option<Rc<EndpointTable>>,
     latest: BTreeMap<TaskId, Report>,
     unsent: BTreeSet<TaskId>,
     link: Link,
@@ -238,7 +239,7 @@ pub(super) enum ManagerMessage {
     NotLeader(Option<MachineIndex>),
     Removed,
     Managers(Vec<MachineIndex>, Option<MachineIndex>, Roots),
-    Table(Box<EndpointTable>),
+    Table(Rc<EndpointTable>),
     Full(Box<Assignment>),
     Delta(Box<AssignmentDelta>),
     /// The heartbeat's time, if the leader is certain to lead, and for managers the time that schedules follow.
@@ -628,7 +629,7 @@ impl World {
                 }
                 self.apply_roots(m, roots);
             }
-            ManagerMessage::Table(table) => agent.table = Some(*table),
+            ManagerMessage::Table(table) => agent.table = Some(table),
             ManagerMessage::Full(assignment) => {
                 self.store_payloads(m, &assignment.payload_ids);
                 self.assign(m, *assignment);

@@ -16,6 +16,7 @@ mod leader;
 mod log;
 mod machine;
 mod namespaces;
+mod node_views;
 mod operations;
 mod orders;
 mod placement;
@@ -314,6 +315,7 @@ pub(crate) struct World {
 
     machines: Vec<Machine>,
     log: Log,
+    node_views: node_views::NodeViews,
     streams: BTreeMap<u64, machine::Stream>,
     /// Links that pass no packets, by the fault that cut them.
     cuts: BTreeMap<u64, BTreeSet<(MachineIndex, MachineIndex)>>,
