@@ -3,6 +3,8 @@
 
 #[path = "build/names.rs"]
 mod names;
+#[path = "build/services.rs"]
+mod services;
 
 use std::fmt::Write;
 
@@ -61,12 +63,15 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     std::fs::write(to.with_file_name("names.rs"), names::generate(&descriptors)?)?;
     std::fs::write(to, fields)?;
     // With ordered maps, equal values have equal encodings. `Bytes` avoids copies on the way to the Raft log.
-    tonic_prost_build::configure()
-        .btree_map(".")
-        .bytes(".")
+    prost_build::Config::new()
+        .service_generator(Box::new(services::Generator::default()))
+        .btree_map(["."])
+        .bytes(["."])
         // These messages can contain secrets, so they get no derived `Debug`.
-        .skip_debug(["rswarm.v1.Payload", "rswarm.v1.PayloadChunk", "rswarm.v1.AddPayloadRequest"])
         .skip_debug([
+            "rswarm.v1.Payload",
+            "rswarm.v1.PayloadChunk",
+            "rswarm.v1.AddPayloadRequest",
             "rswarm.v1.KubernetesObject",
             "rswarm.v1.SyncSecrets",
             "rswarm.v1.ReceiverSpec",
@@ -74,8 +79,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             "rswarm.v1.BackupSource",
             "rswarm.v1.BackupDestination",
             "rswarm.v1.WebhookCall",
-        ])
-        .skip_debug([
             "rswarm.v1.IssuedToken",
             "rswarm.v1.LogInRequest",
             "rswarm.v1.LogInBrowserRequest",

@@ -66,50 +66,50 @@ const RESPONSE_BYTES_MAX: usize = 256 << 20;
 #[derive(Clone, Debug)]
 pub struct Client {
     /// Users, grants and API tokens.
-    pub accounts: AccountsClient<RetryingChannel>,
+    pub accounts: AccountsClient,
     /// Alert receivers and silences.
-    pub alerts: AlertsClient<RetryingChannel>,
+    pub alerts: AlertsClient,
     /// The audit log.
-    pub audit: AuditClient<Connection>,
+    pub audit: AuditClient,
     /// Autolock and the managers' unlock key.
-    pub autolock: AutolockClient<RetryingChannel>,
+    pub autolock: AutolockClient,
     /// Autoscaling of services.
-    pub autoscaling: AutoscalingClient<RetryingChannel>,
+    pub autoscaling: AutoscalingClient,
     /// Kubernetes objects.
-    pub kubernetes: KubernetesClient<RetryingChannel>,
+    pub kubernetes: KubernetesClient,
     /// Unlocking this manager.
-    pub manager_lock: ManagerLockClient<Connection>,
+    pub manager_lock: ManagerLockClient,
     /// User login.
-    pub login: LoginClient<Connection>,
+    pub login: LoginClient,
     /// Namespaces, with their quotas and policies.
-    pub namespaces: NamespacesClient<RetryingChannel>,
+    pub namespaces: NamespacesClient,
     /// Networks that namespaces share.
-    pub network_shares: NetworkSharesClient<RetryingChannel>,
+    pub network_shares: NetworkSharesClient,
     /// Backup policies, runs and snapshots.
-    pub backups: BackupsClient<RetryingChannel>,
-    builds: BuildsClient<Connection>,
+    pub backups: BackupsClient,
+    builds: BuildsClient,
     /// The containers of this machine.
-    pub containers: ContainersClient<Connection>,
+    pub containers: ContainersClient,
     /// The cluster's objects.
-    pub control: ControlClient<RetryingChannel>,
+    pub control: ControlClient,
     /// Canary deployments.
-    pub canaries: CanariesClient<RetryingChannel>,
+    pub canaries: CanariesClient,
     /// Cron jobs.
-    pub cron: CronJobsClient<RetryingChannel>,
+    pub cron: CronJobsClient,
     /// Git syncs, which deploy from a Git repository.
-    pub syncs: SyncsClient<RetryingChannel>,
+    pub syncs: SyncsClient,
     /// The cluster's events.
-    pub events: EventLogClient<Connection>,
+    pub events: EventLogClient,
     /// Explanations of the cluster's state.
-    pub diagnostics: InsightClient<RetryingChannel>,
+    pub diagnostics: InsightClient,
     /// Operations on this machine only.
-    pub local: LocalClient<Connection>,
+    pub local: LocalClient,
     /// Image registry lookups, made from this machine.
-    pub registries: RegistriesClient<Connection>,
+    pub registries: RegistriesClient,
     /// Access to running tasks.
-    pub tasks: TasksClient<Connection>,
+    pub tasks: TasksClient,
     /// File uploads for bind mounts that have a relative source path.
-    pub uploads: UploadsClient<Connection>,
+    pub uploads: UploadsClient,
 }
 
 /// The backup policies, and the volumes that no policy covers.
@@ -206,7 +206,7 @@ type ResponseFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'a>
 
 impl Client {
     /// Image builds on the connected node. A build cannot be replayed, so calls are neither retried nor timed out.
-    pub fn builds(&self) -> BuildsClient<Connection> {
+    pub fn builds(&self) -> BuildsClient {
         self.builds.clone()
     }
 

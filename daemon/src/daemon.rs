@@ -20,6 +20,7 @@ use rswarm_containers::executor::Executor;
 use rswarm_containers::image::{RegistrySettings, Store};
 use rswarm_containers::volume::VolumeStore;
 use rswarm_control::model::{ALL_NAMESPACES, AccessRole, Grant};
+use rswarm_proto::rpc::Router;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::windows;
 use std::collections::BTreeSet;
@@ -125,27 +126,27 @@ async fn run_components(
     let owner = daemon.clone();
     let manager = Arc::new(move || owner.member().ok().and_then(|member| member.manager()));
     let stop_builds = stop.child_token();
-    let router = Server::builder()
+    let mut services = control.grpc_services();
+    services.extend([
+        api::autolock::unlock_server(daemon.clone()),
+        api::builds::server(daemon.clone(), stop_builds.clone()),
+        api::registries::server(&daemon.host_services, manager),
+        pb::containers_server::service(api::containers::ContainersService::new(daemon.clone())),
+        api::uploads::Uploads::for_clients({
+            let daemon = daemon.clone();
+            move || daemon.member()
+        }),
+        pb::local_server::service(api::local::Local::new(daemon.clone())),
+    ]);
+    let server = Server::builder()
         .initial_stream_window_size(windows::LOCAL_STREAM_BYTES)
         .initial_connection_window_size(windows::CONNECTION_BYTES)
         .http2_max_pending_accept_reset_streams(Some(crate::rpc::CANCELED_STREAMS_MAX))
         .max_concurrent_streams(STREAMS_MAX)
         .layer(access::layer(daemon.clone()))
         .layer(crate::scoped_names::layer())
-        .layer(forward::layer(daemon.clone()))
-        .add_routes(control.routes())
-        .add_service(api::autolock::unlock_server(daemon.clone()))
-        .add_service(api::builds::server(daemon.clone(), stop_builds.clone()))
-        .add_service(api::registries::server(&daemon.host_services, manager))
-        .add_service(pb::containers_server::ContainersServer::new(api::containers::ContainersService::new(
-            daemon.clone(),
-        )))
-        .add_service(api::uploads::Uploads::for_clients({
-            let daemon = daemon.clone();
-            move || daemon.member()
-        }))
-        .add_service(pb::local_server::LocalServer::new(api::local::Local::new(daemon.clone())));
-    let served = crate::background::spawn(router.serve_with_incoming(incoming));
+        .layer(forward::layer(daemon.clone()));
+    let served = crate::background::spawn(server.serve_with_incoming(Router::new(services), incoming));
     tracing::info!(socket = %config.socket.display(), state = %config.state_dir.display(), "ready");
     systemd::notify("READY=1");
 

@@ -9,6 +9,7 @@ pub mod errors;
 pub mod headers;
 pub mod names;
 pub mod request_level;
+pub mod rpc;
 pub mod secret;
 pub mod shared_view;
 pub mod store;

@@ -12,12 +12,13 @@ use rswarm::identity::tls::{self, Credentials};
 use rswarm::manager::transport::{GrpcTransport, RaftService};
 use rswarm::rpc::dial::{ALPN, Dialer};
 use rswarm::rpc::listen;
-use rswarm_proto::etcd::kv_server::{Kv, KvServer};
-use rswarm_proto::etcd::maintenance_server::{Maintenance, MaintenanceServer};
+use rswarm_proto::etcd::kv_server::{self, Kv};
+use rswarm_proto::etcd::maintenance_server::{self, Maintenance};
 use rswarm_proto::etcd::{
     Header, Pair, PutRequest, PutResponse, RangeRequest, RangeResponse, StatusRequest, StatusResponse,
 };
-use rswarm_proto::v1::raft_server::RaftServer;
+use rswarm_proto::rpc::Router;
+use rswarm_proto::v1::raft_server;
 use rswarm_raft::{ClusterTag, Config, FRAME_BYTES_MAX, Log, Member, MemberRole, RaftId};
 use std::io::Write as _;
 use std::net::SocketAddr;
@@ -121,15 +122,13 @@ impl MemberArgs {
             stop.clone(),
         );
         let message_bytes_max = FRAME_BYTES_MAX + 1024;
-        let raft = RaftServer::new(RaftService::for_log(log.clone()))
+        let raft = raft_server::service(RaftService::for_log(log.clone()))
             .max_decoding_message_size(message_bytes_max)
             .max_encoding_message_size(message_bytes_max);
         let api = EtcdApi { log: log.clone(), view: view.clone() };
-        let router = Server::builder()
-            .add_service(raft)
-            .add_service(KvServer::new(api.clone()))
-            .add_service(MaintenanceServer::new(api));
-        let served = tokio::spawn(router.serve_with_incoming(incoming));
+        let router =
+            Router::new(vec![raft, kv_server::service(api.clone()), maintenance_server::service(api)]);
+        let served = tokio::spawn(Server::builder().serve_with_incoming(router, incoming));
 
         if self.number == 1 {
             log.bootstrap(self.member(1)?).await?;

@@ -1,16 +1,13 @@
 //! Checks, for each kind of connection, that unread streams do not block other calls.
 
+use rswarm_proto::rpc::{Router, Stream};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::event_log_client::EventLogClient;
-use rswarm_proto::v1::event_log_server::{EventLog, EventLogServer};
+use rswarm_proto::v1::event_log_server::{self, EventLog};
 use std::path::PathBuf;
-use std::pin::Pin;
 use std::time::Duration;
 use tokio::net::UnixListener;
-use tokio_stream::Stream;
 use tokio_stream::wrappers::UnixListenerStream;
-use tonic::body::Body;
-use tonic::client::GrpcService;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -23,12 +20,10 @@ struct Events;
 
 #[tonic::async_trait]
 impl EventLog for Events {
-    type EventsStream = Pin<Box<dyn Stream<Item = Result<pb::EventBatch, Status>> + Send>>;
-
     async fn events(
         &self,
         request: Request<pb::EventsRequest>,
-    ) -> Result<Response<Self::EventsStream>, Status> {
+    ) -> Result<Response<Stream<pb::EventBatch>>, Status> {
         let event = pb::Event { name: "x".repeat(64 << 10), ..Default::default() };
         let batch: Result<_, Status> = Ok(pb::EventBatch { events: vec![event], ..Default::default() });
         let count = if request.get_ref().follow { usize::MAX } else { 4 };
@@ -36,24 +31,19 @@ impl EventLog for Events {
     }
 }
 
-async fn events(
-    client: &mut EventLogClient<impl GrpcService<Body, ResponseBody = Body>>,
-    follow: bool,
-) -> Streaming<pb::EventBatch> {
+async fn events(client: &mut EventLogClient, follow: bool) -> Streaming<pb::EventBatch> {
     let request = pb::EventsRequest { follow, ..Default::default() };
     client.events(request).await.expect("the server answers").into_inner()
 }
 
 /// Leaves streams unread on the connection from `connect`, and checks that other calls still get responses.
-pub async fn check<T, F: Future<Output = EventLogClient<T>>>(connect: impl FnOnce(PathBuf) -> F)
-where
-    T: GrpcService<Body, ResponseBody = Body>,
-{
+pub async fn check<F: Future<Output = EventLogClient>>(connect: impl FnOnce(PathBuf) -> F) {
     let dir = tempfile::tempdir().expect("a directory");
     let socket = dir.path().join("s");
     let listener = UnixListener::bind(&socket).expect("a socket");
-    let server = Server::builder().add_service(EventLogServer::new(Events));
-    let server = tokio::spawn(server.serve_with_incoming(UnixListenerStream::new(listener)));
+    let router = Router::new(vec![event_log_server::service(Events)]);
+    let server =
+        tokio::spawn(Server::builder().serve_with_incoming(router, UnixListenerStream::new(listener)));
     let mut client = connect(socket).await;
     let mut unread = Vec::new();
     for _ in 0..UNREAD {

@@ -686,9 +686,8 @@ fn complete_update(
         .filter(|task| task.is_live() && task.spec_version == service.spec_version)
         .filter_map(|task| task.status.running_at)
         .max();
-    if let Some(due) =
-        newest.map(|at| at.after(service.active_update_config().monitor)).filter(|due| *due > builder.now)
-    {
+    let monitor = convergence::monitor_wait(builder.state(), service.active_update_config());
+    if let Some(due) = newest.map(|at| at.after(monitor)).filter(|due| *due > builder.now) {
         builder.defer_until(WaitSubject::Service(service.id), due, WaitReason::MonitorPeriod);
         return false;
     }

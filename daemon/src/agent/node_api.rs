@@ -103,16 +103,13 @@ fn container_id_for_task(task: &str) -> Result<String, Status> {
 
 #[tonic::async_trait]
 impl pb::agent_server::Agent for NodeApi {
-    type TaskLogsStream = Stream<pb::TaskLogLine>;
-    type EnterStream = Stream<pb::EnterOutput>;
-
-    async fn task_logs(&self, request: Request<pb::TaskLogsRequest>) -> Reply<Self::TaskLogsStream> {
+    async fn task_logs(&self, request: Request<pb::TaskLogsRequest>) -> Reply<Stream<pb::TaskLogLine>> {
         let request = request.into_inner();
         let id = container_id_for_task(&request.task_id)?;
         log_stream::serve(&self.host.executor, &id, request).await
     }
 
-    async fn enter(&self, request: Request<Streaming<pb::EnterInput>>) -> Reply<Self::EnterStream> {
+    async fn enter(&self, request: Request<Streaming<pb::EnterInput>>) -> Reply<Stream<pb::EnterOutput>> {
         let mut input = request.into_inner();
         let Some(pb::EnterInput { what: Some(Input::Open(open)) }) = input.message().await? else {
             return Err(Status::invalid_argument("the first message must open the stream"));
@@ -271,12 +268,10 @@ impl pb::agent_server::Agent for NodeApi {
         Ok(Response::new(pb::MeasureVolumesResponse { copies }))
     }
 
-    type ExportVolumeStream = Stream<pb::ExportVolumeChunk>;
-
     async fn export_volume(
         &self,
         request: Request<pb::ExportVolumeRequest>,
-    ) -> Reply<Self::ExportVolumeStream> {
+    ) -> Reply<Stream<pb::ExportVolumeChunk>> {
         volumes::export(&self.node_volumes, &request.into_inner().name).await.map(Response::new)
     }
 

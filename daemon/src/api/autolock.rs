@@ -5,10 +5,11 @@ use crate::identity::lock::{fingerprint, generate_unlock_key};
 use crate::membership::Daemon;
 use crate::rpc::{Reply, access};
 use pb::change_autolock_request::Action as WireAction;
-use pb::manager_lock_server::{ManagerLock, ManagerLockServer};
+use pb::manager_lock_server::{self, ManagerLock};
 use rswarm_control::autolock::{AutolockAction, pending_managers};
 use rswarm_control::model::{NodeStatus, SecretString};
 use rswarm_control::{admission, audit};
+use rswarm_proto::rpc::Service;
 use rswarm_proto::v1 as pb;
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
@@ -64,8 +65,8 @@ impl Control {
 pub struct UnlockService(Arc<Daemon>);
 
 /// Creates the service that unlocks this manager.
-pub fn unlock_server(daemon: Arc<Daemon>) -> ManagerLockServer<UnlockService> {
-    ManagerLockServer::new(UnlockService(daemon))
+pub fn unlock_server(daemon: Arc<Daemon>) -> Service {
+    manager_lock_server::service(UnlockService(daemon))
 }
 
 #[tonic::async_trait]

@@ -11,9 +11,10 @@ use crate::rpc::{Reply, Stream, stream_from_channel};
 use node::BuildNode;
 use rswarm_builder::Builder;
 use rswarm_containers::image::Store;
+use rswarm_proto::rpc::Service;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::build_output::Kind;
-use rswarm_proto::v1::builds_server::{Builds, BuildsServer};
+use rswarm_proto::v1::builds_server::{self, Builds};
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
@@ -27,15 +28,13 @@ pub struct BuildService {
 }
 
 /// Creates the gRPC server. Its builds fail when `stop` is canceled.
-pub fn server(daemon: Arc<Daemon>, stop: CancellationToken) -> BuildsServer<BuildService> {
-    BuildsServer::new(BuildService { daemon, stop })
+pub fn server(daemon: Arc<Daemon>, stop: CancellationToken) -> Service {
+    builds_server::service(BuildService { daemon, stop })
 }
 
 #[tonic::async_trait]
 impl Builds for BuildService {
-    type BuildStream = Stream<pb::BuildOutput>;
-
-    async fn build(&self, request: Request<Streaming<pb::BuildInput>>) -> Reply<Self::BuildStream> {
+    async fn build(&self, request: Request<Streaming<pb::BuildInput>>) -> Reply<Stream<pb::BuildOutput>> {
         let call = LocalCall::new(&self.daemon, &request)?;
         let (images, stop) = (call.writable_images()?, self.stop.clone());
         let builder = builder_for(&call, &images).await?;

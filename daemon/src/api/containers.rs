@@ -76,12 +76,10 @@ impl pb::containers_server::Containers for ContainersService {
         Ok(Response::new(response))
     }
 
-    type WatchContainersStream = Stream<pb::EventBatch>;
-
     async fn watch_containers(
         &self,
         request: Request<pb::WatchContainersRequest>,
-    ) -> Reply<Self::WatchContainersStream> {
+    ) -> Reply<Stream<pb::EventBatch>> {
         let member = self.daemon.member()?;
         let call = LocalCall::new(&self.daemon, &request)?;
         let remaining = match request.into_inner().until_ms {
@@ -115,12 +113,10 @@ impl pb::containers_server::Containers for ContainersService {
         Ok(Response::new(stream_from_channel(receiver)))
     }
 
-    type WatchActivityStream = Stream<pb::EventBatch>;
-
     async fn watch_activity(
         &self,
         request: Request<pb::WatchActivityRequest>,
-    ) -> Reply<Self::WatchActivityStream> {
+    ) -> Reply<Stream<pb::EventBatch>> {
         let (daemon, call) = (self.daemon.clone(), LocalCall::new(&self.daemon, &request)?);
         let (mut events, mut live_events) =
             daemon.host_services.activity.subscribe(request.get_ref().since_ms);
@@ -169,18 +165,14 @@ impl pb::containers_server::Containers for ContainersService {
         Ok(Response::new(pb::StopContainerResponse {}))
     }
 
-    type TaskLogsStream = Stream<pb::TaskLogLine>;
-
-    async fn task_logs(&self, mut request: Request<pb::TaskLogsRequest>) -> Reply<Self::TaskLogsStream> {
+    async fn task_logs(&self, mut request: Request<pb::TaskLogsRequest>) -> Reply<Stream<pb::TaskLogLine>> {
         let api = self.daemon.member()?.agent().node_api();
         let call = LocalCall::new(&self.daemon, &request)?;
         call.authorize_container(&mut request.get_mut().task_id, Action::ReadLogs)?;
         api.task_logs(request).await
     }
 
-    type EnterStream = Stream<pb::EnterOutput>;
-
-    async fn enter(&self, request: Request<Streaming<pb::EnterInput>>) -> Reply<Self::EnterStream> {
+    async fn enter(&self, request: Request<Streaming<pb::EnterInput>>) -> Reply<Stream<pb::EnterOutput>> {
         let call = LocalCall::new(&self.daemon, &request)?;
         let (member, mut input) = (self.daemon.member()?, request.into_inner());
         let Some(pb::EnterInput { what: Some(Input::Open(mut open)) }) = input.message().await? else {

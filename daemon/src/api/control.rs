@@ -355,9 +355,10 @@ impl pb::control_server::Control for Control {
         Ok(Response::new(pb::EndRotationResponse {}))
     }
 
-    type WatchRotationStream = Stream<pb::RotationProgress>;
-
-    async fn watch_rotation(&self, _: Request<pb::WatchRotationRequest>) -> Reply<Self::WatchRotationStream> {
+    async fn watch_rotation(
+        &self,
+        _: Request<pb::WatchRotationRequest>,
+    ) -> Reply<Stream<pb::RotationProgress>> {
         let cluster = self.cluster()?;
         cluster.read_linearizable().await?;
         let (sender, receiver) = mpsc::channel(16);
@@ -663,12 +664,10 @@ impl pb::control_server::Control for Control {
         self.remove_stack_volumes(request.into_inner()).await.map(Response::new)
     }
 
-    type WatchServiceStream = Stream<pb::ServiceProgress>;
-
     async fn watch_service(
         &self,
         request: Request<pb::WatchServiceRequest>,
-    ) -> Reply<Self::WatchServiceStream> {
+    ) -> Reply<Stream<pb::ServiceProgress>> {
         let cluster = self.cluster()?;
         let state = cluster.read_linearizable().await?;
         let request = request.into_inner();
@@ -712,9 +711,7 @@ impl pb::control_server::Control for Control {
         view_state.respond(counts.map_err(|error| Status::internal(error.to_string()))?)
     }
 
-    type SearchLogsStream = Stream<pb::LogLine>;
-
-    async fn search_logs(&self, request: Request<pb::SearchLogsRequest>) -> Reply<Self::SearchLogsStream> {
+    async fn search_logs(&self, request: Request<pb::SearchLogsRequest>) -> Reply<Stream<pb::LogLine>> {
         let (state, request) = (self.read_linearizable().await?, request.into_inner());
         let authorize = |service: &str| self.authorize_object(Action::ReadLogs, service);
         let selection = logs::selection::Selection::resolve(&state, &request, authorize)?;
@@ -722,9 +719,7 @@ impl pb::control_server::Control for Control {
         logs::search::start(view, selection, request, self.dialer()?).await
     }
 
-    type LogsStream = Stream<pb::LogLine>;
-
-    async fn logs(&self, request: Request<pb::LogsRequest>) -> Reply<Self::LogsStream> {
+    async fn logs(&self, request: Request<pb::LogsRequest>) -> Reply<Stream<pb::LogLine>> {
         let state = self.read_linearizable().await?;
         let worker = self.is_called_by_worker().then(|| calling_node(&request)).transpose()?;
         let request = request.into_inner();
@@ -795,12 +790,10 @@ impl pb::control_server::Control for Control {
         self.handle_change_volume(request).await.map(Response::new)
     }
 
-    type ExportVolumeStream = Stream<pb::ExportVolumeChunk>;
-
     async fn export_volume(
         &self,
         request: Request<pb::ExportVolumeRequest>,
-    ) -> Reply<Self::ExportVolumeStream> {
+    ) -> Reply<Stream<pb::ExportVolumeChunk>> {
         self.export_copy(request.into_inner()).await.map(Response::new)
     }
 }

@@ -16,9 +16,7 @@ const BATCH_MAX: usize = 500;
 
 #[tonic::async_trait]
 impl pb::event_log_server::EventLog for Control {
-    type EventsStream = Stream<pb::EventBatch>;
-
-    async fn events(&self, request: Request<pb::EventsRequest>) -> Reply<Self::EventsStream> {
+    async fn events(&self, request: Request<pb::EventsRequest>) -> Reply<Stream<pb::EventBatch>> {
         let cluster = self.cluster().map_err(|_| {
             errors::Reason::NotManager.status(" and does not store events\nhelp: run the command on a manager; `rswarm status` lists the managers")
         })?;

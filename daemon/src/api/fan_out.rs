@@ -8,7 +8,6 @@ use rswarm_proto::v1::agent_client::AgentClient;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::Status;
-use tonic::transport::Channel;
 
 /// The maximum number of concurrent requests.
 const CONCURRENCY_MAX: usize = 64;
@@ -19,7 +18,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) async fn call_each<T, F>(
     dialer: &Arc<Dialer>,
     nodes: Vec<Arc<Node>>,
-    call: impl Fn(AgentClient<Channel>) -> F,
+    call: impl Fn(AgentClient) -> F,
 ) -> Vec<(Arc<Node>, Result<T, String>)>
 where
     F: Future<Output = Reply<T>>,
@@ -36,7 +35,7 @@ where
 pub(super) async fn call_one<T, F>(
     dialer: &Dialer,
     node: &Node,
-    call: impl FnOnce(AgentClient<Channel>) -> F,
+    call: impl FnOnce(AgentClient) -> F,
 ) -> Result<T, String>
 where
     F: Future<Output = Reply<T>>,

@@ -77,8 +77,6 @@ impl pb::local_server::Local for Local {
         self.rejoin_cluster(request.into_inner()).await.map(Response::new).map_err(error_status)
     }
 
-    type BackupStream = backup::BackupStream;
-
     async fn backup(&self, request: Request<pb::BackupRequest>) -> Reply<backup::BackupStream> {
         self.local_call(&request)?.audit("cluster.backup", None, "", "");
         backup::stream_backup(&self.daemon, request.into_inner()).await.map(Response::new)
@@ -88,12 +86,10 @@ impl pb::local_server::Local for Local {
         self.restore_from_file(request.into_inner()).await.map(Response::new).map_err(error_status)
     }
 
-    type RestoreSnapshotStream = crate::rpc::Stream<pb::RestoreSnapshotEvent>;
-
     async fn restore_snapshot(
         &self,
         request: Request<pb::RestoreSnapshotRequest>,
-    ) -> Reply<Self::RestoreSnapshotStream> {
+    ) -> Reply<crate::rpc::Stream<pb::RestoreSnapshotEvent>> {
         Ok(Response::new(Self::new(self.daemon.clone()).restore_from_repository(request.into_inner())))
     }
 
@@ -154,8 +150,6 @@ impl pb::local_server::Local for Local {
         Ok(Response::new(pb::ListImagesResponse { images }))
     }
 
-    type PullImageStream = images::ProgressStream;
-
     async fn pull_image(&self, request: Request<pb::PullImageRequest>) -> Reply<images::ProgressStream> {
         let steps = images::pull(self.local_call(&request)?, &request.into_inner()).map_err(error_status)?;
         Ok(Response::new(steps))
@@ -192,15 +186,11 @@ impl pb::local_server::Local for Local {
             .map_err(error_status)
     }
 
-    type SaveImagesStream = images::ImageChunks;
-
     async fn save_images(&self, request: Request<pb::SaveImagesRequest>) -> Reply<images::ImageChunks> {
         images::save(self.local_call(&request)?, request.into_inner().names)
             .map(Response::new)
             .map_err(error_status)
     }
-
-    type PushImageStream = images::ProgressStream;
 
     async fn push_image(&self, request: Request<pb::PushImageRequest>) -> Reply<images::ProgressStream> {
         images::push(self.local_call(&request)?, &request.into_inner())
@@ -233,12 +223,10 @@ impl pb::local_server::Local for Local {
         Ok(Response::new(pb::RemoveVolumeResponse {}))
     }
 
-    type ImportVolumeStream = super::volume_import::ProgressStream;
-
     async fn import_volume(
         &self,
         request: Request<Streaming<pb::ImportVolumeChunk>>,
-    ) -> Reply<Self::ImportVolumeStream> {
+    ) -> Reply<super::volume_import::ProgressStream> {
         let imported = super::volume_import::import(self.local_call(&request)?, request.into_inner()).await;
         imported.map(Response::new).map_err(error_status)
     }

@@ -14,7 +14,7 @@ use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::control_client::ControlClient;
 use std::collections::BTreeSet;
 use tonic::Code;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Endpoint;
 
 const CREDENTIAL_KIND: i32 = pb::ContentKind::Credential as i32;
 
@@ -92,7 +92,7 @@ async fn store_in_cluster(call: &LocalCall, name: String, credentials: Vec<u8>) 
 }
 
 /// A control API client that acts as the caller, but without a home namespace, so that it takes fully qualified names.
-fn control_client(call: &LocalCall) -> ControlClient<Channel> {
+fn control_client(call: &LocalCall) -> ControlClient {
     let identity = Identity { home_namespace: String::new(), ..call.caller.identity.clone() };
     let connector = call.daemon.connector.clone();
     let connect =

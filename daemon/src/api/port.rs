@@ -3,13 +3,14 @@
 use super::backups::driver::drive_backups;
 use crate::blobs::Blobs;
 use crate::identity::tls;
-use crate::manager::{self, Manager, dispatcher::Dispatcher, session_encoder::SessionService};
+use crate::manager::{self, Manager, dispatcher::Dispatcher, session_encoder};
 use crate::member::Member;
 use crate::rpc::access;
 use crate::rpc::dial::ALPN;
 use crate::rpc::forward;
 use crate::rpc::listen;
 use anyhow::{Context, Result};
+use rswarm_proto::rpc::Router;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::windows;
 use std::sync::Arc;
@@ -32,36 +33,12 @@ pub fn serve(member: &Arc<Member>, listener: TcpListener) -> Result<()> {
         let _runtime_guard = port.enter();
         listen::accept_tls(listener, config, identity.cluster, member.stop_token().clone())
     };
-    let this = member.clone();
-    let manager: Arc<dyn Fn() -> Option<Arc<Manager>> + Send + Sync> = Arc::new(move || this.manager());
-    let router = Server::builder()
+    let server = Server::builder()
         .initial_connection_window_size(windows::CONNECTION_BYTES)
         .http2_max_pending_accept_reset_streams(Some(crate::rpc::CANCELED_STREAMS_MAX))
         .layer(access::layer(member.clone()))
-        .layer(forward::layer(member.clone()))
-        .add_routes(super::control::Control::for_member(member).routes())
-        .add_service(pb::join_server::JoinServer::new(super::join::Join::new(manager.clone())))
-        .add_service(SessionService::new(Dispatcher::new(manager.clone()), MESSAGE_MAX))
-        .add_service(
-            pb::raft_server::RaftServer::new(manager::transport::RaftService::new(
-                manager.clone(),
-                member.dialer().clone(),
-            ))
-            .max_decoding_message_size(MESSAGE_MAX)
-            .max_encoding_message_size(MESSAGE_MAX),
-        )
-        .add_service(pb::agent_server::AgentServer::new(member.agent().node_api()))
-        .add_service(pb::volume_transfer_server::VolumeTransferServer::new(member.agent().transfer_service()))
-        .add_service(super::uploads::Uploads::for_nodes(member.clone()))
-        .add_service(pb::blobs_server::BlobsServer::new(Blobs::new(
-            member.host_services().images.clone(),
-            manager.clone(),
-        )))
-        .add_service(super::webhooks::server(manager.clone()))
-        .add_service(crate::web_ui::server(member))
-        .add_service(super::registries::server(member.host_services(), manager.clone()))
-        .add_service(pb::backup_agent_server::BackupAgentServer::new(member.agent().backup_service()))
-        .add_service(crate::backups::store::server(&member.host_services().config, member.clone()));
+        .layer(forward::layer(member.clone()));
+    let router = router(member);
     let stop = member.stop_token().clone();
     let serving = async move {
         let shutdown = async {
@@ -70,7 +47,7 @@ pub fn serve(member: &Arc<Member>, listener: TcpListener) -> Result<()> {
         };
         tokio::select! {
             () = shutdown => {}
-            served = router.serve_with_incoming_shutdown(incoming, stop.cancelled()) => {
+            served = server.serve_with_incoming_shutdown(router, incoming, stop.cancelled()) => {
                 if let Err(error) = served {
                     tracing::error!(%error, "the control port server failed");
                 }
@@ -100,4 +77,30 @@ pub fn serve(member: &Arc<Member>, listener: TcpListener) -> Result<()> {
         crate::supervisor::supervise("alerts", stop.clone(), move || super::alerts::run(this.clone()));
     member.tracker().spawn(stop.run_until_cancelled_owned(alerts));
     Ok(())
+}
+
+fn router(member: &Arc<Member>) -> Router {
+    let this = member.clone();
+    let manager: Arc<dyn Fn() -> Option<Arc<Manager>> + Send + Sync> = Arc::new(move || this.manager());
+    let host_services = member.host_services();
+    let raft = manager::transport::RaftService::new(manager.clone(), member.dialer().clone());
+
+    let mut services = super::control::Control::for_member(member).grpc_services();
+    services.extend([
+        pb::join_server::service(super::join::Join::new(manager.clone())),
+        session_encoder::service(Dispatcher::new(manager.clone())).max_decoding_message_size(MESSAGE_MAX),
+        pb::raft_server::service(raft)
+            .max_decoding_message_size(MESSAGE_MAX)
+            .max_encoding_message_size(MESSAGE_MAX),
+        pb::agent_server::service(member.agent().node_api()),
+        pb::volume_transfer_server::service(member.agent().transfer_service()),
+        super::uploads::Uploads::for_nodes(member.clone()),
+        pb::blobs_server::service(Blobs::new(host_services.images.clone(), manager.clone())),
+        super::webhooks::server(manager.clone()),
+        crate::web_ui::server(member),
+        super::registries::server(host_services, manager),
+        pb::backup_agent_server::service(member.agent().backup_service()),
+        crate::backups::store::server(&host_services.config, member.clone()),
+    ]);
+    Router::new(services)
 }

@@ -10,8 +10,9 @@ use rswarm_containers::image::{NotFound, Reference, ResolvedImage};
 use rswarm_control::access::Action;
 use rswarm_control::model::DEFAULT_NAMESPACE;
 use rswarm_control::{image_access, namespaces};
+use rswarm_proto::rpc::Service;
 use rswarm_proto::v1 as pb;
-use rswarm_proto::v1::registries_server::{Registries, RegistriesServer};
+use rswarm_proto::v1::registries_server::{self, Registries};
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
@@ -25,8 +26,8 @@ pub struct RegistryService {
 pub fn server(
     host_services: &HostServices,
     manager: Arc<dyn Fn() -> Option<Arc<Manager>> + Send + Sync>,
-) -> RegistriesServer<RegistryService> {
-    RegistriesServer::new(RegistryService { host_services: host_services.clone(), manager })
+) -> Service {
+    registries_server::service(RegistryService { host_services: host_services.clone(), manager })
 }
 
 #[tonic::async_trait]

@@ -15,7 +15,6 @@ use rswarm_proto::v1::enter_input::What as Input;
 use rswarm_proto::v1::enter_open::StreamKind;
 use rswarm_proto::v1::task_action_request::What;
 use std::sync::Arc;
-use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 /// A task, and a connection to its node.
@@ -24,7 +23,7 @@ struct TaskConnection {
     /// The index of the selected container.
     container: usize,
     node_name: String,
-    agent: AgentClient<Channel>,
+    agent: AgentClient,
 }
 
 impl Control {
@@ -87,9 +86,7 @@ impl TaskConnection {
 
 #[tonic::async_trait]
 impl pb::tasks_server::Tasks for Control {
-    type EnterStream = Stream<pb::EnterOutput>;
-
-    async fn enter(&self, request: Request<Streaming<pb::EnterInput>>) -> Reply<Self::EnterStream> {
+    async fn enter(&self, request: Request<Streaming<pb::EnterInput>>) -> Reply<Stream<pb::EnterOutput>> {
         let mut input = request.into_inner();
         let Some(pb::EnterInput { what: Some(Input::Open(open)) }) = input.message().await? else {
             return Err(Status::invalid_argument("the first message must open the stream"));

@@ -9,14 +9,15 @@ use crate::member::Member;
 use crate::rpc::access::{self, Roles as _};
 use crate::rpc::{Reply, Stream, stream_from_channel};
 use crate::uploads::{MESSAGE_MAX, blocking, error_status, receive};
-use pb::upload_transfer_server::{UploadTransfer, UploadTransferServer};
-use pb::uploads_server::UploadsServer;
+use pb::upload_transfer_server::{self, UploadTransfer};
+use pb::uploads_server;
 use rswarm_containers::host_path;
 use rswarm_containers::upload::{Manifest, PathSample, Store};
 use rswarm_control::access::Action;
 use rswarm_control::host_access;
 use rswarm_control::model::{DEFAULT_NAMESPACE, namespace_of, qualify};
 use rswarm_control::state::State;
+use rswarm_proto::rpc::Service;
 use rswarm_proto::upload::Batcher;
 use rswarm_proto::v1 as pb;
 use std::collections::BTreeSet;
@@ -34,15 +35,13 @@ pub struct Uploads(Box<dyn Fn() -> Result<Arc<Member>, Status> + Send + Sync>);
 
 impl Uploads {
     /// Creates the `Uploads` gRPC server, which clients call.
-    pub fn for_clients(
-        member: impl Fn() -> Result<Arc<Member>, Status> + Send + Sync + 'static,
-    ) -> UploadsServer<Self> {
-        UploadsServer::new(Self(Box::new(member))).max_decoding_message_size(MESSAGE_MAX)
+    pub fn for_clients(member: impl Fn() -> Result<Arc<Member>, Status> + Send + Sync + 'static) -> Service {
+        uploads_server::service(Self(Box::new(member))).max_decoding_message_size(MESSAGE_MAX)
     }
 
     /// Creates the `UploadTransfer` gRPC server, which other nodes call.
-    pub fn for_nodes(member: Arc<Member>) -> UploadTransferServer<Self> {
-        UploadTransferServer::new(Self(Box::new(move || Ok(member.clone()))))
+    pub fn for_nodes(member: Arc<Member>) -> Service {
+        upload_transfer_server::service(Self(Box::new(move || Ok(member.clone()))))
             .max_decoding_message_size(MESSAGE_MAX)
     }
 
@@ -129,9 +128,7 @@ impl pb::uploads_server::Uploads for Uploads {
 
 #[tonic::async_trait]
 impl UploadTransfer for Uploads {
-    type FetchStream = Stream<pb::UploadBatch>;
-
-    async fn fetch(&self, request: Request<pb::FetchUploadRequest>) -> Reply<Self::FetchStream> {
+    async fn fetch(&self, request: Request<pb::FetchUploadRequest>) -> Reply<Stream<pb::UploadBatch>> {
         let (node, store) = (access::calling_node(&request)?, self.store()?);
         let request = request.into_inner();
         if !self.0()?.is_manager(node)

@@ -2,8 +2,9 @@
 
 use crate::manager::Manager;
 use crate::rpc::Reply;
+use rswarm_proto::rpc::Service;
 use rswarm_proto::v1 as pb;
-use rswarm_proto::v1::webhooks_server::WebhooksServer;
+use rswarm_proto::v1::webhooks_server;
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
@@ -11,8 +12,8 @@ type CurrentManager = Arc<dyn Fn() -> Option<Arc<Manager>> + Send + Sync>;
 
 pub(super) struct Webhooks(CurrentManager);
 
-pub(super) fn server(manager: CurrentManager) -> WebhooksServer<Webhooks> {
-    WebhooksServer::new(Webhooks(manager))
+pub(super) fn server(manager: CurrentManager) -> Service {
+    webhooks_server::service(Webhooks(manager))
 }
 
 #[tonic::async_trait]

@@ -9,8 +9,9 @@ use crate::rpc::access::{Roles, calling_node};
 use crate::rpc::dial::{Dialer, Purpose};
 use anyhow::{Result, ensure};
 use pb::backup_store_client::BackupStoreClient;
-use pb::backup_store_server::{BackupStore, BackupStoreServer};
+use pb::backup_store_server::{self, BackupStore};
 use rswarm_control::ids::NodeId;
+use rswarm_proto::rpc::Service;
 use rswarm_proto::v1 as pb;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -43,10 +44,10 @@ pub struct Grant {
 struct Grants(BTreeMap<(String, String, bool), Instant>);
 
 /// Serves the repositories in the state directory.
-pub fn server(config: &Config, roles: Arc<dyn Roles>) -> BackupStoreServer<StoreService> {
+pub fn server(config: &Config, roles: Arc<dyn Roles>) -> Service {
     let repositories =
         LocalRepositories { root: config.state_dir.join(STORE_DIR), thresholds: config.disk_thresholds };
-    BackupStoreServer::new(StoreService { repositories, roles, grants: Mutex::default() })
+    backup_store_server::service(StoreService { repositories, roles, grants: Mutex::default() })
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 

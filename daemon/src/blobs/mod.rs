@@ -23,7 +23,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Channel;
 
 /// The maximum number of managers that are asked for a download permit, one after the other.
 const MANAGERS_MAX: usize = 3;
@@ -56,7 +55,7 @@ impl PeerNodes {
         Self { local_node_id: local_node.to_string(), dialer, managers, unresponsive: Mutex::default() }
     }
 
-    fn client(&self, node: &str, addr: &str) -> Option<BlobsClient<Channel>> {
+    fn client(&self, node: &str, addr: &str) -> Option<BlobsClient> {
         self.dialer.channel(node, addr, Purpose::Blobs).ok().map(BlobsClient::new)
     }
 

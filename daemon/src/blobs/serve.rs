@@ -61,10 +61,7 @@ fn parse_digest(text: &str) -> Result<Digest, Status> {
 
 #[tonic::async_trait]
 impl pb::blobs_server::Blobs for Blobs {
-    type TurnStream = Stream<pb::BlobPlaces>;
-    type FetchStream = Stream<pb::BlobChunk>;
-
-    async fn turn(&self, request: Request<Streaming<pb::BlobTurn>>) -> Reply<Self::TurnStream> {
+    async fn turn(&self, request: Request<Streaming<pb::BlobTurn>>) -> Reply<Stream<pb::BlobPlaces>> {
         let node = access::calling_node(&request)?;
         let manager =
             (self.manager)().ok_or_else(|| Status::failed_precondition("this node is not a manager"))?;
@@ -130,7 +127,7 @@ impl pb::blobs_server::Blobs for Blobs {
         Ok(Response::new(pb::BlobList { digests }))
     }
 
-    async fn fetch(&self, request: Request<pb::BlobRequest>) -> Reply<Self::FetchStream> {
+    async fn fetch(&self, request: Request<pb::BlobRequest>) -> Reply<Stream<pb::BlobChunk>> {
         let digest = parse_digest(&request.into_inner().digest)?;
         let slot = self.send_permits.clone().try_acquire_owned();
         let slot = slot.map_err(|_| Status::resource_exhausted("too many blobs are being sent"))?;

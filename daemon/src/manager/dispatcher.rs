@@ -182,8 +182,6 @@ type SessionSender = mpsc::Sender<Result<Box<Down>, Status>>;
 
 #[tonic::async_trait]
 impl pb::dispatcher_server::Dispatcher for Dispatcher {
-    type SessionStream = Stream;
-
     async fn session(&self, request: Request<Streaming<pb::FromNode>>) -> Reply<Stream> {
         let node = access::calling_node(&request)?;
         let manager = (self.manager)().ok_or_else(|| Status::unavailable("this node is not a manager"))?;

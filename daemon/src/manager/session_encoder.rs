@@ -4,25 +4,21 @@
 
 use super::dispatcher::{Dispatcher, Stream};
 use bytes::{BufMut, Bytes, BytesMut};
-use futures_util::future::{BoxFuture, ready};
+use futures_util::future::ready;
 use futures_util::{StreamExt, stream};
 use http::{HeaderMap, HeaderValue, header};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
+use rswarm_proto::rpc::Service;
 use rswarm_proto::v1 as pb;
-use rswarm_proto::v1::dispatcher_server::{Dispatcher as _, DispatcherServer};
+use rswarm_proto::v1::dispatcher_server::{self, Dispatcher as _};
 use rswarm_proto::v1::to_node::What;
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use tonic::Status;
 use tonic::body::Body;
-use tonic::codec::BufferSettings;
-use tonic::server::NamedService;
-use tonic::{Request, Status, Streaming};
-use tonic_prost::ProstDecoder;
-use tower::Service;
 
 /// The gRPC method whose responses are encoded here.
 const SESSION_METHOD: &str = "/rswarm.v1.Dispatcher/Session";
@@ -42,56 +38,23 @@ const RECEIVE_BUFFER_BYTES: usize = 1 << 10;
 /// "Length-Prefixed-Message").
 const PREFIX_LEN: usize = 5;
 
-/// The gRPC service `Dispatcher` as a Tower service. It encodes `Session` responses itself, and passes all other
-/// methods to tonic's generated server.
-#[derive(Clone)]
-pub struct SessionService {
-    dispatcher: Arc<Dispatcher>,
-    fallback: DispatcherServer<Dispatcher>,
-    message_max: usize,
-}
-
-impl SessionService {
-    /// A service that accepts messages of up to `message_max` bytes from nodes.
-    pub fn new(dispatcher: Dispatcher, message_max: usize) -> Self {
-        let dispatcher = Arc::new(dispatcher);
-        let fallback = DispatcherServer::from_arc(dispatcher.clone()).max_decoding_message_size(message_max);
-        Self { dispatcher, fallback, message_max }
-    }
-}
-
-impl NamedService for SessionService {
-    const NAME: &'static str = <DispatcherServer<Dispatcher> as NamedService>::NAME;
-}
-
-impl Service<http::Request<Body>> for SessionService {
-    type Response = http::Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        if request.uri().path() != SESSION_METHOD {
-            return self.fallback.call(request);
+/// The gRPC service `Dispatcher`. It encodes `Session` responses itself, and passes all other methods to the generated
+/// server.
+pub fn service(dispatcher: Dispatcher) -> Service {
+    let dispatcher = Arc::new(dispatcher);
+    Service::new(dispatcher_server::NAME, move |call| {
+        let dispatcher = dispatcher.clone();
+        if call.path() != SESSION_METHOD {
+            return dispatcher_server::dispatch(dispatcher, call);
         }
-        let (dispatcher, message_max) = (self.dispatcher.clone(), self.message_max);
-        let request = request.map(|body| {
-            let decoder = ProstDecoder::<pb::FromNode>::new(BufferSettings::new(
-                RECEIVE_BUFFER_BYTES,
-                RECEIVE_BUFFER_BYTES,
-            ));
-            Streaming::new_request(decoder, body, None, Some(message_max))
-        });
+        let request = call.into_streaming_request(RECEIVE_BUFFER_BYTES);
         Box::pin(async move {
-            Ok(match dispatcher.session(Request::from_http(request)).await {
+            match dispatcher.session(request).await {
                 Ok(responses) => respond(responses.into_inner()),
                 Err(status) => status.into_http(),
-            })
+            }
         })
-    }
+    })
 }
 
 fn respond(responses: Stream) -> http::Response<Body> {

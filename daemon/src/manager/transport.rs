@@ -16,7 +16,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tonic::metadata::AsciiMetadataValue;
-use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
 /// Header with the calling manager's current address, which may differ from the one recorded in the log.
@@ -33,7 +32,7 @@ impl GrpcTransport {
         Self { dialer }
     }
 
-    fn client(&self, to: &Member, purpose: Purpose) -> Result<RaftClient<Channel>, Unreachable> {
+    fn client(&self, to: &Member, purpose: Purpose) -> Result<RaftClient, Unreachable> {
         let channel = self.dialer.channel(&to.node, &to.addr, purpose).map_err(Unreachable::new)?;
         // A frame plus protobuf overhead.
         let max_bytes = FRAME_BYTES_MAX + 1024;
@@ -149,9 +148,7 @@ impl pb::raft_server::Raft for RaftService {
         Ok(Response::new(pb::Frame { data }))
     }
 
-    type AppendStream = rpc::Stream<pb::Frame>;
-
-    async fn append(&self, request: Request<Streaming<pb::Frame>>) -> Reply<Self::AppendStream> {
+    async fn append(&self, request: Request<Streaming<pb::Frame>>) -> Reply<rpc::Stream<pb::Frame>> {
         let responses = self.log(&request)?.handle_append(incoming_frames(request.into_inner()));
         Ok(Response::new(Box::pin(responses.map(|data| Ok(pb::Frame { data })))))
     }

@@ -12,17 +12,14 @@ pub mod stale;
 pub mod unix_socket;
 
 pub use connection::Connector;
+pub use rswarm_proto::rpc::Stream;
 
-use futures_util::stream::BoxStream;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status};
 
 /// The result of a call.
 pub type Reply<T> = Result<Response<T>, Status>;
-
-/// A streaming response.
-pub type Stream<T> = BoxStream<'static, Result<T, Status>>;
 
 /// The sending end of a streaming response.
 pub type Sink<T> = mpsc::Sender<Result<T, Status>>;

@@ -10,7 +10,6 @@ use rswarm_proto::v1 as pb;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use tonic::Streaming;
-use tonic::transport::Channel;
 
 /// Fetches missing uploads from the managers into this node's store.
 pub struct Fetcher {
@@ -116,13 +115,13 @@ impl Fetcher {
 }
 
 /// A client for another node's `UploadTransfer` service.
-pub async fn client(dialer: &Dialer, node: &str, addr: &str) -> Result<UploadTransferClient<Channel>> {
+pub async fn client(dialer: &Dialer, node: &str, addr: &str) -> Result<UploadTransferClient> {
     let channel = dialer.probed_channel(node, addr, Purpose::Volumes).await?;
     Ok(UploadTransferClient::new(channel).max_decoding_message_size(MESSAGE_MAX))
 }
 
 async fn request(
-    client: &mut UploadTransferClient<Channel>,
+    client: &mut UploadTransferClient,
     digest: &str,
     blobs: Vec<String>,
 ) -> Result<Streaming<pb::UploadBatch>> {

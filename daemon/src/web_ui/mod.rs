@@ -12,8 +12,9 @@ use crate::member::Member;
 use crate::rpc::Reply;
 use futures_util::stream::{BoxStream, StreamExt as _};
 use process::UiProcess;
+use rswarm_proto::rpc::Service;
 use rswarm_proto::v1 as pb;
-use rswarm_proto::v1::web_ui_server::WebUiServer;
+use rswarm_proto::v1::web_ui_server;
 use std::sync::Arc;
 use tokio::io::AsyncWriteExt as _;
 use tokio_util::io::ReaderStream;
@@ -25,15 +26,16 @@ pub(crate) struct WebUi {
     process: UiProcess,
 }
 
-pub(crate) fn server(member: &Arc<Member>) -> WebUiServer<WebUi> {
-    WebUiServer::new(WebUi { member: member.clone(), process: UiProcess::on_demand(member) })
+pub(crate) fn server(member: &Arc<Member>) -> Service {
+    web_ui_server::service(WebUi { member: member.clone(), process: UiProcess::on_demand(member) })
 }
 
 #[tonic::async_trait]
 impl pb::web_ui_server::WebUi for WebUi {
-    type RelayStream = BoxStream<'static, Result<pb::WebUiChunk, Status>>;
-
-    async fn relay(&self, request: Request<Streaming<pb::WebUiChunk>>) -> Reply<Self::RelayStream> {
+    async fn relay(
+        &self,
+        request: Request<Streaming<pb::WebUiChunk>>,
+    ) -> Reply<BoxStream<'static, Result<pb::WebUiChunk, Status>>> {
         if !serves_ui(&self.member) {
             return Err(Status::failed_precondition("this node does not serve the web UI"));
         }

@@ -15,10 +15,6 @@ pub struct FakeBackups {
 
 #[tonic::async_trait]
 impl pb::backups_server::Backups for FakeBackups {
-    type WatchBackupStream = Stream<pb::BackupEvent>;
-    type RestoreVolumeBackupStream = Stream<pb::RestoreVolumeEvent>;
-    type VerifyVolumeBackupStream = Stream<pb::VerifyVolumeEvent>;
-
     async fn change_backup_policy(
         &self,
         _: Request<pb::ChangeBackupPolicyRequest>,
@@ -29,7 +25,7 @@ impl pb::backups_server::Backups for FakeBackups {
     async fn watch_backup(
         &self,
         request: Request<pb::WatchBackupRequest>,
-    ) -> RpcResult<Self::WatchBackupStream> {
+    ) -> RpcResult<Stream<pb::BackupEvent>> {
         let (id, destination, total_bytes) = (SNAPSHOT.into(), "node:n2".into(), 2_000_000);
         let what = match self.watches.fetch_add(1, Ordering::Relaxed) {
             0 => {
@@ -63,7 +59,7 @@ impl pb::backups_server::Backups for FakeBackups {
 
     unimplemented_rpcs! {
         list_backup_policies(pb::ListBackupPoliciesRequest) -> pb::ListBackupPoliciesResponse;
-        restore_volume_backup(pb::RestoreVolumeBackupRequest) -> Self::RestoreVolumeBackupStream;
-        verify_volume_backup(pb::VerifyVolumeBackupRequest) -> Self::VerifyVolumeBackupStream;
+        restore_volume_backup(pb::RestoreVolumeBackupRequest) -> Stream<pb::RestoreVolumeEvent>;
+        verify_volume_backup(pb::VerifyVolumeBackupRequest) -> Stream<pb::VerifyVolumeEvent>;
     }
 }

@@ -3,10 +3,11 @@
 mod backups;
 mod contents;
 
+use rswarm_proto::rpc::{Router, Stream};
 use rswarm_proto::v1 as pb;
-use rswarm_proto::v1::backups_server::BackupsServer;
-use rswarm_proto::v1::control_server::{Control, ControlServer};
-use rswarm_proto::v1::local_server::{Local, LocalServer};
+use rswarm_proto::v1::backups_server;
+use rswarm_proto::v1::control_server::{self, Control};
+use rswarm_proto::v1::local_server::{self, Local};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -55,11 +56,13 @@ impl Fake {
                 runtime.block_on(async {
                     let listener = tokio::net::UnixListener::bind(&path).expect("a socket");
                     let _ = ready.send(());
+                    let router = Router::new(vec![
+                        control_server::service(FakeDaemon(server_state.clone())),
+                        backups_server::service(backups::FakeBackups::default()),
+                        local_server::service(FakeDaemon(server_state.clone())),
+                    ]);
                     let server = tonic::transport::Server::builder()
-                        .add_service(ControlServer::new(FakeDaemon(server_state.clone())))
-                        .add_service(BackupsServer::new(backups::FakeBackups::default()))
-                        .add_service(LocalServer::new(FakeDaemon(server_state.clone())))
-                        .serve_with_incoming(UnixListenerStream::new(listener));
+                        .serve_with_incoming(router, UnixListenerStream::new(listener));
                     tokio::select! {
                         served = server => served.expect("it serves"),
                         () = server_state.restart.notified() => {}
@@ -112,15 +115,14 @@ impl Drop for Fake {
 struct FakeDaemon(Arc<SharedState>);
 
 type RpcResult<T> = Result<Response<T>, Status>;
-type Stream<T> = tokio_stream::Iter<std::vec::IntoIter<Result<T, Status>>>;
 
 fn ok<T>(response: T) -> RpcResult<T> {
     Ok(Response::new(response))
 }
 
-fn ok_stream<T>(messages: Vec<T>) -> RpcResult<Stream<T>> {
+fn ok_stream<T: Send + 'static>(messages: Vec<T>) -> RpcResult<Stream<T>> {
     let messages: Vec<Result<T, Status>> = messages.into_iter().map(Ok).collect();
-    ok(tokio_stream::iter(messages))
+    ok(Box::pin(tokio_stream::iter(messages)))
 }
 
 /// The response to the removal of an object; there is none with the name `gone`.
@@ -217,13 +219,6 @@ fn progress(name: &str) -> Vec<pb::ServiceProgress> {
 
 #[tonic::async_trait]
 impl Control for FakeDaemon {
-    type WatchServiceStream =
-        std::pin::Pin<Box<dyn futures_util::Stream<Item = Result<pb::ServiceProgress, Status>> + Send>>;
-    type ExportVolumeStream = Stream<pb::ExportVolumeChunk>;
-    type LogsStream = Stream<pb::LogLine>;
-    type SearchLogsStream = Stream<pb::LogLine>;
-    type WatchRotationStream = Stream<pb::RotationProgress>;
-
     async fn rotate_root(&self, _: Request<pb::RotateRootRequest>) -> RpcResult<pb::RotateRootResponse> {
         ok(pb::RotateRootResponse { digest: "d2".into() })
     }
@@ -253,7 +248,7 @@ impl Control for FakeDaemon {
     async fn watch_rotation(
         &self,
         _: Request<pb::WatchRotationRequest>,
-    ) -> RpcResult<Self::WatchRotationStream> {
+    ) -> RpcResult<Stream<pb::RotationProgress>> {
         let (rotating, digest) = (true, "d2".to_owned());
         let in_progress =
             pb::RotationProgress { rotating, digest, nodes: 5, trusting: 3, ..Default::default() };
@@ -442,7 +437,7 @@ impl Control for FakeDaemon {
     async fn watch_service(
         &self,
         request: Request<pb::WatchServiceRequest>,
-    ) -> RpcResult<Self::WatchServiceStream> {
+    ) -> RpcResult<Stream<pb::ServiceProgress>> {
         use futures_util::StreamExt;
         let pb::WatchServiceRequest { service: name, removal, .. } = request.into_inner();
         if name == "stuck" {
@@ -464,7 +459,7 @@ impl Control for FakeDaemon {
         ok(futures_util::stream::iter(messages.into_iter().map(Ok)).boxed())
     }
 
-    async fn logs(&self, _: Request<pb::LogsRequest>) -> RpcResult<Self::LogsStream> {
+    async fn logs(&self, _: Request<pb::LogsRequest>) -> RpcResult<Stream<pb::LogLine>> {
         let line = |text: &'static str, stderr| pb::LogLine {
             task_name: "web.1".into(),
             node_name: "n1".into(),
@@ -477,7 +472,7 @@ impl Control for FakeDaemon {
     }
 
     unimplemented_rpcs! {
-        search_logs(pb::SearchLogsRequest) -> Self::SearchLogsStream;
+        search_logs(pb::SearchLogsRequest) -> Stream<pb::LogLine>;
         count_problems(pb::CountProblemsRequest) -> pb::CountProblemsResponse;
         leave(pb::LeaveClusterRequest) -> pb::LeaveClusterResponse;
         get_cluster(pb::GetClusterRequest) -> pb::GetClusterResponse;
@@ -491,7 +486,7 @@ impl Control for FakeDaemon {
         list_cluster_volumes(pb::ListClusterVolumesRequest) -> pb::ListClusterVolumesResponse;
         measure_volumes(pb::MeasureVolumesRequest) -> pb::MeasureVolumesResponse;
         change_volume(pb::ChangeVolumeRequest) -> pb::ChangeVolumeResponse;
-        export_volume(pb::ExportVolumeRequest) -> Self::ExportVolumeStream;
+        export_volume(pb::ExportVolumeRequest) -> Stream<pb::ExportVolumeChunk>;
         update_network(pb::UpdateNetworkRequest) -> pb::UpdateNetworkResponse;
         remove_network(pb::RemoveNetworkRequest) -> pb::RemoveNetworkResponse;
     }
@@ -499,13 +494,6 @@ impl Control for FakeDaemon {
 
 #[tonic::async_trait]
 impl Local for FakeDaemon {
-    type PullImageStream = Stream<pb::ImageProgress>;
-    type PushImageStream = Stream<pb::ImageProgress>;
-    type SaveImagesStream = Stream<pb::ImageChunk>;
-    type ImportVolumeStream = Stream<pb::ImportVolumeProgress>;
-    type RestoreSnapshotStream = Stream<pb::RestoreSnapshotEvent>;
-    type BackupStream = Stream<pb::BackupChunk>;
-
     async fn init(&self, request: Request<pb::InitRequest>) -> RpcResult<pb::InitResponse> {
         ok(pb::InitResponse {
             node_id: "0000000000001".into(),
@@ -587,17 +575,20 @@ impl Local for FakeDaemon {
     async fn save_images(
         &self,
         request: Request<pb::SaveImagesRequest>,
-    ) -> RpcResult<Self::SaveImagesStream> {
+    ) -> RpcResult<Stream<pb::ImageChunk>> {
         let names = request.into_inner().names.join(",");
         let chunk = |text: &str| Ok(pb::ImageChunk { data: text.as_bytes().to_vec().into() });
         let last = match &*names {
             "broken" => Err(Status::failed_precondition("blob sha256:bb: it is damaged")),
             names => chunk(names),
         };
-        ok(tokio_stream::iter(vec![chunk("archive of "), last]))
+        ok(Box::pin(tokio_stream::iter(vec![chunk("archive of "), last])))
     }
 
-    async fn push_image(&self, request: Request<pb::PushImageRequest>) -> RpcResult<Self::PushImageStream> {
+    async fn push_image(
+        &self,
+        request: Request<pb::PushImageRequest>,
+    ) -> RpcResult<Stream<pb::ImageProgress>> {
         let reference = request.into_inner().reference;
         let step = |id: &str, status: &str, digest: &str| pb::ImageProgress {
             id: id.into(),
@@ -643,16 +634,16 @@ impl Local for FakeDaemon {
 
     unimplemented_rpcs! {
         doctor(pb::MachineChecksRequest) -> pb::MachineChecks;
-        backup(pb::BackupRequest) -> Self::BackupStream;
+        backup(pb::BackupRequest) -> Stream<pb::BackupChunk>;
         restore(Streaming<pb::RestoreChunk>) -> pb::RestoreResponse;
-        restore_snapshot(pb::RestoreSnapshotRequest) -> Self::RestoreSnapshotStream;
+        restore_snapshot(pb::RestoreSnapshotRequest) -> Stream<pb::RestoreSnapshotEvent>;
         join(pb::JoinRequest) -> pb::JoinResponse;
         leave(pb::LeaveRequest) -> pb::LeaveResponse;
         prepare_shutdown(pb::PrepareShutdownRequest) -> pb::PrepareShutdownResponse;
         list_images(pb::ListImagesRequest) -> pb::ListImagesResponse;
-        pull_image(pb::PullImageRequest) -> Self::PullImageStream;
+        pull_image(pb::PullImageRequest) -> Stream<pb::ImageProgress>;
         create_volume(pb::CreateVolumeRequest) -> pb::Volume;
-        import_volume(Streaming<pb::ImportVolumeChunk>) -> Self::ImportVolumeStream;
+        import_volume(Streaming<pb::ImportVolumeChunk>) -> Stream<pb::ImportVolumeProgress>;
         list_volumes(pb::ListVolumesRequest) -> pb::ListVolumesResponse;
         snapshot_volume(pb::SnapshotVolumeRequest) -> pb::SnapshotVolumeResponse;
         restore_volume(pb::SnapshotVolumeRequest) -> pb::SnapshotVolumeResponse;

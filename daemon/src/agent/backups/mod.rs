@@ -101,13 +101,10 @@ impl BackupService {
 
 #[tonic::async_trait]
 impl pb::backup_agent_server::BackupAgent for BackupService {
-    type RunVolumeBackupStream = Stream<pb::VolumeBackupStatus>;
-    type DownloadVolumeBackupStream = Stream<pb::DownloadVolumeBackupStatus>;
-
     async fn run_volume_backup(
         &self,
         request: Request<pb::VolumeBackupJob>,
-    ) -> Reply<Self::RunVolumeBackupStream> {
+    ) -> Reply<Stream<pb::VolumeBackupStatus>> {
         let mut job = request.into_inner();
         if !is_volume_name(&job.volume) || job.destinations.is_empty() {
             return Err(Status::invalid_argument("a backup needs a volume and a destination"));
@@ -133,7 +130,7 @@ impl pb::backup_agent_server::BackupAgent for BackupService {
     async fn download_volume_backup(
         &self,
         request: Request<pb::DownloadVolumeBackupRequest>,
-    ) -> Reply<Self::DownloadVolumeBackupStream> {
+    ) -> Reply<Stream<pb::DownloadVolumeBackupStatus>> {
         let request = request.into_inner();
         if !is_volume_name(&request.volume) || !is_volume_name(&request.target_volume) {
             return Err(Status::invalid_argument("invalid volume name"));

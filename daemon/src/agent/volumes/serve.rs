@@ -25,9 +25,7 @@ pub struct TransferService(pub(in crate::agent) NodeVolumes);
 
 #[tonic::async_trait]
 impl pb::volume_transfer_server::VolumeTransfer for TransferService {
-    type PullStream = Stream<pb::PullResponse>;
-
-    async fn pull(&self, request: Request<Streaming<pb::PullRequest>>) -> Reply<Self::PullStream> {
+    async fn pull(&self, request: Request<Streaming<pb::PullRequest>>) -> Reply<Stream<pb::PullResponse>> {
         let target = access::calling_node(&request)?;
         let mut requests = request.into_inner();
         let Some(pb::PullRequest { what: Some(What::Open(open)) }) = requests.message().await? else {

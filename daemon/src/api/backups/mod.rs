@@ -19,10 +19,6 @@ use tonic::{Request, Response, Status};
 
 #[tonic::async_trait]
 impl pb::backups_server::Backups for Control {
-    type WatchBackupStream = Stream<pb::BackupEvent>;
-    type RestoreVolumeBackupStream = Stream<pb::RestoreVolumeEvent>;
-    type VerifyVolumeBackupStream = Stream<pb::VerifyVolumeEvent>;
-
     async fn list_backup_policies(
         &self,
         request: Request<pb::ListBackupPoliciesRequest>,
@@ -43,7 +39,7 @@ impl pb::backups_server::Backups for Control {
         policies::change(self, request).await.map(Response::new)
     }
 
-    async fn watch_backup(&self, request: Request<pb::WatchBackupRequest>) -> Reply<Self::WatchBackupStream> {
+    async fn watch_backup(&self, request: Request<pb::WatchBackupRequest>) -> Reply<Stream<pb::BackupEvent>> {
         policies::watch(self, request.into_inner()).await.map(Response::new)
     }
 
@@ -57,14 +53,14 @@ impl pb::backups_server::Backups for Control {
     async fn restore_volume_backup(
         &self,
         request: Request<pb::RestoreVolumeBackupRequest>,
-    ) -> Reply<Self::RestoreVolumeBackupStream> {
+    ) -> Reply<Stream<pb::RestoreVolumeEvent>> {
         restore::restore(self, request.into_inner()).await.map(Response::new)
     }
 
     async fn verify_volume_backup(
         &self,
         request: Request<pb::VerifyVolumeBackupRequest>,
-    ) -> Reply<Self::VerifyVolumeBackupStream> {
+    ) -> Reply<Stream<pb::VerifyVolumeEvent>> {
         verify::verify(self, request.into_inner()).await.map(Response::new)
     }
 }

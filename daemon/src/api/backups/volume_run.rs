@@ -11,7 +11,6 @@ use rswarm_control::{NodeId, backups};
 use rswarm_proto::v1 as pb;
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
-use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 /// The timeout for a call to the node, and for each status report. Nodes report at least once a second.
@@ -125,7 +124,7 @@ async fn attach(
     Err(Status::unavailable("the node's daemon has stopped"))
 }
 
-async fn connect_agent(driver: &RunDriver<'_>, node: NodeId) -> Result<BackupAgentClient<Channel>, Status> {
+async fn connect_agent(driver: &RunDriver<'_>, node: NodeId) -> Result<BackupAgentClient, Status> {
     let live_node =
         driver.manager.cluster().state().node(node).filter(|node| !node.status.is_lost()).cloned();
     let live_node = live_node.ok_or_else(|| Status::unavailable("the node is down"))?;

@@ -263,7 +263,11 @@ impl Local {
         let (listen_addr, advertise) =
             addresses(&host_services, &request.listen_addr, &request.advertise_addr)?;
         let availability = availability(request.availability())?;
-        let defaults = Settings { address_pools: address_pools::default_pools(), ..Settings::default() };
+        let defaults = Settings {
+            address_pools: address_pools::default_pools(),
+            stability_period: crate::machine::stability_period()?,
+            ..Settings::default()
+        };
         let settings = super::super::pools::apply(defaults, request.address_pools.as_ref())?;
         let listener = listen::bind(listen_addr).await?;
         let mut warnings =

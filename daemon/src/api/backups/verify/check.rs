@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::Status;
-use tonic::transport::Channel;
 
 /// The time limit for the start, the health check and the command together.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
@@ -173,7 +172,7 @@ impl VerifyJob {
         task.ok_or_else(|| Status::aborted(format!("the container on {} was lost or removed", node.hostname)))
     }
 
-    async fn agent(&self) -> Result<AgentClient<Channel>, Status> {
+    async fn agent(&self) -> Result<AgentClient, Status> {
         let node = &self.plan.node;
         let channel =
             self.control.dialer()?.probed_channel(&node.id.to_string(), &node.addr, Purpose::Bulk).await;
