@@ -13,7 +13,7 @@
 //! | 3 | health events, rebalancing, [container options](crate::model::RuntimeOptions), [task limits](crate::model::Bounds), in-place updates of limits |
 //! | 4 | isolated networks, allow lists, services without a virtual IP, client affinity, the PROXY protocol |
 //! | 5 | [rotation](crate::root_ca) of the root certificate, aliases, more limits and [volumes](crate::model::VolumeSpec) |
-//! | 6, 7 | see `docs/upgrades.md` |
+//! | 6 to 8 | see `docs/upgrades.md` |
 //!
 //! Workers need not understand the log, but an older worker would silently ignore container options that it does not
 //! support. So a task with such options is only placed on nodes that report the required level ([`required_by_task`]).
@@ -28,7 +28,7 @@ use crate::model::{DEFAULT_NAMESPACE, Description, Node, ServiceSpec, TaskSpec, 
 /// The feature level that every daemon supports.
 pub const OLDEST: u32 = BASE_LEVEL;
 /// The highest feature level that this binary supports.
-pub const LATEST: u32 = 7;
+pub const LATEST: u32 = 8;
 /// The feature level from which responses are stored to deduplicate retried requests.
 pub const REQUEST_DEDUPLICATION: u32 = 2;
 /// The feature level from which health check results are emitted as events.
@@ -106,6 +106,8 @@ pub const SYNCS: u32 = 7;
 pub const ALERTS: u32 = 7;
 /// The feature level that adds named endpoints, traffic splits and the DNS names of ordered slots.
 pub const NAMED_ENDPOINTS: u32 = 7;
+/// The feature level from which a cluster can have its own stability period.
+pub const STABILITY_PERIOD: u32 = 8;
 
 /// The lowest feature level at which a daemon supports everything in a task's spec. An older daemon would silently
 /// ignore parts of the spec.

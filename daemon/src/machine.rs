@@ -7,6 +7,7 @@ use rswarm_control::level;
 use rswarm_control::model::{Description, GenericResource, GenericResources, Resources};
 use rswarm_netoverlay::peer::Underlay;
 use rswarm_shim::huge_pages;
+use std::time::Duration;
 
 /// The machine's hostname.
 pub fn hostname() -> String {
@@ -74,6 +75,22 @@ const LEVEL_MAX_ENV_VAR: &str = "RSWARM_LEVEL_MAX";
 pub fn max_feature_level() -> u32 {
     let max = std::env::var(LEVEL_MAX_ENV_VAR).ok().and_then(|text| text.parse().ok());
     max.map_or(level::LATEST, |max: u32| max.clamp(level::OLDEST, level::LATEST))
+}
+
+/// For tests: the stability period of a cluster that this daemon creates, such as `200ms`.
+const STABILITY_PERIOD_ENV_VAR: &str = "RSWARM_STABILITY_PERIOD";
+
+/// The stability period of a new cluster; `None` for the default.
+///
+/// # Errors
+/// If the variable is not a duration, or the daemon's feature level has no such setting.
+pub fn stability_period() -> anyhow::Result<Option<Duration>> {
+    let Ok(text) = std::env::var(STABILITY_PERIOD_ENV_VAR) else { return Ok(None) };
+    let needed = level::STABILITY_PERIOD;
+    anyhow::ensure!(max_feature_level() >= needed, "{STABILITY_PERIOD_ENV_VAR} needs feature level {needed}");
+    let period = rswarm_formats::short::parse_duration(&text)
+        .map_err(|error| anyhow::anyhow!("invalid {STABILITY_PERIOD_ENV_VAR}: {error}"))?;
+    Ok(Some(period))
 }
 
 /// The capacity of a lab node, which shares its machine with others: `RSWARM_LAB_CAPACITY` holds nano-CPUs and bytes

@@ -58,7 +58,7 @@ fn the_web_ui_works_in_a_browser() {
         return;
     }
     // Chromium aborts its requests whenever a network interface appears, such as that of another lab.
-    let Some(sandbox) = Sandbox::open() else { return };
+    let Some(sandbox) = Sandbox::open_with_default_periods() else { return };
     sandbox.netns.run(run_in_lab).expect("the scripts succeed");
 }
 

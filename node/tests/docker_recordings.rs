@@ -80,7 +80,7 @@ fn load_images(node: &Node<'_>) {
 #[test]
 fn recorded_requests_get_the_same_responses_as_from_docker() {
     let Some(recordings) = recordings() else { return };
-    let Some(sandbox) = Sandbox::open() else { return };
+    let Some(sandbox) = Sandbox::open_with_default_periods() else { return };
     let nodes = cluster(&sandbox, 1, 0);
     load_images(&nodes[0]);
     let mut replay = Replay::new(&nodes[0], &recordings);
@@ -103,7 +103,7 @@ fn the_docker_command_does_what_was_recorded() {
         rswarm_testing::skip_missing_program!("the docker command is not installed");
         return;
     }
-    let Some(sandbox) = Sandbox::open() else { return };
+    let Some(sandbox) = Sandbox::open_with_default_periods() else { return };
     let nodes = cluster(&sandbox, 1, 0);
     load_images(&nodes[0]);
     write_stack(&sandbox, &recordings);

@@ -74,12 +74,15 @@ pub(super) struct Operator {
     pub done: u32,
 }
 
+/// The feature level of release 0.1.0, from which an upgrade changes the most.
+const OLD_LEVEL: u32 = 6;
+
 impl Operator {
-    /// Some clusters are bootstrapped by the previous version.
+    /// Some clusters are bootstrapped by an earlier version.
     pub(super) fn new(seed: u64, enabled: bool) -> Self {
         let mut rng = Rng::new(seed ^ 0x0be7_a7e5);
         let is_old = enabled && rng.percent(30);
-        let level = if is_old { level::LATEST - 1 } else { level::LATEST };
+        let level = if is_old { OLD_LEVEL } else { level::LATEST };
         Self { rng, level, ..Self::default() }
     }
 }

@@ -116,6 +116,9 @@ declare! {
         pub access: AccessSettings [level 7],
         /// The admission policies of all namespaces.
         pub policy: AdmissionPolicy [level 7],
+        /// For test clusters: how long a rollout waits to see that its tasks stay up, instead of 5 s. It also replaces
+        /// the wait for a service's monitor period, if that is the default.
+        pub stability_period: Option<Duration> [level 8] [wire stability_period_ns],
     }
 }
 
@@ -134,6 +137,7 @@ impl Default for Settings {
             http: HttpSettings::default(),
             access: AccessSettings::default(),
             policy: AdmissionPolicy::default(),
+            stability_period: None,
         }
     }
 }

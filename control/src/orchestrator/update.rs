@@ -8,6 +8,7 @@ use super::slots::{Slots, has_exited_early, inherit_restart_counters, retained_r
 use super::stall::stalled_slots;
 use super::{data, global, ordered};
 use crate::allocator;
+use crate::convergence;
 use crate::ids::{ServiceId, TaskId};
 use crate::level;
 use crate::model::{
@@ -447,7 +448,8 @@ fn is_in_monitor_period(builder: &mut PlanBuilder, service: &Service, slots: &Sl
             && is_current(state, service, task)
     };
     let first = slots.values().flatten().filter(runs).filter_map(|task| task.status.running_at).min();
-    match first.map(|first| first.after(update_config.monitor)).filter(|due| *due > builder.now) {
+    let monitor = convergence::monitor_wait(state, update_config);
+    match first.map(|first| first.after(monitor)).filter(|due| *due > builder.now) {
         Some(due) => {
             builder.defer_until(WaitSubject::Service(service.id), due, WaitReason::MonitorPeriod);
             true

@@ -7,7 +7,7 @@ mod outcomes;
 pub(crate) use gate::{activate_pending_specs, deadline, dependency_failure};
 pub(crate) use outcomes::record_outcomes;
 
-use crate::convergence::{self, ConvergenceStatus, STABILITY_PERIOD, ServiceProgress, StuckTask};
+use crate::convergence::{self, ConvergenceStatus, ServiceProgress, StuckTask};
 use crate::ids::ServiceId;
 use crate::model::{CanaryPhase, Condition, Observed, Release, Service, UpdateStatus};
 use crate::state::State;
@@ -187,8 +187,9 @@ fn status_ignoring_other_services(
     }
     let promoted_at =
         update.filter(|status| status.canary.is_some()).map(|status| status.since).unwrap_or_default();
+    let stability_wait = convergence::stability_wait(state);
     let stable_at =
-        progress.last_started_at.filter(|_| !progress.is_job).map(|since| since.after(STABILITY_PERIOD));
+        progress.last_started_at.filter(|_| !progress.is_job).map(|since| since.after(stability_wait));
     let failed_at = awaited.started_at.max(service.version_since).max(promoted_at).after(FAILURE_TIMEOUT);
     let overdue = convergence::deadline_exceeded_message(state, service.id, now);
     let has_running_container = must_complete && has_running_container(state, service);

@@ -1,5 +1,6 @@
 //! Determines whether the release that a Git sync is deploying has succeeded, has failed or is still in progress.
 
+use crate::convergence;
 use crate::model::{FailureAction, Observed, Release, Service, SyncedStack};
 use crate::rollout::{self, AwaitedChange, Stage, Status};
 use crate::state::State;
@@ -68,9 +69,10 @@ fn service_verdict(
     }
     let is_changed = service.rollout.index >= release.index;
     // The rollout of a newly created service has no monitor period, unlike an update, so wait for that period here.
+    let monitor = convergence::monitor_wait(state, &service.spec.update);
     let is_monitored = is_changed
         && service.update_status.is_none()
-        && status.progress.last_started_at.is_some_and(|at| now.since(at) < service.spec.update.monitor);
+        && status.progress.last_started_at.is_some_and(|at| now.since(at) < monitor);
     let reason = || describe(name, &status);
     Some(match status.stage {
         Stage::Failed | Stage::Paused | Stage::TimedOut | Stage::RollingBack | Stage::RolledBack => {

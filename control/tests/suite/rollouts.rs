@@ -154,6 +154,29 @@ fn an_update_waits_for_its_migration() {
 }
 
 #[test]
+fn a_stability_period_replaces_the_default_waits_but_not_a_chosen_monitor_period() {
+    let default_monitor = UpdateConfig::default().monitor;
+    let short = Some(Duration::from_millis(100));
+    for (stability_period, monitor, has_succeeded) in
+        [(None, default_monitor, false), (short, default_monitor, true), (short, 2 * default_monitor, false)]
+    {
+        let mut shop = Shop::deployed();
+        let cluster = shop.world.state.cluster().expect("a cluster");
+        let settings = Settings { stability_period, ..cluster.settings.clone() };
+        shop.world.submit(&Request::UpdateSettings { version: None, settings }).expect("a valid setting");
+
+        let mut update = project(2, "done", "app");
+        update.services.iter_mut().for_each(|service| service.spec.update.monitor = monitor);
+        let waits = shop.deploy(update);
+        for _ in 0..18 {
+            shop.world.step(TICK);
+        }
+        let stage = shop.status(waits[1]).stage;
+        assert_eq!(stage == Stage::Succeeded, has_succeeded, "{stability_period:?}, {monitor:?}: {stage:?}");
+    }
+}
+
+#[test]
 fn after_a_failed_migration_the_old_tasks_serve_restart_and_scale() {
     let mut shop = Shop::deployed();
     let waits = shop.deploy(project(2, "broken", "app"));

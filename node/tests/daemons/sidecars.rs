@@ -91,7 +91,7 @@ fn containers_start_in_order_and_restart_alone() {
 
 #[test]
 fn restarts_in_place_fail_an_update_and_need_no_quorum() {
-    let Some(sandbox) = Sandbox::open() else { return };
+    let Some(sandbox) = Sandbox::open_with_default_periods() else { return };
     let mut nodes = cluster(&sandbox, 2, 0);
     let (other, node) = (nodes.pop(), &nodes[0]);
     let options =

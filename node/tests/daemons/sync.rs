@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
 fn open() -> Option<(Sandbox, GitServer)> {
-    let sandbox = Sandbox::open()?;
+    let sandbox = Sandbox::open_with_default_periods()?;
     if !GitServer::is_available() {
         rswarm_testing::skip_missing_program!("git is not installed");
         return None;

@@ -24,11 +24,23 @@ pub struct Sandbox {
     pub directory: tempfile::TempDir,
     pub netns: Netns,
     pub cgroup: String,
+    /// `None` for the product's own 5 s.
+    stability_period: Option<&'static str>,
 }
 
 impl Sandbox {
-    /// Creates a sandbox, or reports a skip and returns `None` without root.
+    /// Creates a sandbox, or reports a skip and returns `None` without root. Its rollouts succeed as soon as their
+    /// tasks have run for a moment.
     pub fn open() -> Option<Self> {
+        Self::with_stability_period(Some("100ms"))
+    }
+
+    /// Like [`Self::open`], for tests that need a rollout to notice a failing task, or to last.
+    pub fn open_with_default_periods() -> Option<Self> {
+        Self::with_stability_period(None)
+    }
+
+    fn with_stability_period(stability_period: Option<&'static str>) -> Option<Self> {
         static NEXT_ID: AtomicU32 = AtomicU32::new(0);
         if !rustix::process::geteuid().is_root() {
             rswarm_testing::skip!("creating a network namespace needs root");
@@ -37,7 +49,7 @@ impl Sandbox {
         let directory = tempfile::Builder::new().prefix("refusals").tempdir().expect("a directory");
         let netns = Netns::create(&directory.path().join("netns")).expect("a network namespace");
         let cgroup = format!("refusals-{}-{}", std::process::id(), NEXT_ID.fetch_add(1, Ordering::Relaxed));
-        let sandbox = Self { directory, netns, cgroup };
+        let sandbox = Self { directory, netns, cgroup, stability_period };
         sandbox.inside(async |netns| {
             Links::open(netns).expect("the links").set_up("lo").await.expect("loopback comes up");
         });
@@ -196,6 +208,9 @@ impl Node<'_> {
             .arg("--cgroup-parent")
             .arg(format!("{}/{}", self.sandbox.cgroup, self.name));
         command.stdin(Stdio::null()).env_remove("RUST_LOG").env("RSWARM_EGRESS_TARGET", "none");
+        if let Some(period) = self.sandbox.stability_period {
+            command.env("RSWARM_STABILITY_PERIOD", period);
+        }
         command
     }
 
