@@ -22,9 +22,15 @@ jobs:
         with:
           persist-credentials: false
       - uses: ./.github/actions/rust
+      - uses: ./.github/actions/cache
+        with:
+          name: test
       - uses: mamba-org/setup-micromamba@v2
       # The tests create namespaces and containers, which needs root.
       - run: sudo env "PATH=$PATH" "CARGO_HOME=$HOME/.cargo" "RUSTUP_HOME=$HOME/.rustup" .ci/run
+      - name: Let the cache read what root has built
+        if: always()
+        run: sudo chown -R "$USER" target "$HOME/.cargo"
 
   lint:
     if: github.event_name != 'schedule'
@@ -35,7 +41,7 @@ jobs:
         with:
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v2
-      - run: .ci/lint
+      - run: .ci/full lint
 
   advisories:
     runs-on: ubuntu-24.04

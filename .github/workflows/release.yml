@@ -24,6 +24,7 @@ jobs:
         with:
           persist-credentials: false
       - uses: ./.github/actions/rust
+      # No build cache: a release contains nothing that another workflow has built.
       - name: Check that the tag names the version
         run: |
           version=$(cargo metadata --no-deps --format-version 1 | jq -r '.packages[] | select(.name == "rswarm").version')

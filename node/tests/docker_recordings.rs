@@ -58,7 +58,9 @@ const OUTPUT_EXCEPTIONS: &[(&str, &str)] = &[
 /// Loads the recordings, or reports a skip and returns `None` if they or their prerequisites are missing.
 fn recordings() -> Option<Vec<Recording>> {
     let Some(directory) = std::env::var_os("RSWARM_DOCKER_RECORDINGS").map(PathBuf::from) else {
-        rswarm_testing::skip_optional!("RSWARM_DOCKER_RECORDINGS does not say where the recordings are");
+        rswarm_testing::skip_missing_program!(
+            "RSWARM_DOCKER_RECORDINGS does not say where the recordings are"
+        );
         return None;
     };
     if image::busybox().is_none() {

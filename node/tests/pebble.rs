@@ -35,14 +35,19 @@ struct Pebble {
 }
 
 impl Lab {
-    fn new() -> Self {
-        let sandbox = Sandbox::open().expect("this test needs root");
+    /// `None` if the test is skipped.
+    fn new() -> Option<Self> {
+        if Command::new("pebble").arg("-help").output().is_err() {
+            rswarm_testing::skip_missing_program!("pebble is not installed");
+            return None;
+        }
+        let sandbox = Sandbox::open()?;
         let generated = rcgen::generate_simple_self_signed(["localhost".to_owned()]).expect("a certificate");
         std::fs::write(sandbox.path("api.pem"), generated.cert.pem()).expect("a file");
         std::fs::write(sandbox.path("api.key"), generated.signing_key.serialize_pem()).expect("a file");
         let mut lab = Self { dns: None, api_pem: generated.cert.pem(), sandbox };
         lab.resolve_to("127.0.0.1");
-        lab
+        Some(lab)
     }
 
     fn spawn(&self, command: &mut Command) -> Process {
@@ -147,7 +152,7 @@ fn serve(node: &Node<'_>, host: &str) {
 
 #[test]
 fn another_ca_reissues_certificates_and_the_former_ones_are_served_until_then() {
-    let lab = Lab::new();
+    let Some(lab) = Lab::new() else { return };
     let (staging, node) = (lab.pebble(14_000, false, 0), lab.cluster(1).remove(0));
     enable(&node, &staging, &[]);
     serve(&node, "a.test");
@@ -172,7 +177,7 @@ fn another_ca_reissues_certificates_and_the_former_ones_are_served_until_then() 
 
 #[test]
 fn a_ca_that_has_lost_its_accounts_gets_a_new_one() {
-    let lab = Lab::new();
+    let Some(lab) = Lab::new() else { return };
     let (former, node) = (lab.pebble(14_000, false, 0), lab.cluster(1).remove(0));
     enable(&node, &former, &[]);
     serve(&node, "a.test");
@@ -187,7 +192,7 @@ fn a_ca_that_has_lost_its_accounts_gets_a_new_one() {
 
 #[test]
 fn a_failed_order_is_explained_and_retried_on_request() {
-    let mut lab = Lab::new();
+    let Some(mut lab) = Lab::new() else { return };
     lab.resolve_to("");
     let dns = lab.dns.take();
     let (ca, node) = (lab.pebble(14_000, false, 0), lab.cluster(1).remove(0));
@@ -214,7 +219,7 @@ fn a_failed_order_is_explained_and_retried_on_request() {
 
 #[test]
 fn orders_survive_the_loss_of_the_leader_without_a_backoff_or_a_second_account() {
-    let lab = Lab::new();
+    let Some(lab) = Lab::new() else { return };
     let (ca, mut nodes) = (lab.pebble(14_000, false, 4), lab.cluster(3));
     enable(&nodes[0], &ca, &[]);
     let hosts = ["a.test", "b.test", "c.test"];

@@ -14,6 +14,7 @@ mod power;
 #[path = "vm/volumes.rs"]
 mod volumes;
 
+use libtest_mimic::{Arguments, Trial};
 use rswarm_chaos::vm::{self, Kernel, Machine, REQUIRED_MODULES};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -22,26 +23,46 @@ use std::time::Duration;
 /// An emulated CPU is slow.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
-/// These tests take minutes, so they run only if they are named.
-const ON_REQUEST: [&str; 2] = ["volumes_mount_nfs_and_smb_shares", "the_writable_layer_is_limited_on_xfs"];
+/// What a test needs of its virtual machine.
+#[derive(Clone, Copy)]
+enum Needs {
+    /// Its containers have networks, which takes QEMU.
+    Networks,
+    /// User-mode Linux will do.
+    AnyKernel,
+}
 
-/// Tests whose containers need no networks, so they run on user-mode Linux as well as on QEMU.
-const WITHOUT_NETWORKS: [&str; 3] = [
-    "a_distributions_own_kernel_fills_volumes_from_images",
-    "a_clock_that_was_ahead_at_the_start_leaves_no_wrong_times",
-    "a_manager_that_loses_power_has_lost_nothing_it_acknowledged",
-];
+fn trials() -> Vec<Trial> {
+    vec![
+        trial("a_node_runs_on_a_distribution_kernel", Needs::Networks, demo),
+        trial(
+            "a_distributions_own_kernel_fills_volumes_from_images",
+            Needs::AnyKernel,
+            old_overlay::fills_volumes,
+        ),
+        trial("a_clock_that_was_ahead_at_the_start_leaves_no_wrong_times", Needs::AnyKernel, clock::ahead),
+        trial("a_manager_that_loses_power_has_lost_nothing_it_acknowledged", Needs::AnyKernel, power::cut),
+        // These take minutes; the job `kernels` of `.ci/full` runs them.
+        trial("volumes_mount_nfs_and_smb_shares", Needs::Networks, volumes::on_servers)
+            .with_ignored_flag(true),
+        trial("the_writable_layer_is_limited_on_xfs", Needs::Networks, layers::on_xfs)
+            .with_ignored_flag(true),
+    ]
+}
 
-type Test = (&'static str, fn() -> Result<(), String>);
-
-const TESTS: [Test; 6] = [
-    ("a_node_runs_on_a_distribution_kernel", demo),
-    (WITHOUT_NETWORKS[0], old_overlay::fills_volumes),
-    (WITHOUT_NETWORKS[1], clock::ahead),
-    (WITHOUT_NETWORKS[2], power::cut),
-    (ON_REQUEST[0], volumes::on_servers),
-    (ON_REQUEST[1], layers::on_xfs),
-];
+fn trial(name: &str, needs: Needs, test: fn() -> Result<(), String>) -> Trial {
+    Trial::test(name, move || {
+        let missing = match needs {
+            Needs::Networks => vm::missing(),
+            Needs::AnyKernel => Kernel::without_networks().err().map(format_error),
+        };
+        if let Some(reason) = missing {
+            rswarm_testing::skip_missing_program!("{reason}");
+            return Ok(());
+        }
+        Ok(test()?)
+    })
+}
 
 fn main() -> ExitCode {
     if let Some(code) = vm::dispatch() {
@@ -64,37 +85,9 @@ fn main() -> ExitCode {
         }
         None => {}
     }
-    let list = args.iter().any(|arg| arg == "--list");
-    let filters: Vec<&String> = args.iter().filter(|arg| !arg.starts_with('-')).collect();
-    let is_selected =
-        |name: &str| filters.is_empty() || filters.iter().any(|filter| name.contains(filter.as_str()));
-    let mut code = ExitCode::SUCCESS;
-    for (name, test) in TESTS.into_iter().filter(|(name, _)| is_selected(name)) {
-        if list {
-            println!("{name}: test");
-            continue;
-        }
-        if ON_REQUEST.contains(&name) && filters.is_empty() {
-            println!("test {name} ... ignored, minutes: cargo test -p rswarm --test vm {name}");
-            continue;
-        }
-        let missing = match WITHOUT_NETWORKS.contains(&name) {
-            true => Kernel::without_networks().err().map(format_error),
-            false => vm::missing(),
-        };
-        if let Some(why) = missing {
-            eprintln!("test {name} ... skipped: {why}");
-            continue;
-        }
-        match test() {
-            Ok(()) => println!("test {name} ... ok"),
-            Err(why) => {
-                println!("test {name} ... FAILED: {why}");
-                code = ExitCode::FAILURE;
-            }
-        }
-    }
-    code
+    // Each machine takes all CPUs of a small host.
+    let arguments = Arguments { test_threads: Some(1), ..Arguments::from_args() };
+    libtest_mimic::run(&arguments, trials()).exit_code()
 }
 
 /// A virtual machine with rswarm.

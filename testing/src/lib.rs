@@ -1,11 +1,13 @@
 //! Reports tests that cannot run on this machine. Rust's test harness counts a test that returns early as passed and
-//! hides its output, so a skip is written past the harness, where `.ci/test` counts it.
+//! hides its output, so a skip is written past the harness: to the file `RSWARM_SKIP_LOG`, where `.ci/test` counts it,
+//! or else to standard error.
 //!
 //! `RSWARM_ALLOW_SKIPS` turns skips into failures: `none` allows no skip, `environment` only those of
 //! [`skip_optional!`], and `optional` also those of [`skip_missing_program!`].
 //! Without the variable, any test may be skipped.
 
 use std::fmt::Arguments;
+use std::fs::File;
 use std::io::Write as _;
 
 /// Reports that the test lacks something that CI must have, such as root. The caller then returns.
@@ -14,14 +16,14 @@ macro_rules! skip {
     ($($reason:tt)+) => { $crate::report_skip($crate::Prerequisite::Required, format_args!($($reason)+)) };
 }
 
-/// Reports that the test lacks a third-party program, which `.ci/full` must have. The caller then returns.
+/// Reports that the test lacks a third-party program or file, which `.ci/full` must have. The caller then returns.
 #[macro_export]
 macro_rules! skip_missing_program {
     ($($reason:tt)+) => { $crate::report_skip($crate::Prerequisite::Program, format_args!($($reason)+)) };
 }
 
-/// Reports that the test lacks something that CI does not provide, such as third-party files or a particular kernel.
-/// The caller then returns.
+/// Reports that the test needs a kind of kernel or host that no single machine can be sure to be, such as one with
+/// both cgroup versions. The caller then returns.
 #[macro_export]
 macro_rules! skip_optional {
     ($($reason:tt)+) => { $crate::report_skip($crate::Prerequisite::Optional, format_args!($($reason)+)) };
@@ -38,7 +40,7 @@ pub enum Prerequisite {
     Optional,
 }
 
-/// Writes a line about the current test to the real standard error.
+/// Records that the current test is skipped.
 ///
 /// # Panics
 ///
@@ -47,8 +49,23 @@ pub enum Prerequisite {
 pub fn report_skip(missing: Prerequisite, reason: Arguments<'_>) {
     let setting = std::env::var("RSWARM_ALLOW_SKIPS").ok();
     assert!(is_allowed(missing, setting.as_deref()), "RSWARM_ALLOW_SKIPS forbids this skip: {reason}");
-    let line = format!("\nskipped: {}: {reason}\n", std::thread::current().name().unwrap_or("a test"));
-    std::io::stderr().write_all(line.as_bytes()).expect("standard error is writable");
+
+    let line = format!("skipped: {}: {reason}\n", current_test());
+    let written = match std::env::var_os("RSWARM_SKIP_LOG") {
+        Some(path) => {
+            File::options().append(true).open(path).and_then(|mut log| log.write_all(line.as_bytes()))
+        }
+        None => write!(std::io::stderr(), "\n{line}"),
+    };
+    written.expect("the skip can be recorded");
+}
+
+/// nextest names the test in variables, and libtest in its thread.
+fn current_test() -> String {
+    match (std::env::var("NEXTEST_BINARY_ID"), std::env::var("NEXTEST_TEST_NAME")) {
+        (Ok(binary), Ok(test)) => format!("{binary} {test}"),
+        _ => std::thread::current().name().unwrap_or("a test").to_owned(),
+    }
 }
 
 fn is_allowed(missing: Prerequisite, setting: Option<&str>) -> bool {

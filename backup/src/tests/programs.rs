@@ -3,7 +3,7 @@
 use super::storage::{CLIENT, s3_config};
 use super::*;
 use crate::{DirectoryStorage, PruneOutcome, S3Config, S3Storage};
-use rswarm_testing::skip_optional;
+use rswarm_testing::{skip, skip_missing_program};
 use std::fs;
 use std::net::TcpListener;
 use std::os::unix::fs::MetadataExt as _;
@@ -68,14 +68,14 @@ fn exercise_s3(port: u16) {
 fn restic_checks_restores_extends_and_prunes_our_repositories() {
     let help = command(Path::new("/"), "restic help").output();
     if !help.is_ok_and(|help| String::from_utf8_lossy(&help.stdout).contains("--insecure-no-password")) {
-        return skip_optional!("restic 0.17 or later is not installed");
+        return skip_missing_program!("restic 0.17 or later is not installed");
     }
     for (password, is_created_by_restic) in [("", false), ("password", true)] {
         let directory = tempfile::tempdir().unwrap();
         let (location, target) = (directory.path().join("repository"), directory.path().join("target"));
         fs::create_dir(&target).unwrap();
         if fs::metadata(&target).unwrap().uid() != 0 {
-            return skip_optional!("restoring owners and devices needs root");
+            return skip!("restoring owners and devices needs root");
         }
         let restic = |arguments: &str| {
             let mut command = command(&target, &format!("restic --no-cache -r ../repository {arguments}"));
@@ -116,7 +116,7 @@ fn rclone_stores_repositories() {
     let (directory, [port]) = (tempfile::tempdir().unwrap(), free_ports());
     let help = command(directory.path(), "rclone serve s3 --help").output();
     if !help.is_ok_and(|help| String::from_utf8_lossy(&help.stdout).contains("--auth-key")) {
-        return skip_optional!("rclone 1.65 or later is not installed");
+        return skip_missing_program!("rclone 1.65 or later is not installed");
     }
     fs::create_dir(directory.path().join("bucket")).unwrap();
     let line = format!("rclone serve s3 --addr 127.0.0.1:{port} --auth-key test-key-id,test-secret .");
@@ -134,6 +134,6 @@ fn seaweedfs_stores_repositories() {
         weed.args([format!("-{service}.port={}", ports[0]), format!("-{service}.port.grpc={}", ports[1])]);
     }
     weed.env("AWS_ACCESS_KEY_ID", "test-key-id").env("AWS_SECRET_ACCESS_KEY", "test-secret");
-    let Ok(_server) = serve(&mut weed) else { return skip_optional!("weed is not installed") };
+    let Ok(_server) = serve(&mut weed) else { return skip_missing_program!("weed is not installed") };
     exercise_s3(ports[0]);
 }

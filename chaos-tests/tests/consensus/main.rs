@@ -204,8 +204,9 @@ fn env_number(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().expect("a number"))
 }
 
+/// The process in which [`run`] runs a plan. By hand, it replays one: `SEED=17 MANAGERS=3 SECONDS=30`.
 #[test]
-#[ignore = "debugs one seed: SEED=17 MANAGERS=3 SECONDS=30 cargo test -p rswarm-chaos --test consensus one_seed -- --ignored"]
+#[ignore = "the other tests start it"]
 fn one_seed() {
     let named = std::env::var("FLAWS").unwrap_or_default();
     let named: Vec<&str> = named.split(',').filter(|name| !name.is_empty()).collect();
@@ -221,11 +222,12 @@ fn one_seed() {
     let plan = plan(env_number("SEED", 0), env_number("MANAGERS", 3), env_number("SECONDS", 30));
     let RunResult { hash, events, responses, violation } =
         run_here(Plan { injected_faults, forgets_requests: has(4), ..plan });
-    println!("{RESULT_PREFIX}{hash} {events} {responses} {}", violation.unwrap_or_default());
+    println!("{RESULT_PREFIX}{hash} {events} {responses} {}", violation.as_deref().unwrap_or_default());
+    assert!(violation.is_none() || !named.is_empty(), "{violation:?}");
 }
 
 #[test]
-#[ignore = "minutes to hours: SEEDS=1000 cargo test -p rswarm-chaos --test consensus many_seeds -- --ignored"]
+#[ignore = "takes minutes; the job `consensus` of .ci/full runs it"]
 fn many_seeds() {
     for seed in 1000..1000 + env_number("SEEDS", 100) {
         assert_linearizable(plan(seed, [3, 5, 7][(seed % 3) as usize], 60));

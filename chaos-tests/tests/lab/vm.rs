@@ -7,7 +7,7 @@ use super::*;
 /// A directory for labs, or `None` if this host cannot run VMs.
 fn lab_base() -> Option<TempDir> {
     if let Some(reason) = vm::missing() {
-        rswarm_testing::skip_optional!("{reason}");
+        rswarm_testing::skip_missing_program!("{reason}");
         return None;
     }
     super::lab_base()

@@ -18,7 +18,8 @@ use rswarm_chaos::lab::{CommandOutput, Lab, Options, require_root};
 use rswarm_netoverlay::device::netns::Netns;
 use serde_json::Value;
 
-/// Allows one cluster at a time, so that scenarios do not compete for the machine.
+/// Allows one cluster at a time under `cargo test`, so that scenarios do not compete for the machine. nextest gives each
+/// test a process, and has the test group `labs` for this.
 static CLUSTER_LOCK: Mutex<()> = Mutex::new(());
 
 /// The number of lines of a daemon's log that a failed scenario prints.
@@ -102,7 +103,7 @@ fn build() -> Result<PathBuf> {
         test_binary.parent().and_then(Path::parent).context("the test is not in target/PROFILE/deps")?;
     let binary = directory.join("rswarm");
     // `.ci/test` has just built it.
-    if std::env::var_os("CI_QUEUE").is_some() {
+    if std::env::var_os("RSWARM_IS_BUILT").is_some() {
         return Ok(binary);
     }
     let profile = match directory.file_name().and_then(|name| name.to_str()) {

@@ -1,6 +1,6 @@
 //! Clusters of real daemons whose managers are lost, crash and reconnect.
 //!
-//! Needs root; skipped without it. `.ci/test` can run this binary in parallel with `machines`.
+//! Needs root; skipped without it.
 
 mod backup;
 #[path = "../machines/cluster.rs"]

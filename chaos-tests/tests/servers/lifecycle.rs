@@ -8,7 +8,7 @@ use rswarm_chaos::lab::{Lab, Options, Power, traces, vm::debian::PRIVATE_SERVER}
 use crate::machines;
 
 #[test]
-#[ignore = "boots Debian several times; .ci/full runs it"]
+#[ignore = "boots Debian several times; the job `servers` of .ci/full runs it"]
 fn a_debian_node_returns_after_a_reset_and_a_power_cut() -> Result<()> {
     let options = Options { nodes: 1, managers: 1, ..machines::options("lifecycle")? };
     let lab = Lab::up(&options)?;

@@ -28,7 +28,7 @@ const ROWS: &str = "1000";
 const ROUTING_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[test]
-#[ignore = "boots three Debian machines, which takes many minutes; .ci/full runs it"]
+#[ignore = "boots three Debian machines, which takes many minutes; the job `servers` of .ci/full runs it"]
 fn a_stack_on_debian_servers_survives_rolling_reboots() -> Result<()> {
     let (postgres, busybox) = (postgres_image()?, busybox_image()?);
     let machines = Machines::boot()?;

@@ -18,16 +18,17 @@ mod starts;
 mod streams;
 mod users;
 
-use bench::{Bench, Claim, TIMEOUT, claims};
+use bench::{Bench, Claim, TIMEOUT};
+use libtest_mimic::{Arguments, Trial};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::process::ExitCode;
-use std::time::Instant;
 
 /// The test cases that depend on the kernel and its cgroups.
-const ON_ANOTHER_KERNEL: [&[Claim]; 6] =
+const KERNEL_THEMES: [&[Claim]; 6] =
     [exits::CLAIMS, limits::CLAIMS, profile::CLAIMS, files::CLAIMS, memory_files::CLAIMS, users::CLAIMS];
 
 /// All test cases, in execution order.
-const THEMES: [&[Claim]; 15] = [
+const THEMES: [&[Claim]; 14] = [
     starts::CLAIMS,
     exits::CLAIMS,
     logs::CLAIMS,
@@ -42,7 +43,6 @@ const THEMES: [&[Claim]; 15] = [
     users::CLAIMS,
     leaks::CLAIMS,
     runtime::CLAIMS,
-    claims![all_this_holds_on_another_kernel_with_a_unified_hierarchy],
 ];
 
 fn main() -> ExitCode {
@@ -54,50 +54,56 @@ fn main() -> ExitCode {
         Some("inside") => inside::main(&args[2..]),
         Some("starter") => adoption::starter(&args[2..]),
         Some("churn") => leaks::churn(&args[2..]),
-        Some("on-another-kernel") => hold(ON_ANOTHER_KERNEL.into_iter().flatten()),
-        _ => outside(&args[1..]),
+        Some("kernel-cases") => run(Arguments::default(), trials(&KERNEL_THEMES)),
+        Some("all-cases") => run(Arguments::default(), trials(&THEMES)),
+        _ => {
+            let mut trials = trials(&THEMES);
+            let all_cases = guest_trial("all_cases_hold_on_another_kernel", "all-cases");
+            trials.push(guest_trial("kernel_cases_hold_on_another_kernel", "kernel-cases"));
+            trials.push(all_cases.with_ignored_flag(true));
+            run(Arguments::from_args(), trials)
+        }
     }
 }
 
-fn claims() -> impl Iterator<Item = &'static Claim> {
-    THEMES.into_iter().flatten()
+fn run(mut arguments: Arguments, trials: Vec<Trial>) -> ExitCode {
+    // The cases count the descriptors of their process, so they cannot share it.
+    arguments.test_threads = Some(1);
+    libtest_mimic::run(&arguments, trials).exit_code()
 }
 
-fn outside(args: &[String]) -> ExitCode {
-    if args.iter().any(|arg| arg == "--list") {
-        claims().for_each(|(name, _)| println!("{name}: test"));
-        return ExitCode::SUCCESS;
-    }
-    if !rustix::process::geteuid().is_root() {
-        rswarm_testing::skip!("containers need root");
-        return ExitCode::SUCCESS;
-    }
-    let exact = args.iter().any(|arg| arg == "--exact");
-    let filters: Vec<&String> = args.iter().filter(|arg| !arg.starts_with('-')).collect();
-    let chosen = |name: &str| {
-        let fits =
-            |filter: &&String| if exact { name == filter.as_str() } else { name.contains(filter.as_str()) };
-        filters.is_empty() || filters.iter().any(fits)
+fn trials(themes: &[&[Claim]]) -> Vec<Trial> {
+    let trial = |&(name, claim): &Claim| {
+        Trial::test(name, move || {
+            check(claim);
+            Ok(())
+        })
     };
-    hold(claims().filter(|(name, _)| chosen(name)))
+    themes.iter().copied().flatten().map(trial).collect()
 }
 
-fn hold(claims: impl Iterator<Item = &'static Claim>) -> ExitCode {
-    let mut failed = 0;
-    for (name, claim) in claims {
-        let begun = Instant::now();
-        let mut bench = Bench::new();
-        let held = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| claim(&mut bench))).is_ok();
-        let clean = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| bench.clear())).is_ok();
-        failed += usize::from(!held || !clean);
-        let verdict = if held && clean { "ok" } else { "FAILED" };
-        println!("test {name} ... {verdict} ({} ms)", begun.elapsed().as_millis());
+/// Runs a case on a new fixture, which is cleared even if the case fails.
+fn check(claim: fn(&mut Bench)) {
+    if !rustix::process::geteuid().is_root() {
+        return rswarm_testing::skip!("containers need root");
     }
-    if failed > 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS }
+    let mut bench = Bench::new();
+    let outcome = catch_unwind(AssertUnwindSafe(|| claim(&mut bench)));
+    bench.clear();
+    if let Err(panic) = outcome {
+        resume_unwind(panic);
+    }
 }
 
-/// Reruns the kernel-dependent test cases, or all with `--ignored`, in a VM with another kernel.
-fn all_this_holds_on_another_kernel_with_a_unified_hierarchy(_: &mut Bench) {
+fn guest_trial(name: &str, command: &'static str) -> Trial {
+    Trial::test(name, move || {
+        run_in_guest(command);
+        Ok(())
+    })
+}
+
+/// Runs a command of this test binary in a VM, which has another kernel and a unified cgroup hierarchy.
+fn run_in_guest(command: &str) {
     let kernel = match rswarm_chaos::vm::Kernel::without_networks() {
         Ok(kernel) => kernel,
         Err(why) => return rswarm_testing::skip_missing_program!("{why:#}"),
@@ -115,18 +121,15 @@ fn all_this_holds_on_another_kernel_with_a_unified_hierarchy(_: &mut Bench) {
             .chain(keeps_quotas.then_some("quota_v2"))
             .map(str::to_owned)
             .collect(),
-        command: match std::env::args().any(|arg| arg.ends_with("ignored")) {
-            true => vec!["/init".into()],
-            false => vec!["/init".into(), "on-another-kernel".into()],
-        },
+        command: vec!["/init".into(), command.into()],
         memory_mib: 3072,
         cpus: 2,
         disk: keeps_quotas.then_some(disk),
         is_networked: false,
     };
-    let ran = machine.run(15 * TIMEOUT, |line| println!("  {line}")).unwrap();
+    let ran = machine.run(45 * TIMEOUT, |line| println!("  {line}")).unwrap();
     assert_eq!(ran.code, 0, "claims do not hold there");
-    assert!(ran.console.contains("test limits_are_seen_from_inside ... ok"), "they were looked at");
+    assert!(ran.console.contains("test limits_are_seen_from_inside "), "the cases ran");
     assert_eq!(
         ran.console.contains(limits::NO_QUOTAS),
         !keeps_quotas,

@@ -262,7 +262,7 @@ impl Real {
     /// Starts the registry; `None`, with a message, if it is not installed.
     fn start(test: &str, extra: &str) -> Option<Self> {
         if Command::new("docker-registry").arg("--version").stdout(Stdio::null()).status().is_err() {
-            rswarm_testing::skip_optional!(
+            rswarm_testing::skip_missing_program!(
                 "{test} needs the program docker-registry (Debian's package of that name)"
             );
             return None;

@@ -300,7 +300,7 @@ fn invalid_names_and_issuers_are_rejected() {
 }
 
 #[test]
-#[ignore = "a measurement"]
+#[ignore = "measures time; the job `tests` of .ci/full runs it"]
 #[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it measures real time")]
 fn resolving_a_caller_among_a_thousand_grants_takes_two_microseconds() {
     let mut team = Team::new();

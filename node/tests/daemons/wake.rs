@@ -55,7 +55,7 @@ fn no_first_request_is_lost_when_the_leader_dies() {
 }
 
 #[test]
-#[ignore = "takes minutes; .ci/full runs it"]
+#[ignore = "takes minutes; the job `tests` of .ci/full runs it"]
 fn none_of_ten_thousand_first_requests_is_lost() {
     wake_while_the_leader_dies(20, 5);
 }
@@ -80,7 +80,7 @@ fn wake_while_the_leader_dies(services: usize, rounds: usize) {
 }
 
 #[test]
-#[ignore = "needs an otherwise idle machine; .ci/full runs it"]
+#[ignore = "needs an otherwise idle machine; the job `tests` of .ci/full runs it"]
 fn the_first_response_arrives_within_300_ms() {
     let Some(sandbox) = Sandbox::open() else { return };
     let nodes = sandbox::cluster(&sandbox, 1, 1);

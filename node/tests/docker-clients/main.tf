@@ -1,6 +1,6 @@
 terraform {
   required_providers {
-    # `.ci/docker-clients` links the Docker provider to this address.
+    # `.ci/jobs/docker-clients` links the Docker provider to this address.
     docker = { source = "localhost/local/docker" }
   }
 }

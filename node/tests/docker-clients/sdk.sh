@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs docker-py's integration tests, which `.ci/docker-clients` has unpacked into the current directory.
+# Runs docker-py's integration tests, which `.ci/jobs/docker-clients` has unpacked into the current directory.
 set -euo pipefail
 
 PYTHONPATH=$(dirname "$0")

@@ -1,6 +1,5 @@
 //! Tests with an unmodified Traefik: it finds services through the socket in its container, and gateways route as it does.
 
-mod corpus;
 mod differential;
 mod proxies;
 #[path = "../sandbox/mod.rs"]

@@ -152,9 +152,10 @@ fn serve() -> Result<(), Box<dyn Error>> {
     let mut servers = Vec::new();
     for kind in &SERVER_KINDS {
         let Some(server) = Server::start(kind)? else {
-            println!(
-                "skipped in part: {} is not installed (Debian's package {})",
-                kind.program, kind.package
+            rswarm_testing::skip_missing_program!(
+                "{} is not installed (Debian's package {})",
+                kind.program,
+                kind.package
             );
             continue;
         };

@@ -160,9 +160,8 @@ fn verdicts() -> String {
     lines.collect()
 }
 
-#[test]
-#[ignore = "writes the files that the other tests read"]
-fn write_the_files() {
+/// Existing files never change.
+fn add_missing_files() {
     std::fs::create_dir_all(files()).unwrap();
     for (name, bytes) in cases() {
         let path = files().join(name).with_extension("backup");
@@ -170,16 +169,19 @@ fn write_the_files() {
             std::fs::write(path, bytes).unwrap();
         }
     }
-    std::fs::write(files().join("verdicts.txt"), verdicts()).unwrap();
+    std::fs::write(files().join("verdicts.txt"), verdicts().replace(VERSION, "0.1.0")).unwrap();
 }
 
 #[test]
 fn each_kind_of_damage_is_reported_and_old_backups_stay_readable() {
+    if std::env::var_os("ADD_FORMS").is_some() {
+        add_missing_files();
+    }
     let expected = std::fs::read_to_string(files().join("verdicts.txt")).unwrap();
     assert_eq!(verdicts().replace(VERSION, "{ours}"), expected.replace("0.1.0", "{ours}"));
     let missing: Vec<_> =
         cases().into_keys().filter(|name| !expected.contains(&format!("{name}: "))).collect();
-    assert!(missing.is_empty(), "write the files {missing:?}");
+    assert!(missing.is_empty(), "run this test with ADD_FORMS=1 to add the files {missing:?}");
 }
 
 #[test]

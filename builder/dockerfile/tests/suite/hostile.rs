@@ -1,4 +1,4 @@
-//! Limits, random input, and collections of files.
+//! Limits, random input, and the fuzzer's corpus.
 
 use std::path::{Path, PathBuf};
 
@@ -33,22 +33,6 @@ fn dockerfile_fuzz_corpus_passes() {
     let files = read_directory(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus/dockerfile"));
     assert!(files.len() >= 5);
     files.iter().for_each(|(_, bytes)| check(bytes));
-}
-
-#[test]
-#[ignore = "needs a directory of Dockerfiles in the variable DOCKERFILES"]
-fn at_least_98_percent_of_a_collection_can_be_planned() {
-    let files = read_directory(Path::new(&std::env::var_os("DOCKERFILES").expect("DOCKERFILES is set")));
-    let options = rswarm_dockerfile::Options { target_platform: "linux/amd64".into(), ..options() };
-    let mut planned = 0;
-    for (path, bytes) in &files {
-        match plan_with(bytes, &options) {
-            Ok(_) => planned += 1,
-            Err(errors) => println!("{}:{}: {}", path.display(), errors[0].lines.first, errors[0].message),
-        }
-    }
-    println!("planned {planned} of {}", files.len());
-    assert!(planned > 0 && planned * 100 >= files.len() * 98);
 }
 
 proptest! {

@@ -25,7 +25,7 @@ const MOUNT_POINTS: [&str; 8] =
 const CONTAINER_FIELDS: [&str; 3] = ["Hostname", "Image", "ArgsEscaped"];
 
 #[test]
-#[ignore = "needs buildah and a minute; .ci/full runs it"]
+#[ignore = "needs buildah and a minute; the job `tests` of .ci/full runs it"]
 fn images_equal_those_of_buildah() {
     let Some(sandbox) = Sandbox::open() else { return };
     let node = sandbox.manager("n1");
