@@ -6,14 +6,14 @@ use super::log_progress;
 use super::raft::ScratchDir;
 use super::schedule::{self, NOW};
 use anyhow::{Context, Result, ensure};
-use rswarm::identity::ca::{self, RootCa};
-use rswarm::identity::tls::Credentials;
-use rswarm::manager::cluster::{Fsm, freeze_state};
-use rswarm::manager::transport::GrpcTransport;
-use rswarm::manager::{LogLocation, Manager, log_identity};
-use rswarm::rpc::dial::Dialer;
+use rswarm_base::identity::ca::{self, RootCa};
+use rswarm_base::identity::tls::Credentials;
+use rswarm_base::rpc::dial::Dialer;
 use rswarm_control::model::Role;
 use rswarm_control::{Proposal, State};
+use rswarm_manager::cluster::{Fsm, freeze_state};
+use rswarm_manager::transport::GrpcTransport;
+use rswarm_manager::{LogLocation, Manager, log_identity};
 use rswarm_proto::store;
 use rswarm_raft::{ClusterEpoch, Log, Member, RaftId, create_from_backup};
 use std::path::Path;
@@ -44,7 +44,7 @@ pub async fn run(trials: usize) -> Result<Vec<Figure>> {
     let (location, member) = raft_member_of(&state, &scratch.0)?;
     let dialer = dialer(&member.node)?;
     prepare(&location, &member, &state, &dialer).await?;
-    let bytes = directory_size(&rswarm::manager::raft_dir(&location.state_dir))?;
+    let bytes = directory_size(&rswarm_manager::raft_dir(&location.state_dir))?;
     log_progress(&format!(
         "{objects} objects and {ENTRIES} log entries after the snapshot, {:.0} MB on disk",
         bytes as f64 / 1e6

@@ -1,11 +1,11 @@
 //! Handles a change of the machine's address, by DHCP or a move to another network, while it is a member of a
 //! cluster: the member restarts with the new address, and the leader tells the other nodes.
 
-use crate::address::{changed_address, is_local, with_address};
-use crate::handover;
 use crate::member::Member;
 use crate::membership::{Daemon, Membership};
 use anyhow::Result;
+use rswarm_base::address::{changed_address, is_local, with_address};
+use rswarm_base::handover;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;

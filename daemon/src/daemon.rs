@@ -4,18 +4,18 @@
 //! Containers are the children of their shims and keep running, unless the whole machine is shutting down.
 
 use crate::address_change;
-use crate::agent::shutdown::{running_tasks, stop_containers};
 use crate::api;
 use crate::api_listener::{self, DockerConnection};
-use crate::config::{Config, GroupSocket};
-use crate::handover;
-use crate::host::HostServices;
 use crate::membership::{Daemon, Membership};
-use crate::rpc::{Connector, access, forward, unix_socket};
 use crate::systemd;
-use crate::task_sockets::{TaskSocket, TaskSockets};
 use anyhow::{Context, Result};
 use futures_util::future::LocalBoxFuture;
+use rswarm_agent::shutdown::{running_tasks, stop_containers};
+use rswarm_base::config::{Config, GroupSocket};
+use rswarm_base::handover;
+use rswarm_base::host::HostServices;
+use rswarm_base::rpc::{Connector, access, forward, unix_socket};
+use rswarm_base::task_sockets::{TaskSocket, TaskSockets};
 use rswarm_containers::executor::Executor;
 use rswarm_containers::image::{RegistrySettings, Store};
 use rswarm_containers::volume::VolumeStore;
@@ -60,13 +60,13 @@ async fn run_components(
     export_problems: watch::Receiver<BTreeSet<String>>,
 ) -> Result<()> {
     let _locks = lock_directories(&config)?;
-    if let Err(error) = crate::machine::raise_file_limit() {
+    if let Err(error) = rswarm_base::machine::raise_file_limit() {
         tracing::warn!(%error, "cannot raise the open file limit");
     }
-    if let Err(error) = crate::machine::disable_transparent_huge_pages() {
+    if let Err(error) = rswarm_base::machine::disable_transparent_huge_pages() {
         tracing::warn!(%error, "cannot disable transparent huge pages; memory usage will be higher");
     }
-    if let Err(error) = crate::machine::exclude_memory_from_core_dumps() {
+    if let Err(error) = rswarm_base::machine::exclude_memory_from_core_dumps() {
         tracing::warn!(%error, "cannot exclude memory from core dumps; they may contain secrets");
     }
     let mut service = systemd::SystemdService::detect();
@@ -81,7 +81,7 @@ async fn run_components(
     // Install the handlers before creating the socket, so that a daemon that responds can also be stopped gracefully.
     let stop_signal = stop_signal()?;
     let stop = CancellationToken::new();
-    let (connector, incoming) = Connector::new(&crate::machine::hostname());
+    let (connector, incoming) = Connector::new(&rswarm_base::machine::hostname());
     let admin = Grant::new(AccessRole::Admin, ALL_NAMESPACES);
     unix_socket::serve(&config.socket, None, admin, connector.clone(), stop.clone()).await?;
     if let Some(GroupSocket { path, group, grant }) = config.group_socket.clone() {
@@ -95,9 +95,9 @@ async fn run_components(
     let uploads = rswarm_containers::upload::Store::open(config.state_dir.join("uploads"))
         .with_context(|| format!("cannot open the uploads in {}", config.state_dir.display()))?;
     let executor = open_executor(&config, "/sys/fs/cgroup").await?;
-    let builder = crate::builds::open(&config, &executor, &images).await?;
+    let builder = rswarm_base::builds::open(&config, &executor, &images).await?;
     let task_sockets = TaskSockets::new(sockets, connector);
-    let activity = Arc::<crate::activity::EventLog>::default();
+    let activity = Arc::<rswarm_base::activity::EventLog>::default();
     let observer = activity.clone();
     volumes.set_observer(move |name, exists| observer.record_volume_event(name, exists));
     let host_services = HostServices {
@@ -115,11 +115,11 @@ async fn run_components(
     let daemon = Arc::new(Daemon::new(host_services, api::port::serve));
     let (mut first, resuming) = (None, stop.child_token());
     if !daemon.attempt_resume(&mut first).await {
-        crate::background::spawn(daemon.clone().resume(resuming, first));
+        rswarm_base::background::spawn(daemon.clone().resume(resuming, first));
     }
 
-    crate::background::spawn(address_change::watch_address(daemon.clone(), stop.child_token()));
-    crate::background::spawn(api_listener::run(daemon.clone(), docker, stop.child_token()));
+    rswarm_base::background::spawn(address_change::watch_address(daemon.clone(), stop.child_token()));
+    rswarm_base::background::spawn(api_listener::run(daemon.clone(), docker, stop.child_token()));
 
     let owner = daemon.clone();
     let control = api::control::Control::new(Arc::new(move || owner.member().ok()));
@@ -141,12 +141,12 @@ async fn run_components(
     let server = Server::builder()
         .initial_stream_window_size(windows::LOCAL_STREAM_BYTES)
         .initial_connection_window_size(windows::CONNECTION_BYTES)
-        .http2_max_pending_accept_reset_streams(Some(crate::rpc::CANCELED_STREAMS_MAX))
+        .http2_max_pending_accept_reset_streams(Some(rswarm_base::rpc::CANCELED_STREAMS_MAX))
         .max_concurrent_streams(STREAMS_MAX)
         .layer(access::layer(daemon.clone()))
         .layer(crate::scoped_names::layer())
         .layer(forward::layer(daemon.clone()));
-    let served = crate::background::spawn(server.serve_with_incoming(Router::new(services), incoming));
+    let served = rswarm_base::background::spawn(server.serve_with_incoming(Router::new(services), incoming));
     tracing::info!(socket = %config.socket.display(), state = %config.state_dir.display(), "ready");
     systemd::notify("READY=1");
 
@@ -154,9 +154,11 @@ async fn run_components(
     systemd::notify("STOPPING=1");
     stop_builds.cancel();
     // If this times out, the next daemon process removes the remaining build containers.
-    let _ =
-        tokio::time::timeout(SHUTDOWN_TIMEOUT, crate::builds::stop(&config, &daemon.host_services.executor))
-            .await;
+    let _ = tokio::time::timeout(
+        SHUTDOWN_TIMEOUT,
+        rswarm_base::builds::stop(&config, &daemon.host_services.executor),
+    )
+    .await;
     let is_shutdown = match &service {
         Some(service) => service.is_system_stopping().await,
         None => false,

@@ -1,48 +1,16 @@
-//! The rswarm daemon: the long-running process on every node.
+//! The rswarm daemon: the long-running process on every node. This crate has its API and its membership in a cluster,
+//! and starts the agent and the manager.
 
-mod activity;
-mod address;
 mod address_change;
-pub mod agent;
 pub mod api;
 pub mod api_listener;
-mod audit_queue;
-mod authentication;
-mod background;
-pub mod backups;
-pub mod blobs;
-mod builds;
-mod clock;
 mod cluster_backup;
-pub mod config;
 pub mod daemon;
-pub mod doctor;
-mod failpoint;
-pub mod gateway;
-pub mod handover;
-mod host;
-mod host_certificates;
-pub mod identity;
-pub mod idle_memory;
-mod image_namespace;
-pub mod machine;
-pub mod machine_load;
-pub mod manager;
 pub mod member;
 mod membership;
 mod oidc;
-mod overlay;
-mod registry_credentials;
-pub mod rpc;
 mod scoped_names;
 pub mod shutdown;
-mod sockets;
-mod supervisor;
 pub mod sync;
 pub mod systemd;
-pub mod task_sockets;
-pub mod telemetry;
-mod timer;
-mod uploads;
-mod volume_wire;
 pub mod web_ui;

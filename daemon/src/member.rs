@@ -8,25 +8,25 @@ mod renewal;
 mod roots;
 mod uploads;
 
-use crate::agent::{self, Agent, MemberStatus};
-use crate::blobs::{ImageReplicator, PeerNodes};
-use crate::host::HostServices;
-use crate::identity::tls::Credentials;
-use crate::identity::{Identity, ManagerAddr};
-use crate::manager::cluster::rejection_status;
-use crate::manager::{self, Manager, leader_hint, leader_seen_within};
-use crate::rpc::access::Roles;
-use crate::rpc::dial::{Dialer, Purpose};
-use crate::rpc::forward::{FindLeader, Leader};
-use crate::supervisor;
 use anyhow::{Context, Result};
 use arc_swap::ArcSwapOption;
 use conditions::Conditions;
 use futures_util::future::BoxFuture;
+use rswarm_agent::{self as agent, Agent, MemberStatus};
+use rswarm_base::blobs::{ImageReplicator, PeerNodes};
+use rswarm_base::host::HostServices;
+use rswarm_base::identity::tls::Credentials;
+use rswarm_base::identity::{Identity, ManagerAddr};
+use rswarm_base::rpc::access::Roles;
+use rswarm_base::rpc::dial::{Dialer, Purpose};
+use rswarm_base::rpc::forward::{FindLeader, Leader};
+use rswarm_base::supervisor;
 use rswarm_control::admission;
 use rswarm_control::ids::{ClusterId, NodeId};
 use rswarm_control::level;
 use rswarm_control::model::Role;
+use rswarm_manager::cluster::rejection_status;
+use rswarm_manager::{self as manager, Manager, leader_hint, leader_seen_within};
 use rswarm_netoverlay::Sockets;
 use rswarm_proto::errors;
 use rswarm_raft::ClusterEpoch;
@@ -194,8 +194,11 @@ impl Member {
         let (images, registries) =
             (member.host_services.images.clone(), member.host_services.registries.clone());
         let this = Arc::downgrade(&member);
-        let replicator =
-            ImageReplicator::new(images, registries, Arc::new(move || this.upgrade()?.manager()));
+        let replicator = ImageReplicator::new(
+            images,
+            registries,
+            Arc::new(move || Some(this.upgrade()?.manager()?.replicated_state())),
+        );
         member.tracker.spawn(replicator.run(member.stop.clone()));
         member.spawn_supervised("conditions", conditions::monitor_conditions);
         member.spawn_supervised("image garbage collector", image_gc::run);
@@ -274,7 +277,7 @@ impl Member {
         }
         let mut sockets = self.agent.hand_over_sockets().await;
         if let Some(lock) = self.identity().lock
-            && let Err(error) = crate::handover::add_unlock_key(&mut sockets, &lock.unlock_key)
+            && let Err(error) = rswarm_base::handover::add_unlock_key(&mut sockets, &lock.unlock_key)
         {
             tracing::warn!(%error, "cannot hand over the unlock key; the next daemon starts locked");
         }
@@ -314,7 +317,7 @@ pub fn create_connections(identity: &Identity) -> Result<Connections> {
     let dialer = Dialer::new(credentials.clone(), identity.cluster.clone())?;
     let dialer = dialer
         .with_identity(&identity.node, &identity.advertise_addr)
-        .with_local_address(crate::address::self_connect_address(identity));
+        .with_local_address(rswarm_base::address::self_connect_address(identity));
     Ok((credentials, Arc::new(dialer)))
 }
 

@@ -1,14 +1,14 @@
 //! Tracks whether this machine is in a cluster, and resumes its membership after a restart or a failure.
 
-use crate::address;
-use crate::handover;
-use crate::host::HostServices;
-use crate::identity::{Identity, LockedIdentity};
 use crate::member::{BootstrapManager, Member, ServeFn};
-use crate::rpc::access::Roles;
-use crate::rpc::forward::{FindLeader, Leader};
 use anyhow::Result;
 use futures_util::future::BoxFuture;
+use rswarm_base::address;
+use rswarm_base::handover;
+use rswarm_base::host::HostServices;
+use rswarm_base::identity::{Identity, LockedIdentity};
+use rswarm_base::rpc::access::Roles;
+use rswarm_base::rpc::forward::{FindLeader, Leader};
 use rswarm_containers::wall_clock;
 use rswarm_control::ids::NodeId;
 use rswarm_control::model::SecretString;
@@ -29,7 +29,7 @@ pub struct Daemon {
     /// This machine's local subsystems, such as the container executor and the image and volume stores.
     pub host_services: HostServices,
     /// Connects to this daemon on behalf of a client.
-    pub connector: crate::rpc::Connector,
+    pub connector: rswarm_base::rpc::Connector,
     /// The time of the daemon's start.
     pub started_at: SystemTime,
     membership: RwLock<Membership>,
@@ -125,7 +125,7 @@ impl Daemon {
         self.unlock_key.store(Some(Arc::new(key)));
         let mut error = None;
         if !self.resume_with_lock_held(&mut error).await {
-            crate::background::spawn(self.clone().resume(CancellationToken::new(), error));
+            rswarm_base::background::spawn(self.clone().resume(CancellationToken::new(), error));
         }
         match self.membership() {
             Membership::Locked => Err(Status::invalid_argument(
@@ -169,7 +169,7 @@ impl Daemon {
     pub async fn restart_from_identity(self: &Arc<Self>) {
         let mut first = None;
         if !self.attempt_resume(&mut first).await {
-            crate::background::spawn(self.clone().resume(CancellationToken::new(), first));
+            rswarm_base::background::spawn(self.clone().resume(CancellationToken::new(), first));
         }
     }
 

@@ -1,8 +1,8 @@
 //! Prepares this machine for a shutdown: stops its tasks and hands over leadership.
 
-use crate::agent::shutdown::{running_tasks, stop_containers};
 use crate::membership::Daemon;
 use anyhow::Result;
+use rswarm_agent::shutdown::{running_tasks, stop_containers};
 pub use rswarm_proto::v1::PrepareShutdownRequest;
 use std::time::Duration;
 use tokio::sync::Mutex;

@@ -5,9 +5,9 @@
 //! shutdown systemd stops the daemon first, which stops the tasks. The companion's `ExecStop` then stops any containers
 //! that a dead daemon left behind, before the network and the file systems are shut down.
 
-use crate::config::Config;
 use anyhow::{Context as _, Result, ensure};
 use nix::sys::signal::{SigSet, Signal};
+use rswarm_base::config::Config;
 use rswarm_shim::cgroup::{Cgroup, CgroupLayout};
 use std::ffi::OsStr;
 use std::os::linux::net::SocketAddrExt as _;

@@ -4,9 +4,9 @@
 use crate::memory;
 use anyhow::{Context as _, Result};
 use rswarm::api_listener::{DockerConnection, RemoteAccess};
-use rswarm::config::{Config, DockerPort, Flags, Otlp};
-use rswarm::idle_memory;
-use rswarm::task_sockets::TaskSocket;
+use rswarm_base::config::{Config, DockerPort, Flags, Otlp};
+use rswarm_base::idle_memory;
+use rswarm_base::task_sockets::TaskSocket;
 use rswarm_control::access::Caller;
 use rswarm_control::model::Identity;
 use rswarm_docker_api::{Authenticator, RemoteClients, TlsFiles, TlsPort};
@@ -35,7 +35,7 @@ const HTTP_API_THREADS: usize = 2;
 /// Runs a node until it is asked to stop.
 pub fn run_in_foreground(flags: Flags, socket: PathBuf) -> ExitCode {
     memory::configure();
-    rswarm::telemetry::init();
+    rswarm_base::telemetry::init();
     let run = || -> Result<()> {
         // Unblock all signals before any thread starts: a signal mask inherited from the parent process could block
         // SIGTERM, and threads inherit the mask too.
@@ -88,7 +88,7 @@ pub fn run_in_foreground(flags: Flags, socket: PathBuf) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             // Standard error may be a file on a full disk; then only the exit code reports the error.
-            let priority = if rswarm::telemetry::is_journal() { "<3>" } else { "" };
+            let priority = if rswarm_base::telemetry::is_journal() { "<3>" } else { "" };
             let _ = writeln!(std::io::stderr(), "{priority}Error: {error:#}");
             ExitCode::FAILURE
         }

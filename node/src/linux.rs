@@ -1,10 +1,10 @@
 //! The commands and internal subprocesses that only exist on Linux.
 
-pub use rswarm::doctor::check_without_daemon;
+pub use rswarm_base::doctor::check_without_daemon;
 
 use crate::{Cli, daemon, prepare_shutdown, reference};
 use clap::{CommandFactory as _, Parser, Subcommand};
-use rswarm::config::Flags;
+use rswarm_base::config::Flags;
 use rswarm_bench as bench;
 use rswarm_chaos::command::{drill, lab, sim};
 use rswarm_cli::remote::{DaemonSelector, dial_stdio};
@@ -65,10 +65,11 @@ fn dispatch_server() -> Option<ExitCode> {
 pub fn dispatch() -> Option<ExitCode> {
     rswarm_containers::name_service::disable_nss_modules();
     // This must run before any thread starts, because lab processes change namespaces, which requires a single thread.
-    let dispatched = rswarm_chaos::lab::dispatch().or_else(rswarm::handover::dispatch);
+    let dispatched = rswarm_chaos::lab::dispatch().or_else(rswarm_base::handover::dispatch);
     let dispatched = dispatched.or_else(rswarm_demo::stamp::dispatch).or_else(bench::exec::floor::dispatch);
-    let dispatched = dispatched.or_else(rswarm::gateway::process::dispatch).or_else(bench::gateway::dispatch);
-    let dispatched = dispatched.or_else(rswarm::backups::child::dispatch);
+    let dispatched =
+        dispatched.or_else(rswarm_base::gateway::process::dispatch).or_else(bench::gateway::dispatch);
+    let dispatched = dispatched.or_else(rswarm_base::backups::child::dispatch);
     let dispatched = dispatched.or_else(|| rswarm::web_ui::dispatch(rswarm_ui::hosted::server));
     let dispatched =
         dispatched.or_else(|| rswarm::sync::source::dispatch(unattended::discover, unattended::prepare));

@@ -1,7 +1,7 @@
 //! `rswarm prepare-shutdown`. It belongs to this crate because it also works when the daemon is dead.
 
 use anyhow::{Context as _, Result, anyhow};
-use rswarm::config::{Config, Flags};
+use rswarm_base::config::{Config, Flags};
 use std::io::Write;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;

@@ -50,7 +50,7 @@ pub struct Size {
 
 /// Joins the nodes, and starts the tasks `trials` times.
 pub async fn run(testbed: &Testbed, size: Size, trials: usize) -> Result<Vec<Figure>> {
-    rswarm::machine::raise_file_limit().context("cannot raise the limit of open files")?;
+    rswarm_base::machine::raise_file_limit().context("cannot raise the limit of open files")?;
     let leader = testbed.wait_until_healthy().await?;
     for name in testbed.names() {
         drain(testbed, name).await?;

@@ -5,7 +5,7 @@ use super::flow;
 use anyhow::{Context, Result, anyhow};
 use futures_util::future::BoxFuture;
 use nix::sched::{CloneFlags, unshare};
-use rswarm::identity::{ca, tls};
+use rswarm_base::identity::{ca, tls};
 use rswarm_netoverlay::device::{link::Links, link::Route, netns::Netns};
 use rswarm_netoverlay::peer::{self, Underlay};
 use rswarm_netoverlay::table::{self, NodeId, Table};

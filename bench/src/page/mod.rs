@@ -36,7 +36,7 @@ pub async fn run(
     trials: usize,
     interrupted: Arc<AtomicBool>,
 ) -> Result<Vec<Figure>> {
-    rswarm::machine::raise_file_limit().context("cannot raise the limit of open files")?;
+    rswarm_base::machine::raise_file_limit().context("cannot raise the limit of open files")?;
     testbed.wait_until_healthy().await?;
     for name in testbed.names() {
         drain(testbed, name).await?;

@@ -8,9 +8,9 @@ use rcgen::{
     BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     SanType,
 };
-use rswarm::identity::ca::{self, RootCa};
-use rswarm::identity::tls;
-use rswarm::rpc::dial::{self, ALPN};
+use rswarm_base::identity::ca::{self, RootCa};
+use rswarm_base::identity::tls;
+use rswarm_base::rpc::dial::{self, ALPN};
 use rswarm_proto::etcd::StatusRequest;
 use rswarm_proto::etcd::maintenance_client::MaintenanceClient;
 use rustls::ClientConfig;

@@ -8,10 +8,10 @@ use super::load;
 use anyhow::{Context, Result};
 use futures_util::future::LocalBoxFuture;
 use prost::Message;
-use rswarm::identity::tls::{self, Credentials};
-use rswarm::manager::transport::{GrpcTransport, RaftService};
-use rswarm::rpc::dial::{ALPN, Dialer};
-use rswarm::rpc::listen;
+use rswarm_base::identity::tls::{self, Credentials};
+use rswarm_base::rpc::dial::{ALPN, Dialer};
+use rswarm_base::rpc::listen;
+use rswarm_manager::transport::{GrpcTransport, RaftService};
 use rswarm_proto::etcd::kv_server::{self, Kv};
 use rswarm_proto::etcd::maintenance_server::{self, Maintenance};
 use rswarm_proto::etcd::{

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-const SOURCES: [&str; 8] = [
+const SOURCES: [&str; 11] = [
     "containers/src",
     "docker-api/src",
     "gateway/src",
@@ -17,6 +17,9 @@ const SOURCES: [&str; 8] = [
     "metrics/src",
     "system/src",
     "daemon/src",
+    "daemon/agent/src",
+    "daemon/base/src",
+    "daemon/manager/src",
     "node/src",
 ];
 
@@ -37,11 +40,11 @@ const ALLOWED: &[(&str, &[(&str, &str)])] = &[
             ("containers/src/executor/probe.rs", "output_pipe"),
             ("containers/src/host_path/mount_table.rs", "network_mounts"),
             ("docker-api/src/machine.rs", "cgroup_version process_status"),
-            ("daemon/src/agent/enter.rs", "create_stdio_pipes"),
-            ("daemon/src/doctor/cgroups.rs", "missing_controllers_at"),
-            ("daemon/src/doctor/kernel.rs", "is_initial_user_namespace"),
-            ("daemon/src/machine_load.rs", "now memory_total_and_used process_limit_and_count"),
-            ("daemon/src/overlay.rs", "host_dns_servers"),
+            ("daemon/agent/src/enter.rs", "create_stdio_pipes"),
+            ("daemon/base/src/doctor/cgroups.rs", "missing_controllers_at"),
+            ("daemon/base/src/doctor/kernel.rs", "is_initial_user_namespace"),
+            ("daemon/base/src/machine_load.rs", "now memory_total_and_used process_limit_and_count"),
+            ("daemon/base/src/overlay.rs", "host_dns_servers"),
             ("daemon/src/systemd.rs", "is_populated own_cgroup"),
         ],
     ),
@@ -53,11 +56,11 @@ const ALLOWED: &[(&str, &[(&str, &str)])] = &[
             ("containers/src/executor/shim.rs", "connect try_lock"),
             ("system/src/wall_clock.rs", "now"),
             ("docker-api/src/socket.rs", "file_identity listen"),
-            ("daemon/src/agent/payloads.rs", "read_gateway_file"),
-            ("daemon/src/agent/shutdown.rs", "save_plan"),
-            ("daemon/src/gateway/mod.rs", "stop_gateways run start"),
-            ("daemon/src/gateway/tasks.rs", "listen"),
-            ("daemon/src/handover.rs", "hand_over"),
+            ("daemon/agent/src/payloads.rs", "read_gateway_file"),
+            ("daemon/agent/src/shutdown.rs", "save_plan"),
+            ("daemon/base/src/gateway/mod.rs", "stop_gateways run start"),
+            ("daemon/base/src/gateway/tasks.rs", "listen"),
+            ("daemon/base/src/handover.rs", "hand_over"),
         ],
     ),
     (
@@ -67,12 +70,12 @@ const ALLOWED: &[(&str, &[(&str, &str)])] = &[
             ("containers/src/executor/lifecycle.rs", "open_and_adopt adopt_containers recover_state"),
             ("containers/src/image/login_file.rs", "read_logins store_logins"),
             ("containers/src/image/incoming.rs", "incoming_blob"),
-            ("daemon/src/agent/route_ports.rs", "add_exposed_port"),
+            ("daemon/agent/src/route_ports.rs", "add_exposed_port"),
             ("daemon/src/api/local/membership.rs", "remove_membership_files"),
-            ("daemon/src/blobs/replicate.rs", "has_disk_space"),
+            ("daemon/base/src/blobs/replicate.rs", "has_disk_space"),
             ("daemon/src/daemon.rs", "run_components lock_directories"),
-            ("daemon/src/identity/mod.rs", "load"),
-            ("daemon/src/manager/log_identity.rs", "read_marker discard_log"),
+            ("daemon/base/src/identity/mod.rs", "load"),
+            ("daemon/manager/src/log_identity.rs", "read_marker discard_log"),
         ],
     ),
 ];

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-const CRATES: [&str; 19] = [
+const CRATES: [&str; 22] = [
     "backup",
     "control",
     "raft",
@@ -22,6 +22,9 @@ const CRATES: [&str; 19] = [
     "docker-api",
     "routes",
     "daemon",
+    "daemon/agent",
+    "daemon/base",
+    "daemon/manager",
     "bench",
     "chaos-tests",
 ];

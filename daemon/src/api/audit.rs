@@ -3,14 +3,14 @@
 mod file;
 
 use super::control::Control;
-use crate::manager::cluster::Cluster;
 use crate::member::Member;
-use crate::rpc::Reply;
-use crate::rpc::forward::{FindLeader, Leader};
-use crate::{audit_queue, clock};
+use rswarm_base::rpc::Reply;
+use rswarm_base::rpc::forward::{FindLeader, Leader};
+use rswarm_base::{audit_queue, clock};
 use rswarm_control::model::AuditRecord;
 use rswarm_control::{Change, audit};
 use rswarm_formats::docker::audit::json_line;
+use rswarm_manager::cluster::Cluster;
 use rswarm_proto::v1 as pb;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,11 +1,11 @@
 //! Manages the cluster's unlock key, and unlocks this manager.
 
 use super::control::{Control, request_id};
-use crate::identity::lock::{fingerprint, generate_unlock_key};
 use crate::membership::Daemon;
-use crate::rpc::{Reply, access};
 use pb::change_autolock_request::Action as WireAction;
 use pb::manager_lock_server::{self, ManagerLock};
+use rswarm_base::identity::lock::{fingerprint, generate_unlock_key};
+use rswarm_base::rpc::{Reply, access};
 use rswarm_control::autolock::{AutolockAction, pending_managers};
 use rswarm_control::model::{NodeStatus, SecretString};
 use rswarm_control::{admission, audit};
@@ -55,7 +55,7 @@ impl Control {
     fn reveal_unlock_key(&self, state: &rswarm_control::State) -> Response<pb::UnlockKeyResponse> {
         let key = state.cluster().and_then(|cluster| cluster.unlock_key.clone());
         if key.is_some() {
-            crate::audit_queue::push(audit::record(&self.caller().identity, "unlock-key.read", "", ""));
+            rswarm_base::audit_queue::push(audit::record(&self.caller().identity, "unlock-key.read", "", ""));
         }
         Response::new(pb::UnlockKeyResponse { key: key.map(|key| key.0).unwrap_or_default() })
     }
@@ -75,13 +75,13 @@ impl ManagerLock for UnlockService {
         let caller = access::caller(&request)?;
         let key = SecretString(request.get_ref().key.trim().to_owned());
         // Unlock in a separate task, so that it finishes even if the client disconnects.
-        let unlocked = crate::background::spawn(self.0.clone().unlock_manager(key)).await;
+        let unlocked = rswarm_base::background::spawn(self.0.clone().unlock_manager(key)).await;
         unlocked.map_err(|error| Status::internal(format!("the manager did not start: {error}")))??;
-        crate::audit_queue::push(audit::record(
+        rswarm_base::audit_queue::push(audit::record(
             &caller.identity,
             "node.unlock",
             "",
-            &crate::machine::hostname(),
+            &rswarm_base::machine::hostname(),
         ));
         Ok(Response::new(pb::UnlockResponse {}))
     }

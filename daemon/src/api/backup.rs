@@ -1,19 +1,19 @@
 //! Writes the whole cluster to a backup, and restores it from one.
 
 use super::local::{self, Local, READY_TIMEOUT};
-use crate::address;
-use crate::clock;
 use crate::cluster_backup;
-use crate::identity::{Identity, ManagerAddr, ca};
-use crate::manager::{self, cluster};
 use crate::membership::{Daemon, Membership};
-use crate::rpc::{Sink, Stream, listen, stream_from_channel};
 use anyhow::{Context, Result, anyhow, ensure};
 use bytes::{Buf, Bytes};
 use futures_util::future::BoxFuture;
+use rswarm_base::address;
+use rswarm_base::clock;
+use rswarm_base::identity::{Identity, ManagerAddr, ca};
+use rswarm_base::rpc::{Sink, Stream, listen, stream_from_channel};
 use rswarm_control::admission::{BootstrapNode, RestoredCluster, restore};
 use rswarm_control::state::State;
 use rswarm_control::{WallTime, cron};
+use rswarm_manager::{self as manager, cluster};
 use rswarm_netoverlay::peer::Underlay;
 use rswarm_proto::backup::{self, key::BackupKey};
 use rswarm_proto::secret::random_bytes;
@@ -56,7 +56,7 @@ pub(super) async fn stream_backup(
         BackupHeader { made_at_ms: clock::now().0, passphrase: request.passphrase, ..Default::default() };
     let (sender, receiver) = mpsc::channel(4);
     // Runs until the backup is complete or the client disconnects.
-    crate::background::spawn_blocking(move || {
+    rswarm_base::background::spawn_blocking(move || {
         let mut out = io::BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter(sender.clone()));
         let written = backup::write(&state, header, &key, &mut out).and_then(|()| out.flush());
         let last = match written {
@@ -122,7 +122,7 @@ async fn receive_backup(
     key: BackupKey,
 ) -> Result<(BackupHeader, State)> {
     let (sender, chunks) = mpsc::channel(4);
-    let reader_task = crate::background::spawn_blocking(move || {
+    let reader_task = rswarm_base::background::spawn_blocking(move || {
         backup::read(&mut ChunkReader { chunks, current_chunk: Bytes::new() }, &key)
     });
     let feeding = async move {
@@ -162,7 +162,7 @@ impl Local {
         let (sender, receiver) = mpsc::channel(16);
         let progress = sender.clone();
         let report = Arc::new(move |step| drop(progress.try_send(Ok(event(What::Progress(step))))));
-        crate::background::spawn(async move {
+        rswarm_base::background::spawn(async move {
             let (host, source) = (&self.daemon.host_services, request.source.unwrap_or_default());
             let download = async {
                 tokio::select! {
@@ -196,10 +196,10 @@ impl Local {
         let (header, backup) = backup.await?;
         let missing = cluster_backup::describe_missing(&host_services, &backup).await?;
         let bootstrap_node = BootstrapNode {
-            hostname: crate::machine::hostname(),
+            hostname: rswarm_base::machine::hostname(),
             addr: advertise.to_string(),
             availability,
-            description: crate::machine::describe(
+            description: rswarm_base::machine::describe(
                 &host_services,
                 Underlay::for_address(advertise.ip()).await,
             )
@@ -237,7 +237,7 @@ impl Local {
             }],
             epoch: epoch.0,
             superseded: None,
-            lock: cluster.unlock_key.clone().map(crate::identity::lock::DiskLock::new),
+            lock: cluster.unlock_key.clone().map(rswarm_base::identity::lock::DiskLock::new),
         };
 
         // The node has no saved identity, so any existing Raft log is left over from an unfinished attempt. Discard it.
@@ -255,7 +255,7 @@ impl Local {
         let local_member =
             rswarm_raft::Member { id: RaftId(member_id.0), addr: advertise.to_string(), node: node.clone() };
         let index = state.applied_index();
-        let written = crate::background::spawn_blocking(move || {
+        let written = rswarm_base::background::spawn_blocking(move || {
             rswarm_raft::create_from_backup(
                 &location.config(),
                 &local_member,

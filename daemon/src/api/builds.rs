@@ -5,10 +5,10 @@ mod replicate;
 
 use super::local::error_status;
 use super::local_access::LocalCall;
-use crate::background::spawn_blocking;
 use crate::membership::Daemon;
-use crate::rpc::{Reply, Stream, stream_from_channel};
 use node::BuildNode;
+use rswarm_base::background::spawn_blocking;
+use rswarm_base::rpc::{Reply, Stream, stream_from_channel};
 use rswarm_builder::Builder;
 use rswarm_containers::image::Store;
 use rswarm_proto::rpc::Service;
@@ -42,11 +42,11 @@ impl Builds for BuildService {
         let mut outputs =
             builder.build(Arc::new(BuildNode { call: call.clone(), images: images.clone() }), input);
         let (sender, receiver) = mpsc::channel(16);
-        crate::background::spawn(async move {
+        rswarm_base::background::spawn(async move {
             let relay = async {
                 while let Some(output) = outputs.recv().await {
                     if let Some(Kind::Result(image)) = &output.kind {
-                        crate::builds::record_tags(&call.host().activity, images.namespace(), image);
+                        rswarm_base::builds::record_tags(&call.host().activity, images.namespace(), image);
                     }
                     if sender.send(Ok(output)).await.is_err() {
                         return;

@@ -1,12 +1,12 @@
 //! The client API for certificates that the cluster obtains. It never returns their PEM data.
 
 use super::control::{Control, rejected, request_id};
-use crate::clock;
-use crate::manager::{certificates::covered_names, internal_ca::InternalRootCa};
+use rswarm_base::clock;
 use rswarm_control::admission::Request as AdmissionRequest;
 use rswarm_control::certificates;
 use rswarm_control::model::{Acme, HostCertificate};
 use rswarm_control::state::State;
+use rswarm_manager::{certificates::covered_names, internal_ca::InternalRootCa};
 use rswarm_proto::v1 as pb;
 use tonic::{Request, Status};
 

@@ -2,10 +2,10 @@
 
 use super::control::{Control, rejected, request_id};
 use super::fan_out;
-use crate::rpc::Stream;
-use crate::rpc::dial::Purpose;
 use pb::change_volume_request::{Action, Adopt, Move};
 use pb::list_cluster_volumes_response::{Copy, Listed};
+use rswarm_base::rpc::Stream;
+use rswarm_base::rpc::dial::Purpose;
 use rswarm_control::access::Action::WriteVolume;
 use rswarm_control::admission::{self, VolumeAction, find_node, require_feature_level};
 use rswarm_control::model::CopyLocation;

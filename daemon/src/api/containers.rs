@@ -1,11 +1,11 @@
 //! Handles requests about this machine's containers, without contacting the managers.
 
 use super::local_access::LocalCall;
-use crate::agent::containers;
 use crate::member::Member;
 use crate::membership::Daemon;
-use crate::rpc::{Reply, Stream, stream_from_channel};
-use crate::{gateway, image_namespace};
+use rswarm_agent::containers;
+use rswarm_base::rpc::{Reply, Stream, stream_from_channel};
+use rswarm_base::{gateway, image_namespace};
 use rswarm_containers::executor::Error;
 use rswarm_control::access::Action;
 use rswarm_control::image_access::commit_namespace;
@@ -84,12 +84,12 @@ impl pb::containers_server::Containers for ContainersService {
         let call = LocalCall::new(&self.daemon, &request)?;
         let remaining = match request.into_inner().until_ms {
             0 => Duration::MAX,
-            until => Duration::from_millis(until.saturating_sub(crate::clock::now().0)),
+            until => Duration::from_millis(until.saturating_sub(rswarm_base::clock::now().0)),
         };
         let executor = self.daemon.host_services.executor.clone();
         let (sender, receiver) = mpsc::channel(EVENT_BUFFER);
         let mut events = executor.events();
-        crate::background::spawn(async move {
+        rswarm_base::background::spawn(async move {
             let deadline = tokio::time::sleep(remaining);
             tokio::pin!(deadline);
             loop {
@@ -121,7 +121,7 @@ impl pb::containers_server::Containers for ContainersService {
         let (mut events, mut live_events) =
             daemon.host_services.activity.subscribe(request.get_ref().since_ms);
         let (sender, receiver) = mpsc::channel(EVENT_BUFFER);
-        crate::background::spawn(async move {
+        rswarm_base::background::spawn(async move {
             let mut is_first = true;
             loop {
                 events.retain_mut(|event| call.filter_event(event));

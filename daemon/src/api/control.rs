@@ -14,16 +14,14 @@ use super::logs::{self, LogSelection, LogTarget};
 use super::set;
 use super::watch;
 use super::{local_tasks, pools, rotation, routes};
-use crate::clock;
-use crate::host::HostServices;
-use crate::identity::token;
-use crate::manager::Manager;
-use crate::manager::cluster::{Cluster, rejection_status};
 use crate::member::Member;
-use crate::rpc::access::{ConfirmedState, calling_node};
-use crate::rpc::dial::Dialer;
-use crate::rpc::stale::{self, ReadView};
-use crate::rpc::{Reply, Stream, stream_from_channel};
+use rswarm_base::clock;
+use rswarm_base::host::HostServices;
+use rswarm_base::identity::token;
+use rswarm_base::rpc::access::{ConfirmedState, calling_node};
+use rswarm_base::rpc::dial::Dialer;
+use rswarm_base::rpc::stale::{self, ReadView};
+use rswarm_base::rpc::{Reply, Stream, stream_from_channel};
 use rswarm_control::access::{self, Action, Caller};
 use rswarm_control::admission::{
     self, DataPolicy, NetworkSpec, NodeUpdate, Rejection, Request as AdmissionRequest, RequestResult,
@@ -35,6 +33,8 @@ use rswarm_control::model::{
 use rswarm_control::rollout::RequestCommit;
 use rswarm_control::state::{ParseRequestIdError, RequestId, State};
 use rswarm_control::{address_pools, drain, volumes};
+use rswarm_manager::Manager;
+use rswarm_manager::cluster::{Cluster, rejection_status};
 use rswarm_proto::Problem;
 use rswarm_proto::headers::{REQUEST_ID, STALE};
 use rswarm_proto::secret::random_bytes;
@@ -362,7 +362,7 @@ impl pb::control_server::Control for Control {
         let cluster = self.cluster()?;
         cluster.read_linearizable().await?;
         let (sender, receiver) = mpsc::channel(16);
-        crate::background::spawn(rotation::stream_progress(cluster, sender));
+        rswarm_base::background::spawn(rotation::stream_progress(cluster, sender));
         Ok(Response::new(stream_from_channel(receiver)))
     }
 
@@ -426,7 +426,7 @@ impl pb::control_server::Control for Control {
     async fn list_nodes(&self, request: Request<pb::ListNodesRequest>) -> Reply<pb::ListNodesResponse> {
         let view_state = self.read_state(&request).await?;
         let state = &view_state.state;
-        let leader = crate::manager::leader_hint(&self.cluster()?.log().status());
+        let leader = rswarm_manager::leader_hint(&self.cluster()?.log().status());
         let managers = state.nodes().filter(|node| node.role == Role::Manager);
         view_state.respond(pb::ListNodesResponse {
             nodes: state.nodes().map(|node| (&**node).into()).collect(),
@@ -636,8 +636,9 @@ impl pb::control_server::Control for Control {
         let state = view_state.state.clone();
         let count =
             if request.contents.is_empty() { state.contents().count() } else { request.contents.len() };
-        view_state
-            .respond(crate::background::build_list(count, move || contents::list(&state, &request)).await??)
+        view_state.respond(
+            rswarm_base::background::build_list(count, move || contents::list(&state, &request)).await??,
+        )
     }
 
     async fn apply_set(&self, request: Request<pb::DeclaredSet>) -> Reply<pb::ApplySetResponse> {
@@ -684,7 +685,7 @@ impl pb::control_server::Control for Control {
             Some(service) => {
                 // Use the unfiltered state, because scheduling depends on all namespaces. The progress reports name
                 // only the service's own tasks.
-                crate::background::spawn(watch::stream_progress(
+                rswarm_base::background::spawn(watch::stream_progress(
                     cluster.unrestricted(),
                     service,
                     request,
@@ -707,7 +708,7 @@ impl pb::control_server::Control for Control {
         let (member, manager, caller) = (self.member()?, self.manager()?, self.caller.clone());
         let state = view_state.state.clone();
         let count = move || super::status::count_problems(&member, &manager, &caller, &state);
-        let counts = crate::background::DIAGNOSTICS.run(count).await;
+        let counts = rswarm_base::background::DIAGNOSTICS.run(count).await;
         view_state.respond(counts.map_err(|error| Status::internal(error.to_string()))?)
     }
 
@@ -748,7 +749,7 @@ impl pb::control_server::Control for Control {
         let view = self.cluster()?.unrestricted().view().clone();
         let (sender, receiver) = mpsc::channel(256);
         let selection = LogSelection { target, worker };
-        crate::background::spawn(logs::collect(view, selection, request, dialer, sender));
+        rswarm_base::background::spawn(logs::collect(view, selection, request, dialer, sender));
         Ok(Response::new(stream_from_channel(receiver)))
     }
 

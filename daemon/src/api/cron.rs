@@ -1,7 +1,7 @@
 //! Handles requests about cron jobs.
 
 use super::control::{Control, is_already_applied, parse_spec, rejected, request_id};
-use crate::rpc::Reply;
+use rswarm_base::rpc::Reply;
 use rswarm_control::access::Action;
 use rswarm_control::admission::{CronAction, Request as AdmissionRequest, find_cron_job};
 use rswarm_control::model::{CronJob, CronSpec};

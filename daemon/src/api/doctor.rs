@@ -2,9 +2,9 @@
 
 use super::control::Control;
 use super::fan_out;
-use crate::clock;
-use crate::rpc::dial::Dialer;
 use futures_util::future::join_all;
+use rswarm_base::clock;
+use rswarm_base::rpc::dial::Dialer;
 use rswarm_control::model::legacy;
 use rswarm_control::model::{Node, NodeStatus};
 use rswarm_netoverlay::peer::SUSPECT_AFTER;

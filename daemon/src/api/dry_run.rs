@@ -38,8 +38,9 @@ impl Control {
         self.check_upload_owners(&operation).await?;
         self.check_uploads(&decision_inputs.state, &operation).await?;
         let (state, planned, now) = (decision_inputs.state.clone(), operation.clone(), decision_inputs.now);
-        let found =
-            crate::background::DRY_RUNS.run(move || dry_run::request_warnings(&state, &planned, now)).await;
+        let found = rswarm_base::background::DRY_RUNS
+            .run(move || dry_run::request_warnings(&state, &planned, now))
+            .await;
         warnings.extend(found.map_err(|error| Status::internal(format!("the dry run failed: {error}")))?);
         let (outcome, _) = run_simulation(decision_inputs, self.caller().clone(), operation).await?;
         let response = pb::Rehearsal::from(&outcome);
@@ -344,11 +345,11 @@ async fn run_simulation(
     caller: Arc<Caller>,
     operation: AdmissionRequest,
 ) -> Result<(DryRunOutcome, RequestResult), Status> {
-    let result = crate::background::DRY_RUNS
+    let result = rswarm_base::background::DRY_RUNS
         .run(move || {
             let (state, now) = (&decision_inputs.state, decision_inputs.now);
             let (changes, _) = admit_as(state, &caller, None, &operation, now)?;
-            crate::manager::interpreted_secrets::check(state, &changes, now)?;
+            rswarm_manager::interpreted_secrets::check(state, &changes, now)?;
             simulate_as(state, &caller, &operation, now)
         })
         .await;

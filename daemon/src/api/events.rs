@@ -1,9 +1,9 @@
 //! Cluster events. Any manager serves them from its locally applied state, even when cut off from other managers.
 
 use super::control::Control;
-use crate::manager::cluster::StateView;
-use crate::rpc::{Reply, Sink, Stream, stream_from_channel};
+use rswarm_base::rpc::{Reply, Sink, Stream, stream_from_channel};
 use rswarm_control::events::Event;
+use rswarm_manager::cluster::StateView;
 use rswarm_proto::errors;
 use rswarm_proto::v1 as pb;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ impl pb::event_log_server::EventLog for Control {
         })?;
         let view = cluster.view().clone();
         let (sender, receiver) = mpsc::channel(16);
-        crate::background::spawn(send_events(view, request.into_inner(), sender));
+        rswarm_base::background::spawn(send_events(view, request.into_inner(), sender));
         Ok(Response::new(stream_from_channel(receiver)))
     }
 }
@@ -68,7 +68,7 @@ async fn send_events(view: StateView, request: pb::EventsRequest, sink: Sink<pb:
         }
         let remaining = match request.until_ms {
             0 => Duration::MAX,
-            until => Duration::from_millis(until.saturating_sub(crate::clock::now().0)),
+            until => Duration::from_millis(until.saturating_sub(rswarm_base::clock::now().0)),
         };
         if !request.follow || remaining.is_zero() {
             return;

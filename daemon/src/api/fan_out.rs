@@ -1,8 +1,8 @@
 //! Sends the same request from the leader to many nodes concurrently.
 
-use crate::rpc::Reply;
-use crate::rpc::dial::{Dialer, Purpose};
 use futures_util::{StreamExt, stream};
+use rswarm_base::rpc::Reply;
+use rswarm_base::rpc::dial::{Dialer, Purpose};
 use rswarm_control::model::Node;
 use rswarm_proto::v1::agent_client::AgentClient;
 use std::sync::Arc;

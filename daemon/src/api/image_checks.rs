@@ -43,7 +43,7 @@ impl Control {
         }
         if !images.is_empty() {
             for image in retained_images(&state) {
-                if let Some(key) = image.namespace.clone().zip(crate::blobs::parse_reference(&image)) {
+                if let Some(key) = image.namespace.clone().zip(rswarm_base::blobs::parse_reference(&image)) {
                     images.remove(&key);
                 }
             }
@@ -65,7 +65,7 @@ impl Control {
     /// Rejects a privileged service whose tag was resolved to a private image, which less privileged editors of its
     /// namespace could have changed.
     async fn check_privileged_services(&self, state: &State, operation: &mut Request) -> Result<(), Status> {
-        let now = crate::clock::cluster_time_after(state.cluster_time());
+        let now = rswarm_base::clock::cluster_time_after(state.cluster_time());
         let privileged = find_privileged_private_image_users(state, self.caller(), operation, now);
         let mut specs = submitted_specs(state, operation);
         specs.retain(|(spec, _)| privileged.contains(&spec.name));

@@ -3,12 +3,12 @@
 //! among the results.
 
 use super::control::{Control, rejected};
-use crate::rpc::access::{self, Peer};
-use crate::rpc::dial::Purpose;
-use crate::{image_namespace, registry_credentials};
 use futures_util::StreamExt as _;
 use futures_util::future::{BoxFuture, FutureExt as _, join_all};
 use futures_util::stream::FuturesUnordered;
+use rswarm_base::rpc::access::{self, Peer};
+use rswarm_base::rpc::dial::Purpose;
+use rswarm_base::{image_namespace, registry_credentials};
 use rswarm_containers::image::{Digest, NotFound, Reference, ResolvedImage, StoredImage, is_builtin};
 use rswarm_control::access::Action;
 use rswarm_control::images::{
@@ -410,7 +410,7 @@ impl Control {
         let namespace = lookup.namespace.filter(|_| lookup.includes_private);
         let local = if node == (self.local_node_id)() {
             let (images, name) = ((self.host_services)()?.images.in_namespace(namespace), name.to_owned());
-            crate::background::spawn_blocking(move || images.find_stored_image(&name)).await.ok()??
+            rswarm_base::background::spawn_blocking(move || images.find_stored_image(&name)).await.ok()??
         } else {
             let channel = self.dialer().ok()?.channel(&node, &manager.addr, Purpose::Calls).ok()?;
             let request = image_namespace::request(pb::FindImageRequest { name: name.to_owned() }, namespace);

@@ -1,8 +1,8 @@
 //! Handles requests about this machine's images.
 
 use super::local_access::LocalCall;
-use crate::rpc::{Sink, Stream, stream_from_channel};
 use anyhow::{Context, Result};
+use rswarm_base::rpc::{Sink, Stream, stream_from_channel};
 use rswarm_containers::image::{
     Digest, Error, Image, ImageConfig, LayerDetails, Platform, PullProgress, Reference, RegistrySettings,
     Store, is_builtin,
@@ -167,7 +167,7 @@ pub(super) fn save(call: LocalCall, names: Vec<String>) -> Result<ImageChunks> {
     let store = call.writable_images()?;
     let (sender, receiver) = mpsc::channel(4);
     // Runs until the archive is complete or the client disconnects.
-    crate::background::spawn_blocking(move || {
+    rswarm_base::background::spawn_blocking(move || {
         let out = std::io::BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter(sender.clone()));
         // Write the audit record before streaming, because a client that disconnects has still read part of the
         // archive.
@@ -217,7 +217,7 @@ pub(super) fn pull(call: LocalCall, request: &pb::PullImageRequest) -> Result<Pr
     let store = call.writable_images()?;
     let registries = call.registries_for(store.namespace(), &reference, &request.credentials)?;
     let (sender, receiver) = mpsc::channel(64);
-    crate::background::spawn(async move {
+    rswarm_base::background::spawn(async move {
         let existing = store.resolve(&reference.to_string()).ok();
         let (sizes, steps) = (Mutex::new(BTreeMap::new()), sender.clone());
         // A slow client misses progress updates, but never the last one.
@@ -267,7 +267,7 @@ pub(super) fn push(call: LocalCall, request: &pb::PushImageRequest) -> Result<Pr
     let store = call.writable_images()?;
     let registries = call.registries_for(store.namespace(), &reference, &request.credentials)?;
     let (sender, receiver) = mpsc::channel(64);
-    crate::background::spawn(async move {
+    rswarm_base::background::spawn(async move {
         let (sizes, steps) = (Mutex::new(BTreeMap::new()), sender.clone());
         let report = move |progress| {
             for step in to_progress(progress, &sizes, &PUSH_STATUSES) {
@@ -420,5 +420,5 @@ pub(super) async fn remove(call: LocalCall, name: String, force: bool) -> Result
 
 /// Runs disk I/O on a blocking thread.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    crate::background::spawn_blocking(work).await.context("the image store panicked")?
+    rswarm_base::background::spawn_blocking(work).await.context("the image store panicked")?
 }

@@ -2,8 +2,8 @@
 //! calls, because only it receives the nodes' heartbeats.
 
 use super::control::{Control, rejected};
-use crate::clock;
-use crate::rpc::Reply;
+use rswarm_base::clock;
+use rswarm_base::rpc::Reply;
 use rswarm_control::admission::{find_any, find_cron_job};
 use rswarm_control::explain::{ObjectRef, explain, explain_cron_job, explain_node_in_view, route_facts};
 use rswarm_control::liveness::Heartbeats;
@@ -41,7 +41,7 @@ impl pb::insight_server::Insight for Control {
         let failed = |error| Status::internal(format!("cannot compute the explanation: {error}"));
         if r#type == "cron" || r#type.is_empty() && view.cron_job(&of).is_some() {
             let job = find_cron_job(&view, &of).map_err(rejected)?;
-            let response = crate::background::DIAGNOSTICS
+            let response = rswarm_base::background::DIAGNOSTICS
                 .run(move || explain_cron_job(&state, &heartbeats, now, &job))
                 .await;
             return Ok(Response::new(pb::Explanation {
@@ -68,13 +68,13 @@ impl pb::insight_server::Insight for Control {
         }
         // Use a blocking thread, because in a large cluster the explanation takes milliseconds and would delay other
         // calls.
-        let response = crate::background::DIAGNOSTICS
+        let response = rswarm_base::background::DIAGNOSTICS
             .run(move || match object {
                 ObjectRef::Node(node) => explain_node_in_view(&state, &view, &heartbeats, now, node),
                 ObjectRef::Task(_) => explain(&state, &heartbeats, now, object),
                 ObjectRef::Service(service) => {
                     let mut explanation = explain(&state, &heartbeats, now, object)?;
-                    let (certificates, _) = crate::host_certificates::load_all(&state);
+                    let (certificates, _) = rswarm_base::host_certificates::load_all(&state);
                     explanation.facts.extend(route_facts(&state, &certificates, clock::now(), service));
                     Some(explanation)
                 }

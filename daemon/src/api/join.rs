@@ -1,17 +1,17 @@
 //! Issues certificates to machines with a join token, and to nodes that present their old certificate.
 
 use super::control::request_id;
-use crate::identity::ca;
-use crate::manager::Manager;
-use crate::manager::manager_list::{ManagerList, trusted_roots};
-use crate::rpc::Reply;
-use crate::rpc::access::{self, Peer};
-use crate::rpc::forward::{self, CALLER_HEADER};
 use anyhow::Result;
+use rswarm_base::identity::ca;
+use rswarm_base::rpc::Reply;
+use rswarm_base::rpc::access::{self, Peer};
+use rswarm_base::rpc::forward::{self, CALLER_HEADER};
 use rswarm_containers::wall_clock;
 use rswarm_control::admission::{self, RequestResult};
 use rswarm_control::model::{AuditRecord, Availability, Cluster, Identity, IdentityKind, Node, SecretString};
 use rswarm_control::state::RequestId;
+use rswarm_manager::Manager;
+use rswarm_manager::manager_list::{ManagerList, trusted_roots};
 use rswarm_proto::Problem;
 use rswarm_proto::v1 as pb;
 use std::net::{IpAddr, SocketAddr};
@@ -127,7 +127,11 @@ fn audit_join(hostname: &str, address: Option<IpAddr>, error: Option<&Status>) {
         "",
         name,
     );
-    crate::audit_queue::push(AuditRecord { denied: error.is_some(), detail: detail.to_owned(), ..record });
+    rswarm_base::audit_queue::push(AuditRecord {
+        denied: error.is_some(),
+        detail: detail.to_owned(),
+        ..record
+    });
 }
 
 /// The address at which other nodes reach the joining node: its advertise address, or the request's source address

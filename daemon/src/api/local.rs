@@ -11,11 +11,11 @@ pub(super) use membership::{
 use super::local_access::LocalCall;
 use super::status::status;
 use super::{backup, images, logins, volumes};
-use crate::doctor;
-use crate::host::HostServices;
 use crate::membership::{Daemon, Membership};
-use crate::rpc::Reply;
 use anyhow::{Context, Result, bail};
+use rswarm_base::doctor;
+use rswarm_base::host::HostServices;
+use rswarm_base::rpc::Reply;
 use rswarm_proto::errors;
 use rswarm_proto::v1 as pb;
 use std::sync::Arc;
@@ -89,7 +89,7 @@ impl pb::local_server::Local for Local {
     async fn restore_snapshot(
         &self,
         request: Request<pb::RestoreSnapshotRequest>,
-    ) -> Reply<crate::rpc::Stream<pb::RestoreSnapshotEvent>> {
+    ) -> Reply<rswarm_base::rpc::Stream<pb::RestoreSnapshotEvent>> {
         Ok(Response::new(Self::new(self.daemon.clone()).restore_from_repository(request.into_inner())))
     }
 
@@ -109,7 +109,7 @@ impl pb::local_server::Local for Local {
         // Stop the tasks in a spawned future, so that it finishes even if the client disconnects.
         let daemon = self.daemon.clone();
         let prepared =
-            crate::background::spawn(async move { crate::shutdown::stop_tasks(&daemon).await }).await;
+            rswarm_base::background::spawn(async move { crate::shutdown::stop_tasks(&daemon).await }).await;
         let stopped = prepared.context("the shutdown task panicked").flatten().map_err(error_status)?;
         Ok(Response::new(pb::PrepareShutdownResponse { stopped: stopped.try_into().unwrap_or(u32::MAX) }))
     }
@@ -125,9 +125,9 @@ impl pb::local_server::Local for Local {
         let daemon = self.daemon.clone();
         let work = move || status(&daemon, &caller, request);
         let response = if request.brief {
-            crate::background::spawn_blocking(work).await
+            rswarm_base::background::spawn_blocking(work).await
         } else {
-            crate::background::DIAGNOSTICS.run(work).await
+            rswarm_base::background::DIAGNOSTICS.run(work).await
         };
         response
             .map(Response::new)

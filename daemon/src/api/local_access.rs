@@ -4,11 +4,11 @@
 mod masking;
 
 use super::control::rejected;
-use crate::host::HostServices;
 use crate::member::Member;
 use crate::membership::Daemon;
-use crate::rpc::access;
-use crate::{audit_queue, registry_credentials};
+use rswarm_base::host::HostServices;
+use rswarm_base::rpc::access;
+use rswarm_base::{audit_queue, registry_credentials};
 use rswarm_containers::executor::NAME_LABEL;
 use rswarm_containers::image::{Credentials, Reference, RegistrySettings, Store, is_builtin};
 use rswarm_control::access::{Action, Caller};

@@ -3,9 +3,9 @@
 //! returns a password.
 
 use super::local_access::LocalCall;
-use crate::background::spawn_blocking;
 use anyhow::Result;
 use hyper_util::rt::TokioIo;
+use rswarm_base::background::spawn_blocking;
 use rswarm_containers::image::normalize_host;
 use rswarm_control::access::Action;
 use rswarm_control::images::registry_host;

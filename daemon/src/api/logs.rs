@@ -6,13 +6,13 @@ pub mod search;
 pub mod selection;
 mod sorter;
 
-use crate::manager::cluster::StateView;
-use crate::rpc::Sink;
-use crate::rpc::dial::{Dialer, Purpose};
 use resume::Cursor;
+use rswarm_base::rpc::Sink;
+use rswarm_base::rpc::dial::{Dialer, Purpose};
 use rswarm_control::ids::{NodeId, ServiceId, TaskId};
 use rswarm_control::model::{Observed, Task, split_container_name};
 use rswarm_control::state::State;
+use rswarm_manager::cluster::StateView;
 use rswarm_proto::v1 as pb;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -160,7 +160,7 @@ pub async fn collect(
     for source in sources {
         let (sender, receiver) = mpsc::channel(LINE_BUFFER);
         let Some(node_request) = node_request(&source.task, request.tail) else { continue };
-        crate::background::spawn(read(
+        rswarm_base::background::spawn(read(
             view.clone(),
             selection.target,
             source,
@@ -196,7 +196,7 @@ async fn follow_logs(
         for source in sources {
             if followed.insert(source.task.id) {
                 let Some(node_request) = node_request(&source.task, !first) else { continue };
-                crate::background::spawn(read(
+                rswarm_base::background::spawn(read(
                     view.clone(),
                     selection.target,
                     source,

@@ -2,8 +2,8 @@
 
 use super::control::{Control, rejected, request_id};
 use super::fan_out;
-use crate::agent::add_usage;
-use crate::rpc::Reply;
+use rswarm_agent::add_usage;
+use rswarm_base::rpc::Reply;
 use rswarm_control::admission::Request as AdmissionRequest;
 use rswarm_control::model::{
     ALL_NAMESPACES, AdmissionPolicy, DEFAULT_NAMESPACE, Namespace, NodeStatus, QuotaResource, Settings,
@@ -109,7 +109,7 @@ impl pb::namespaces_server::Namespaces for Control {
         }
         // Limit the period to each namespace's age: nodes key samples by name, so older ones belong to a deleted
         // namespace with the same name.
-        let now = crate::clock::cluster_time_after(view.state.cluster_time());
+        let now = rswarm_base::clock::cluster_time_after(view.state.cluster_time());
         for namespace in view.state.namespaces() {
             let (name, age) = (&namespace.name, now.since(namespace.created_at).as_secs());
             let window_seconds = u32::try_from(age.saturating_sub(GAP_SECONDS_MIN)).unwrap_or(u32::MAX);

@@ -1,7 +1,7 @@
 //! The gRPC service `NetworkShares`.
 
 use super::control::{Control, rejected, request_id};
-use crate::rpc::Reply;
+use rswarm_base::rpc::Reply;
 use rswarm_control::admission::{self, ShareAction, find_network};
 use rswarm_control::model::{local_name, namespace_of};
 use rswarm_proto::v1 as pb;

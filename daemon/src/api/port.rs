@@ -1,15 +1,15 @@
 //! The node's control port, which serves RPCs from other nodes.
 
 use super::backups::driver::drive_backups;
-use crate::blobs::Blobs;
-use crate::identity::tls;
-use crate::manager::{self, Manager, dispatcher::Dispatcher, session_encoder};
 use crate::member::Member;
-use crate::rpc::access;
-use crate::rpc::dial::ALPN;
-use crate::rpc::forward;
-use crate::rpc::listen;
 use anyhow::{Context, Result};
+use rswarm_base::blobs::Blobs;
+use rswarm_base::identity::tls;
+use rswarm_base::rpc::access;
+use rswarm_base::rpc::dial::ALPN;
+use rswarm_base::rpc::forward;
+use rswarm_base::rpc::listen;
+use rswarm_manager::{self as manager, Manager, dispatcher::Dispatcher, session_encoder};
 use rswarm_proto::rpc::Router;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::windows;
@@ -35,7 +35,7 @@ pub fn serve(member: &Arc<Member>, listener: TcpListener) -> Result<()> {
     };
     let server = Server::builder()
         .initial_connection_window_size(windows::CONNECTION_BYTES)
-        .http2_max_pending_accept_reset_streams(Some(crate::rpc::CANCELED_STREAMS_MAX))
+        .http2_max_pending_accept_reset_streams(Some(rswarm_base::rpc::CANCELED_STREAMS_MAX))
         .layer(access::layer(member.clone()))
         .layer(forward::layer(member.clone()));
     let router = router(member);
@@ -56,25 +56,27 @@ pub fn serve(member: &Arc<Member>, listener: TcpListener) -> Result<()> {
     };
     member.tracker().spawn_on(serving, port);
     let (this, stop) = (member.clone(), member.stop_token().clone());
-    let driver = crate::supervisor::supervise("backups", stop.clone(), move || drive_backups(this.clone()));
+    let driver =
+        rswarm_base::supervisor::supervise("backups", stop.clone(), move || drive_backups(this.clone()));
     member.tracker().spawn(stop.run_until_cancelled_owned(driver));
     let (this, stop) = (member.clone(), member.stop_token().clone());
     let checks = Arc::new(super::control::Control::for_member(&this));
-    let syncs = crate::supervisor::supervise("syncs", stop.clone(), move || {
+    let syncs = rswarm_base::supervisor::supervise("syncs", stop.clone(), move || {
         crate::sync::run(this.clone(), checks.clone())
     });
     member.tracker().spawn(stop.run_until_cancelled_owned(syncs));
     let (this, stop) = (member.clone(), member.stop_token().clone());
-    let manifests = crate::supervisor::supervise("manifests", stop.clone(), move || {
+    let manifests = rswarm_base::supervisor::supervise("manifests", stop.clone(), move || {
         super::control::Control::for_member(&this).drive_manifests()
     });
     member.tracker().spawn(stop.run_until_cancelled_owned(manifests));
     let (this, stop) = (member.clone(), member.stop_token().clone());
-    let audit = crate::supervisor::supervise("audit", stop.clone(), move || super::audit::run(this.clone()));
+    let audit =
+        rswarm_base::supervisor::supervise("audit", stop.clone(), move || super::audit::run(this.clone()));
     member.tracker().spawn(stop.run_until_cancelled_owned(audit));
     let (this, stop) = (member.clone(), member.stop_token().clone());
     let alerts =
-        crate::supervisor::supervise("alerts", stop.clone(), move || super::alerts::run(this.clone()));
+        rswarm_base::supervisor::supervise("alerts", stop.clone(), move || super::alerts::run(this.clone()));
     member.tracker().spawn(stop.run_until_cancelled_owned(alerts));
     Ok(())
 }
@@ -82,6 +84,8 @@ pub fn serve(member: &Arc<Member>, listener: TcpListener) -> Result<()> {
 fn router(member: &Arc<Member>) -> Router {
     let this = member.clone();
     let manager: Arc<dyn Fn() -> Option<Arc<Manager>> + Send + Sync> = Arc::new(move || this.manager());
+    let current = manager.clone();
+    let state = Arc::new(move || Some(current()?.replicated_state()));
     let host_services = member.host_services();
     let raft = manager::transport::RaftService::new(manager.clone(), member.dialer().clone());
 
@@ -95,12 +99,12 @@ fn router(member: &Arc<Member>) -> Router {
         pb::agent_server::service(member.agent().node_api()),
         pb::volume_transfer_server::service(member.agent().transfer_service()),
         super::uploads::Uploads::for_nodes(member.clone()),
-        pb::blobs_server::service(Blobs::new(host_services.images.clone(), manager.clone())),
+        pb::blobs_server::service(Blobs::new(host_services.images.clone(), state)),
         super::webhooks::server(manager.clone()),
         crate::web_ui::server(member),
         super::registries::server(host_services, manager),
         pb::backup_agent_server::service(member.agent().backup_service()),
-        crate::backups::store::server(&host_services.config, member.clone()),
+        rswarm_base::backups::store::server(&host_services.config, member.clone()),
     ]);
     Router::new(services)
 }

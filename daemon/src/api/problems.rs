@@ -1,10 +1,10 @@
 //! Collects all problems known to this node: problems in the replicated state, and local problems such as an issue
 //! with the node's certificate or a daemon panic.
 
-use crate::clock;
-use crate::identity::ca;
 use crate::member::Member;
-use crate::supervisor;
+use rswarm_base::clock;
+use rswarm_base::identity::ca;
+use rswarm_base::supervisor;
 use rswarm_control::access::Caller;
 use rswarm_control::conditions;
 use rswarm_control::model::{ALL_NAMESPACES, Node};
@@ -23,7 +23,7 @@ pub(super) fn collect_problems(
     messages: &[String],
     leaderless: Option<Timestamp>,
 ) -> Problems {
-    let local_subject = || Subject::Node(crate::machine::hostname(), member.node);
+    let local_subject = || Subject::Node(rswarm_base::machine::hostname(), member.node);
     let problems = all_problems(member, caller, state, leaderless.is_none());
     let messages =
         messages.iter().map(|message| membership_problem(local_subject(), message, leaderless)).collect();
@@ -37,7 +37,7 @@ pub(super) fn all_problems(
     state: Option<&State>,
     has_leader: bool,
 ) -> Vec<Problem> {
-    let local_subject = || Subject::Node(crate::machine::hostname(), member.node);
+    let local_subject = || Subject::Node(rswarm_base::machine::hostname(), member.node);
     // Only callers with a cluster-wide role see panics and local conditions, whose messages may name objects in any
     // namespace.
     let is_global = caller.role_in(ALL_NAMESPACES).is_some();
@@ -53,19 +53,19 @@ pub(super) fn all_problems(
                 .cluster()
                 .and_then(|cluster| certificate_expiry_problem(Subject::Cluster, &cluster.ca_cert_pem)),
         );
-        let (usable, unusable) = crate::host_certificates::load_all(state);
+        let (usable, unusable) = rswarm_base::host_certificates::load_all(state);
         problems.extend(problems::user_certificate_problems(&usable, clock::now()));
         problems.extend(
             unusable.iter().map(|(secret, reason)| problems::unusable_certificate_problem(secret, reason)),
         );
-        problems.extend(crate::manager::interpreted_secrets::problems(state));
+        problems.extend(rswarm_manager::interpreted_secrets::problems(state));
         match member.manager().filter(|_| !caller.sees_everything()) {
             None => problems.extend(problems::route_problems(state, &usable, clock::now())),
             // Check the routes against the full state and filter afterward, because they depend on the middlewares,
             // ports and certificates of other namespaces.
             Some(manager) => {
                 let full_state = manager.cluster().state();
-                let (usable, _) = crate::host_certificates::load_all(&full_state);
+                let (usable, _) = rswarm_base::host_certificates::load_all(&full_state);
                 let route_problems = problems::route_problems(&full_state, &usable, clock::now());
                 problems
                     .extend(route_problems.into_iter().filter(|problem| caller.sees(problem.subject.name())));

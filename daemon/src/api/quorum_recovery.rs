@@ -2,9 +2,9 @@
 
 use super::local::{Local, READY_TIMEOUT, format_join_tokens};
 use crate::address_change;
-use crate::agent::{AssignedRole, parse_manager_addr};
 use crate::member::Member;
 use anyhow::{Context, Result, ensure};
+use rswarm_agent::{AssignedRole, parse_manager_addr};
 use rswarm_proto::v1 as pb;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -21,7 +21,8 @@ impl Local {
         })?;
         let addr = member.identity().advertise_addr;
         ensure!(
-            request.advertise_addr.is_empty() || crate::config::same_address(&request.advertise_addr, &addr),
+            request.advertise_addr.is_empty()
+                || rswarm_base::config::same_address(&request.advertise_addr, &addr),
             "this manager keeps its address, {addr}; omit --advertise-addr"
         );
         let epoch = member.force_new_cluster().await?;

@@ -2,14 +2,14 @@
 //! credentials or the cluster's.
 
 use super::control::rejected;
-use crate::host::HostServices;
-use crate::manager::Manager;
-use crate::rpc::{Reply, access};
-use crate::{image_namespace, registry_credentials};
+use rswarm_base::host::HostServices;
+use rswarm_base::rpc::{Reply, access};
+use rswarm_base::{image_namespace, registry_credentials};
 use rswarm_containers::image::{NotFound, Reference, ResolvedImage};
 use rswarm_control::access::Action;
 use rswarm_control::model::DEFAULT_NAMESPACE;
 use rswarm_control::{image_access, namespaces};
+use rswarm_manager::Manager;
 use rswarm_proto::rpc::Service;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::registries_server::{self, Registries};

@@ -1,12 +1,12 @@
 //! Root CA rotation: generates a new root certificate, and reports how many nodes trust it.
 
-use crate::identity::{ca, token};
-use crate::manager::cluster::Cluster;
-use crate::rpc::Sink;
+use rswarm_base::identity::{ca, token};
+use rswarm_base::rpc::Sink;
 use rswarm_containers::wall_clock;
 use rswarm_control::model::{Cluster as Model, JoinTokens, SecretString};
 use rswarm_control::root_ca::{self, NextRoot};
 use rswarm_control::state::State;
+use rswarm_manager::cluster::Cluster;
 use rswarm_proto::secret::random_bytes;
 use rswarm_proto::v1 as pb;
 use std::sync::Arc;

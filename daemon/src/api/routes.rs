@@ -1,7 +1,7 @@
 //! Lists HTTP routes with their status.
 
 use super::certificates;
-use crate::{clock, host_certificates};
+use rswarm_base::{clock, host_certificates};
 use rswarm_control::access::{Action, Caller};
 use rswarm_control::certificates::Issuer;
 use rswarm_control::http;

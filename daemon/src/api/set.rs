@@ -49,7 +49,7 @@ impl Control {
         let (_, _, commit) = self.commit(request_id, operation).await?;
         // Use the unfiltered state, because warnings depend on the ports and routes of all namespaces.
         let after = self.unrestricted_state()?;
-        let response = crate::background::build_list(set.services.len(), move || {
+        let response = rswarm_base::background::build_list(set.services.len(), move || {
             let mut response = apply_set_response(&before, &after, commit, &set);
             response.warnings.extend(stack_warnings(&after, &set));
             response

@@ -2,13 +2,10 @@
 
 use super::quorum::{self, Voter};
 use super::{local_tasks, problems, rotation};
-use crate::clock;
-use crate::doctor::cgroups;
-use crate::manager::Manager;
-use crate::manager::cluster::FREE_DISK_HINT;
-use crate::manager::leader_hint;
 use crate::member::{FORCE_LEAVE_HINT, Member};
 use crate::membership::{Daemon, Membership};
+use rswarm_base::clock;
+use rswarm_base::doctor::cgroups;
 use rswarm_containers::wall_clock;
 use rswarm_control::access::Caller;
 use rswarm_control::model::{Availability, NodeStatus, Role};
@@ -16,6 +13,9 @@ use rswarm_control::problems::Kind;
 use rswarm_control::state::State;
 use rswarm_control::time::Timestamp;
 use rswarm_control::{convergence, drain, headroom, liveness};
+use rswarm_manager::Manager;
+use rswarm_manager::cluster::FREE_DISK_HINT;
+use rswarm_manager::leader_hint;
 use rswarm_proto::v1 as pb;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -35,12 +35,12 @@ fn unix_millis_ago(time: Duration) -> u64 {
 pub(super) fn status(daemon: &Daemon, caller: &Caller, request: pb::StatusRequest) -> pb::StatusResponse {
     let pb::StatusRequest { brief, without_headroom } = request;
     let mut response = pb::StatusResponse {
-        hostname: crate::machine::hostname(),
+        hostname: rswarm_base::machine::hostname(),
         version: env!("CARGO_PKG_VERSION").into(),
         commit: rswarm_proto::build_commit::get().into(),
         started_at_ms: unix_millis(daemon.started_at),
         state_dir: daemon.host_services.config.state_dir.display().to_string(),
-        level_max: crate::machine::max_feature_level(),
+        level_max: rswarm_base::machine::max_feature_level(),
         missing_controllers: cgroups::missing_controllers(&daemon.host_services.executor)
             .into_iter()
             .map(Into::into)

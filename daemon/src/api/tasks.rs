@@ -2,9 +2,9 @@
 //! node.
 
 use super::control::{Control, rejected, request_id};
-use crate::rpc::dial::Purpose;
-use crate::rpc::{Reply, Stream};
 use futures_util::{StreamExt, stream};
+use rswarm_base::rpc::dial::Purpose;
+use rswarm_base::rpc::{Reply, Stream};
 use rswarm_control::access::Action;
 use rswarm_control::admission::{self, find_running_task, find_started_task};
 use rswarm_control::model::{Observed, Task, split_container_name};
@@ -145,7 +145,7 @@ impl pb::tasks_server::Tasks for Control {
             query.commit.get_or_insert_default();
         }
         let namespace = image_access::commit_namespace(self.caller(), &target.task.service_name);
-        let query = crate::image_namespace::request(query, namespace);
+        let query = rswarm_base::image_namespace::request(query, namespace);
         let response = match target.agent.ask(query).await {
             Ok(response) => response.into_inner(),
             // The oldest nodes reject an unknown operation as a missing field, so `InvalidArgument` also means that

@@ -2,10 +2,10 @@
 //! conflict with files written by containers.
 
 use crate::member::Member;
-use crate::uploads::{blocking, client, error_status, remote_error};
 use anyhow::{Context as _, Result, bail};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use rswarm_base::uploads::{blocking, client, error_status, remote_error};
 use rswarm_containers::upload::PathSample;
 use rswarm_containers::volume;
 use rswarm_control::access::{self, Action, Caller};
@@ -120,7 +120,7 @@ pub(super) async fn replicate_to_quorum(member: &Arc<Member>, state: &State, dig
         .collect();
     let pull = |node: &&Arc<Node>| {
         let (node, dialer, digest) = (Arc::clone(node), member.dialer().clone(), digest.to_owned());
-        crate::background::spawn(async move {
+        rswarm_base::background::spawn(async move {
             let pulled = async {
                 let mut client = client(&dialer, &node.id.to_string(), &node.addr).await?;
                 let pulled = tokio::time::timeout(PULL_TIMEOUT, client.pull(pb::UploadName { digest })).await;

@@ -6,11 +6,11 @@ use super::upload_checks::{
     was_submitted_here,
 };
 use crate::member::Member;
-use crate::rpc::access::{self, Roles as _};
-use crate::rpc::{Reply, Stream, stream_from_channel};
-use crate::uploads::{MESSAGE_MAX, blocking, error_status, receive};
 use pb::upload_transfer_server::{self, UploadTransfer};
 use pb::uploads_server;
+use rswarm_base::rpc::access::{self, Roles as _};
+use rswarm_base::rpc::{Reply, Stream, stream_from_channel};
+use rswarm_base::uploads::{MESSAGE_MAX, blocking, error_status, receive};
 use rswarm_containers::host_path;
 use rswarm_containers::upload::{Manifest, PathSample, Store};
 use rswarm_control::access::Action;
@@ -137,7 +137,7 @@ impl UploadTransfer for Uploads {
             return Err(Status::permission_denied("no task of this node mounts these files"));
         }
         let (sink, batches) = mpsc::channel(BATCH_QUEUE_CAPACITY);
-        crate::background::spawn_blocking(move || {
+        rswarm_base::background::spawn_blocking(move || {
             let mut batcher = Batcher::new(|batch| sink.blocking_send(Ok(batch)).is_ok());
             let status = match send(&store, &request, &mut batcher).and_then(|()| batcher.flush()) {
                 Ok(()) => return,

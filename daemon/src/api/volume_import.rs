@@ -2,9 +2,9 @@
 
 use super::local_access::LocalCall;
 use super::volumes::{authorize_volume, authorized_name, create_within_quota};
-use crate::rpc::{Sink, Stream, stream_from_channel};
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::{Buf as _, Bytes};
+use rswarm_base::rpc::{Sink, Stream, stream_from_channel};
 use rswarm_containers::host_path;
 use rswarm_containers::volume::sync::{
     Change, Scanner, Writer, archive, find_file_open_for_writing, measure_tree,
@@ -63,13 +63,13 @@ pub(super) async fn import(
                 name,
                 head.as_stale,
                 head.directory.is_empty(),
-                crate::clock::now().0,
+                rswarm_base::clock::now().0,
             )?)
         })?;
         call.audit("volume.import", Some(namespace_of(&head.name)), &head.name, &head.directory);
         anyhow::Ok(pb::ImportVolumeProgress { done: true, generation, ..progress.message() })
     };
-    crate::background::spawn(async move {
+    rswarm_base::background::spawn(async move {
         let result = host_path::run(&source, work).await.map_err(Into::into).flatten();
         let _ = sink.send(result.map_err(super::local::error_status)).await;
     });

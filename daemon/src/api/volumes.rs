@@ -2,8 +2,8 @@
 
 use super::control::rejected;
 use super::local_access::LocalCall;
-use crate::host::HostServices;
 use anyhow::{Context as _, Result};
+use rswarm_base::host::HostServices;
 use rswarm_containers::host_path;
 use rswarm_containers::volume::{Error, LABEL_PREFIX, Volume, sync};
 use rswarm_control::access::Action;
@@ -78,7 +78,7 @@ pub(super) async fn create(call: LocalCall, request: pb::CreateVolumeRequest) ->
     }
     blocking(move || {
         let (spec, host) = (VolumeSpec { labels, options }, call.host());
-        let create = |name: &str| Ok(host.volumes.create(name, spec.clone(), crate::clock::now().0)?);
+        let create = |name: &str| Ok(host.volumes.create(name, spec.clone(), rswarm_base::clock::now().0)?);
         let volume = create_within_quota(&call, &name, &spec, create)?;
         call.audit("volume.create", Some(namespace_of(&volume.name)), &volume.name, "");
         Ok(volume_to_proto(host, volume))
@@ -129,7 +129,7 @@ pub async fn walk_tree(walk: impl FnOnce() -> Option<u64> + Send + 'static) -> O
         let _permit = permit;
         walk()
     };
-    crate::background::spawn_blocking(walk).await.ok()?
+    rswarm_base::background::spawn_blocking(walk).await.ok()?
 }
 
 /// Removes a volume that no container uses. With `force`, a missing volume is not an error.
@@ -202,5 +202,5 @@ pub(super) async fn authorized_name(call: &LocalCall, name: String) -> Result<St
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    crate::background::spawn_blocking(work).await.context("the volume store panicked")?
+    rswarm_base::background::spawn_blocking(work).await.context("the volume store panicked")?
 }

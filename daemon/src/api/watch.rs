@@ -1,13 +1,13 @@
 //! Streams the progress of a service's rollout: immediately, and after each change until the rollout finishes.
 
-use crate::clock;
-use crate::manager::cluster::Cluster;
-use crate::rpc::Sink;
+use rswarm_base::clock;
+use rswarm_base::rpc::Sink;
 use rswarm_control::ids::ServiceId;
 use rswarm_control::model::{Desired, Task};
 use rswarm_control::rollout::{self, AwaitedChange, Stage};
 use rswarm_control::state::State;
 use rswarm_control::{Timestamp, convergence, health};
+use rswarm_manager::cluster::Cluster;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::service_progress::State as Reported;
 use std::sync::Arc;

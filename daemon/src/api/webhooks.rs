@@ -1,7 +1,7 @@
 //! The gRPC service `Webhooks`: the leader verifies the requests that nodes have received at their gateways.
 
-use crate::manager::Manager;
-use crate::rpc::Reply;
+use rswarm_base::rpc::Reply;
+use rswarm_manager::Manager;
 use rswarm_proto::rpc::Service;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::webhooks_server;

@@ -2,17 +2,17 @@
 //! that this module can close the connection at any time, even during a request.
 
 use super::server_tls::ServerTls;
-use crate::authentication::connections::{self, ConnectionPermit};
-use crate::authentication::{self, certificates, now};
-use crate::manager::cluster::Cluster;
 use crate::membership::Daemon;
-use crate::rpc::dial::ALPN;
 use anyhow::{Context, Result};
 use http::HeaderMap;
 use http::header::{AUTHORIZATION, UPGRADE};
+use rswarm_base::authentication::connections::{self, ConnectionPermit};
+use rswarm_base::authentication::{self, certificates, now};
+use rswarm_base::rpc::dial::ALPN;
 use rswarm_control::access::{Action, Caller};
 use rswarm_control::accounts;
 use rswarm_control::model::{ALL_NAMESPACES, Identity, IdentityKind};
+use rswarm_manager::cluster::Cluster;
 use rswarm_proto::headers::NAMESPACE;
 use rustix::net::sockopt;
 use std::io;

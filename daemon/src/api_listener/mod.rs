@@ -6,12 +6,12 @@ mod server_tls;
 
 pub use connection::{DockerConnection, RemoteAccess};
 
-use crate::authentication::{self, certificates, token_uses};
 use crate::member::Member;
 use crate::membership::Daemon;
-use crate::timer::sleep_coalesced;
-use crate::{background, sockets, supervisor};
 use connection::Server;
+use rswarm_base::authentication::{self, certificates, token_uses};
+use rswarm_base::timer::sleep_coalesced;
+use rswarm_base::{background, sockets, supervisor};
 use rswarm_control::State;
 use rswarm_control::accounts::parse_api_addr;
 use rswarm_control::model::{AccountKind, NodeCondition};

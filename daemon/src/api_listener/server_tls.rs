@@ -1,11 +1,11 @@
 //! Issues the API server's certificates on demand. Docker clients verify the hostname that they dialed, which the
 //! server learns only during the TLS handshake.
 
-use crate::authentication::{self, certificates};
-use crate::identity::ca::{self, RootCa};
-use crate::identity::tls::{self, Credentials};
-use crate::rpc::dial::ALPN;
 use anyhow::Result;
+use rswarm_base::authentication::{self, certificates};
+use rswarm_base::identity::ca::{self, RootCa};
+use rswarm_base::identity::tls::{self, Credentials};
+use rswarm_base::rpc::dial::ALPN;
 use rustls::ServerConfig;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -2,11 +2,11 @@
 
 use super::staging::Staging;
 use super::{Report, STATE_FILE, UPLOADS_DIR, begin_step, images};
-use crate::backups::{Access, NewSnapshot, Repository};
 use crate::member::Member;
-use crate::uploads::remote_error;
 use anyhow::{Context as _, Result};
 use futures_util::future::BoxFuture;
+use rswarm_base::backups::{Access, NewSnapshot, Repository};
+use rswarm_base::uploads::remote_error;
 use rswarm_control::backups::Credentials;
 use rswarm_control::model::{BackupResult, BackupSpec};
 use rswarm_control::{State, WallTime, uploads};

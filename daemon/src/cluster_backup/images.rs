@@ -2,12 +2,12 @@
 //! unless a registry confirms that it has the image.
 
 use super::staging::Staging;
-use crate::background::spawn_blocking;
-use crate::blobs::parse_reference;
-use crate::host::HostServices;
-use crate::registry_credentials;
 use anyhow::{Context as _, Result};
 use futures_util::{StreamExt as _, stream};
+use rswarm_base::background::spawn_blocking;
+use rswarm_base::blobs::parse_reference;
+use rswarm_base::host::HostServices;
+use rswarm_base::registry_credentials;
 use rswarm_containers::image::{Digest, Error, Platform, Reference, Store};
 use rswarm_control::images::{RetainedImage, retained_images};
 use rswarm_control::state::State;

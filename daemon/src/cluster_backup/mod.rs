@@ -15,7 +15,7 @@ mod staging;
 pub use create::run;
 pub use restore::{describe_missing, download};
 
-use crate::backups::Progress;
+use rswarm_base::backups::Progress;
 use rswarm_proto::v1 as pb;
 use std::sync::Arc;
 

@@ -2,10 +2,10 @@
 
 use super::staging::Staging;
 use super::{Report, STATE_FILE, UPLOADS_DIR, begin_step, images};
-use crate::background::spawn_blocking;
-use crate::backups::{Access, Repository};
-use crate::host::HostServices;
 use anyhow::{Context as _, Result, ensure};
+use rswarm_base::background::spawn_blocking;
+use rswarm_base::backups::{Access, Repository};
+use rswarm_base::host::HostServices;
 use rswarm_control::backups::Credentials;
 use rswarm_control::backups::missing::{choose_cluster_snapshot, missing_volumes};
 use rswarm_control::{State, uploads};

@@ -1,7 +1,7 @@
 //! The temporary directory of a cluster backup or restore.
 
-use crate::background::spawn_blocking;
 use anyhow::{Context as _, Result};
+use rswarm_base::background::spawn_blocking;
 use rswarm_proto::secret::random_bytes;
 use std::fs;
 use std::os::unix::fs::DirBuilderExt as _;

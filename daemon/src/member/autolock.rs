@@ -5,17 +5,17 @@
 
 use super::Member;
 use super::manager_role::log_location;
-use crate::agent::AssignedRole;
-use crate::background;
-use crate::failpoint;
-use crate::host::HostServices;
-use crate::identity::lock::{DiskLock, fingerprint};
-use crate::manager::{Manager, log_identity, raft_dir};
 use anyhow::{Context, Result};
+use rswarm_agent::AssignedRole;
+use rswarm_base::background;
+use rswarm_base::failpoint;
+use rswarm_base::host::HostServices;
+use rswarm_base::identity::lock::{DiskLock, fingerprint};
 use rswarm_containers::image::login_file::LoginCipher;
 use rswarm_control::autolock::pending_managers;
 use rswarm_control::model::{NodeCondition, NodeStatus, SecretString};
 use rswarm_control::problems::Kind;
+use rswarm_manager::{Manager, log_identity, raft_dir};
 use rswarm_proto::v1 as pb;
 use std::path::Path;
 use std::sync::Arc;

@@ -3,9 +3,9 @@
 //! Each source of conditions has its own loop, so that a slow check does not delay the others.
 
 use super::Member;
-use crate::clock;
-use crate::doctor::{NodeFacts, apparmor_condition, cgroups, disk, egress, kernel, ports, routes};
-use crate::timer::sleep_coalesced;
+use rswarm_base::clock;
+use rswarm_base::doctor::{NodeFacts, apparmor_condition, cgroups, disk, egress, kernel, ports, routes};
+use rswarm_base::timer::sleep_coalesced;
 use rswarm_control::conditions::clock_skew_condition;
 use rswarm_control::model::{NodeCondition, Subnet};
 use rswarm_control::problems::{self, Kind, Subject};
@@ -83,8 +83,11 @@ impl Member {
             }
         };
         NodeFacts {
-            hostname: crate::machine::hostname(),
-            port: identity.listen_addr.parse::<SocketAddr>().map_or(crate::config::PORT, |addr| addr.port()),
+            hostname: rswarm_base::machine::hostname(),
+            port: identity
+                .listen_addr
+                .parse::<SocketAddr>()
+                .map_or(rswarm_base::config::PORT, |addr| addr.port()),
             local_ip: advertised.map(|addr| addr.ip()),
             has_peers: state.as_ref().is_none_or(|state| state.nodes().nth(1).is_some()),
             managers: other_managers.filter_map(|manager| manager.addr.parse().ok()).collect(),

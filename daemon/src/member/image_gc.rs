@@ -3,13 +3,13 @@
 //! The build cache is pruned first, which needs no manager.
 
 use super::Member;
-use crate::agent::image_lease_holder;
-use crate::background::spawn_blocking;
-use crate::doctor::disk;
-use crate::rpc::dial::Purpose;
-use crate::timer::sleep_coalesced;
 use anyhow::{Context as _, Result};
 use futures_util::future::join;
+use rswarm_agent::image_lease_holder;
+use rswarm_base::background::spawn_blocking;
+use rswarm_base::doctor::disk;
+use rswarm_base::rpc::dial::Purpose;
+use rswarm_base::timer::sleep_coalesced;
 use rswarm_containers::executor::State;
 use rswarm_containers::image::{EvictableImage, Reference, Store};
 use rswarm_proto::v1 as pb;
@@ -174,7 +174,7 @@ async fn collect(member: &Member, is_out_of_space: bool) -> Result<usize> {
     let assignment = member.agent().assignment();
     let may_restart = move |container: &rswarm_containers::executor::Container| {
         let id = container.id.parse::<rswarm_control::ids::ContainerId>().ok();
-        crate::agent::is_in_group(container)
+        rswarm_agent::is_in_group(container)
             && id.and_then(|id| assignment.tasks.get(&id.task)).is_none_or(|task| !task.is_terminal)
     };
     let find = move || {
@@ -240,7 +240,7 @@ async fn can_be_pulled_again(member: &Member, store: &Store, candidate: &Evictab
     {
         return false;
     }
-    let registries = crate::registry_credentials::for_namespace(&host.registries, store.namespace());
+    let registries = rswarm_base::registry_credentials::for_namespace(&host.registries, store.namespace());
     for name in &candidate.user_names {
         // For a namespace's private image, query only a repository that it has a digest from: anyone can tag an image
         // with a registry that the namespace may not contact.

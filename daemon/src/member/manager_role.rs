@@ -2,13 +2,13 @@
 //! failure, and shuts it down when its Raft log is lost or belongs to an earlier cluster epoch.
 
 use super::{Denial, Member};
-use crate::agent::{self, MemberStatus};
-use crate::identity::Identity;
-use crate::identity::lock::DiskLock;
-use crate::manager::{LogLocation, Manager, log_identity};
-use crate::timer::sleep_coalesced;
 use anyhow::{Context, Result, bail, ensure};
+use rswarm_agent::{self as agent, MemberStatus};
+use rswarm_base::identity::Identity;
+use rswarm_base::identity::lock::DiskLock;
+use rswarm_base::timer::sleep_coalesced;
 use rswarm_control::ids::ClusterId;
+use rswarm_manager::{LogLocation, Manager, log_identity};
 use rswarm_proto::v1 as pb;
 use rswarm_raft::{ClusterEpoch, OpenError};
 use std::path::Path;
@@ -379,7 +379,7 @@ async fn confirmed_leader(log: &rswarm_raft::Log) -> Option<String> {
 
 async fn force_new_cluster(location: LogLocation, local_member: rswarm_raft::Member) -> Result<ClusterEpoch> {
     let tail = u32::from_le_bytes(rswarm_proto::secret::random_bytes());
-    let forced = crate::background::spawn_blocking(move || {
+    let forced = rswarm_base::background::spawn_blocking(move || {
         log_identity::check_before_open(&location.state_dir, location.member_id)?;
         Ok(rswarm_raft::force_new_cluster(&location.config(), &local_member, tail)?)
     });

@@ -2,12 +2,12 @@
 //! accepted, but only for the renewal.
 
 use super::Member;
-use crate::clock;
-use crate::failpoint;
-use crate::identity::{Identity, ManagerAddr, ca};
-use crate::rpc::dial::Purpose;
 use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::select_ok;
+use rswarm_base::clock;
+use rswarm_base::failpoint;
+use rswarm_base::identity::{Identity, ManagerAddr, ca};
+use rswarm_base::rpc::dial::Purpose;
 use rswarm_control::root_ca;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::join_client::JoinClient;

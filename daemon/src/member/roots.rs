@@ -2,9 +2,9 @@
 //! root, and reports its progress.
 
 use super::{Denial, Member};
-use crate::identity::tls::Credentials;
-use crate::identity::{Identity, ca, token};
 use anyhow::{Context, Result, ensure};
+use rswarm_base::identity::tls::Credentials;
+use rswarm_base::identity::{Identity, ca, token};
 use rswarm_proto::v1 as pb;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;

@@ -1,9 +1,9 @@
 //! Replicates all retained uploads to every manager, and removes uploads that a node no longer needs.
 
 use super::Member;
-use crate::timer::sleep_coalesced;
-use crate::uploads::{LABEL, blocking, remote_error};
 use anyhow::Result;
+use rswarm_base::timer::sleep_coalesced;
+use rswarm_base::uploads::{LABEL, blocking, remote_error};
 use rswarm_control::model::NodeCondition;
 use rswarm_control::problems::Kind;
 use rswarm_control::uploads;

@@ -7,11 +7,11 @@ mod provider;
 
 pub use provider::{Provider, parse_roots};
 
-use crate::authentication;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine as _};
 use id_token::{IdToken, Nonce};
 use provider::{endpoint, provider_error};
 use ring::digest::{SHA256, digest};
+use rswarm_base::authentication;
 use rswarm_control::accounts::{LoginCredential, is_secure_url, oidc_user_name};
 use rswarm_control::spelling::sanitize_for_display;
 use rswarm_proto::secret::random_bytes;

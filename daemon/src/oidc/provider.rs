@@ -1,12 +1,12 @@
 //! Requests to the OIDC provider, and the cache of its signing keys.
 
 use super::strings;
-use crate::background;
 use anyhow::{Context, Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use http::Request;
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, USER_AGENT};
+use rswarm_base::background;
 use rswarm_control::accounts::is_secure_url;
 use rswarm_control::model::OidcSettings;
 use rswarm_control::spelling::sanitize_for_display;

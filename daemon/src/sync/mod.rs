@@ -9,16 +9,16 @@ pub mod webhook;
 
 pub(crate) use reader::{ApplySetChecks, Reader};
 
-use crate::clock;
-use crate::manager::Leadership;
-use crate::manager::cluster::{Cluster, WriteError};
 use crate::member::Member;
-use crate::timer::sleep_coalesced;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use rswarm_base::clock;
+use rswarm_base::timer::sleep_coalesced;
 use rswarm_control::model::GitSync;
 use rswarm_control::state::{Change, State};
 use rswarm_control::time::Timestamp;
+use rswarm_manager::Leadership;
+use rswarm_manager::cluster::{Cluster, WriteError};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;

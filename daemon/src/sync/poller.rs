@@ -3,12 +3,12 @@
 use super::propose;
 use super::reader::{Checkout, Reader};
 use super::source::{ErrorKind, Head, SourceError};
-use crate::clock;
-use crate::manager::cluster::WriteError;
-use crate::manager::sync_polls::SyncPolls;
+use rswarm_base::clock;
 use rswarm_control::model::{GitSync, short_commit};
 use rswarm_control::state::Change;
 use rswarm_control::sync::{Blocker, Commit, deploy, evaluate, needs_commit, record_error, sanitize};
+use rswarm_manager::cluster::WriteError;
+use rswarm_manager::sync_polls::SyncPolls;
 use rswarm_proto::secret::random_bytes;
 use rswarm_raft::ProposeError;
 use std::collections::BTreeSet;

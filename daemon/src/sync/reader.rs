@@ -2,12 +2,12 @@
 
 use super::planned::{self, FetchKey};
 use super::source::{self, ErrorKind, Head, Layout, PrepareOptions, Remote, Revision, SourceError, Sources};
-use crate::manager::cluster::Cluster;
 use crate::member::Member;
-use crate::rpc::Connector;
 use futures_util::future::join_all;
+use rswarm_base::rpc::Connector;
 use rswarm_control::model::{DeclaredSet, GitSync, local_name, namespace_of, sibling};
 use rswarm_control::sync::{Blocker, Commit, STACKS_MAX, StackSource, conflicting_claim, stack_needs_deploy};
+use rswarm_manager::cluster::Cluster;
 use rswarm_proto::v1 as pb;
 use std::sync::Arc;
 use tokio::sync::Semaphore;

@@ -1,7 +1,7 @@
 //! Authenticates webhooks. A valid one only triggers a poll, so its body is never parsed and a replay is harmless.
 
-use crate::manager::Manager;
 use ring::hmac;
+use rswarm_manager::Manager;
 use rswarm_proto::v1 as pb;
 
 /// Verifies a webhook's token or signature and, if it is valid, triggers a poll. Returns whether it was valid.

@@ -1,11 +1,11 @@
 //! The web UI's process. It has no privileges, files, network or keys: only a socket to its daemon, on which it receives
 //! HTTP connections and opens API connections.
 
-use crate::backups::confinement::{STREAM_PAIR, isolate_process};
-use crate::gateway::sandbox::{allow, apply_seccomp_with, argument_equals, enter_cgroup};
-use crate::handover;
 use anyhow::{Context as _, Result};
 use futures_util::future::BoxFuture;
+use rswarm_base::backups::confinement::{STREAM_PAIR, isolate_process};
+use rswarm_base::gateway::sandbox::{allow, apply_seccomp_with, argument_equals, enter_cgroup};
+use rswarm_base::handover;
 use serde_json::json;
 use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};

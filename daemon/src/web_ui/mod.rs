@@ -7,11 +7,11 @@ mod process;
 
 pub use child::dispatch;
 
-use crate::gateway::ui_relay::CHUNK_BYTES;
 use crate::member::Member;
-use crate::rpc::Reply;
 use futures_util::stream::{BoxStream, StreamExt as _};
 use process::UiProcess;
+use rswarm_base::gateway::ui_relay::CHUNK_BYTES;
+use rswarm_base::rpc::Reply;
 use rswarm_proto::rpc::Service;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::web_ui_server;
@@ -42,7 +42,7 @@ impl pb::web_ui_server::WebUi for WebUi {
         let connected = self.process.open_connection().await;
         let (stream, permit) = connected.map_err(|error| Status::unavailable(format!("{error:#}")))?;
         let ((reader, mut writer), mut chunks) = (stream.into_split(), request.into_inner());
-        let upload = tokio_util::task::AbortOnDropHandle::new(crate::background::spawn(async move {
+        let upload = tokio_util::task::AbortOnDropHandle::new(rswarm_base::background::spawn(async move {
             while let Ok(Some(chunk)) = chunks.message().await
                 && writer.write_all(&chunk.data).await.is_ok()
             {}

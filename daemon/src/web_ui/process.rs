@@ -1,10 +1,10 @@
 //! Starts the web UI's process for the first request, stops it when it is idle, and reports its failures.
 
 use super::child::{COMMAND, ControlSocket, READY};
-use crate::authentication::UI_FRONT_END;
 use crate::member::Member;
-use crate::rpc::access::Peer;
 use anyhow::{Context as _, Result, bail, ensure};
+use rswarm_base::authentication::UI_FRONT_END;
+use rswarm_base::rpc::access::Peer;
 use rswarm_control::model::{Identity, IdentityKind, NodeCondition};
 use rswarm_control::problems::Kind;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};

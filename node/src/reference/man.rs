@@ -41,7 +41,7 @@ fn configuration_page(source: &str) -> Result<Page> {
     man.render_name_section(&mut text)?;
     let mut roff = Roff::new();
     roff.control("SH", ["DESCRIPTION"]).text(style_code_spans(CONFIGURATION_INTRO)).control("SH", ["KEYS"]);
-    for (header, keys) in rswarm::config::documented_tables() {
+    for (header, keys) in rswarm_base::config::documented_tables() {
         if let Some(header) = header {
             // Put the heading on its own line, because a roff macro argument cannot contain quotes.
             roff.control("SS", []).text([roman(header)]);

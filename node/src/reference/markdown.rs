@@ -45,7 +45,7 @@ fn render_index(root: &Command) -> String {
 
 fn render_configuration() -> String {
     let mut text = format!("# Configuration file\n\n{}\n", escape(CONFIGURATION_INTRO));
-    for (header, keys) in rswarm::config::documented_tables() {
+    for (header, keys) in rswarm_base::config::documented_tables() {
         text += &header.map_or("\n## Top-level keys\n".into(), |header| format!("\n## Keys of `{header}`\n"));
         for key in keys {
             let (description, default) = (escape(key.description), escape(key.default));

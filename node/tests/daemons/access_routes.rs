@@ -14,7 +14,7 @@ use tonic::body::Body;
 use tonic::codegen::{Service as _, http};
 use tonic::{Code, Status};
 
-const EXPECTED: &str = include_str!("../../../daemon/src/rpc/access/expected.txt");
+const EXPECTED: &str = include_str!("../../../daemon/base/src/rpc/access/expected.txt");
 const ROLES: [&str; 5] = ["viewer", "operator", "editor", "admin", "cluster-admin"];
 
 fn run(node: &Node<'_>, command: &str) -> CommandOutput {

@@ -41,7 +41,7 @@ fn anonymously<T: Send>(node: &Node<'_>, action: impl AsyncFnOnce(Client) -> T +
 
 fn new_request() -> pb::LogInRequest {
     pb::LogInRequest {
-        csr_pem: rswarm::identity::ca::generate_key_and_csr().unwrap().1,
+        csr_pem: rswarm_base::identity::ca::generate_key_and_csr().unwrap().1,
         ..Default::default()
     }
 }

@@ -2,8 +2,8 @@
 
 use super::super::control::{Control, rejected};
 use super::changes::submit_action;
-use crate::authentication::{self, bind_to_root, certificates, now};
-use crate::{audit_queue, clock, host_certificates};
+use rswarm_base::authentication::{self, bind_to_root, certificates, now};
+use rswarm_base::{audit_queue, clock, host_certificates};
 use rswarm_control::accounts::{
     self, AccountAction, AccountOperation, BrowserCredential, BrowserLogin, LoginCredential, NewSession,
 };

@@ -1,15 +1,15 @@
 //! Submits changes to accounts, and issues tokens.
 
 use super::super::control::Control;
-use crate::authentication::{certificates, now};
-use crate::manager::cluster::Cluster;
-use crate::rpc::Reply;
+use rswarm_base::authentication::{certificates, now};
+use rswarm_base::rpc::Reply;
 use rswarm_control::access::{Action, Caller};
 use rswarm_control::accounts::{self, AccountAction, AccountOperation as Op};
 use rswarm_control::admission::Request;
 use rswarm_control::model::AccountKind::{Group, Token, User};
 use rswarm_control::model::{AccessRole, HashedToken, OIDC_USER_PREFIX};
 use rswarm_control::state::{RequestId, State};
+use rswarm_manager::cluster::Cluster;
 use rswarm_proto::access_token::{AccessToken, TokenKind};
 use rswarm_proto::secret::random_bytes;
 use rswarm_proto::v1 as pb;

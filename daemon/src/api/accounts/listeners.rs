@@ -1,10 +1,10 @@
 //! Reads and updates the remote access settings, and collects the status of each manager's API listener.
 
 use super::super::control::Control;
-use crate::authentication::{certificates, token_uses};
-use crate::rpc::Reply;
-use crate::rpc::dial::{Dialer, Purpose};
 use crate::{api_listener, oidc};
+use rswarm_base::authentication::{certificates, token_uses};
+use rswarm_base::rpc::Reply;
+use rswarm_base::rpc::dial::{Dialer, Purpose};
 use rswarm_control::accounts::{AccessUpdate, AccountOperation};
 use rswarm_control::model::{Node, Role, SecretString};
 use rswarm_control::state::{RequestId, State};

@@ -1,7 +1,7 @@
 //! Lists users, grants and tokens, without their hashes.
 
 use super::listeners::ManagerReport;
-use crate::authentication::{certificates, now};
+use rswarm_base::authentication::{certificates, now};
 use rswarm_control::access::{Action, Caller};
 use rswarm_control::model::AccountKind::{Group, Token, User};
 use rswarm_control::model::{Account, Grant};

@@ -2,13 +2,13 @@
 
 use super::super::control::{Control, rejected, request_id};
 use super::changes::submit_action;
-use crate::audit_queue;
-use crate::authentication::certificates::{self, UserSubject};
-use crate::authentication::rate_limit::RateLimiter;
-use crate::authentication::{self, now};
 use crate::oidc::{self, OidcError, Provider};
-use crate::rpc::Reply;
 use pb::log_in_request::Credential;
+use rswarm_base::audit_queue;
+use rswarm_base::authentication::certificates::{self, UserSubject};
+use rswarm_base::authentication::rate_limit::RateLimiter;
+use rswarm_base::authentication::{self, now};
+use rswarm_base::rpc::Reply;
 use rswarm_control::accounts::{self, AccountAction, AccountOperation, Login, LoginCredential};
 use rswarm_control::http::ui;
 use rswarm_control::model::{AccountKind, AuditRecord, Identity, IdentityKind, LoginSession};

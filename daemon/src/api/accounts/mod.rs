@@ -8,8 +8,8 @@ mod lists;
 mod login;
 
 use super::control::{Control, rejected, request_id};
-use crate::authentication::now;
-use crate::rpc::Reply;
+use rswarm_base::authentication::now;
+use rswarm_base::rpc::Reply;
 use rswarm_control::State;
 use rswarm_control::access::Action;
 use rswarm_control::accounts::{self, AccountOperation as Op, ONE_TIME_TOKEN_LIFETIME};

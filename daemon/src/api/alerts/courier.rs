@@ -2,7 +2,7 @@
 //! others.
 
 use super::{EVALUATION_INTERVAL, payload, webhook};
-use crate::clock;
+use rswarm_base::clock;
 use rswarm_control::alerts::{DeliveryError, Heartbeat, Notifier, Observation};
 use rswarm_control::model::{AlertEvent, AlertReceiver};
 use rswarm_control::{State, Timestamp};

@@ -3,8 +3,8 @@
 use super::courier::cluster_now;
 use super::{payload, webhook};
 use crate::api::control::{Control, rejected, request_id};
-use crate::rpc::Reply;
 use futures_util::future::OptionFuture;
+use rswarm_base::rpc::Reply;
 use rswarm_control::access::Action;
 use rswarm_control::admission::{AlertAction, Request as AdmissionRequest, find_receiver};
 use rswarm_control::model::{

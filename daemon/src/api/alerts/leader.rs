@@ -3,12 +3,12 @@
 
 use super::courier::{AlertSender, cluster_now};
 use crate::api::{problems, status};
-use crate::manager::{Manager, leader_hint};
 use crate::member::Member;
 use rswarm_control::access::Caller;
 use rswarm_control::alerts::{Observation, leader_seed};
 use rswarm_control::model::AlertReceiver;
 use rswarm_control::problems::Subject;
+use rswarm_manager::{Manager, leader_hint};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 

@@ -7,9 +7,9 @@ mod payload;
 mod quorum;
 mod webhook;
 
-use crate::manager::Manager;
 use crate::member::Member;
-use crate::timer::sleep_coalesced;
+use rswarm_base::timer::sleep_coalesced;
+use rswarm_manager::Manager;
 use std::sync::Arc;
 use std::time::Duration;
 

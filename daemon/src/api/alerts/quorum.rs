@@ -3,12 +3,12 @@
 
 use super::courier::{AlertSender, cluster_now};
 use crate::api::problems::membership_problem;
-use crate::manager::{Manager, leader_hint};
 use crate::member::Member;
 use prost::Message as _;
 use rswarm_control::alerts::{Observation, leader_seed, quorum_seed};
 use rswarm_control::model::{AlertOutbox, AlertReceiver, NodeCondition};
 use rswarm_control::problems::{Kind, Subject};
+use rswarm_manager::{Manager, leader_hint};
 use rswarm_proto::v1 as pb;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -68,7 +68,7 @@ pub(super) async fn run(member: &Member, manager: &Arc<Manager>) {
 fn describe_outage(manager: &Manager) -> Option<String> {
     let log = manager.cluster().log();
     let raft = log.status();
-    let (voters, host) = (raft.voters.len(), crate::machine::hostname);
+    let (voters, host) = (raft.voters.len(), rswarm_base::machine::hostname);
     // Also require contact with a quorum, because a restarted manager remembers a leader that it has not heard from
     // yet.
     let has_leader = leader_hint(&raft).is_some() && (voters < 2 || raft.quorum_seen_at.is_some());

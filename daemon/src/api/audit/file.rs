@@ -2,8 +2,8 @@
 //! rotated at any time. A cursor in the state directory lets a restarted daemon catch up.
 
 use super::RETRY_DELAY;
-use crate::background;
 use crate::member::Member;
+use rswarm_base::background;
 use rswarm_control::model::NodeCondition;
 use rswarm_control::problems::Kind;
 use rswarm_formats::docker::audit::json_line;

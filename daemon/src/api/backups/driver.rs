@@ -2,15 +2,15 @@
 //! leader reattaches to volume backups in progress, but restarts a backup of the cluster state.
 
 use super::volume_run;
-use crate::backups::resolve;
-use crate::manager::{Leadership, Manager};
 use crate::member::Member;
-use crate::timer::sleep_coalesced;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use rswarm_base::backups::resolve;
+use rswarm_base::timer::sleep_coalesced;
 use rswarm_control::admission::{BackupAction, Request};
 use rswarm_control::backups::check_backup_is_off_node;
 use rswarm_control::model::{BackupPolicy, BackupResult, BackupRun};
+use rswarm_manager::{Leadership, Manager};
 use rswarm_proto::v1 as pb;
 use std::collections::BTreeSet;
 use std::sync::Arc;

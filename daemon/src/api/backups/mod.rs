@@ -8,8 +8,8 @@ mod verify;
 mod volume_run;
 
 use super::control::{Control, rejected};
-use crate::backups::Access;
-use crate::rpc::{Reply, Stream};
+use rswarm_base::backups::Access;
+use rswarm_base::rpc::{Reply, Stream};
 use rswarm_control::access::Action;
 use rswarm_control::admission::require_feature_level;
 use rswarm_control::model::namespace_of;
@@ -77,7 +77,7 @@ impl Control {
     fn audit_snapshot(&self, action: &str, volume: &str, snapshot: &pb::BackupSnapshot) {
         let mut record = audit::record(&self.caller().identity, action, namespace_of(volume), volume);
         record.detail = format!("snapshot {}", backups::short_id(&snapshot.id));
-        crate::audit_queue::push(record);
+        rswarm_base::audit_queue::push(record);
     }
 
     /// The context that this manager needs to access backup repositories.

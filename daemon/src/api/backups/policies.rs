@@ -1,11 +1,11 @@
 //! Changes backup policies, and streams the progress of their runs.
 
 use crate::api::control::{Control, is_already_applied, rejected, request_id};
-use crate::backups::{Repository, resolve};
-use crate::rpc::{Stream, stream_from_channel};
 use futures_util::future::try_join_all;
 use pb::backup_event::What;
 use pb::change_backup_policy_request::Action;
+use rswarm_base::backups::{Repository, resolve};
+use rswarm_base::rpc::{Stream, stream_from_channel};
 use rswarm_control::admission::{self, BackupAction};
 use rswarm_control::model::BackupSpec;
 use rswarm_control::{State, backups};
@@ -76,7 +76,7 @@ pub(super) async fn watch(
     let (cluster, leadership) =
         (control.cluster()?, control.manager()?.leadership().ok_or_else(leader_changed)?);
     let (sink, events) = mpsc::channel(4);
-    crate::background::spawn(async move {
+    rswarm_base::background::spawn(async move {
         let (mut applied, mut progress) = (cluster.view().watch(), leadership.backup_progress.subscribe());
         let mut sent = None;
         let end = loop {

@@ -5,10 +5,10 @@ pub(super) mod download;
 
 use super::snapshots::{SnapshotSource, to_message};
 use crate::api::control::{Control, rejected};
-use crate::clock;
-use crate::rpc::{Sink, Stream, stream_from_channel};
 use download::{download, is_lost, wait_until};
 use pb::restore_volume_event::{Done, What};
+use rswarm_base::clock;
+use rswarm_base::rpc::{Sink, Stream, stream_from_channel};
 use rswarm_control::admission::{self, BackupAction, Request};
 use rswarm_control::backups::restore::{self as plan, LATEST};
 use rswarm_control::model::{Node, Upload, VolumeOrigin};
@@ -47,7 +47,7 @@ pub(super) async fn restore(
     }
     let (sink, events) = mpsc::channel(16);
     let job = RestoreJob { control: control.clone(), source, request, sink };
-    crate::background::spawn(async move {
+    rswarm_base::background::spawn(async move {
         tokio::select! {
             () = job.sink.closed() => {}
             result = job.run() => if let Err(status) = result {

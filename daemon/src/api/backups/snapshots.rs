@@ -1,8 +1,8 @@
 //! Reads the lists of snapshots from backup destinations.
 
 use crate::api::control::{Control, rejected};
-use crate::backups::{Access, Repository, resolve};
 use futures_util::future::join_all;
+use rswarm_base::backups::{Access, Repository, resolve};
 use rswarm_control::access::{Action, Caller};
 use rswarm_control::admission::require_feature_level;
 use rswarm_control::backups::SnapshotInfo;

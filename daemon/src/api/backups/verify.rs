@@ -5,17 +5,17 @@ mod check;
 use super::restore::download::{download, is_lost, record_repository_problem, wait_until};
 use super::snapshots::{SnapshotSource, to_message};
 use crate::api::control::{Control, rejected};
-use crate::clock;
-use crate::manager::cluster::Cluster;
-use crate::rpc::{Sink, Stream, stream_from_channel};
 use check::VerifyOutcome;
 use pb::verify_volume_event::{Done, What};
+use rswarm_base::clock;
+use rswarm_base::rpc::{Sink, Stream, stream_from_channel};
 use rswarm_control::admission::{BackupAction, Request};
 use rswarm_control::backups::SnapshotInfo;
 use rswarm_control::backups::restore::LATEST;
 use rswarm_control::backups::verify::{LEASE, Verification, renew_lease, scratch_volumes};
 use rswarm_control::model::BackupVerification;
 use rswarm_control::state::State;
+use rswarm_manager::cluster::Cluster;
 use rswarm_proto::secret::random_bytes;
 use rswarm_proto::v1 as pb;
 use std::time::Duration;
@@ -38,7 +38,7 @@ pub(super) async fn verify(
     let (sink, events) = mpsc::channel(16);
     let job =
         VerifyJob { control: control.clone(), cluster: control.cluster()?, source, request, id, plan, sink };
-    crate::background::spawn(async move {
+    rswarm_base::background::spawn(async move {
         let result = tokio::select! {
             () = job.sink.closed() => Err(Status::cancelled("the client has disconnected")),
             status = job.hold_lease() => Err(status),

@@ -1,10 +1,10 @@
 //! Starts and monitors a volume's backup on its node, and stops the volume's tasks while the node requests that.
 
 use super::driver::{RETRY_DELAY, RunDriver};
-use crate::backups::store;
-use crate::rpc::dial::Purpose;
 use futures_util::future::join_all;
 use pb::backup_agent_client::BackupAgentClient;
+use rswarm_base::backups::store;
+use rswarm_base::rpc::dial::Purpose;
 use rswarm_control::admission::BackupAction;
 use rswarm_control::model::{BackupResult, Consistency, namespace_of};
 use rswarm_control::{NodeId, backups};

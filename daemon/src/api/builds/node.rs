@@ -5,9 +5,9 @@ use crate::api::control::Control;
 use crate::api::images::check_registry_access;
 use crate::api::local::error_status;
 use crate::api::local_access::LocalCall;
-use crate::{audit_queue, builds, registry_credentials};
 use anyhow::{Context as _, Result, anyhow, ensure};
 use futures_util::future::BoxFuture;
+use rswarm_base::{audit_queue, builds, registry_credentials};
 use rswarm_builder::{Node, StepNetwork};
 use rswarm_containers::image::{Image, Platform, PullProgress, Reference, Store};
 use rswarm_control::access::Action;
@@ -100,7 +100,7 @@ impl Node for BuildNode {
                     status.message()
                 )
             })?;
-            builds::create_egress_network(member.agent().overlay(), crate::agent::embedded_dns_config).await
+            builds::create_egress_network(member.agent().overlay(), rswarm_agent::embedded_dns_config).await
         })
     }
 

@@ -2,10 +2,10 @@
 //! lose the only copy of the new image with this node.
 
 use crate::member::Member;
-use crate::rpc::dial::Purpose;
 use anyhow::{Context as _, Result, anyhow};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use rswarm_base::rpc::dial::Purpose;
 use rswarm_control::model::{NodeStatus, Role};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::agent_client::AgentClient;
@@ -24,9 +24,9 @@ pub(super) async fn copy_to_second_manager(
     for node in state.nodes().filter(|node| node.role == Role::Manager && node.status == NodeStatus::Ready) {
         let (id, hostname, request) = (node.id.to_string(), node.hostname.clone(), request.clone());
         if id != own_id {
-            let request = crate::image_namespace::request(request, namespace);
+            let request = rswarm_base::image_namespace::request(request, namespace);
             let mut client = AgentClient::new(member.dialer().channel(&id, &node.addr, Purpose::Calls)?);
-            copies.push(crate::background::spawn(async move {
+            copies.push(rswarm_base::background::spawn(async move {
                 match tokio::time::timeout(TIMEOUT, client.copy_image(request)).await {
                     Ok(Ok(_)) => Ok(()),
                     Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {

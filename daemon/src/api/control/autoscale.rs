@@ -3,7 +3,7 @@
 use super::{
     Control, is_already_applied, rejected, request_id, update_service_response, version, with_author,
 };
-use crate::rpc::Reply;
+use rswarm_base::rpc::Reply;
 use rswarm_control::admission::{Request as AdmissionRequest, find_service};
 use rswarm_control::model::AutoscalePolicy;
 use rswarm_control::service_warnings;

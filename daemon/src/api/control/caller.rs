@@ -64,6 +64,6 @@ impl Control {
     pub(in crate::api) fn audit_call(&self, action: &str, object: &str, detail: String) {
         let namespace = if object.is_empty() { "" } else { namespace_of(object) };
         let record = audit::record(&self.caller.identity, action, namespace, object);
-        crate::audit_queue::push(AuditRecord { detail, ..record });
+        rswarm_base::audit_queue::push(AuditRecord { detail, ..record });
     }
 }

@@ -1,7 +1,7 @@
 //! Handles the manual promotion of canaries.
 
 use super::{Control, is_already_applied, rejected, request_id, update_service_response};
-use crate::rpc::Reply;
+use rswarm_base::rpc::Reply;
 use rswarm_control::admission::{self, find_service};
 use rswarm_proto::v1 as pb;
 use tonic::{Request, Response};

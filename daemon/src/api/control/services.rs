@@ -5,8 +5,8 @@ use super::{
     Control, is_already_applied, parse_spec, rejected, request_id, update_service_response, version,
     with_author,
 };
-use crate::background::{INLINE_OBJECTS_MAX, build_list};
-use crate::rpc::Reply;
+use rswarm_base::background::{INLINE_OBJECTS_MAX, build_list};
+use rswarm_base::rpc::Reply;
 use rswarm_control::access::Action;
 use rswarm_control::admission::{
     Rejection, Request as AdmissionRequest, RequestResult, TaskSelection, find_service,

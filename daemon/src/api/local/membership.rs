@@ -1,27 +1,27 @@
 //! Creates, joins and leaves a cluster.
 
 use super::{CATCH_UP_TIMEOUT, Local, READY_TIMEOUT};
-use crate::address;
-use crate::agent;
-use crate::clock;
-use crate::failpoint;
-use crate::gateway;
-use crate::host::HostServices;
-use crate::identity::lock::{DiskLock, fingerprint, generate_unlock_key};
-use crate::identity::token::JoinToken;
-use crate::identity::{Identity, ManagerAddr, ca, token};
-use crate::manager::{self, Manager};
 use crate::member::{self, BootstrapManager, Member};
 use crate::membership::Membership;
-use crate::rpc::dial::{self, Purpose};
-use crate::rpc::listen;
-use crate::{config, doctor};
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use rswarm_agent as agent;
+use rswarm_base::address;
+use rswarm_base::clock;
+use rswarm_base::failpoint;
+use rswarm_base::gateway;
+use rswarm_base::host::HostServices;
+use rswarm_base::identity::lock::{DiskLock, fingerprint, generate_unlock_key};
+use rswarm_base::identity::token::JoinToken;
+use rswarm_base::identity::{Identity, ManagerAddr, ca, token};
+use rswarm_base::rpc::dial::{self, Purpose};
+use rswarm_base::rpc::listen;
+use rswarm_base::{config, doctor};
 use rswarm_containers::wall_clock;
 use rswarm_control::ids::RaftId;
 use rswarm_control::model::{Availability, JoinTokens, Role, SecretString, Settings};
 use rswarm_control::state::{Change, State};
 use rswarm_control::{address_pools, admission, autolock};
+use rswarm_manager::{self as manager, Manager};
 use rswarm_netoverlay::peer::Underlay;
 use rswarm_proto::headers::{REQUEST_ID, request_id};
 use rswarm_proto::secret::random_bytes;
@@ -229,7 +229,7 @@ pub(super) async fn announce_leave(
     member: &Member,
     pb::LeaveRequest { force, keep_volumes }: pb::LeaveRequest,
 ) -> Result<Vec<String>> {
-    use crate::rpc::forward::FindLeader;
+    use rswarm_base::rpc::forward::FindLeader;
     let request = pb::LeaveClusterRequest { node: member.node.to_string(), force, keep_volumes };
     if let Some(manager) = member.manager() {
         let managers = manager.cluster().state().nodes().filter(|node| node.role == Role::Manager).count();
@@ -239,7 +239,7 @@ pub(super) async fn announce_leave(
         if manager.leadership().is_some() {
             manager.cluster().log().transfer_leadership(None).await.context("cannot transfer leadership")?;
         }
-        let crate::rpc::forward::Leader::Other { channel, .. } = member.leader().await? else {
+        let rswarm_base::rpc::forward::Leader::Other { channel, .. } = member.leader().await? else {
             bail!("leadership was not transferred");
         };
         return Ok(pb::control_client::ControlClient::new(channel)
@@ -265,7 +265,7 @@ impl Local {
         let availability = availability(request.availability())?;
         let defaults = Settings {
             address_pools: address_pools::default_pools(),
-            stability_period: crate::machine::stability_period()?,
+            stability_period: rswarm_base::machine::stability_period()?,
             ..Settings::default()
         };
         let settings = super::super::pools::apply(defaults, request.address_pools.as_ref())?;
@@ -292,10 +292,10 @@ impl Local {
             ca_key_pem: SecretString(root.key_pem.clone()),
             tokens: tokens.clone(),
             settings,
-            hostname: crate::machine::hostname(),
+            hostname: rswarm_base::machine::hostname(),
             addr: advertise.to_string(),
             availability,
-            description: crate::machine::describe(
+            description: rswarm_base::machine::describe(
                 &host_services,
                 Underlay::for_address(advertise.ip()).await,
             )
@@ -420,12 +420,15 @@ impl Local {
         let node_request = pb::IssueCertificateRequest {
             csr_pem,
             secret: token.secret.clone(),
-            hostname: crate::machine::hostname(),
+            hostname: rswarm_base::machine::hostname(),
             addr: advertise.to_string(),
             availability: pb::Availability::from(availability).into(),
             description: Some(
-                (&crate::machine::describe(&host_services, Underlay::for_address(advertise.ip()).await)
-                    .await)
+                (&rswarm_base::machine::describe(
+                    &host_services,
+                    Underlay::for_address(advertise.ip()).await,
+                )
+                .await)
                     .into(),
             ),
         };
@@ -434,7 +437,7 @@ impl Local {
         ensure!(
             token::digest(&ca::pem_to_der(&issued.ca_pem)?) == token.digest,
             "{}",
-            crate::identity::tls::ForeignCa
+            rswarm_base::identity::tls::ForeignCa
         );
         let role = issued.role();
         let also_trusted = issued.roots.take().map(|roots| roots.also).unwrap_or_default();

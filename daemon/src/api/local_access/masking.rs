@@ -1,7 +1,7 @@
 //! Removes what a caller may not see from this machine's containers, images and events.
 
 use super::LocalCall;
-use crate::activity::NAMESPACE_ATTRIBUTE;
+use rswarm_base::activity::NAMESPACE_ATTRIBUTE;
 use rswarm_control::assignment::has_strict_env;
 use rswarm_control::hidden::{Masking, REDACTED, VISIBLE_LABEL, contains_secret};
 use rswarm_control::model::{DEFAULT_NAMESPACE, TaskSpec, namespace_of};

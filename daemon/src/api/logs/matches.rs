@@ -1,7 +1,7 @@
 //! Receives the matching lines of one container from its node.
 
-use crate::agent::log_stream::FILTERED_HEADER;
 use futures_util::{Stream, StreamExt as _};
+use rswarm_agent::log_stream::FILTERED_HEADER;
 use rswarm_containers::executor::{LineFilter, LogPattern, MatchedLine};
 use rswarm_proto::v1 as pb;
 use tokio::sync::mpsc;
@@ -30,7 +30,8 @@ pub(super) async fn forward(
     loop {
         let batch = batches.next().await;
         let is_last = batch.is_none();
-        let work = crate::background::spawn_blocking(move || (filter_batch(&mut filter, batch), filter));
+        let work =
+            rswarm_base::background::spawn_blocking(move || (filter_batch(&mut filter, batch), filter));
         let found;
         (found, filter) = work.await.map_err(|error| Status::internal(error.to_string()))?;
         for line in found {

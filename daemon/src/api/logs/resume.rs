@@ -1,8 +1,8 @@
 //! Resumes following a container's log after its node was unreachable, without losing or repeating lines.
 
-use crate::manager::cluster::StateView;
 use rswarm_control::model::Task;
 use rswarm_control::state::State;
+use rswarm_manager::cluster::StateView;
 use rswarm_proto::v1 as pb;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 

@@ -5,13 +5,13 @@ use super::matches;
 use super::resume::Cursor;
 use super::selection::{ContainerLog, Selection};
 use super::sorter::Sorter;
-use crate::agent::log_stream::{compile, sleep_past_deadline};
-use crate::manager::cluster::StateView;
-use crate::rpc::dial::{Dialer, Purpose};
-use crate::rpc::{Reply, Sink, stream_from_channel};
 use futures_util::future::{Either, ready};
 use futures_util::stream::{self, FuturesUnordered, StreamExt as _, TryStreamExt as _};
+use rswarm_agent::log_stream::{compile, sleep_past_deadline};
+use rswarm_base::rpc::dial::{Dialer, Purpose};
+use rswarm_base::rpc::{Reply, Sink, stream_from_channel};
 use rswarm_containers::executor::LogPattern;
+use rswarm_manager::cluster::StateView;
 use rswarm_proto::v1 as pb;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,7 +35,7 @@ pub async fn start(
     selection: Selection,
     request: pb::SearchLogsRequest,
     dialer: Arc<Dialer>,
-) -> Reply<crate::rpc::Stream<pb::LogLine>> {
+) -> Reply<rswarm_base::rpc::Stream<pb::LogLine>> {
     if request.until_ms != 0 && request.until_ms < request.since_ms {
         return Err(Status::invalid_argument("the time range is empty: `since` is later than `until`"));
     }
@@ -45,7 +45,7 @@ pub async fn start(
     let (output, lines) = mpsc::channel(QUEUE_CAPACITY);
     let search = Search { request, filter, pattern, dialer, output, is_incomplete: AtomicBool::new(false) };
     let (sink, receiver) = mpsc::channel(QUEUE_CAPACITY);
-    crate::background::spawn(async move {
+    rswarm_base::background::spawn(async move {
         let work = async {
             let searching = async { Ok::<_, Status>(Box::pin(search.run(view, selection)).await) };
             // The search's result is wrapped in `Ok`, so that its error does not make `try_join!` cancel the delivery

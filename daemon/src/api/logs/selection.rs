@@ -1,11 +1,11 @@
 //! Resolves the services, stack and labels of a log search to containers.
 
 use super::{LogSource, LogTarget, log_sources};
-use crate::manager::cluster::rejection_status;
 use rswarm_control::admission::{Rejection, find_running_task, find_service, no_such_service_or_task};
 use rswarm_control::ids::ContainerId;
 use rswarm_control::model::{Labels, QualifiedName, STACK_LABEL, Service, sibling};
 use rswarm_control::state::State;
+use rswarm_manager::cluster::rejection_status;
 use rswarm_proto::v1 as pb;
 use std::collections::BTreeMap;
 use tonic::Status;

@@ -4,9 +4,8 @@ mod sets;
 
 use super::control::{Control, is_already_applied, rejected, request_id};
 use super::set::apply_set_response;
-use crate::manager::Leadership;
-use crate::rpc::Reply;
 use crate::sync::source::check_allowed_signers;
+use rswarm_base::rpc::Reply;
 use rswarm_control::access::Action;
 use rswarm_control::admission::{
     Request as AdmissionRequest, SyncAction, admit_as, find_sync, sync_rollback_targets,
@@ -14,6 +13,7 @@ use rswarm_control::admission::{
 use rswarm_control::http::webhooks;
 use rswarm_control::model::{DeclaredSet, GitSync, QualifiedName, SyncSecrets, SyncSpec};
 use rswarm_control::state::{RequestId, State};
+use rswarm_manager::Leadership;
 use rswarm_proto::v1 as pb;
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,9 +2,9 @@
 
 use crate::api::control::Control;
 use crate::api::set_images::keep_existing_digests;
-use crate::clock;
 use crate::sync::source::SourceError;
 use crate::sync::{ApplySetChecks, Reader};
+use rswarm_base::clock;
 use rswarm_containers::image::{Reference, is_builtin};
 use rswarm_control::admission::{OwnedObjects, Request, admit_as, qualified_set};
 use rswarm_control::model::{ContainerSpec, DeclaredSet, GitSync, namespace_of};
@@ -56,7 +56,7 @@ impl ApplySetChecks for Control {
         let now = clock::cluster_time_after(state.cluster_time());
         let admitted = admit_as(&state, control.caller(), None, &request, now);
         let (changes, _) = admitted.map_err(|error| Blocker::Unavailable(error.to_string()))?;
-        crate::manager::interpreted_secrets::check(&state, &changes, now)
+        rswarm_manager::interpreted_secrets::check(&state, &changes, now)
             .map_err(|error| Blocker::Invalid(error.to_string()))?;
         control.check_uploads(&state, &request).await.map_err(blocker)
     }

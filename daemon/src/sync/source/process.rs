@@ -1,9 +1,9 @@
 //! Runs a job in a new process, and limits its time and output.
 
 use super::protocol::{COMMAND, Job, MESSAGE_BYTES_MAX, json_line, split_message};
-use crate::backups::confinement::inherited_variables;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use bytes::Bytes;
+use rswarm_base::backups::confinement::inherited_variables;
 use rswarm_formats::files::repository::{ErrorKind, SourceError};
 use serde::de::DeserializeOwned;
 use std::os::fd::OwnedFd;

@@ -1,10 +1,10 @@
 //! Sandboxes a sync process, which gets either network access or a commit's files, and no privileges. The `confine_*`
 //! functions must be called before any threads are started.
 
-use crate::backups::confinement::{RESOLVER_FILES, STREAM_PAIR, isolate_process, network_rules};
-use crate::gateway::sandbox::{allow, apply_seccomp_with, argument_equals};
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
+use rswarm_base::backups::confinement::{RESOLVER_FILES, STREAM_PAIR, isolate_process, network_rules};
+use rswarm_base::gateway::sandbox::{allow, apply_seccomp_with, argument_equals};
 use rswarm_shim::cgroup::{Cgroup, CgroupLayout, Limits};
 use rustix::event::{PollFd, PollFlags};
 use serde_json::{Value, json};

@@ -2,12 +2,12 @@
 
 use super::super::snapshots::SnapshotSource;
 use crate::api::control::Control;
-use crate::backups::store;
-use crate::manager::cluster::Cluster;
-use crate::rpc::dial::Purpose;
+use rswarm_base::backups::store;
+use rswarm_base::rpc::dial::Purpose;
 use rswarm_control::admission::{BackupAction, Request, VolumeAction};
 use rswarm_control::model::{CopyLocation, Node};
 use rswarm_control::state::State;
+use rswarm_manager::cluster::Cluster;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::backup_agent_client::BackupAgentClient;
 use std::time::Duration;

@@ -2,9 +2,9 @@
 
 use super::{VerifyJob, is_lost, wait_until};
 use crate::api::control::rejected;
-use crate::rpc::dial::Purpose;
 use futures_util::{StreamExt as _, stream};
 use pb::enter_output::What as Output;
+use rswarm_base::rpc::dial::Purpose;
 use rswarm_control::backups::verify::no_check_error;
 use rswarm_control::model::{Health, Observed, Task};
 use rswarm_control::state::State;

@@ -2,11 +2,11 @@
 
 use super::super::Control;
 use super::write::Mode;
-use crate::manager::cluster::Cluster;
-use crate::timer::sleep_coalesced;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use rswarm_base::timer::sleep_coalesced;
 use rswarm_kubernetes::write::{FollowUp, due_follow_ups, has_follow_ups};
+use rswarm_manager::cluster::Cluster;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -50,7 +50,8 @@ impl Control {
         let (mut names, mut running) = (BTreeSet::new(), FuturesUnordered::new());
         loop {
             let state = cluster.state();
-            for (name, work) in due_follow_ups(&state, crate::clock::cluster_time_after(state.cluster_time()))
+            for (name, work) in
+                due_follow_ups(&state, rswarm_base::clock::cluster_time_after(state.cluster_time()))
             {
                 if names.insert(name.clone()) {
                     running.push(Box::pin(self.follow_up(name, work)));

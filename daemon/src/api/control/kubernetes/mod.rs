@@ -6,7 +6,7 @@ mod wire;
 mod write;
 
 use super::{Control, request_id};
-use crate::rpc::Reply;
+use rswarm_base::rpc::Reply;
 use rswarm_control::model::qualify;
 use rswarm_proto::{shared_view, v1 as pb};
 use std::collections::BTreeSet;

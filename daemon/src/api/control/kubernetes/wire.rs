@@ -105,7 +105,7 @@ pub(super) fn dry_run_response(
         format: crate::api::dry_run::PLAN_FORMAT,
         cluster: state.cluster().map(|it| it.id.to_string()).unwrap_or_default(),
         index,
-        at_ms: crate::clock::cluster_time_after(state.cluster_time()).0,
+        at_ms: rswarm_base::clock::cluster_time_after(state.cluster_time()).0,
         request: Some(pb::PlannedRequest { what: Some(What::WriteObjects(request.encode_to_vec().into())) }),
         outcome: Some(response.clone()),
     };

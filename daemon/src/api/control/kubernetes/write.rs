@@ -198,8 +198,8 @@ impl Control {
         work: impl FnOnce(&State, &Caller, Timestamp) -> Result<T, Rejection> + Send + 'static,
     ) -> Result<T, Status> {
         let (state, caller) = (self.unrestricted_state()?, self.caller.clone());
-        let now = crate::clock::cluster_time_after(state.cluster_time());
-        let result = crate::background::spawn_blocking(move || work(&state, &caller, now)).await;
+        let now = rswarm_base::clock::cluster_time_after(state.cluster_time());
+        let result = rswarm_base::background::spawn_blocking(move || work(&state, &caller, now)).await;
         result
             .map_err(|error| Status::internal(format!("cannot translate the objects: {error}")))?
             .map_err(rejected)

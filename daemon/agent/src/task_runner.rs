@@ -1,0 +1,730 @@
+//! Executes single steps for a task: creates and removes its sandbox and its container. Every step is
+//! idempotent.
+
+use super::host_paths::{self, MountedVolumes, ProgressCallback, await_paths};
+use super::payloads::PayloadStore;
+use super::volumes::NodeVolumes;
+use super::{accept_queue, group_store, volume_reports};
+use anyhow::{Context, Result, anyhow, bail};
+use rswarm_base::task_sockets::{self, TaskSockets};
+use rswarm_base::uploads::{self, Fetcher};
+use rswarm_containers::cdi::DeviceRegistry;
+use rswarm_containers::executor::{self, ContainerRequest, Executor};
+use rswarm_containers::image::{self, ImageConfig, Reference, RegistrySettings, Store};
+use rswarm_containers::volume::{self, VolumePin, VolumeStore};
+use rswarm_control::assignment::AssignedTask;
+use rswarm_control::ids::{ContainerId, TaskId};
+use rswarm_control::liveness::LEASE_GRACE;
+use rswarm_control::model::{
+    CONTAINERS_MAX, ContainerRole, ContainerSpec, Mount, Propagation, STACK_LABEL, local_name, namespace_of,
+    signal_number,
+};
+use rswarm_control::template::Placeholders;
+use rswarm_control::volume_copies::MoveImage;
+use rswarm_control::worker::Observation;
+use rswarm_netoverlay::table::NetworkId;
+use rswarm_netoverlay::{AttachRequest, Overlay};
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The holder name for the lease that keeps a container's image from being removed.
+pub fn image_lease_holder(container: &str) -> String {
+    format!("task-{container}")
+}
+
+/// Prepares, starts, updates, stops and removes tasks on this node.
+#[derive(Clone)]
+#[allow(missing_docs, reason = "the names and types say it")]
+pub struct TaskRunner {
+    pub event_log: Arc<rswarm_base::activity::EventLog>,
+    pub executor: Arc<Executor>,
+    pub images: Arc<Store>,
+    pub registries: Arc<RegistrySettings>,
+    pub volumes: Arc<VolumeStore>,
+    pub node_volumes: NodeVolumes,
+    pub upload_fetcher: Arc<Fetcher>,
+    /// The overlay, which connects containers to networks.
+    pub overlay: Overlay,
+    /// This node's id, which is passed on to containers.
+    pub node: String,
+    /// This node's address, which containers may reach through an `/etc/hosts` entry.
+    pub address: IpAddr,
+    /// The directories of CDI files, which define devices.
+    pub cdi_spec_dirs: Vec<PathBuf>,
+    /// The bytes of secrets, configs and credentials.
+    pub payloads: Arc<PayloadStore>,
+    pub api_sockets: Arc<TaskSockets>,
+}
+
+/// A task's networks and its address in each. The first network provides the default route.
+pub type NetworkAddresses = Vec<(NetworkId, Ipv4Addr)>;
+
+const NETWORK_LABEL: &str = "rswarm.network.";
+const DNS_LABEL: &str = "rswarm.dns.";
+const DNS_PORT: u16 = 53;
+pub use executor::NAME_LABEL;
+/// The label with the time of the container's creation, in milliseconds since the Unix epoch.
+pub const CREATED_LABEL: &str = "rswarm.created";
+
+/// The id of a task's first container in the executor.
+pub fn container_id(task: TaskId) -> String {
+    task.to_string()
+}
+
+/// The ID of a container's task; `None` if the container does not belong to a task.
+pub fn parse_task_id(container: &str) -> Option<TaskId> {
+    container.parse().ok().map(|id: ContainerId| id.task)
+}
+
+/// A task's image could not be pulled.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct PullError(String);
+
+impl TaskRunner {
+    /// Pulls the images, joins the networks, and creates the containers. Does nothing if they already exist.
+    ///
+    /// `attachments` are the task's networks, with its address in each.
+    pub async fn prepare(
+        &self,
+        task: &AssignedTask,
+        attachments: NetworkAddresses,
+        progress: ProgressCallback<'_>,
+    ) -> Result<()> {
+        if self.executor.inspect(&container_id(task.id)).is_ok() {
+            return Ok(());
+        }
+        // Open the payloads first: an update may remove them from the assignment during the pull.
+        let payloads = self.open_payloads(task)?;
+        // The first container is created last, so that its existence shows that the task is prepared.
+        for index in (0..task.spec.containers.len()).rev() {
+            let created = self.create_container(task, index, attachments.clone(), &payloads, progress).await;
+            if created.is_err() && task.spec.containers.len() > 1 {
+                let _ = self.remove(task.id).await;
+                return created.with_context(|| format!("container {}", task.spec.containers[index].name));
+            }
+            created?;
+        }
+        Ok(())
+    }
+
+    async fn create_container(
+        &self,
+        assigned_task: &AssignedTask,
+        index: usize,
+        attachments: NetworkAddresses,
+        payloads: &super::payloads::OpenPayloads,
+        progress: ProgressCallback<'_>,
+    ) -> Result<()> {
+        let (id, sandbox) = (assigned_task.id.container(index).to_string(), assigned_task.id.to_string());
+        let task = &*assigned_task.for_container(index);
+        let spec = &task.spec.containers[0];
+        let image_request = MoveImage {
+            image: spec.image.clone(),
+            digest: spec.image_digest.clone(),
+            uses_private_images: spec.uses_private_images,
+            registry_credential: task.registry_credential,
+        };
+        let image = self
+            .pull(&task.service_name, &image_request)
+            .await
+            .map_err(|error| PullError(format!("{error:#}")))?;
+        let (store, holder, held) = (self.images.clone(), image_lease_holder(&id), image.clone());
+        let (config, lower) = run_blocking(move || {
+            store.acquire_lease(&holder, &held)?;
+            Ok((store.config(&held)?, store.layer_dirs(&held)?))
+        })
+        .await?;
+        let mut labels = labels(task, &attachments);
+        if spec.role != ContainerRole::Init {
+            labels.extend(super::health::labels(spec, &config));
+        }
+        labels.extend(group_store::layout_label(&assigned_task.spec));
+        labels.extend([super::route_ports::exposed_port_label(&config.exposed_ports)]);
+        labels.insert(CREATED_LABEL.to_owned(), rswarm_base::clock::now().0.to_string());
+        let servers = spec.options.dns.servers.iter().enumerate();
+        labels.extend(servers.map(|(order, server)| (format!("{DNS_LABEL}{order:03}"), server.to_string())));
+        labels.extend(task_sockets::labels(spec));
+        let files = self.build_memory_files(task, payloads)?;
+        let mut request = self.build_container_request(&id, task, spec, &config, lower)?;
+        request.sandbox = assigned_task.spec.is_group().then(|| sandbox.clone());
+        let resolv_conf = tokio::fs::read_to_string("/etc/resolv.conf").await.unwrap_or_default();
+        super::profile::apply(&spec.options, self.address, &resolv_conf, &mut request);
+        request.limits = resolve_limits(task, progress).await?;
+        self.add_cdi_devices(task, spec, &mut request, progress).await?;
+        await_paths(request.host_paths(), progress).await;
+        let machine = rswarm_base::machine::hostname();
+        for path in &task.storage.create_paths {
+            host_paths::create(Placeholders::new(task, &self.node, &machine).expand(path)).await?;
+        }
+        let joined = match spec.options.host_network {
+            true => None,
+            false => {
+                let joined = self
+                    .overlay
+                    .join(build_attach_request(&sandbox, attachments, &spec.options.dns.servers))
+                    .await;
+                Some(joined.context("cannot join the task's networks")?)
+            }
+        };
+        // A fenced task starts with a short lease, which the node renews for as long as it is in contact with the
+        // managers.
+        request.lease_duration = task.spec.is_fenced().then_some(LEASE_GRACE);
+        request.netns = joined.as_ref().map(|joined| joined.netns.clone());
+        request.labels = labels;
+        request.memory_files = files;
+        let held = self.prepare_volumes(task, spec, &config, &mut request, progress).await?;
+        let served = async {
+            match joined {
+                Some(joined) => joined.wait_for_dns().await,
+                None => Ok(()),
+            }
+        };
+        let (created, served) = tokio::join!(self.executor.create(request), served);
+        let result =
+            created.map_err(Into::into).and(served.context("cannot start the DNS server for the task"));
+        drop(held);
+        if result.is_err() {
+            let _ = self.remove(task.id).await;
+        }
+        result
+    }
+
+    /// Starts a container, after refreshing its secrets and configs from `assigned`: the spec may have changed
+    /// since the container was created, and a reboot removes those files.
+    pub async fn start(
+        &self,
+        id: ContainerId,
+        assigned: Option<&AssignedTask>,
+        progress: ProgressCallback<'_>,
+    ) -> Result<()> {
+        let id = id.to_string();
+        if let Some(assigned) = assigned {
+            self.change_files(&id, assigned).await?;
+        }
+        let container = self.executor.inspect(&id)?;
+        self.api_sockets.open(&self.executor, &container).await?;
+        // Check the bind mounts again, because their file systems may have hung since the container was prepared.
+        if assigned.is_none_or(|task| task.spec.containers.iter().any(|spec| !spec.mounts.is_empty())) {
+            let bound = self.executor.bind_mounts(&id).await?;
+            await_paths(bound.into_iter().map(|bound| bound.source).collect(), progress).await;
+        }
+        let names = volume_reports::container_volumes(&container);
+        if names.is_empty() {
+            self.executor.start(&id).await?;
+            return Ok(());
+        }
+        // Acquire mount permits again, because a volume may have moved or been replaced since the container was
+        // prepared.
+        let mut permits = Vec::new();
+        for name in &names {
+            let needs_current = assigned.is_some_and(|task| task.storage.needs_current_copy.contains(name));
+            permits.push(self.node_volumes.acquire_mount_permit(name, needs_current, progress).await?);
+        }
+        if let Some(assigned) = assigned {
+            self.merge_uploads(assigned, progress).await?;
+        }
+        // Volumes on other file systems are mounted on the node only until the container has its own mounts.
+        let mounted = MountedVolumes::mount(&self.volumes, &id, names, progress).await?;
+        let (executor, volumes) = (self.executor.clone(), self.volumes.clone());
+        // Spawned to avoid cancellation: an unmount during the start would give the container an empty directory.
+        let started = rswarm_base::background::spawn(async move {
+            let started = executor.start(&id).await;
+            drop(permits);
+            host_paths::unmount(mounted).await;
+            started?;
+            volume_reports::mark_started(&volumes, volume_reports::data_volumes(&container)).await;
+            anyhow::Ok(())
+        });
+        started.await.context("panic while starting the container")?
+    }
+
+    /// Changes the resource limits, secrets and configs of a running task.
+    pub async fn update_in_place(&self, task: &AssignedTask) -> Result<()> {
+        let mut result = Ok(());
+        for index in 0..task.spec.containers.len() {
+            result = result.and(self.update_container(task, index).await);
+        }
+        result
+    }
+
+    /// Updates one container. In a group, a container that is not running is updated when it starts.
+    pub(super) async fn update_container(&self, assigned_task: &AssignedTask, index: usize) -> Result<()> {
+        let (id, task) =
+            (assigned_task.id.container(index).to_string(), &*assigned_task.for_container(index));
+        if assigned_task.spec.is_group()
+            && !matches!(self.executor.inspect(&id)?.state, executor::State::Running(_))
+        {
+            return Ok(());
+        }
+        let changed = self.change_files(&id, task).await;
+        // The limits are updated even if the files could not be changed.
+        let limits = resolve_limits(task, &|_| ()).await?;
+        self.executor.update(&id, limits).await?;
+        changed
+    }
+
+    /// Stops a task's first container. Prepared container groups are stopped separately, in stages.
+    pub async fn stop(&self, task: TaskId, grace: Duration) -> Option<Observation> {
+        self.stop_container(task.container(0), grace).await
+    }
+
+    /// Signals the container to stop, and kills it after `grace`. The exit is reported as an event. If no container is
+    /// running, returns the observation directly.
+    pub(super) async fn stop_container(&self, id: ContainerId, grace: Duration) -> Option<Observation> {
+        let (task, id) = (id.task, id.to_string());
+        let unknown_exit = Some(Observation::Ended { exit_code: None, error: String::new() });
+        let container = self.executor.inspect(&id);
+        if let Ok(executor::Container { state: executor::State::Running(running), .. }) = container
+            && !grace.is_zero()
+        {
+            accept_queue::wait_until_drained(
+                running.pid,
+                self.overlay.wait_for_in_flight(accept_queue::DRAIN_TIMEOUT),
+            )
+            .await;
+        }
+        match self.executor.stop(&id, grace).await {
+            Ok(Some(_)) => {
+                self.event_log.record_container_event(&self.executor, &id, "stop", &[]);
+                None
+            }
+            Ok(None) => unknown_exit,
+            Err(executor::Error::Unknown(_)) => {
+                // The container does not exist, but an aborted preparation may have left a sandbox to clean up.
+                if let Err(error) = self.remove(task).await {
+                    tracing::warn!(%task, error = format!("{error:#}"), "cannot clean up the task");
+                }
+                unknown_exit
+            }
+            Err(error) => {
+                tracing::warn!(%task, %error, "cannot stop the task; killing it");
+                match self.executor.kill(&id, nix::libc::SIGKILL).await {
+                    Ok(()) => None,
+                    Err(_) => unknown_exit,
+                }
+            }
+        }
+    }
+
+    /// Removes the task's containers, its sandbox and its leases on images.
+    pub async fn remove(&self, task: TaskId) -> Result<()> {
+        let count = match self.executor.inspect(&container_id(task)) {
+            Ok(first) => group_store::parse_layout(&first).map_or(1, |layout| layout.containers.len()),
+            // Without the first container, the count is unknown. Try every index, because an interrupted preparation or
+            // removal may have left others.
+            Err(_) => CONTAINERS_MAX.into(),
+        };
+        for index in 0..count {
+            self.remove_container(task.container(index).to_string()).await?;
+        }
+        self.overlay.detach(&task.to_string()).await.context("cannot remove the task's network")?;
+        let store = self.images.clone();
+        let release = move |index| store.release(&image_lease_holder(&task.container(index).to_string()));
+        run_blocking(move || (0..count).try_for_each(release)).await
+    }
+
+    async fn remove_container(&self, id: String) -> Result<()> {
+        self.executor.remove(&id).await?;
+        self.api_sockets.close(&id);
+        let (volumes, container) = (self.volumes.clone(), id.clone());
+        let unmounted = rswarm_base::background::spawn_blocking(move || volumes.unmount(&container));
+        unmounted.await.context("the volume store panicked")?;
+        self.remove_anonymous_volumes(Some(id)).await
+    }
+
+    /// Removes the unused anonymous volumes of one container, or of all containers.
+    pub async fn remove_anonymous_volumes(&self, container: Option<String>) -> Result<()> {
+        let (volumes, executor) = (self.volumes.clone(), self.executor.clone());
+        let in_use = move || executor.list().iter().flat_map(volume_reports::container_volumes).collect();
+        let removed = rswarm_base::background::spawn_blocking(move || {
+            volumes.remove_anonymous(container.as_deref(), in_use)
+        });
+        Ok(removed.await.context("the volume store panicked")??)
+    }
+
+    /// Returns the image, pulling it if this machine does not have it yet. `user` is the service or volume that needs
+    /// it, which determines the namespace.
+    pub async fn pull(&self, user: &str, request: &MoveImage) -> Result<image::Image> {
+        let MoveImage { image, digest, uses_private_images, registry_credential } = request;
+        let reference: Reference = image.parse().map_err(|error| anyhow!("{error}"))?;
+        let reference = match digest {
+            Some(digest) => reference.pinned_to(digest.parse().map_err(|error| anyhow!("{error}"))?),
+            None => reference,
+        };
+        let namespace = rswarm_control::images::image_namespace(user, *uses_private_images);
+        let images = self.images.in_namespace(namespace);
+        let (store, name) = (images.clone(), reference.to_string());
+        let may_be_private = *uses_private_images || reference.digest().is_some();
+        let resolve = if may_be_private { Store::resolve } else { Store::resolve_shared };
+        if let Ok(image) = run_blocking(move || resolve(&store, &name)).await {
+            return Ok(image);
+        }
+        let registries = self.registries_for(*registry_credential, &reference);
+        let registries = rswarm_base::registry_credentials::for_namespace(&registries, namespace);
+        Ok(images.pull(&reference, &registries, |_| {}).await?)
+    }
+
+    /// Reconnects a container that an earlier daemon started to its networks and its DNS server.
+    pub async fn resume(&self, container: &executor::Container) -> Result<()> {
+        let attached = parse_network_addresses(&container.labels);
+        if attached.is_empty() {
+            return Ok(());
+        }
+        Ok(self
+            .overlay
+            .resume(build_attach_request(&container.id, attached, &parse_dns_servers(&container.labels)))
+            .await?)
+    }
+
+    fn build_container_request(
+        &self,
+        id: &str,
+        task: &AssignedTask,
+        spec: &ContainerSpec,
+        config: &ImageConfig,
+        lower: Vec<PathBuf>,
+    ) -> Result<ContainerRequest> {
+        let machine = rswarm_base::machine::hostname();
+        let placeholders = Placeholders::new(task, &self.node, &machine);
+        let mut request = ContainerRequest::new(id, lower, command(spec, config)?);
+        request.env = self.build_env(task, spec, config, &placeholders);
+        request.user = spec.user.clone().unwrap_or_else(|| config.user.clone());
+        request.workdir = spec.workdir.clone().unwrap_or_else(|| config.working_dir.clone());
+        request.hostname = match &spec.hostname {
+            Some(name) => placeholders.expand(name),
+            // As in Docker, a container on the host network gets the node's hostname.
+            None if spec.options.host_network => machine.clone(),
+            None => String::new(),
+        };
+        request.addresses = task.addresses.iter().map(|(_, address)| IpAddr::V4(*address)).collect();
+        let retained = spec.mounts.iter().filter(|mount| !task_sockets::is_replaced_by_socket(spec, mount));
+        request.mounts = retained.filter_map(|spec| mount(spec, &placeholders)).collect();
+        request.api_socket_paths = task_sockets::socket_paths(spec);
+        request.propagation = spec.mounts.iter().filter_map(bind_propagation).collect();
+        request.privileges.read_only_root = spec.read_only;
+        request.annotations = spec.labels.clone();
+        request.init = spec.init;
+        request.tty = spec.tty;
+        request.stop_grace = spec.stop_grace;
+        request.journal_fields = super::profile::journal_fields(task, spec, &request.id);
+        request.layer_bytes = task.spec.resources.bounds.layer_bytes;
+        let signal = spec.stop_signal.clone().unwrap_or_else(|| config.stop_signal.clone());
+        if !signal.is_empty() {
+            request.stop_signal =
+                signal_number(&signal).with_context(|| format!("invalid signal `{signal}`"))?;
+        }
+        Ok(request)
+    }
+
+    /// Adds the CDI devices that the task requests.
+    async fn add_cdi_devices(
+        &self,
+        task: &AssignedTask,
+        spec: &ContainerSpec,
+        request: &mut ContainerRequest,
+        progress: ProgressCallback<'_>,
+    ) -> Result<()> {
+        let needs_no_devices =
+            task.resource_claims.is_empty() && !spec.options.devices.iter().any(|device| device.is_cdi());
+        if needs_no_devices {
+            return Ok(());
+        }
+        await_paths(self.cdi_spec_dirs.clone(), progress).await;
+        let devices = DeviceRegistry::load(&self.cdi_spec_dirs).await?;
+        devices.inject_devices(task, spec, self.executor.runtime_version().is_some(), request)
+    }
+
+    /// Creates the volumes for the task and its image, and adds their mounts to the request. The returned guard keeps
+    /// the volumes from being removed until the container uses them.
+    async fn prepare_volumes(
+        &self,
+        task: &AssignedTask,
+        spec: &ContainerSpec,
+        config: &ImageConfig,
+        request: &mut ContainerRequest,
+        progress: ProgressCallback<'_>,
+    ) -> Result<Vec<VolumePin>> {
+        let machine = rswarm_base::machine::hostname();
+        let placeholders = Placeholders::new(task, &self.node, &machine);
+        // Containers do not share anonymous volumes, even at the same path.
+        let owner = if request.id == container_id(task.id) { "" } else { spec.name.as_str() };
+        self.expand_subpaths(task, spec, request)?;
+        let declared = image_volume_mounts(config, spec, request)?;
+        let (mut pins, is_restricted) = (Vec::new(), spec.options.restricts_volumes);
+        for mount in spec.mounts.iter().chain(&declared) {
+            let Mount::Volume { source, target, read_only, no_copy, spec, upload, .. } = mount else {
+                continue;
+            };
+            if let Some(upload) = upload.as_ref().filter(|_| source.is_empty()) {
+                let source = self.prepare_immutable_copy(upload, progress).await?;
+                request.labels.insert(format!("{}{}", uploads::LABEL, upload.digest), String::new());
+                request.mounts.push(executor::Mount::Bind { source, target: target.clone(), readonly: true });
+                continue;
+            }
+            let (volumes, at) = (self.volumes.clone(), target.clone());
+            let prefix = &task.storage.anonymous_prefix;
+            let is_persistent =
+                source.is_empty() && !prefix.is_empty() && spec.options.is_empty() && !read_only;
+            let name = (!source.is_empty()).then(|| placeholders.expand(source));
+            let name = name.or_else(|| {
+                is_persistent.then(|| volume::slot_volume_name(prefix, &format!("{owner}{target}")))
+            });
+            let namespace = namespace_of(&task.service_name).to_owned();
+            let mut permit = None;
+            if let Some(name) = &name {
+                if namespace_of(name) != namespace {
+                    bail!(
+                        "invalid volume name `{}`: it is outside namespace {namespace}",
+                        name.escape_debug()
+                    );
+                }
+                // Wait for the volume's path to respond first: a hung file system mounted there must not block the
+                // volume store's lock.
+                await_paths(vec![volumes.data_path(name)?], progress).await;
+                permit = Some(
+                    self.node_volumes
+                        .acquire_mount_permit(name, task.storage.needs_current_copy.contains(name), progress)
+                        .await?,
+                );
+                if *read_only && self.node_volumes.is_on_another_node(name) {
+                    request
+                        .labels
+                        .insert(format!("{}{name}", volume_reports::PLACEHOLDER_LABEL), String::new());
+                }
+            }
+            // Do not populate a volume from the image if only a subpath of it is mounted, because the files would end
+            // up in the volume's root.
+            let no_copy = *no_copy || request.options.subpaths.contains_key(target);
+            let is_local = spec.options.is_empty() && !read_only;
+            let (layers, mut spec) = (request.lower_dirs.clone(), spec.clone());
+            for value in spec.labels.values_mut().chain(spec.options.values_mut()) {
+                *value = placeholders.expand(value);
+            }
+            if let Some(stack) = request.annotations.get(STACK_LABEL).filter(|_| is_persistent) {
+                spec.labels.insert(STACK_LABEL.to_owned(), stack.clone());
+            }
+            let container = request.id.clone();
+            let restricted = (is_restricted && !source.is_empty()).then(|| spec.clone());
+            let now = rswarm_base::clock::now().0;
+            let ready = rswarm_base::background::spawn_blocking(move || {
+                let (at, image) = ((&*container, &*at), (!no_copy).then_some(&layers[..]));
+                match name {
+                    None => volumes.prepare_anonymous(&namespace, &spec, at, image, now),
+                    Some(name) => {
+                        let new = (now, permit.as_ref().map_or(0, |permit| permit.generation));
+                        volumes
+                            .prepare_volume(&name, &spec, at, image, new)
+                            .map(|(path, pin)| (name, path, pin))
+                    }
+                }
+            });
+            let (name, mut source, pin) = ready.await.context("the volume store panicked")??;
+            if let Some(declared) = restricted {
+                let (volumes, name) = (self.volumes.clone(), name.clone());
+                let found = rswarm_base::background::spawn_blocking(move || volumes.get(&name));
+                let found = found.await.context("the volume store panicked")??;
+                rswarm_control::host_access::check_mounted_volume(
+                    &found.name,
+                    &declared,
+                    !found.spec.options.is_empty(),
+                )
+                .map_err(anyhow::Error::msg)?;
+            }
+            if let Some(upload) = upload {
+                source = self.prepare_merge(task, (&name, upload), source, progress).await?;
+            }
+            let (target, readonly) = (target.clone(), *read_only);
+            request.local_volumes.extend(is_local.then(|| (name.clone(), source.clone())));
+            request.labels.insert(format!("{}{:03}", volume::LABEL_PREFIX, pins.len()), name);
+            request.mounts.push(executor::Mount::Bind { source, target, readonly });
+            pins.push(pin);
+        }
+        // Mount parents first, because a mount hides earlier mounts beneath its target.
+        request.mounts.sort_by_key(|mount| Path::new(mount.target()).components().count());
+        Ok(pins)
+    }
+
+    /// The container's environment: first the image's variables, then those about the task and its devices,
+    /// then the service's. Later ones override earlier ones.
+    fn build_env(
+        &self,
+        task: &AssignedTask,
+        spec: &ContainerSpec,
+        config: &ImageConfig,
+        placeholders: &Placeholders<'_>,
+    ) -> Vec<String> {
+        let identity = [
+            ("RSWARM_SERVICE", local_name(&task.service_name).to_owned()),
+            ("RSWARM_SLOT", task.slot.to_string()),
+            ("RSWARM_TASK", task.id.to_string()),
+            ("RSWARM_NODE", rswarm_base::machine::hostname()),
+            ("RSWARM_NODE_ID", self.node.clone()),
+        ];
+        let injected = identity
+            .map(|(name, value)| (name.to_owned(), value))
+            .into_iter()
+            .chain(task.generic_resource_env());
+        let from_spec =
+            spec.env.iter().map(|var| format!("{}={}", var.name, placeholders.expand(&var.value)));
+        let mut env: Vec<String> = Vec::new();
+        for line in config
+            .env
+            .iter()
+            .cloned()
+            .chain(injected.map(|(name, value)| format!("{name}={value}")))
+            .chain(from_spec)
+        {
+            let name = line.split('=').next().unwrap_or_default();
+            env.retain(|existing| existing.split('=').next() != Some(name));
+            env.push(line);
+        }
+        env
+    }
+}
+
+/// Resolves a task's resource limits on a blocking thread, because I/O limits refer to devices by path.
+async fn resolve_limits(task: &AssignedTask, progress: ProgressCallback<'_>) -> Result<executor::Limits> {
+    let resources = task.spec.resources.clone();
+    await_paths(resources.bounds.io.iter().map(|bound| (&bound.device).into()).collect(), progress).await;
+    let limits = rswarm_base::background::spawn_blocking(move || super::profile::resource_limits(&resources));
+    limits.await.context("panic while reading the resource limits")?
+}
+
+/// A container's labels: its service, and its addresses in the overlay, so that a restarted daemon knows them
+/// without the managers.
+fn labels(task: &AssignedTask, attachments: &NetworkAddresses) -> BTreeMap<String, String> {
+    let networks = attachments.iter().enumerate();
+    networks
+        .map(|(order, (network, address))| {
+            (format!("{NETWORK_LABEL}{order:03}"), format!("{} {address}", network.number()))
+        })
+        .chain([
+            ("rswarm.service".to_owned(), task.service_name.clone()),
+            (NAME_LABEL.to_owned(), format!("{}.{}", task.service_name, task.slot)),
+        ])
+        .collect()
+}
+
+/// A container's networks and addresses, from its labels.
+pub fn parse_network_addresses(labels: &BTreeMap<String, String>) -> NetworkAddresses {
+    let attachment = |text: &String| {
+        let (number, address) = text.split_once(' ')?;
+        Some((NetworkId::new(number.parse().ok()?)?, address.parse().ok()?))
+    };
+    labels
+        .iter()
+        .filter(|(name, _)| name.starts_with(NETWORK_LABEL))
+        .filter_map(|(_, text)| attachment(text))
+        .collect()
+}
+
+/// The upstream DNS servers that the container uses instead of the node's own, from the container's
+/// labels.
+fn parse_dns_servers(labels: &BTreeMap<String, String>) -> Vec<IpAddr> {
+    let dns_labels = labels.iter().filter(|(name, _)| name.starts_with(DNS_LABEL));
+    dns_labels.filter_map(|(_, server)| server.parse().ok()).collect()
+}
+
+fn build_attach_request(container: &str, networks: NetworkAddresses, servers: &[IpAddr]) -> AttachRequest {
+    let upstreams = servers.iter().map(|server| SocketAddr::from((*server, DNS_PORT))).collect();
+    AttachRequest { sandbox: container.to_owned(), networks, upstreams }
+}
+
+/// The command of a container by Docker's rule: a command in the spec replaces the image's entrypoint and
+/// arguments; arguments in the spec replace only the image's arguments.
+fn command(spec: &ContainerSpec, config: &ImageConfig) -> Result<Vec<String>> {
+    let args = match (spec.command.is_empty(), spec.args.is_empty()) {
+        (true, true) => [&config.entrypoint[..], &config.cmd].concat(),
+        (true, false) => [&config.entrypoint[..], &spec.args].concat(),
+        (false, _) => [&spec.command[..], &spec.args].concat(),
+    };
+    if args.is_empty() {
+        bail!(
+            "no command specified: image {} has no default command, so add one after the image name",
+            spec.image
+        );
+    }
+    Ok(args)
+}
+
+/// The target and propagation mode of a bind mount.
+fn bind_propagation(mount: &Mount) -> Option<(String, Propagation)> {
+    match mount {
+        Mount::Bind { target, propagation, .. } => Some((target.clone(), *propagation)),
+        Mount::Volume { .. } | Mount::Tmpfs { .. } => None,
+    }
+}
+
+/// Mounts for the volumes that the image declares, where the container has no other mount.
+fn image_volume_mounts(
+    config: &ImageConfig,
+    spec: &ContainerSpec,
+    request: &ContainerRequest,
+) -> Result<Vec<Mount>> {
+    let mounted = request.mounts.iter().map(executor::Mount::target);
+    let mounted: Vec<&str> = mounted.chain(spec.mounts.iter().map(Mount::target)).collect();
+    let declared = volume::image_volume_paths(&config.volumes, &mounted)?;
+    Ok(declared.into_iter().map(Mount::anonymous).collect())
+}
+
+/// Converts a mount for the executor. Returns `None` for a volume, which is created and mounted elsewhere.
+fn mount(mount: &Mount, placeholders: &Placeholders<'_>) -> Option<executor::Mount> {
+    Some(match mount {
+        Mount::Volume { .. } => return None,
+        Mount::Bind { source, target, read_only, propagation: _, .. } => executor::Mount::Bind {
+            source: placeholders.expand(source).into(),
+            target: target.clone(),
+            readonly: *read_only,
+        },
+        Mount::Tmpfs { target, size_bytes, mode, exec, uid, gid } => executor::Mount::Tmpfs {
+            target: target.clone(),
+            size_bytes: *size_bytes,
+            mode: mode.unwrap_or(0o1777),
+            exec: *exec,
+            owner: (*uid, *gid),
+        },
+    })
+}
+
+async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> image::Result<T> + Send + 'static,
+) -> Result<T> {
+    Ok(rswarm_base::background::spawn_blocking(work).await.context("the image store panicked")??)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn joined(command: &[&str], args: &[&str]) -> String {
+        let own = |placeholders: &[&str]| placeholders.iter().map(|word| (*word).to_owned()).collect();
+        let spec = ContainerSpec { command: own(command), args: own(args), ..ContainerSpec::new("x") };
+        let config = ImageConfig { entrypoint: own(&["/run"]), cmd: own(&["serve"]), ..Default::default() };
+        super::command(&spec, &config).unwrap().join(" ")
+    }
+
+    /// The worker removes every task that it was not assigned, and the builder every step that it finds at startup.
+    #[test]
+    fn build_steps_and_tasks_never_claim_each_others_containers_or_leases() {
+        use rswarm_builder::is_builder_owned;
+        for step in (0..32).map(|length| format!("build-{}", "0".repeat(length))) {
+            assert!(is_builder_owned(&step) && parse_task_id(&step).is_none(), "{step}");
+            assert!(!is_builder_owned(&image_lease_holder(&step)));
+        }
+        for task in [0, u64::MAX].map(|number| container_id(TaskId(number))) {
+            assert!(!is_builder_owned(&task) && !is_builder_owned(&image_lease_holder(&task)));
+        }
+    }
+
+    #[test]
+    fn command_and_arguments_replace_the_images_as_in_docker() {
+        assert_eq!(joined(&[], &[]), "/run serve");
+        assert_eq!(joined(&[], &["test"]), "/run test");
+        assert_eq!(joined(&["/other"], &[]), "/other");
+        assert_eq!(joined(&["/other"], &["x"]), "/other x");
+    }
+}
