@@ -1,7 +1,7 @@
 //! The progress of a service toward its spec, for clients that wait for it to converge.
 
 use crate::ids::{NodeId, ServiceId, TaskId};
-use crate::model::{Desired, Node, NodeStatus, Observed, Service, Slot, Task, UpdateConfig};
+use crate::model::{Desired, Node, NodeStatus, Observed, Service, Slot, Task};
 use crate::orchestrator::{
     self, format_seconds, is_current_or_unreplaceable, is_done, open_slots, runs_spec_of, will_not_restart,
 };
@@ -10,7 +10,6 @@ use crate::state::State;
 use crate::time::Timestamp;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 pub use crate::orchestrator::failed_attempt_count;
 
@@ -89,24 +88,6 @@ pub fn cluster_desired_count(state: &State) -> u32 {
         state.services().filter(is_one_shot).filter_map(|it| Some(service_progress(state, it.id)?.completed));
     let services = state.services().filter(|service| service.run_of.is_none());
     services.map(|service| desired_task_count(state, service)).sum::<u32>().saturating_sub(completed.sum())
-}
-
-/// How long a task must have run to count as stable.
-pub(crate) const STABILITY_PERIOD: Duration = Duration::from_secs(5);
-
-/// How long all tasks must have run before a rollout succeeds.
-pub(crate) fn stability_wait(state: &State) -> Duration {
-    configured_stability_period(state).unwrap_or(STABILITY_PERIOD)
-}
-
-/// How long an update watches its new tasks before it continues.
-pub(crate) fn monitor_wait(state: &State, config: &UpdateConfig) -> Duration {
-    let is_default = config.monitor == UpdateConfig::default().monitor;
-    configured_stability_period(state).filter(|_| is_default).unwrap_or(config.monitor)
-}
-
-fn configured_stability_period(state: &State) -> Option<Duration> {
-    state.cluster()?.settings.stability_period
 }
 
 /// A service's total desired number of tasks, or of completions for a job.

@@ -97,6 +97,7 @@ pub mod scrape;
 mod service_warnings;
 pub mod shutdown;
 pub mod spelling;
+mod stability;
 pub mod state;
 mod support;
 pub mod sync;

@@ -8,7 +8,6 @@ use super::slots::{Slots, has_exited_early, inherit_restart_counters, retained_r
 use super::stall::stalled_slots;
 use super::{data, global, ordered};
 use crate::allocator;
-use crate::convergence;
 use crate::ids::{ServiceId, TaskId};
 use crate::level;
 use crate::model::{
@@ -17,6 +16,7 @@ use crate::model::{
 use crate::model::{UpdateOrder, UpdateState, UpdateStatus, matching};
 use crate::plan::{OccupiedSlots, PlanBuilder, StartSchedule, WaitReason, WaitSubject};
 use crate::scheduler;
+use crate::stability;
 use crate::state::{Change, Rollback, State};
 use crate::time::Timestamp;
 use crate::volume_use;
@@ -448,7 +448,7 @@ fn is_in_monitor_period(builder: &mut PlanBuilder, service: &Service, slots: &Sl
             && is_current(state, service, task)
     };
     let first = slots.values().flatten().filter(runs).filter_map(|task| task.status.running_at).min();
-    let monitor = convergence::monitor_wait(state, update_config);
+    let monitor = stability::monitor_wait(state, update_config);
     match first.map(|first| first.after(monitor)).filter(|due| *due > builder.now) {
         Some(due) => {
             builder.defer_until(WaitSubject::Service(service.id), due, WaitReason::MonitorPeriod);
@@ -688,7 +688,7 @@ fn complete_update(
         .filter(|task| task.is_live() && task.spec_version == service.spec_version)
         .filter_map(|task| task.status.running_at)
         .max();
-    let monitor = convergence::monitor_wait(builder.state(), service.active_update_config());
+    let monitor = stability::monitor_wait(builder.state(), service.active_update_config());
     if let Some(due) = newest.map(|at| at.after(monitor)).filter(|due| *due > builder.now) {
         builder.defer_until(WaitSubject::Service(service.id), due, WaitReason::MonitorPeriod);
         return false;

@@ -10,6 +10,7 @@ pub(crate) use outcomes::record_outcomes;
 use crate::convergence::{self, ConvergenceStatus, ServiceProgress, StuckTask};
 use crate::ids::ServiceId;
 use crate::model::{CanaryPhase, Condition, Observed, Release, Service, UpdateStatus};
+use crate::stability;
 use crate::state::State;
 use crate::time::Timestamp;
 use gate::DependencyFailure;
@@ -187,7 +188,7 @@ fn status_ignoring_other_services(
     }
     let promoted_at =
         update.filter(|status| status.canary.is_some()).map(|status| status.since).unwrap_or_default();
-    let stability_wait = convergence::stability_wait(state);
+    let stability_wait = stability::stability_wait(state);
     let stable_at =
         progress.last_started_at.filter(|_| !progress.is_job).map(|since| since.after(stability_wait));
     let failed_at = awaited.started_at.max(service.version_since).max(promoted_at).after(FAILURE_TIMEOUT);

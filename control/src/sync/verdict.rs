@@ -1,8 +1,8 @@
 //! Determines whether the release that a Git sync is deploying has succeeded, has failed or is still in progress.
 
-use crate::convergence;
 use crate::model::{FailureAction, Observed, Release, Service, SyncedStack};
 use crate::rollout::{self, AwaitedChange, Stage, Status};
+use crate::stability;
 use crate::state::State;
 use crate::time::Timestamp;
 
@@ -69,7 +69,7 @@ fn service_verdict(
     }
     let is_changed = service.rollout.index >= release.index;
     // The rollout of a newly created service has no monitor period, unlike an update, so wait for that period here.
-    let monitor = convergence::monitor_wait(state, &service.spec.update);
+    let monitor = stability::monitor_wait(state, &service.spec.update);
     let is_monitored = is_changed
         && service.update_status.is_none()
         && status.progress.last_started_at.is_some_and(|at| now.since(at) < monitor);

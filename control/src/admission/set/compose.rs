@@ -1,9 +1,9 @@
 //! The defaults for which `rswarm up` follows Docker Compose instead of Swarm. They apply only to new services, so
 //! projects deployed by earlier versions are unaffected.
 
-use crate::convergence::STABILITY_PERIOD;
 use crate::model::{Declaration, DeclaredSet, Observed, RestartCondition, Service, ServiceSpec, Task};
 use crate::orchestrator::{has_finished, open_slots, will_not_restart};
+use crate::stability::STABILITY_PERIOD;
 use crate::state::{Change, Object, State};
 use crate::support;
 use std::collections::BTreeSet;
