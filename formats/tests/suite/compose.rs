@@ -141,7 +141,6 @@ fn check(cases: &[Case]) {
 const CONTAINER: &[Case] = &[
     ("cap_add: [net_admin, CAP_CHOWN]", |s| container(s).options.cap_add = texts(&["NET_ADMIN", "CHOWN"])),
     ("attach: false", |_| ()),
-    ("credential_spec: {file: spec.json}", |_| ()),
     ("develop: {watch: []}", |_| ()),
     ("expose: [80]", |_| ()),
     ("pre_stop: [{command: a b, user: root}]", |s| {

@@ -9,7 +9,7 @@ pub(super) const KEYS: &[Key<Draft>] = &[
     ("cgroup", Only(&["private"]), "each container has its own cgroup namespace; remove this key"),
     ("cgroup_parent", Noted, "nodes manage their own cgroups; use `deploy.resources` to set limits"),
     ("cgroupns_mode", Only(&["private"]), "each container has its own cgroup namespace; remove this key"),
-    ("credential_spec", Applied(no_op), "Windows only"),
+    ("credential_spec", Noted, "Windows only, so it is ignored; remove this key"),
     ("develop", Applied(no_op), "only affects local development"),
     ("extends", Applied(handled_elsewhere), ""),
     ("isolation", Only(&["default"]), "Windows only; remove this key"),
