@@ -127,7 +127,7 @@ fn run_in_guest(command: &str) {
         disk: keeps_quotas.then_some(disk),
         is_networked: false,
     };
-    let ran = machine.run(45 * TIMEOUT, |line| println!("  {line}")).unwrap();
+    let ran = machine.run(15 * TIMEOUT, |line| println!("  {line}")).unwrap();
     assert_eq!(ran.code, 0, "claims do not hold there");
     assert!(ran.console.contains("test limits_are_seen_from_inside "), "the cases ran");
     assert_eq!(
