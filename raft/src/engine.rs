@@ -187,6 +187,9 @@ impl Core {
                 return Err(TransferError::NotVoter(to));
             }
             Some(to) => to,
+            None if status.voters.iter().all(|voter| voter.id == self.config.id) => {
+                return Err(TransferError::NoCandidate);
+            }
             None => {
                 self.wait_for_acks(|metrics| self.best_successor(metrics).is_some()).await;
                 let metrics = self.raft.metrics().current();

@@ -188,7 +188,8 @@ async fn the_only_manager_leads_again_without_waiting_for_an_election() {
     })
     .await;
     cluster.propose("before").await;
-    cluster.log(1).shutdown().await;
+    let shutdown = tokio::time::timeout(TIMEOUT, cluster.log(1).shutdown());
+    shutdown.await.expect("it does not wait for a successor");
     cluster.kill(1);
     cluster.open(1).await;
     cluster.leader().await;
