@@ -229,7 +229,7 @@ fn one_seed() {
 #[test]
 #[ignore = "takes minutes; the job `consensus` of .ci/full runs it"]
 fn many_seeds() {
-    for seed in 1000..1000 + env_number("SEEDS", 100) {
+    rswarm_testing::run_seeds(1000..1000 + env_number("SEEDS", 100), |seed| {
         assert_linearizable(plan(seed, [3, 5, 7][(seed % 3) as usize], 60));
-    }
+    });
 }

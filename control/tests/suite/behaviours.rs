@@ -13,15 +13,14 @@ fn the_page_of_swarms_behaviors_names_what_exists() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate is in the workspace");
     let page = fs::read_to_string(root.join("docs/swarm-behaviours.md")).expect("the page");
     let sources = sources();
+    let functions: BTreeSet<&str> = sources.iter().flat_map(|(_, source)| function_names(source)).collect();
     let scenarios = root.join("control/tests/scenarios");
     // Quoted names are at the odd positions.
     for quoted in page.lines().flat_map(|line| line.split('`').skip(1).step_by(2)) {
         let is_name = quoted.matches('_').count() >= 2
             && quoted.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
         if is_name {
-            let test = format!("fn {quoted}(");
-            let exists = sources.iter().any(|(_, source)| source.contains(&test))
-                || scenarios.join(format!("{quoted}.txt")).exists();
+            let exists = functions.contains(quoted) || scenarios.join(format!("{quoted}.txt")).exists();
             assert!(exists, "there is no test and no scenario `{quoted}`");
         } else if quoted.ends_with(".rs") {
             assert!(root.join(quoted).exists(), "there is no file `{quoted}`");
@@ -40,6 +39,10 @@ fn each_of_swarms_behaviors_in_orchestration_has_a_row() {
             assert!(output.contains(&id), "{id} has no row");
         }
     }
+}
+
+fn function_names(source: &str) -> impl Iterator<Item = &str> {
+    source.split("fn ").skip(1).filter_map(|rest| Some(rest.split_once('(')?.0))
 }
 
 /// Splits `G04`, `G05, G06` and `G01 to G03` into single ids.

@@ -12,6 +12,7 @@ use rand::{RngExt, SeedableRng};
 use rswarm_control::convergence;
 use rswarm_control::model::{VolumeOrigin, VolumeScope, VolumeState};
 use rswarm_control::volume_copies::active_copy;
+use rswarm_testing::run_seeds;
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
@@ -25,16 +26,16 @@ const VOLUMES: [&str; 3] = ["data", "logs", "mail"];
 fn no_task_starts_on_a_stale_or_empty_copy_unreported() {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
     let only = number("RSWARM_HISTORY");
-    let (mut moves, mut failed) = (0, Vec::new());
     let seeds = only.map_or(0..number("RSWARM_HISTORIES").unwrap_or(HISTORIES), |seed| seed..seed + 1);
-    for seed in seeds.clone() {
+    let results = run_seeds(seeds.clone(), |seed| {
         let mut history = History::new(seed, only.is_some());
-        match catch_unwind(AssertUnwindSafe(|| history.play())) {
-            Ok(()) => moves += history.homes.len(),
-            Err(_) => failed.push(seed),
-        }
-    }
+        let played = catch_unwind(AssertUnwindSafe(|| history.play()));
+        played.ok().map(|()| history.homes.len())
+    });
+    let failed: Vec<u64> =
+        results.iter().filter(|(_, moves)| moves.is_none()).map(|(seed, _)| *seed).collect();
     assert_eq!(failed, [0_u64; 0], "the seeds of the histories that failed");
+    let moves: usize = results.iter().filter_map(|(_, moves)| *moves).sum();
     assert!(moves > 3 * seeds.count(), "the histories have only {moves} generations of volumes");
 }
 
