@@ -44,6 +44,7 @@ impl Lab {
         let mut record = Record::new(&options.name, program, options.daemon_command.clone())?;
         record.backend = options.backend;
         (record.internet, record.config) = (options.internet, options.config.clone());
+        record.stability_period = options.stability_period;
         if record.backend.is_debian() {
             vm::debian::link_image(&self.directory, progress, interrupted)?;
         }

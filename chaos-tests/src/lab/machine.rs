@@ -69,6 +69,9 @@ const CAPACITY_VARIABLE: &str = "RSWARM_LAB_CAPACITY";
 /// The environment variable that tells a daemon whether its lab has Internet access, for hints in its errors.
 const INTERNET_VARIABLE: &str = "RSWARM_LAB_INTERNET";
 
+/// The environment variable with the stability period of a cluster that a daemon creates.
+const STABILITY_PERIOD_VARIABLE: &str = "RSWARM_STABILITY_PERIOD";
+
 /// The name of the clock's file, in a node's directory.
 pub(super) const CLOCK_FILE: &str = "clock";
 
@@ -209,6 +212,7 @@ pub(super) struct NodeInit {
     capacity: Option<Capacity>,
     /// Whether the lab has Internet access; `None` in a VM, which cannot have it.
     internet: Option<bool>,
+    stability_period: Option<Duration>,
     daemon: DaemonState,
     control_listener: UnixListener,
     signals: SignalFd,
@@ -252,6 +256,7 @@ impl NodeInit {
             clock: Some(clock),
             capacity: node.capacity,
             internet: Some(record.internet),
+            stability_period: record.stability_period,
             daemon: DaemonState::NeverStarted,
             control_listener,
             signals,
@@ -271,6 +276,7 @@ impl NodeInit {
             clock: None,
             capacity,
             internet: None,
+            stability_period: None,
             daemon,
             control_listener: listen()?,
             signals,
@@ -377,6 +383,7 @@ impl NodeInit {
                 .open(path)
                 .with_context(|| format!("cannot open {}", path.display()))?,
         };
+        let stability_period = self.stability_period.map(|period| format!("{}ms", period.as_millis()));
         let program = &self.command[0];
         let mut command = Command::new(program);
         let child =
@@ -389,6 +396,7 @@ impl NodeInit {
                     (CAPACITY_VARIABLE, format!("{} {}", capacity.nano_cpus, capacity.memory))
                 }))
                 .envs(self.internet.map(|internet| (INTERNET_VARIABLE, internet.to_string())))
+                .envs(stability_period.map(|period| (STABILITY_PERIOD_VARIABLE, period)))
                 .current_dir("/")
                 .process_group(0)
                 .stdin(Stdio::null())

@@ -96,6 +96,8 @@ pub struct Options {
     pub base: PathBuf,
     /// A command that nodes run instead of the daemon, with `rswarm` on the `PATH`. If set, no cluster is formed.
     pub daemon_command: Option<Vec<String>>,
+    /// For tests: how long the cluster's rollouts wait to see that tasks stay up, instead of 5 s. Not for VM nodes.
+    pub stability_period: Option<Duration>,
 }
 
 impl Options {
@@ -117,6 +119,7 @@ impl Options {
             program: program.into(),
             base: base_directory(),
             daemon_command: None,
+            stability_period: None,
         }
     }
 
@@ -194,6 +197,9 @@ impl Options {
                     self.nodes
                 );
             }
+        }
+        if self.stability_period.is_some() && self.backend.is_vm() {
+            bail!("VM nodes cannot shorten the stability period");
         }
         if self.daemon_command.as_ref().is_some_and(Vec::is_empty) {
             bail!("the command that replaces the daemon is empty");

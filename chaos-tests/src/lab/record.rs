@@ -10,6 +10,7 @@ use std::{
     net::Ipv4Addr,
     os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use anyhow::{Context, Result, bail};
@@ -62,6 +63,9 @@ pub(super) struct Record {
     /// The `rswarm.toml` of every node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub config: Option<NodeConfig>,
+    /// The stability period of a cluster that one of the nodes creates.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stability_period: Option<Duration>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

@@ -28,27 +28,41 @@ const LOG_LINES: usize = 40;
 /// Timeouts are multiplied by this factor to allow for a busy machine.
 const TIMEOUT_FACTOR: u64 = 3;
 
+const SHORT_STABILITY_PERIOD: Duration = Duration::from_millis(100);
+
+/// How long a write that is not retried may take, including the start of two unoptimized processes.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(3 * TIMEOUT_FACTOR);
+
 /// The shortest and the longest pause between checks of a condition.
 const POLL_INTERVAL_RANGE: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(100)];
 
 /// Runs a scenario on a new cluster of `nodes` nodes, of which the first `managers` are managers. If it fails, the tail
-/// of each daemon's log is printed.
+/// of each daemon's log is printed. Rollouts succeed as soon as their tasks run.
 pub fn scenario(name: &str, nodes: u8, managers: u8, test: impl FnOnce(&Cluster) -> Result<()>) {
-    run_scenario(
-        name,
-        nodes,
-        managers,
-        |_| {},
-        |cluster| {
-            for node in cluster.lab.names()? {
-                eventually(&format!("{node} is ready"), 20, || {
-                    let reachable = cluster.node_column("n1", &node, "ManagerStatus")?;
-                    Ok(cluster.node_column("n1", &node, "Status")? == "Ready" && reachable != "Unreachable")
-                })?;
-            }
-            test(cluster)
-        },
-    );
+    let shorten = |options: &mut Options| options.stability_period = Some(SHORT_STABILITY_PERIOD);
+    run_scenario(name, nodes, managers, shorten, once_ready(test));
+}
+
+/// As [`scenario`], for tests in which a rollout has to notice a failing task, or has to take a while.
+pub fn scenario_with_default_periods(
+    name: &str,
+    nodes: u8,
+    managers: u8,
+    test: impl FnOnce(&Cluster) -> Result<()>,
+) {
+    run_scenario(name, nodes, managers, |_| {}, once_ready(test));
+}
+
+fn once_ready(test: impl FnOnce(&Cluster) -> Result<()>) -> impl FnOnce(&Cluster) -> Result<()> {
+    |cluster| {
+        for node in cluster.lab.names()? {
+            eventually(&format!("{node} is ready"), 20, || {
+                let reachable = cluster.node_column("n1", &node, "ManagerStatus")?;
+                Ok(cluster.node_column("n1", &node, "Status")? == "Ready" && reachable != "Unreachable")
+            })?;
+        }
+        test(cluster)
+    }
 }
 
 /// As [`scenario`], on bare machines: `rswarm` is on their path, and nothing runs. No cluster is formed, and the
@@ -167,11 +181,20 @@ impl Cluster {
         self.rswarm(node, args)?.ok()
     }
 
-    /// Creates a service without tasks, as a client that gives up after a second.
+    /// Creates a service without tasks.
     pub fn write(&self, node: &str, name: &str) -> Result<()> {
+        self.write_within(node, name, WRITE_TIMEOUT)
+    }
+
+    /// As [`Self::write`], as a client that gives up after a second in order to try again. Use a new name for each
+    /// attempt, because one that timed out may still be applied.
+    pub fn attempt_write(&self, node: &str, name: &str) -> Result<()> {
+        self.write_within(node, name, Duration::from_secs(1))
+    }
+
+    fn write_within(&self, node: &str, name: &str, timeout: Duration) -> Result<()> {
         let args = ["service", "create", "--detach", "--name", name, "--replicas", "0", "rswarm/demo"];
-        let result = self.lab.node(node).rswarm_within(&args, Duration::from_secs(1))?;
-        result.ok().map(drop)
+        self.lab.node(node).rswarm_within(&args, timeout)?.ok().map(drop)
     }
 
     /// Runs `rswarm` on a node, where it must fail, and returns its error.

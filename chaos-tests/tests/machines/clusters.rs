@@ -146,17 +146,19 @@ fn a_restarted_daemon_adopts_its_containers() {
 #[test]
 fn writes_continue_after_the_leader_dies() {
     scenario("leader", 3, 3, |cluster| {
-        let (mut acknowledged, mut attempts) = (Vec::new(), 0);
+        let mut acknowledged = Vec::new();
+        for (node, name) in [("n1", "kept-1"), ("n2", "kept-2"), ("n3", "kept-3")] {
+            cluster.write(node, name).context("any manager accepts a write")?;
+            acknowledged.push(name.to_string());
+        }
+        let mut attempts = 0;
         let mut write = |on: &str| -> Result<bool> {
             attempts += 1;
-            let name = format!("kept-{attempts}");
-            cluster.write(on, &name)?;
+            let name = format!("attempt-{attempts}");
+            cluster.attempt_write(on, &name)?;
             acknowledged.push(name);
             Ok(true)
         };
-        for node in ["n1", "n2", "n3"] {
-            write(node).context("any manager accepts a write")?;
-        }
         // D23: the leader and the followers return the same error.
         let again = ["service", "create", "--detach", "--name", "kept-1", "--replicas", "0", "rswarm/demo"];
         for args in [&again[..], &["service", "inspect", "nothing"], &["service", "scale", "kept-1=-1"]] {

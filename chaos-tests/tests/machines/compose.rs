@@ -9,7 +9,10 @@ use std::thread;
 use anyhow::{Result, ensure};
 use rswarm_chaos::lab::CommandOutput;
 
-use crate::cluster::{Cluster, container, demo_field, eventually, get, in_netns, lookup, scenario};
+use crate::cluster::{
+    Cluster, container, demo_field, eventually, get, in_netns, lookup, scenario,
+    scenario_with_default_periods,
+};
 
 /// Runs `up` on a node for a project with this file.
 fn up(cluster: &Cluster, node: &str, project: &str, text: &str, more: &[&str]) -> Result<CommandOutput> {
@@ -174,7 +177,7 @@ services:
         )
     };
     const SUCCEEDS: &str = "--fail-at-start --exit-code 0";
-    scenario("compose-outcomes", 3, 3, |cluster| {
+    scenario_with_default_periods("compose-outcomes", 3, 3, |cluster| {
         let leader = cluster.leader("n1")?;
         let follower = if leader == "n1" { "n2" } else { "n1" };
         cluster.ok(follower, &["node", "update", "--availability", "drain", &leader])?;

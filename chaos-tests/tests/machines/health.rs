@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use crate::cluster::{
     self, Cluster, Task, container, demo_field, describe_tasks, eventually, get, in_netns, scenario,
+    scenario_with_default_periods,
 };
 use anyhow::{Context, Result, ensure};
 use rswarm_chaos::image::{archive, entry};
@@ -139,7 +140,7 @@ fn an_unhealthy_task_is_replaced_and_the_others_stay() {
 
 #[test]
 fn an_update_waits_for_health_and_reports_its_outcome() {
-    scenario("heal", 1, 1, |cluster| {
+    scenario_with_default_periods("heal", 1, 1, |cluster| {
         let web = ["--replicas", "2", "--publish", "8080:80", "--update-monitor", "1s"];
         cluster.create("n1", "web", &[&web[..], &["--update-order", "start-first"], &CHECK].concat())?;
         let before = cluster.wait_for_replicas("n1", "web", 2, 1)?;
@@ -235,7 +236,7 @@ fn with_health_check(name: &str, check: &Value) -> Result<Vec<u8>> {
 
 #[test]
 fn the_image_health_check_runs_unless_the_service_overrides_it() {
-    scenario("image", 1, 1, |cluster| {
+    scenario_with_default_periods("image", 1, 1, |cluster| {
         let dir = tempfile::tempdir_in(cluster.state("n1"))?;
         let archive_path = dir.path().join("made.tar");
         for (name, binary, retries) in [("well:1", "/rswarm", 3), ("ill:1", "/nothing", 1)] {

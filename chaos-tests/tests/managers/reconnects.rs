@@ -12,12 +12,12 @@ use std::path::Path;
 
 const DAY_MS: i64 = 86_400_000;
 
-/// Waits until a write succeeds in time. Each attempt uses a new name, because one that timed out may still be applied.
+/// Waits until a write succeeds in time.
 fn wait_for_write(cluster: &Cluster, node: &str, name: &str) -> Result<()> {
     let mut attempts = 0..;
     eventually(&format!("{node} accepts writes ({name})"), 30, || {
         let attempt = attempts.next().unwrap_or(0);
-        cluster.write(node, &format!("{name}-{attempt}")).map(|()| true)
+        cluster.attempt_write(node, &format!("{name}-{attempt}")).map(|()| true)
     })
     .map(drop)
 }
