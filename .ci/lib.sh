@@ -77,8 +77,10 @@ run_profile() {
     RSWARM_ALLOW_SKIPS=environment NEXTEST_PROFILE=$1 .ci/test --run-ignored all
 }
 
-# Builds the release binary, and leaves its path in $rswarm.
+# Builds the release binary, unless RSWARM_BINARY names one, and leaves its path in $rswarm.
 build_release() {
+    rswarm=${RSWARM_BINARY:-}
+    [ -z "$rswarm" ] || return 0
     RUSTC_WORKSPACE_WRAPPER='' cargo build --locked --release --bin rswarm
     # shellcheck disable=SC2034 # The caller reads it.
     rswarm=$target/$(rustc --print host-tuple)/release/rswarm
