@@ -1,6 +1,7 @@
 //! A cluster of real daemons for test scenarios, with helpers to run commands, wait for conditions and probe services.
 
 use std::{
+    collections::BTreeSet,
     fmt::Write as _,
     fs,
     io::{Read, Write},
@@ -43,7 +44,7 @@ pub fn scenario(name: &str, nodes: u8, managers: u8, test: impl FnOnce(&Cluster)
     run_scenario(name, nodes, managers, shorten, once_ready(test));
 }
 
-/// As [`scenario`], for tests in which a rollout has to notice a failing task, or has to take a while.
+/// As [`scenario`], for tests of faults, and those in which a rollout has to notice a failing task or take a while.
 pub fn scenario_with_default_periods(
     name: &str,
     nodes: u8,
@@ -413,6 +414,16 @@ pub fn container(task: &str) -> Result<(i32, u64)> {
         }
     }
     bail!("no process of task {task} runs on this machine")
+}
+
+/// The processes of tasks, with their start times.
+pub fn processes_of(tasks: &[Task]) -> Result<BTreeSet<(i32, u64)>> {
+    tasks.iter().map(|task| container(&task.id)).collect()
+}
+
+/// Whether a task is in a list, in whatever state.
+pub fn includes(tasks: &[Task], task: &Task) -> bool {
+    tasks.iter().any(|other| other.id == task.id)
 }
 
 /// Runs a function in the network namespace of a process.

@@ -4,7 +4,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::cluster::{Cluster, Task, container, describe_tasks, eventually, scenario};
+use crate::cluster::{
+    Cluster, Task, container, describe_tasks, eventually, scenario, scenario_with_default_periods,
+};
 use anyhow::{Context, Result, ensure};
 
 /// The line of a service in `service ls`: its mode, and how many of its tasks run.
@@ -72,7 +74,7 @@ fn completed(cluster: &Cluster, service: &str) -> Result<BTreeSet<String>> {
 
 #[test]
 fn a_fenced_task_stops_before_its_replacement_starts() {
-    scenario("fence", 3, 1, |cluster| {
+    scenario_with_default_periods("fence", 3, 1, |cluster| {
         let not_on_n1 = ["--constraint", "node.hostname!=n1"];
         cluster.create("n1", "db", &[&["--on-node-loss", "fence"], &not_on_n1[..]].concat())?;
         cluster.create("n1", "web", &[&["--mode", "global"], &not_on_n1[..]].concat())?;

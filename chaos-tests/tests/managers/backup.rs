@@ -5,7 +5,7 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
-use crate::cluster::{self, Cluster, container, eventually, scenario};
+use crate::cluster::{self, Cluster, container, eventually, scenario_with_default_periods};
 use anyhow::{Context, Result, ensure};
 
 /// Stops a node's daemon and deletes its state, as if the machine had been installed anew.
@@ -35,7 +35,7 @@ fn find_line(output: &str, prefix: &str) -> Result<String> {
 
 #[test]
 fn a_lost_cluster_is_restored_from_its_backup_on_another_machine() {
-    scenario("backup", 4, 3, |cluster| {
+    scenario_with_default_periods("backup", 4, 3, |cluster| {
         let base = cluster.lab.directory().to_owned();
         let path_of = |name: &str| base.join(name).to_string_lossy().into_owned();
         let (file, key) = (path_of("cluster.backup"), path_of("key"));
@@ -123,7 +123,7 @@ fn a_lost_cluster_is_restored_from_its_backup_on_another_machine() {
 
 #[test]
 fn a_worker_whose_managers_are_gone_rejoins_the_restored_cluster_with_its_containers() {
-    scenario("rejoined", 3, 1, |cluster| {
+    scenario_with_default_periods("rejoined", 3, 1, |cluster| {
         let base = cluster.lab.directory().to_owned();
         let path_of = |name: &str| base.join(name).to_string_lossy().into_owned();
         let (file, passphrase) = (path_of("cluster.backup"), path_of("passphrase"));

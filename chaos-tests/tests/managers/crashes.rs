@@ -184,7 +184,7 @@ fn a_leader_with_a_full_disk_steps_down_while_writes_and_containers_continue() {
 
 #[test]
 fn stale_reads_work_without_a_quorum_and_show_their_age() {
-    cluster::scenario("stale", 3, 3, |cluster| {
+    cluster::scenario_with_default_periods("stale", 3, 3, |cluster| {
         let create = |name: &str| {
             let args = ["service", "create", "--detach", "--name", name, "--replicas", "0", "rswarm/demo"];
             cluster.ok("n1", &args)
@@ -265,7 +265,7 @@ fn drop_one_response(
 
 #[test]
 fn a_command_is_applied_once_if_its_response_is_lost() {
-    cluster::scenario("lost-answer", 1, 1, |cluster| {
+    cluster::scenario_with_default_periods("lost-answer", 1, 1, |cluster| {
         let pid = daemons(cluster, "n1")?.into_iter().next().context("it has a daemon")?;
         let daemon = PathBuf::from(format!("/proc/{pid}/root/run/rswarm/rswarm.sock"));
         let dir = tempfile::tempdir()?;

@@ -4,7 +4,7 @@
 
 use std::{fs, path::Path};
 
-use crate::cluster::{self, Cluster, container, eventually, scenario};
+use crate::cluster::{self, Cluster, container, eventually, scenario_with_default_periods};
 use anyhow::{Context, Result, ensure};
 
 /// Whether a node's status reports all managers as reachable.
@@ -16,7 +16,7 @@ fn all_managers_reachable(cluster: &Cluster, node: &str, managers: usize) -> Res
 
 #[test]
 fn a_survivor_forces_a_new_cluster_and_the_old_managers_rejoin_it() {
-    scenario("forced", 4, 3, |cluster| {
+    scenario_with_default_periods("forced", 4, 3, |cluster| {
         cluster.ok("n1", &["node", "update", "--availability", "drain", "n4"])?;
         cluster.create("n1", "web", &["--replicas", "3"])?;
         let before = cluster.wait_for_replicas("n1", "web", 3, 20)?;
@@ -98,7 +98,7 @@ fn a_survivor_forces_a_new_cluster_and_the_old_managers_rejoin_it() {
 
 #[test]
 fn a_worker_leaves_a_leader_that_has_lost_the_other_managers() {
-    scenario("forsaken", 4, 3, |cluster| {
+    scenario_with_default_periods("forsaken", 4, 3, |cluster| {
         cluster.create("n1", "web", &["--replicas", "1", "--constraint", "node.hostname==n4"])?;
         let before = cluster.wait_for_replicas("n1", "web", 1, 20)?;
         let process = container(&before[0].id)?;
@@ -144,7 +144,7 @@ fn flip_a_bit(raft: &Path) -> Result<()> {
 
 #[test]
 fn a_manager_with_a_corrupt_or_missing_log_recovers_from_its_peers() {
-    scenario("damaged", 3, 3, |cluster| {
+    scenario_with_default_periods("damaged", 3, 3, |cluster| {
         cluster.create("n1", "web", &["--replicas", "3"])?;
         let before = cluster.wait_for_replicas("n1", "web", 3, 20)?;
         let leader = cluster.leader("n1")?;

@@ -3,7 +3,7 @@
 //!
 //! Needs root; skipped without it.
 
-use crate::cluster::{Cluster, eventually, scenario};
+use crate::cluster::{Cluster, eventually, scenario_with_default_periods};
 use anyhow::{Context, Result};
 use rswarm_netoverlay::device::link::{Links, Route};
 use rswarm_netoverlay::device::netns::Netns;
@@ -39,7 +39,7 @@ fn kill_each_in_turn(cluster: &Cluster, managers: &[&str]) -> Result<()> {
 
 #[test]
 fn after_a_rotation_and_restarts_any_manager_may_be_lost() {
-    scenario("rotated", 3, 3, |cluster| {
+    scenario_with_default_periods("rotated", 3, 3, |cluster| {
         cluster.ok("n1", &["ca", "--rotate", "--timeout", "60s"])?;
         for node in ["n2", "n3"] {
             cluster.lab.daemon_stop(node)?;
@@ -55,7 +55,7 @@ fn after_a_rotation_and_restarts_any_manager_may_be_lost() {
 
 #[test]
 fn a_cluster_comes_back_by_itself_after_a_hundred_days_without_power() {
-    scenario("winter", 4, 3, |cluster| {
+    scenario_with_default_periods("winter", 4, 3, |cluster| {
         let web = ["--replicas", "2", "--publish", "8080:80", "--restart-delay", "0s"];
         cluster.create("n1", "web", &web)?;
         let nodes = ["n1", "n2", "n3", "n4"];
@@ -83,7 +83,7 @@ fn a_cluster_comes_back_by_itself_after_a_hundred_days_without_power() {
 
 #[test]
 fn a_single_machine_comes_back_by_itself_after_a_year() {
-    scenario("year", 1, 1, |cluster| {
+    scenario_with_default_periods("year", 1, 1, |cluster| {
         cluster.create("n1", "web", &["--publish", "8080:80", "--restart-delay", "0s"])?;
         cluster.lab.kill("n1")?;
         cluster.lab.set_clock("n1", 365 * DAY_MS)?;
@@ -121,7 +121,7 @@ fn readdress(cluster: &Cluster, node: &str, to: Ipv4Addr) -> Result<()> {
 
 #[test]
 fn a_manager_remains_a_manager_after_its_address_changes() {
-    scenario("moved", 3, 3, |cluster| {
+    scenario_with_default_periods("moved", 3, 3, |cluster| {
         let new_address = |node: &str| -> Result<Ipv4Addr> {
             let [a, b, c, d] = cluster.address(node)?.octets();
             Ok(Ipv4Addr::new(a, b, c, d + 40))
@@ -143,7 +143,7 @@ fn a_manager_remains_a_manager_after_its_address_changes() {
 
 #[test]
 fn managers_reconnect_with_rejoin_after_all_their_addresses_change() {
-    scenario("removal", 4, 3, |cluster| {
+    scenario_with_default_periods("removal", 4, 3, |cluster| {
         let new_address = |node: &str| -> Result<Ipv4Addr> {
             let [a, b, c, d] = cluster.address(node)?.octets();
             Ok(Ipv4Addr::new(a, b, c, d + 40))
