@@ -61,17 +61,42 @@ pub(crate) fn was_rolled_back(dependency: &Service, waiting: &Service) -> bool {
         && dependency.update_status.as_ref().is_some_and(|status| status.state.is_rollback())
 }
 
-/// Whether the same deployments declare both services. Only then does `waiting` need a particular spec of its
-/// dependency. A cron run is started by its schedule, with whichever spec the dependency has then.
+/// Whether the same deployments start both services. A cron run is started by its schedule instead.
 fn are_deployed_together(dependency: &Service, waiting: &Service) -> bool {
-    let declarations = dependency.declaration.as_ref().zip(waiting.declaration.as_ref());
-    waiting.run_of.is_none() && declarations.is_some_and(|(one, other)| one.owner == other.owner)
+    waiting.run_of.is_none() && are_in_one_stack(dependency, waiting)
+}
+
+fn are_in_one_stack(one: &Service, other: &Service) -> bool {
+    let declarations = one.declaration.as_ref().zip(other.declaration.as_ref());
+    declarations.is_some_and(|(one, other)| one.owner == other.owner)
+}
+
+/// Which tasks of a dependency count toward a condition.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CountedTasks {
+    /// Those of its latest spec, once that can no longer be rolled back automatically.
+    Latest,
+    /// Those of any spec.
+    All,
+}
+
+impl CountedTasks {
+    /// A stack declares which specs belong together. Any other service only needs its dependency to be up, so an update
+    /// that is stuck does not block it. An earlier completion never stands in for the latest.
+    fn of(dependency: &Service, waiting: &Service, condition: Condition) -> Self {
+        match condition == Condition::Completed || are_in_one_stack(dependency, waiting) {
+            true => Self::Latest,
+            false => Self::All,
+        }
+    }
 }
 
 /// Whether all of a service's unmet dependencies have started and only need to complete successfully.
 pub(crate) fn waits_only_for_jobs(state: &State, service: &Service) -> bool {
-    let has_begun =
-        |name| state.service_by_name(name).is_some_and(|it| meets_condition(state, it, Condition::Started));
+    let has_begun = |name| {
+        let job = state.service_by_name(name);
+        job.is_some_and(|job| meets_condition(state, job, Condition::Started, CountedTasks::Latest))
+    };
     unmet_dependencies(state, service)
         .all(|(name, condition)| condition == Condition::Completed && has_begun(name))
 }
@@ -100,8 +125,12 @@ fn unmet_for_spec<'a>(
     service: &'a Service,
     spec: &'a ServiceSpec,
 ) -> Vec<(&'a str, Condition)> {
+    let is_met = |other: &Service, condition| {
+        let counted = CountedTasks::of(other, service, condition);
+        !was_rolled_back(other, service) && meets_condition(state, other, condition, counted)
+    };
     let is_satisfied = |dependent: &ServiceSpec, name: &str, condition| match state.service_by_name(name) {
-        Some(other) if !was_rolled_back(other, service) && meets_condition(state, other, condition) => true,
+        Some(other) if is_met(other, condition) => true,
         other => {
             dependent.optional_dependencies.contains(name)
                 && other.is_none_or(|it| has_failed(state, it, service))
@@ -120,7 +149,7 @@ fn unmet_for_spec<'a>(
         let Some(other) = state.service_by_name(name).filter(|other| other.id != service.id) else {
             continue;
         };
-        if other.rollout.index >= service.rollout.index {
+        if are_in_one_stack(other, service) && other.rollout.index >= service.rollout.index {
             unmet_dependencies.extend(unmet(edge));
         } else if seen.insert(other.id) {
             next.extend(edges(&other.spec));
@@ -143,16 +172,17 @@ fn has_failed(state: &State, dependency: &Service, waiting: &Service) -> bool {
                 .any(|task| task.spec_version == dependency.spec_version && is_failure(task))
 }
 
-/// Whether the latest spec of a service satisfies a dependency condition.
-fn meets_condition(state: &State, service: &Service, condition: Condition) -> bool {
+/// Whether a service satisfies a dependency condition. A canary has to be promoted or rolled back first.
+fn meets_condition(state: &State, service: &Service, condition: Condition, counted: CountedTasks) -> bool {
     let may_be_undone = service.spec.update.failure_action == FailureAction::Rollback
         && service.update_status.as_ref().is_some_and(|status| status.state.is_in_progress());
-    if service.pending.is_some() || may_be_undone || service.active_canary().is_some() {
+    let may_change = service.pending.is_some() || may_be_undone;
+    if service.active_canary().is_some() || may_change && counted == CountedTasks::Latest {
         return false;
     }
     let slots = open_slots(state, service.id);
     let (satisfied, unsatisfied): (Vec<_>, Vec<_>) =
-        slots.iter().partition(|(_, tasks)| slot_satisfies(state, service, tasks, condition));
+        slots.iter().partition(|(_, tasks)| slot_satisfies(state, service, tasks, condition, counted));
     match service.effective_mode().replicas() {
         Some(0) => true,
         // A job counts as started once its first task has started.
@@ -167,7 +197,13 @@ fn meets_condition(state: &State, service: &Service, condition: Condition) -> bo
 }
 
 /// Whether a slot satisfies `condition`. A slot that has completed and stays empty also counts as started.
-fn slot_satisfies(state: &State, service: &Service, tasks: &[Arc<Task>], condition: Condition) -> bool {
+fn slot_satisfies(
+    state: &State,
+    service: &Service,
+    tasks: &[Arc<Task>],
+    condition: Condition,
+    counted: CountedTasks,
+) -> bool {
     let is_job = service.spec.mode.is_job();
     let is_done = || {
         tasks
@@ -180,7 +216,7 @@ fn slot_satisfies(state: &State, service: &Service, tasks: &[Arc<Task>], conditi
     };
     let is_present = |task: &&Arc<Task>| {
         task.is_wanted()
-            && is_current_or_unreplaceable(state, service, task)
+            && (counted == CountedTasks::All || is_current_or_unreplaceable(state, service, task))
             && state.node_of_task(task).is_some_and(|node| node.status == NodeStatus::Ready)
     };
     let mut present = tasks.iter().filter(is_present);
@@ -193,7 +229,7 @@ fn slot_satisfies(state: &State, service: &Service, tasks: &[Arc<Task>], conditi
 
 /// Whether a task's container runs. It need not be healthy.
 fn has_process(task: &Task) -> bool {
-    let awaits_health_check = task.observed == Observed::Starting && task.status.pid.is_some();
+    let awaits_health_check = task.status.pid.is_some() && task.observed == Observed::Starting;
     task.observed == Observed::Running || awaits_health_check
 }
 

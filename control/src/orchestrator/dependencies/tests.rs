@@ -1,7 +1,7 @@
 use crate::admission::{DeclaredService, DeclaredSet, Request, field_names};
 use crate::explain::{ObjectRef, explain};
 use crate::ids::ServiceId;
-use crate::model::{Condition, Health, Mode, Observed, RestartCondition, ServiceSpec};
+use crate::model::{Condition, Health, Mode, Observed, RestartCondition, ServiceSpec, UpdateOrder};
 use crate::rollout::{self, AwaitedChange, Stage};
 use crate::state::{Change, State};
 use crate::testing::{Testbed, spec, with_task};
@@ -224,6 +224,47 @@ fn a_rollback_blocks_only_the_services_that_were_deployed_with_the_dependency() 
     assert_eq!(blocked_reason("report"), None);
     assert_eq!(blocked_reason("comments"), None);
     assert_eq!(blocked_reason("web").as_deref(), Some("waits for db, which was rolled back"));
+}
+
+#[test]
+fn a_stuck_update_blocks_only_the_services_in_the_stack_of_the_dependency() {
+    let mut testbed = testbed();
+    let mut db = spec("db", 1);
+    db.update.order = UpdateOrder::StartFirst;
+    deploy(&mut testbed, "shop", vec![db.clone()]);
+    testbed.settle();
+
+    let newer = with_task(db, |task| task.containers[0].image = "newer".into());
+    let dependent = |name| after("db", Condition::Healthy, spec(name, 1));
+    deploy(&mut testbed, "shop", vec![newer, dependent("web")]);
+    testbed.service(dependent("report"));
+    testbed.tick();
+
+    assert!(!is_held(&testbed, "report"), "the old task of db serves");
+    assert!(is_held(&testbed, "web"), "the new task of db has not started");
+}
+
+#[test]
+fn a_service_outside_a_stack_does_not_wait_for_indirect_dependencies() {
+    let mut testbed = testbed();
+    let db = testbed.service(spec("db", 1));
+    let api = testbed.service(after("db", Condition::Started, spec("api", 1)));
+    testbed.tick();
+    testbed.report(testbed.tasks(db)[0].id, Observed::Running);
+    testbed.tick();
+    testbed.service(after("api", Condition::Started, spec("web", 1)));
+
+    let spec = with_task(spec("db", 1), |task| task.containers[0].image = "newer".into());
+    let update = Request::UpdateService { service: "db".into(), version: None, spec, networks: Vec::new() };
+    testbed.submit(&update).expect("the update is valid");
+    testbed.tick();
+    testbed.report(testbed.tasks(api)[0].id, Observed::Running);
+    testbed.tick();
+    assert!(!is_held(&testbed, "web"));
+}
+
+fn is_held(testbed: &Testbed, name: &str) -> bool {
+    testbed.state.service_by_name(name).expect("it is there").held
 }
 
 #[test]
