@@ -99,9 +99,9 @@ pub(super) fn skip_canaries(state: &State, changes: &mut [Change], except: &BTre
     for change in changes {
         if let Change::UpdateService { service, spec, .. } = change
             && !except.contains(service)
-            && state
-                .service(*service)
-                .is_some_and(|it| it.spec.task != spec.task && it.next_canary(spec, false).is_some())
+            && state.service(*service).is_some_and(|it| {
+                it.spec.task != spec.task && it.next_canary(spec, false, state.feature_level()).is_some()
+            })
         {
             spec.strategy.get_or_insert_default().once.skips_canary = true;
         }
@@ -245,13 +245,13 @@ fn check_update(
     is_rollback: bool,
 ) -> Result<(), Rejection> {
     let (name, one_time_options) = (&spec.name, spec.strategy.unwrap_or_default().once);
-    let stable = service.next_stable_spec();
+    let stable = service.next_stable_spec(state.feature_level());
     if spec.is_partitioned() && spec.task.networks != stable.task.networks {
         return reject(format!(
             "the networks of service {name} cannot change while --update-from-slot leaves out slots"
         ));
     }
-    if service.next_canary(spec, is_rollback).is_none() {
+    if service.next_canary(spec, is_rollback, state.feature_level()).is_none() {
         return one_time_options
             .canary
             .map_or(Ok(()), |_| reject_canary(spec, "this update has no new task spec to try"));

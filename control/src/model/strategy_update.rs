@@ -3,9 +3,17 @@
 
 use super::{CanaryConfig, ContentFile, Service, ServiceSpec, StableRevision, TaskSpec, UpdateState};
 
+/// The feature level from which a spec is the stable revision as soon as an update starts to restore it.
+const RETURN_TO_STABLE_LEVEL: u32 = 8;
+
 impl Service {
     /// The settings of the canary that runs after an update to `spec`, if one does.
-    pub(crate) fn next_canary(&self, spec: &ServiceSpec, is_rollback: bool) -> Option<CanaryConfig> {
+    pub(crate) fn next_canary(
+        &self,
+        spec: &ServiceSpec,
+        is_rollback: bool,
+        feature_level: u32,
+    ) -> Option<CanaryConfig> {
         let strategy = spec.strategy.unwrap_or_default();
         let running = self.active_canary().map(|canary| canary.config);
         let is_reconfigured = strategy.canary != self.spec.strategy.unwrap_or_default().canary;
@@ -22,19 +30,20 @@ impl Service {
         };
         let inherited = running.filter(|_| !is_reconfigured);
         let config = strategy.once.canary.or(inherited).or(strategy.canary.filter(|_| default_applies()))?;
-        let mut stable = self.stable().into_iter().chain([self.next_stable()]);
+        let mut stable = self.stable().into_iter().chain([self.next_stable(feature_level)]);
         let reverts_to_stable =
             stable.any(|it| self.earlier_revision(it.revision).is_some_and(|it| it.spec.task == spec.task));
         (!(is_rollback || reverts_to_stable || strategy.once.skips_canary || self.held)).then_some(config)
     }
 
     /// The revision that would serve as the stable revision if an update began now.
-    pub(crate) fn next_stable(&self) -> StableRevision {
+    pub(crate) fn next_stable(&self, feature_level: u32) -> StableRevision {
         let is_unproven = self.update_status.as_ref().is_some_and(|status| match status.state {
             UpdateState::Updating => status.canary.is_none() || self.active_canary().is_some(),
             state => state == UpdateState::Paused,
         });
-        let previous_stable = match is_unproven {
+        let has_returned = feature_level >= RETURN_TO_STABLE_LEVEL && self.returns_to_stable();
+        let previous_stable = match is_unproven && !has_returned {
             true => self.stable().or_else(|| self.last_good_stable()),
             false => self.stable().filter(|_| self.spec.is_partitioned()),
         };
@@ -42,8 +51,15 @@ impl Service {
     }
 
     /// The spec of the [next stable revision](Self::next_stable).
-    pub(crate) fn next_stable_spec(&self) -> &ServiceSpec {
-        self.earlier_revision(self.next_stable().revision).map_or(&self.spec, |it| &it.spec)
+    pub(crate) fn next_stable_spec(&self, feature_level: u32) -> &ServiceSpec {
+        self.earlier_revision(self.next_stable(feature_level).revision).map_or(&self.spec, |it| &it.spec)
+    }
+
+    /// Whether the current update only restores the tasks that served before it, so that its spec needs no proof.
+    fn returns_to_stable(&self) -> bool {
+        let last_settled = self.previous.iter().rfind(|it| it.settled);
+        let restores_last_settled = last_settled.is_some_and(|it| it.spec.task == self.spec.task);
+        self.stable().is_none() && (restores_last_settled || self.has_rejected_canary())
     }
 
     /// Whether the latest change of the tasks has ended a canary by returning to the stable revision.

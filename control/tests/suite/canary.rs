@@ -316,6 +316,23 @@ fn a_declared_canary_applies_to_updates_but_not_to_restarts_or_rollbacks() {
 }
 
 #[test]
+fn a_discarded_canary_is_a_canary_again_while_the_stable_spec_is_restored() {
+    for image in ["bad", "v3"] {
+        let mut web = Web::routed();
+        web.update("image=bad", |it| it.canary = Some(TENTH)).unwrap();
+        web.update("image=v1 replicas=4", |_| ()).unwrap();
+        assert!(!web.service().is_settled(), "the return to v1 is still in progress");
+
+        web.update(&format!("image={image}"), |_| ()).unwrap();
+        web.run(3);
+        assert_eq!(web.slots(), format!("1:v1 1:{image} 2:v1 3:v1 4:v1"));
+        web.judge(20, 20);
+        web.run(10);
+        assert_eq!(web.slots(), "1:v1 2:v1 3:v1 4:v1");
+    }
+}
+
+#[test]
 fn a_canary_that_cannot_work_is_rejected() {
     let mut web = Web::routed();
     web.0.join_at(6, "old", Role::Worker, capacity(4)).unwrap();

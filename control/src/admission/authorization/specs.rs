@@ -195,8 +195,9 @@ fn check_automatic_rollback(
     service: &Service,
     spec: &ServiceSpec,
 ) -> Result<(), Rejection> {
-    if service.next_canary(spec, false).is_some() || spec.ordering().is_some() {
-        check_control(guard, service.next_stable_spec())?;
+    let feature_level = guard.state.feature_level();
+    if service.next_canary(spec, false, feature_level).is_some() || spec.ordering().is_some() {
+        check_control(guard, service.next_stable_spec(feature_level))?;
     }
     if spec.update.failure_action != FailureAction::Rollback || service.is_settled() {
         return Ok(());

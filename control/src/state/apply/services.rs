@@ -62,7 +62,7 @@ impl Transaction {
             self.put_service(service);
             return Ok(());
         }
-        let canary = old.next_canary(spec, rollback.is_some());
+        let canary = old.next_canary(spec, rollback.is_some(), self.state.feature_level());
         let has_options = spec.strategy.is_some_and(|it| it.once != Default::default());
         let spec = &spec.without_update_options();
         // Create no revision if the new spec is equivalent to the old one; otherwise the next rollback would be a
