@@ -12,14 +12,13 @@ impl State {
         self.releases.range(range).map(|(_, release)| release).collect()
     }
 
-    /// Adds a release to its stack's history, and drops the oldest releases beyond the history limit.
+    /// Adds a release to its stack's history. It drops none, because restoring a snapshot must not change the state.
     pub(super) fn put_release(&mut self, mut release: Arc<Release>) {
         let owner = release.set.owner.clone();
         if let Some(last) = self.releases_of(&owner).last() {
             share_specs(Arc::make_mut(&mut release), last);
         }
-        self.releases.insert((owner.clone(), release.number), release);
-        self.truncate_releases(&owner, Release::KEPT_MAX);
+        self.releases.insert((owner, release.number), release);
     }
 
     /// Keeps only the newest `count` releases of the stack `owner`. Unless `count` is zero, the last good release of a

@@ -21,8 +21,7 @@ macro_rules! each_table {
             contents: ContentId => Content [record Content] [put put_content],
             /// The TLS certificates that the cluster has ordered through ACME, by hostname.
             certificates: String => HostCertificate [record Certificate] [key host],
-            /// All Git syncs, by name. They are restored before releases, because they affect which releases are
-            /// retained.
+            /// All Git syncs, by name.
             syncs: String => GitSync [record GitSync] [key name],
             /// The retained releases of stacks (apply sets), by owner and release number.
             releases: (String, u64) => Release [record Release] [put put_release],

@@ -21,6 +21,7 @@ impl Transaction {
             manifests,
             ..release.clone()
         }));
+        self.state.truncate_releases(owner, Release::KEPT_MAX);
         Ok(())
     }
 

@@ -59,6 +59,10 @@ fn the_good_release_outlives_ten_others_and_a_snapshot() {
         rswarm_control::state::State::restore(ops.world.state.snapshot()).releases_of("shop")[0].number,
         1
     );
+
+    ops.push(&[stack("shop", "web=v2")]).run(60).assert("synced", "v2", "");
+    let restored = rswarm_control::state::State::restore(ops.world.state.snapshot());
+    assert!(restored == ops.world.state, "a release that is no longer the good one is restored too");
 }
 
 #[test]
