@@ -271,6 +271,9 @@ pub(super) fn leave(state: &State, id: NodeId, force: bool) -> AdmissionResult {
                 node.hostname,
             )));
         }
+    }
+    // Also for a worker: the version check makes either this request or a concurrent promotion stale.
+    if node.role == Role::Manager || node.status != NodeStatus::Left {
         let (version, role, availability) = (node.meta.version, Role::Worker, node.availability);
         changes.push(Change::UpdateNode {
             node: id,

@@ -504,3 +504,20 @@ fn a_repeated_join_without_a_token_learns_nothing() {
     let manager = admit_once(&testbed.state, Some(RequestId(6)), &join("m"), testbed.now);
     assert!(manager.expect_err("it is too old").to_string().contains("level 1"));
 }
+
+#[test]
+fn of_a_concurrent_promotion_and_departure_only_the_first_is_applied() {
+    for is_promoted_first in [false, true] {
+        let mut testbed = Testbed::new();
+        let node = testbed.node("w1", 64);
+        let update = NodeUpdate { node: "w1".into(), role: Some(Role::Manager), ..NodeUpdate::default() };
+        let mut requests = [Request::Leave { node, force: false }, Request::UpdateNode(update)];
+        if is_promoted_first {
+            requests.reverse();
+        }
+        let [first, second] =
+            requests.map(|it| admit(&testbed.state, &it, testbed.now).expect("it is valid").0);
+        testbed.commit(first).expect("nothing has changed yet");
+        assert!(testbed.commit(second).is_err(), "promoted first: {is_promoted_first}");
+    }
+}
