@@ -93,7 +93,7 @@ impl ControlLoop {
         raise_feature_level(builder);
         liveness::update_node_statuses(builder, heartbeats);
         builder.reachable_nodes = heartbeats.reachable_nodes(builder.state(), builder.now);
-        root_ca::advance_rotation(builder);
+        root_ca::advance_rotation(builder, heartbeats);
         reaper::finalize_abandoned_tasks(builder);
         rebalance::advance_rebalance(builder);
         builder.wall_now = heartbeats.wall_time(builder.state(), builder.now);

@@ -66,6 +66,8 @@ pub struct Heartbeats {
     tracking_since: Timestamp,
     /// The leader's own node.
     leader_node: Option<NodeId>,
+    /// The nodes that vote in the Raft group, which follows the managers' roles with a delay.
+    voters: Vec<NodeId>,
     nodes: BTreeMap<NodeId, LastHeartbeat>,
     clocks: ManagerClocks,
     congestion: Congestion,
@@ -87,6 +89,18 @@ impl Heartbeats {
     /// Sets the leader's own node, which is present even if it has not opened a session yet.
     pub fn set_leader_node(&mut self, node: NodeId) {
         self.leader_node = Some(node);
+    }
+
+    /// Records which nodes vote in the Raft group.
+    pub fn set_voters(&mut self, voters: impl IntoIterator<Item = NodeId>) {
+        self.voters = voters.into_iter().collect();
+    }
+
+    /// Whether a node that has left or was removed still has its vote.
+    pub(crate) fn has_departed_voter(&self, state: &State) -> bool {
+        let has_left = |node: &Arc<Node>| node.status == NodeStatus::Left && node.role == Role::Worker;
+        let has_departed = |id: &NodeId| state.node(*id).is_none_or(has_left);
+        self.voters.iter().any(has_departed)
     }
 
     /// The nodes that may get new tasks, judged by their heartbeats.

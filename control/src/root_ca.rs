@@ -8,6 +8,7 @@
 
 use crate::ids::NodeId;
 use crate::level;
+use crate::liveness::Heartbeats;
 use crate::model::{Cluster, Description, JoinTokens, Node, NodeStatus, Rotation, SecretString};
 use crate::plan::PlanBuilder;
 use crate::rejection::Rejection;
@@ -20,6 +21,8 @@ use std::time::Duration;
 
 /// Maximum number of superseded rotations in a row. All of their roots stay trusted until the last rotation completes.
 const SUPERSEDED_ROOTS_MAX: usize = 4;
+/// How often the end of a rotation is retried while it waits for a voter's removal, which does not change the state.
+const VOTER_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A new root certificate to replace the cluster's current root. Its key and join tokens are random.
 #[derive(Clone, Debug, PartialEq)]
@@ -158,12 +161,16 @@ fn pending_nodes<'a>(state: &'a State, rotation: &'a Rotation) -> impl Iterator<
 }
 
 /// Takes the next step of the rotation once all nodes have confirmed the previous step.
-pub(crate) fn advance_rotation(builder: &mut PlanBuilder) {
+pub(crate) fn advance_rotation(builder: &mut PlanBuilder, heartbeats: &Heartbeats) {
     let state = builder.state();
     let Some(cluster) = state.cluster() else { return };
     let Some(rotation) = cluster.rotation.as_deref() else { return };
     if pending_nodes(state, rotation).next().is_some() {
         return;
+    }
+    // A manager that has left gets no new certificate, but the quorum may need it until its vote is removed.
+    if rotation.signs && heartbeats.has_departed_voter(state) {
+        return builder.wake_at(builder.now.after(VOTER_POLL_INTERVAL));
     }
     let version = cluster.meta.version;
     builder.propose(match rotation.signs {

@@ -183,6 +183,8 @@ impl World {
         let (now, clock, offset) = (self.now, self.read_clock(m), self.offset(m));
         self.record_leader_clock(m);
         let has_recent_quorum = self.has_recent_quorum(m, term);
+        let voters: Vec<NodeId> =
+            self.log.voters.values().filter_map(|voter| self.machines[*voter].node).collect();
         let machine = &mut self.machines[m];
         let (Some(leadership), Some(replica)) = (machine.leadership.as_mut(), machine.replica.as_ref())
         else {
@@ -205,6 +207,7 @@ impl World {
             leadership.heartbeats.record_leader_resume(at);
         }
         leadership.offset = offset;
+        leadership.heartbeats.set_voters(voters);
         if has_recent_quorum && std::mem::take(&mut leadership.sessions_closed) {
             leadership.heartbeats.record_leader_resume(at.after(Duration::from_millis(RECONNECT_GRACE)));
         }

@@ -86,6 +86,23 @@ fn no_node_has_a_certificate_that_another_does_not_trust() {
 }
 
 #[test]
+fn the_old_root_stays_trusted_while_a_node_that_left_still_votes() {
+    let (mut testbed, [m1, w1, departed]) = testbed();
+    testbed.heartbeats.set_voters([m1, departed]);
+    testbed.alter(departed, |node| node.status = NodeStatus::Left);
+    testbed.submit(&next(&testbed, "new")).expect("no rotation is in progress");
+    for moved in [false, true] {
+        papers(&mut testbed, m1, "new", true, moved);
+        papers(&mut testbed, w1, "new", true, moved);
+    }
+    assert!(is(&testbed, "new cert", r#"cert ["new cert"]"#), "{:?}", ca_state(&testbed));
+
+    testbed.heartbeats.set_voters([m1]);
+    testbed.tick();
+    assert!(is(&testbed, "new cert", "new cert []"), "{:?}", ca_state(&testbed));
+}
+
+#[test]
 fn an_offline_node_blocks_only_the_last_step_of_a_rotation() {
     let (mut testbed, [m1, w1, w2]) = testbed();
     testbed.pass(Duration::from_secs(10));

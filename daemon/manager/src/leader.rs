@@ -170,6 +170,8 @@ pub async fn run_leader(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, sto
         let last_heartbeats = {
             let mut last_heartbeats = heartbeats.lock_and_record_leader_clock(&cluster, now);
             last_heartbeats.retain_members(&state);
+            let status = cluster.log().status();
+            last_heartbeats.set_voters(status.voters.iter().filter_map(|voter| voter.node.parse().ok()));
             last_heartbeats.clone()
         };
         let mut moved_loop = control_loop;
