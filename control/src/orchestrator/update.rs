@@ -299,9 +299,15 @@ fn replace(
         return true;
     }
     let is_replaced = |task: &Task| outdated.tasks.iter().any(|old| old.id == task.id);
+    // An exit that a later task of the same spec has outlived says nothing about that task's replacement.
+    let is_outlived = |task: &Task| {
+        let is_later =
+            |old: &Arc<Task>| old.spec_version == task.spec_version && old.meta.number > task.meta.number;
+        task.is_wanted() && !task.is_live() && outdated.tasks.iter().any(is_later)
+    };
     let tried: Vec<_> = tasks
         .iter()
-        .filter(|task| task.spec_version == service.spec_version && !is_replaced(task))
+        .filter(|task| task.spec_version == service.spec_version && !is_replaced(task) && !is_outlived(task))
         .cloned()
         .collect();
     let now = StartSchedule { not_before: builder.now, ..StartSchedule::default() };
@@ -769,3 +775,6 @@ pub(crate) fn resolve_deadlocks(builder: &mut PlanBuilder) -> BTreeSet<ServiceId
     }
     unblocked
 }
+
+#[cfg(test)]
+mod tests;
