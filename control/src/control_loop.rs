@@ -12,6 +12,7 @@ use crate::{
     allocator, backups, cron, gateways, level, orchestrator, payloads, reaper, rebalance, rollout, root_ca,
     scheduler, volumes,
 };
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -119,10 +120,11 @@ impl ControlLoop {
             schedule_pending_tasks(builder);
             let gave_up = rebalance::abort_stuck_rebalances(builder);
             // Finalize the tasks that became unnecessary in this pass now, instead of in the next pass.
-            reaper::finalize_abandoned_tasks(builder);
+            let finalized = reaper::finalize_abandoned_tasks(builder);
             // Repeat these steps, because this pass may have unblocked services or changed which rebalancing moves are
             // worthwhile.
             let mut changed = rebalance::advance_rebalance(builder);
+            changed.extend(finalized);
             changed.extend(cron::reconcile(builder, &mut cron_starts));
             changed.extend(orchestrator::start(builder));
             changed.extend(rollout::activate_pending_specs(builder));
@@ -186,7 +188,10 @@ fn raise_feature_level(builder: &mut PlanBuilder) {
 
 /// Allocates addresses to pending tasks and schedules them, where possible.
 pub(crate) fn schedule_pending_tasks(builder: &mut PlanBuilder) {
+    let mut retry_services = BTreeSet::new();
     loop {
+        // An update that was waiting for a node may be able to proceed once its task has one.
+        retry_services.extend(orchestrator::unschedulable_services(builder.state()));
         allocator::allocate(builder);
         // A pending task may require releasing a volume from its home node, or moving the volume.
         while builder.state().unscheduled_tasks().next().is_some() && reconcile_volumes(builder) {
@@ -198,10 +203,12 @@ pub(crate) fn schedule_pending_tasks(builder: &mut PlanBuilder) {
         }
         let before = builder.len();
         reconcile_volumes(builder);
-        let mut retry_services = orchestrator::resolve_deadlocks(builder);
+        retry_services.extend(orchestrator::resolve_deadlocks(builder));
         // Reconcile services with unschedulable slots again, because their other slots may now be able to proceed.
-        retry_services.extend(orchestrator::unschedulable_services(builder.state()));
-        retry_services.into_iter().for_each(|service| orchestrator::reconcile(builder, service));
+        retry_services.extend(orchestrator::unscheduled_services(builder.state()));
+        for service in std::mem::take(&mut retry_services) {
+            orchestrator::reconcile(builder, service);
+        }
         if builder.len() == before {
             break;
         }

@@ -63,7 +63,9 @@ pub(super) fn stable_revision_for_restart(
 /// task with it is serving yet. A restart does not update such a slot ahead of the update order.
 pub(super) fn awaits_healthy_new_spec(state: &State, service: &Service, tasks: &[Arc<Task>]) -> bool {
     let Some(stable) = service.ordering().and(service.stable_revision()) else { return false };
-    let tried = || state.tasks_of(service.id).filter(|task| task.spec_version == service.spec_version);
+    let is_tried =
+        |task: &&Arc<Task>| task.spec_version == service.spec_version && task.desired != Desired::Remove;
+    let tried = || state.tasks_of(service.id).filter(is_tried);
     service.update_status.as_ref().is_some_and(|status| status.state == UpdateState::Updating)
         && tasks.last().is_some_and(|task| task.spec == stable.spec.task)
         && tasks.iter().rev().take(2).any(|task| task.status.running_at.is_some())
