@@ -219,8 +219,8 @@ impl Search {
                 if last_progress.elapsed() >= PROGRESS_INTERVAL {
                     last_progress = Instant::now();
                     let runs = totals.runs.load(Ordering::Relaxed);
-                    let rate = runs as f64 / start.elapsed().as_secs_f64();
-                    let _ = writeln!(io::stderr(), "{runs} runs, {rate:.0} per second");
+                    let rate = runs as f64 * 60.0 / start.elapsed().as_secs_f64();
+                    let _ = writeln!(io::stderr(), "{runs} runs, {rate:.0} per minute");
                 }
             }
         });
@@ -243,7 +243,8 @@ impl Totals {
     fn count(&self, outcome: Outcome, failures_max: u32) {
         let simulated = u64::try_from(outcome.simulated.as_millis()).unwrap_or(u64::MAX);
         self.simulated.fetch_add(simulated, Ordering::Relaxed);
-        if !outcome.passed() {
+        if let Verdict::Violated { invariant, .. } = outcome.verdict {
+            let _ = writeln!(io::stderr(), "seed {} broke `{}`", outcome.seed, invariant.name);
             let mut failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
             failed.insert(outcome.seed, outcome);
             if failed.len() >= failures_max as usize {

@@ -2,7 +2,7 @@
 //! one entry, before the next, and when the leader sends updates.
 
 use rswarm_control::assignment::{self, Assignment};
-use rswarm_control::endpoints::{self, EndpointTable};
+use rswarm_control::endpoints::{self, DirectoryPart, EndpointDirectory, EndpointTable, PartDelta};
 use rswarm_control::{NodeId, State};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -10,8 +10,17 @@ use std::rc::Rc;
 /// The assignment and the table that were last derived for each node.
 #[derive(Default)]
 pub(super) struct NodeViews {
-    assignments: Cache<Assignment>,
-    tables: Cache<EndpointTable>,
+    assignments: Cache<NodeId, Assignment>,
+    snapshots: Cache<DirectoryPart, PartDelta>,
+    tables: BTreeMap<NodeId, DerivedTable>,
+}
+
+/// A table, with all that it was derived from.
+struct DerivedTable {
+    /// The index of the last state for which it was valid.
+    index: u64,
+    snapshots: Vec<Rc<PartDelta>>,
+    table: Rc<EndpointTable>,
 }
 
 impl NodeViews {
@@ -19,24 +28,54 @@ impl NodeViews {
         self.assignments.get(state, node, assignment::for_node)
     }
 
+    /// The result of [`endpoints::table_for_node`]. Most entries change no part of the directory that a node needs.
     pub(super) fn table(&mut self, state: &State, node: NodeId) -> Rc<EndpointTable> {
-        self.tables.get(state, node, endpoints::table_for_node)
+        let index = state.applied_index();
+        if let Some(derived) = self.tables.get(&node).filter(|derived| derived.index == index) {
+            return derived.table.clone();
+        }
+        let assignment = self.assignment(state, node);
+        let parts =
+            endpoints::required_parts(assignment.networks.keys().copied(), endpoints::is_published(state));
+        let snapshot = |part| self.snapshots.get(state, part, endpoints::full_snapshot);
+        let snapshots: Vec<_> = parts.into_iter().map(snapshot).collect();
+        let table = match self.tables.get(&node) {
+            Some(derived) if derived.snapshots == snapshots => derived.table.clone(),
+            _ => Rc::new(derive_table(&snapshots, node)),
+        };
+        self.tables.insert(node, DerivedTable { index, snapshots, table: table.clone() });
+        table
     }
 }
 
-/// One value for each node, with the index of its state. The index identifies a state, because replicas agree.
-#[derive(Default)]
-struct Cache<T>(BTreeMap<NodeId, (u64, Rc<T>)>);
+fn derive_table(snapshots: &[Rc<PartDelta>], node: NodeId) -> EndpointTable {
+    let mut directory = EndpointDirectory::default();
+    for snapshot in snapshots {
+        directory
+            .apply_delta(PartDelta::clone(snapshot))
+            .expect("a full snapshot applies to an empty directory");
+    }
+    directory.table_for_node(node)
+}
 
-impl<T> Cache<T> {
-    fn get(&mut self, state: &State, node: NodeId, derive: fn(&State, NodeId) -> T) -> Rc<T> {
-        if let Some((index, value)) = self.0.get(&node)
+/// One value for each key, with the index of its state. The index identifies a state, because replicas agree.
+struct Cache<K, T>(BTreeMap<K, (u64, Rc<T>)>);
+
+impl<K, T> Default for Cache<K, T> {
+    fn default() -> Self {
+        Self(BTreeMap::new())
+    }
+}
+
+impl<K: Copy + Ord, T> Cache<K, T> {
+    fn get(&mut self, state: &State, key: K, derive: fn(&State, K) -> T) -> Rc<T> {
+        if let Some((index, value)) = self.0.get(&key)
             && *index == state.applied_index()
         {
             return value.clone();
         }
-        let value = Rc::new(derive(state, node));
-        self.0.insert(node, (state.applied_index(), value.clone()));
+        let value = Rc::new(derive(state, key));
+        self.0.insert(key, (state.applied_index(), value.clone()));
         value
     }
 }
