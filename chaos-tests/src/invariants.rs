@@ -182,7 +182,7 @@ invariants! {
         "No task is assigned while a backup keeps the tasks of its volume stopped.",
         Check::Step(schedules::check_writers_stay_stopped);
     RUNS_FINISH = "runs finish",
-        "Once converged, no backup is in progress, and a run of a cron job is running only if it has an active task.",
+        "Once converged, no backup is in progress, a cron run is running only if it has an active task, and old runs are removed.",
         Check::Converged(schedules::check_runs_finish);
     WAITS_ONCE = "dependencies block once",
         "A new service that waits for dependencies has no task, and is never blocked again once it has started.",
@@ -692,8 +692,26 @@ fn check_job_converged(
     }
 }
 
+/// Checks that a prepared task is not started in a job's slot that has completed.
+fn check_completed_slot_stays_idle(state: &State, started: TaskId) -> CheckResult {
+    let Some(task) = state.task(started) else { return Ok(()) };
+    let is_job = state.service(task.service).is_some_and(|service| service.spec.mode.is_job());
+    let has_completed_slot = |other: &Task| {
+        (other.slot, other.spec_version) == (task.slot, task.spec_version)
+            && other.observed == Observed::Completed
+            && other.desired != Desired::Remove
+    };
+    match is_job && state.tasks_of(task.service).any(|other| has_completed_slot(other)) {
+        true => fail(format!("{} is started again", task.name())),
+        false => Ok(()),
+    }
+}
+
 fn check_jobs_not_rerun(step: &Step<'_>) -> CheckResult {
     for change in &step.proposal.changes {
+        if let Change::SetDesired { task, desired: Desired::Running } = change {
+            check_completed_slot_stays_idle(step.before, *task)?;
+        }
         let Change::CreateTask(new) = change else { continue };
         let Some(service) = step.after.service(new.service).filter(|service| service.spec.mode.is_job())
         else {
@@ -705,7 +723,9 @@ fn check_jobs_not_rerun(step: &Step<'_>) -> CheckResult {
         };
         let is_completed =
             |task: &std::sync::Arc<Task>| task.slot == new.slot && task.observed == Observed::Completed;
-        if of_run(step.before).iter().any(is_completed) {
+        // A task may complete while the plan that stops it is in flight. Its replacement then must not start.
+        let known = if new.desired == Desired::Ready { step.planned_from } else { step.before };
+        if of_run(known).iter().any(is_completed) {
             return fail(format!("{}.{} is run again", service.spec.name, new.slot));
         }
         let active = |state: &State| {
@@ -742,7 +762,8 @@ fn check_dependency_wait(step: &Step<'_>) -> CheckResult {
 /// Checks that a service waits only while one of its dependencies is not fully running.
 fn check_blocked_service(state: &State, service: &Service) -> CheckResult {
     let runs = |name: &str| {
-        let other = state.service_by_name(name).filter(|other| !is_deployment_undone(service, other))?;
+        let other =
+            state.service_by_name(name).filter(|other| !is_deployment_incomplete(state, service, other))?;
         let tasks = state.tasks_of(other.id).filter(|task| task.is_serving() && task.is_wanted());
         let slots: BTreeSet<Slot> =
             tasks.filter(|task| !is_lost(state, task)).map(|task| task.slot).collect();
@@ -756,13 +777,16 @@ fn check_blocked_service(state: &State, service: &Service) -> CheckResult {
     }
 }
 
-/// Whether a dependency in the same stack was rolled back after the waiting service was deployed. Its tasks then run,
-/// but not with the spec that the deployment declared.
-fn is_deployment_undone(waiting: &Service, dependency: &Service) -> bool {
+/// Whether a dependency in the same stack does not run the spec that the deployment declared: its update has not
+/// finished, or it was rolled back after the waiting service was deployed.
+fn is_deployment_incomplete(state: &State, waiting: &Service, dependency: &Service) -> bool {
     let declarations = waiting.declaration.as_ref().zip(dependency.declaration.as_ref());
-    declarations.is_some_and(|(one, other)| one.owner == other.owner)
-        && dependency.rollout.index > waiting.rollout.index
-        && dependency.update_status.as_ref().is_some_and(|status| status.state.is_rollback())
+    let is_in_one_stack = declarations.is_some_and(|(one, other)| one.owner == other.owner);
+    let is_rolled_back = dependency.rollout.index > waiting.rollout.index
+        && dependency.update_status.as_ref().is_some_and(|status| status.state.is_rollback());
+    let is_outdated = |task: &Task| task.is_live() && task.is_wanted() && task.spec != dependency.spec.task;
+    let has_outdated_task = state.tasks_of(dependency.id).any(|task| is_outdated(task));
+    is_in_one_stack && (is_rolled_back || has_outdated_task || dependency.pending.is_some())
 }
 
 fn check_failures_stop_updates(step: &Step<'_>) -> CheckResult {

@@ -104,8 +104,10 @@ pub(super) fn check_generic_resources(state: &State) -> CheckResult {
 pub(super) fn allows_placement(state: &State, node: &Node, task: &Task) -> bool {
     let placement = &task.spec.placement;
     let max = placement.max_per_node as usize;
-    // An older daemon would leave out options that it does not know, such as a secret.
-    level::reported_by_node(&node.description) >= level::required_by_task(&task.spec)
+    // An older daemon would leave out options that it does not know, such as a secret, and knows no namespaces.
+    let node_level = level::reported_by_node(&node.description);
+    node_level >= level::required_by_task(&task.spec)
+        && (node_level >= level::QUALIFIED_NAMES || !task.service_name.contains('/'))
         && !is_tainted(node, placement, &[Effect::NoExecute, Effect::NoSchedule])
         && (max == 0 || count_other_tasks(state, node.id, task.service, task) < max)
         && task.spec.resources.generic.iter().all(|(kind, count)| {

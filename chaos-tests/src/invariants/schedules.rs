@@ -1,7 +1,7 @@
 //! The invariants of cron jobs and backups.
 
 use super::{CheckResult, ClusterView, Step, fail};
-use rswarm_control::model::{CronRunState, Overlap};
+use rswarm_control::model::{CronJob, CronRunState, Overlap};
 use rswarm_control::{Change, State};
 
 pub(super) fn check_overlap(step: &Step<'_>) -> CheckResult {
@@ -54,8 +54,15 @@ pub(super) fn check_runs_finish(view: &ClusterView<'_>) -> CheckResult {
     if let Some(policy) = state.backup_policies().find(|policy| policy.run.is_some()) {
         return fail(format!("the backup of {} does not finish: {:?}", policy.describe(), policy.run));
     }
+    if let Some(job) = state.cron_jobs().find(|job| retains_too_many_runs(job)) {
+        return fail(format!("{} retains the services of more runs than its limits allow", job.name));
+    }
     for run in state.cron_jobs().flat_map(|job| &job.history) {
         let Some(service) = run.service else { continue };
+        let has_deadline = state.service(service).is_some_and(|it| !it.spec.mode.deadline().is_zero());
+        if run.state == CronRunState::Running && has_deadline {
+            return fail(format!("{} is running, and its deadline is still to come", run.name));
+        }
         let tasks = || state.tasks_of(service);
         let is_working = tasks().any(|task| task.is_live() && task.is_wanted());
         // A global job has no tasks while no node is eligible.
@@ -64,4 +71,11 @@ pub(super) fn check_runs_finish(view: &ClusterView<'_>) -> CheckResult {
         }
     }
     Ok(())
+}
+
+fn retains_too_many_runs(job: &CronJob) -> bool {
+    let retained = job.history.iter().filter(|run| !run.is_active() && run.service.is_some());
+    let (successful, failed): (Vec<_>, Vec<_>) =
+        retained.partition(|run| run.state == CronRunState::Succeeded);
+    successful.len() > job.spec.keep_successful as usize || failed.len() > job.spec.keep_failed as usize
 }

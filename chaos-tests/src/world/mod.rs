@@ -7,6 +7,7 @@ mod acme;
 mod certificate_checks;
 mod clocks;
 mod contents;
+mod convergence;
 mod credentials;
 mod delivery;
 mod drill;
@@ -36,9 +37,8 @@ use crate::invariants::{self, Check, ClusterView, ContainerInfo, Invariant};
 use log::Log;
 use machine::{Done, Machine, Power};
 use rng::Rng;
-use rswarm_control::model::{Desired, NodeStatus, Observed};
 use rswarm_control::worker::Observation;
-use rswarm_control::{NodeId, ServiceId, TaskId, root_ca};
+use rswarm_control::{NodeId, ServiceId, TaskId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
@@ -49,11 +49,6 @@ const START_TIME_MS: u64 = 1_000_000_000;
 const TRACE_LINES_MAX: usize = 60;
 /// The maximum number of recorded actions.
 const ACTIONS_MAX: usize = 10_000;
-/// The timeout for convergence after faults stop. A crash loop may have raised a slot's restart delay to five
-/// minutes.
-const CONVERGENCE_TIMEOUT_MS: u64 = 420_000;
-/// A converged cluster must write nothing for this long.
-const IDLE_PERIOD_MS: u64 = 60_000;
 
 /// The settings of a run.
 #[derive(Clone, Debug)]
@@ -605,182 +600,6 @@ impl World {
         });
         if let Some((invariant, detail)) = violation {
             self.fail(invariant, detail);
-        }
-    }
-
-    /// Services whose tasks fail whatever the cluster does.
-    fn failing_services(&self) -> BTreeSet<ServiceId> {
-        let image = |spec: &rswarm_control::model::TaskSpec| machine::Image::of(&spec.containers[0].image);
-        let services = self.log.committed_state.services();
-        let bad = services.filter(|service| {
-            let tasks = self.log.committed_state.tasks_of(service.id);
-            let job = service.spec.mode.is_job();
-            let is_working =
-                |image: machine::Image| image.runs_forever() || job && image == machine::Image::Done;
-            !is_working(image(&service.spec.task))
-                || tasks.filter(|t| t.is_live()).any(|t| !is_working(image(&t.spec)))
-        });
-        bad.map(|service| service.id).collect()
-    }
-
-    /// Why the cluster has not converged yet, if it has not.
-    fn divergence(&self) -> Option<(&'static Invariant, String)> {
-        let (actual_containers, failing_services) = (self.actual_containers(), self.failing_services());
-        let view = ClusterView {
-            state: &self.log.committed_state,
-            containers: &actual_containers,
-            exempt_tasks: &self.exempt_tasks,
-            failing_services: &failing_services,
-        };
-        let not_ready = self.machines.iter().enumerate().find(|(_, machine)| {
-            let node = machine.node.and_then(|node| self.log.committed_state.node(node));
-            machine.power == Power::On
-                && !machine.leaving
-                && node.is_some_and(|node| !matches!(node.status, NodeStatus::Ready | NodeStatus::Left))
-        });
-        if let Some((m, _)) = not_ready {
-            let agent = &self.machines[m].agent;
-            return Some((
-                invariants::CONVERGES_IN_TIME,
-                format!("m{m} is running but its node is not ready: {agent}"),
-            ));
-        }
-        if let Some(message) = self.pending_operation().or_else(|| self.pending_delivery()) {
-            return Some((invariants::CONVERGES_IN_TIME, message));
-        }
-        if let Some(message) = self.payload_mismatch(&failing_services) {
-            return Some((invariants::FILES_MATCH_TASKS, message));
-        }
-        if let Some(message) = self.certificate_problem() {
-            return Some((invariants::HOSTS_ARE_CERTIFIED, message));
-        }
-        if let Some(progress) = root_ca::rotation_progress(&self.log.committed_state) {
-            return Some((invariants::CONVERGES_IN_TIME, format!("the root is being rotated: {progress:?}")));
-        }
-        // A task that waits for a node may have a restart delay as well.
-        let delayed = self.log.committed_state.tasks().find(|task| {
-            task.is_live() && task.desired == Desired::Ready && !failing_services.contains(&task.service)
-        });
-        if let Some(task) = delayed {
-            return Some((
-                invariants::CONVERGES_IN_TIME,
-                format!("{} is delayed until {:?}", task.name(), task.start_at),
-            ));
-        }
-        // A task that came back with its node after an update is replaced when the update completes, and some
-        // images are slow to pull.
-        let starting = self.log.committed_state.tasks().find(|task| {
-            let node = task.node.and_then(|node| self.log.committed_state.node(node));
-            task.is_live()
-                && task.desired == Desired::Running
-                && task.observed < Observed::Running
-                && node.is_some_and(|node| node.status == NodeStatus::Ready)
-                && !failing_services.contains(&task.service)
-        });
-        if let Some(task) = starting {
-            return Some((invariants::CONVERGES_IN_TIME, format!("{} is {}", task.name(), task.observed)));
-        }
-        let is_moving = |service: &rswarm_control::model::Service| {
-            service.update_status.as_ref().is_some_and(|status| status.state.is_in_progress())
-        };
-        // An update without a deadline may wait forever for capacity, and so may the updates after it.
-        let has_waiting_task =
-            |id| self.log.committed_state.tasks_of(id).any(|task| task.is_live() && !task.note.is_empty());
-        let is_stuck = |service: &rswarm_control::model::Service| {
-            is_moving(service)
-                && service.active_update_config().progress_deadline.is_zero()
-                && has_waiting_task(service.id)
-        };
-        let balances = |service: &&std::sync::Arc<rswarm_control::model::Service>| {
-            service.rebalance.is_some() && !is_stuck(service) && !failing_services.contains(&service.id)
-        };
-        if let Some(service) = self.log.committed_state.services().find(balances) {
-            let description = format!("{} is being rebalanced: {:?}", service.spec.name, service.rebalance);
-            return Some((invariants::CONVERGES_IN_TIME, description));
-        }
-        let since = self.log.committed_state.cluster().and_then(|cluster| cluster.settings.rebalance_since);
-        let has_returned = |node: &&std::sync::Arc<rswarm_control::model::Node>| {
-            node.status == NodeStatus::Ready
-                && node.availability == rswarm_control::model::Availability::Active
-                && since.is_some_and(|since| node.status_since > since)
-        };
-        if let Some(node) = self.log.committed_state.nodes().find(has_returned) {
-            let message = format!("{} has come back, and nothing moved to it yet", node.hostname);
-            return Some((invariants::CONVERGES_IN_TIME, message));
-        }
-        let moves = |service: &&std::sync::Arc<rswarm_control::model::Service>| {
-            is_moving(service) && !is_stuck(service) && !failing_services.contains(&service.id)
-        };
-        if let Some(service) = self.log.committed_state.services().find(moves) {
-            let tasks = self.log.committed_state.tasks_of(service.id).filter(|task| task.is_live());
-            let tasks: Vec<_> =
-                tasks.map(|task| format!("{} {} {}", task.name(), task.observed, task.note)).collect();
-            let description = format!("{} is being updated: {}", service.spec.name, tasks.join("; "));
-            return Some((invariants::CONVERGES_IN_TIME, description));
-        }
-        invariants::ALL.iter().find_map(|invariant| match invariant.check {
-            Check::Converged(check) => check(&view).err().map(|detail| (*invariant, detail)),
-            _ => None,
-        })
-    }
-
-    /// Checks that the cluster converges after faults stop, and then writes nothing.
-    fn converge(&mut self) {
-        let timeout = self.with_slow_clocks(CONVERGENCE_TIMEOUT_MS + self.order_backoff_ms());
-        let (mut deadline, mut powered_off_ms) = (self.now + timeout, self.powered_off_ms);
-        let mut stable_seconds = 0;
-        let mut entries = self.log.entries.len();
-        while self.violation.is_none() && stable_seconds < 12 {
-            self.run_for(1_000);
-            if self.options.operations {
-                self.tidy_up();
-            }
-            // A full power outage restarts the convergence timeout.
-            if std::mem::replace(&mut powered_off_ms, self.powered_off_ms) != self.powered_off_ms {
-                deadline = self.now + timeout;
-            }
-            let divergence = self.divergence().or_else(|| self.lags_behind(entries));
-            let moved = std::mem::replace(&mut entries, self.log.entries.len()) != entries;
-            stable_seconds = match &divergence {
-                None if !moved || !self.failing_services().is_empty() => stable_seconds + 1,
-                _ => 0,
-            };
-            if self.now >= deadline && stable_seconds == 0 {
-                let (invariant, detail) = divergence
-                    .unwrap_or((invariants::CONVERGES_IN_TIME, "entries are still being proposed".into()));
-                self.fail(invariant, detail);
-            }
-        }
-        if self.violation.is_none() && self.failing_services().is_empty() {
-            let before = self.log.entries.len();
-            self.run_for(IDLE_PERIOD_MS);
-            // A release whose tasks stay pending fails once, when it times out.
-            let is_outcome = |change: &_| matches!(change, rswarm_control::Change::SetOutcome { .. });
-            let written =
-                self.log.entries[before..].iter().find(|it| !it.proposal.changes.iter().all(is_outcome));
-            if let Some(entry) = written.filter(|_| self.violation.is_none()) {
-                self.fail(invariants::IDLE_WRITES_NOTHING, format!("{:?}", entry.proposal.changes));
-            }
-        }
-        self.check_replicas();
-    }
-
-    /// Reports a manager that has not caught up to an earlier log length, `entries`.
-    fn lags_behind(&self, entries: usize) -> Option<(&'static Invariant, String)> {
-        let applied =
-            |m: MachineIndex| self.machines[m].replica.as_ref().map_or(0, |replica| replica.applied);
-        let m = self.log.voters.values().copied().find(|m| applied(*m) < entries)?;
-        Some((invariants::CONVERGES_IN_TIME, format!("m{m} has {} of {entries} entries", applied(m))))
-    }
-
-    fn check_replicas(&mut self) {
-        let violation = self.machines.iter().find_map(|machine| {
-            let replica = machine.replica.as_ref()?;
-            let lags = replica.applied != self.log.entries.len();
-            (!lags && replica.state != self.log.committed_state).then(|| machine.name.clone())
-        });
-        if let Some(name) = violation {
-            self.fail(invariants::REPLICAS_AGREE, format!("manager {name} has a different state"));
         }
     }
 }

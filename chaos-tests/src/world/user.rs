@@ -512,7 +512,10 @@ impl World {
                 continue;
             }
             let mut spec = service.spec.clone();
-            Arc::make_mut(&mut spec.task).containers[0].image = "steady:9".into();
+            let container = &mut Arc::make_mut(&mut spec.task).containers[0];
+            container.image = "steady:9".into();
+            // That image does not answer a readiness probe.
+            container.readiness = None;
             self.request(
                 Request::UpdateService { service: name, version: None, spec, networks: Vec::new() },
                 None,
