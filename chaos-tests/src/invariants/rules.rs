@@ -30,11 +30,20 @@ fn count_other_tasks(state: &State, node: NodeId, service: ServiceId, except: &T
     state.tasks_on(node).filter(is_other_replica).count()
 }
 
+/// The number of a service's tasks that `changes` assign to a node, and that stay there.
+fn count_assigned(state: &State, changes: &[Change], node: NodeId, service: ServiceId) -> usize {
+    let assigned = changes.iter().filter_map(|change| match change {
+        Change::Assign { task, node: target, .. } if *target == node => state.task(*task),
+        _ => None,
+    });
+    assigned.filter(|task| task.service == service && task.is_live() && task.is_wanted()).count()
+}
+
 /// Checks a newly placed task's rules about colocated tasks, limited to those whose inputs only the leader can
 /// have changed since its decision.
 pub(super) fn check_colocation(step: &Step<'_>) -> CheckResult {
     let state = step.after;
-    for change in &step.proposal.changes {
+    for (position, change) in step.proposal.changes.iter().enumerate() {
         let Change::Assign { task, node, .. } = change else { continue };
         let (Some(task), Some(node)) = (state.task(*task), state.node(*node)) else { continue };
         let placement = &task.spec.placement;
@@ -42,7 +51,10 @@ pub(super) fn check_colocation(step: &Step<'_>) -> CheckResult {
             return fail(format!("{} was assigned to {}, which is tainted", task.name(), node.hostname));
         }
         let max = placement.max_per_node as usize;
-        let replica_count = count_other_tasks(state, node.id, task.service, task);
+        // A task that is assigned later is checked against its own limit, which differs if it has another spec.
+        let later_count =
+            count_assigned(state, &step.proposal.changes[position + 1..], node.id, task.service);
+        let replica_count = count_other_tasks(state, node.id, task.service, task) - later_count;
         if max > 0 && replica_count >= max {
             return fail(format!(
                 "{} is replica {} on {}, but the limit per node is {max}",
