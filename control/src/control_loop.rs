@@ -12,14 +12,13 @@ use crate::{
     allocator, backups, cron, gateways, level, orchestrator, payloads, reaper, rebalance, rollout, root_ca,
     scheduler, volumes,
 };
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Examines the whole cluster and proposes the next changes.
 ///
-/// The same state always yields the same plan, and the state after applying that plan yields an empty plan. Call this
-/// when the state changes, when the plan's `wake_at` time is reached, and when a node that is not
+/// The same state always yields the same plan. Unless that plan is large, the state after applying it yields an empty
+/// plan. Call this when the state changes, when the plan's `wake_at` time is reached, and when a node that is not
 /// [`Ready`](crate::model::NodeStatus::Ready) sends a heartbeat. It is stateless, so a new leader can continue where
 /// the previous leader stopped.
 pub fn tick(state: &State, heartbeats: &Heartbeats, now: Timestamp) -> Plan {
@@ -28,6 +27,11 @@ pub fn tick(state: &State, heartbeats: &Heartbeats, now: Timestamp) -> Plan {
 
 /// The compute time budget of a reconcile pass. If a pass exceeds it, the next pass does less work.
 const COMPUTE_TIME_BUDGET: Duration = Duration::from_millis(75);
+
+/// The maximum number of rounds in a pass. Most plans need two, the second of which finds no work.
+const ROUNDS_MAX: usize = 32;
+/// A plan with this many changes gets no further round.
+const LARGE_PLAN_CHANGES: usize = 500;
 
 /// Consecutive reconcile passes of one leader. Unchanged parts of the state are not examined again.
 ///
@@ -76,7 +80,6 @@ impl ControlLoop {
     pub fn reconcile(&mut self, state: &State, heartbeats: &Heartbeats, now: Timestamp) -> Plan {
         let mut builder = PlanBuilder::new(state, now);
         builder.caches = std::mem::take(&mut self.caches);
-        *builder.caches.get_or_default() = PassBudget::default();
         self.build_plan(&mut builder, heartbeats);
         self.caches = std::mem::take(&mut builder.caches);
         self.caches
@@ -86,10 +89,26 @@ impl ControlLoop {
         builder.finish()
     }
 
+    /// Repeats the steps until they change nothing, because a later step can give an earlier one work. A large plan
+    /// ends early, and the next pass continues it.
     fn build_plan(&mut self, builder: &mut PlanBuilder, heartbeats: &Heartbeats) {
         if builder.state().cluster().is_none() {
             return;
         }
+        let mut cron_starts = cron::STARTS_PER_PASS_MAX;
+        for _ in 0..ROUNDS_MAX {
+            let changes_before = builder.len();
+            self.run_round(builder, heartbeats, &mut cron_starts);
+            let is_stable = builder.len() == changes_before;
+            let is_out_of_slots = builder.caches.get_or_default::<PassBudget>().is_exhausted();
+            if is_stable || is_out_of_slots || builder.len() >= LARGE_PLAN_CHANGES {
+                return;
+            }
+        }
+    }
+
+    /// Runs each step once, on the state that the earlier steps and rounds have left.
+    fn run_round(&mut self, builder: &mut PlanBuilder, heartbeats: &Heartbeats, cron_starts: &mut usize) {
         correct_clock(builder);
         raise_feature_level(builder);
         liveness::update_node_statuses(builder, heartbeats);
@@ -100,8 +119,7 @@ impl ControlLoop {
         builder.wall_now = heartbeats.wall_time(builder.state(), builder.now);
         backups::reconcile(builder);
         volumes::reconcile_volumes(builder);
-        let mut cron_starts = cron::STARTS_PER_PASS_MAX;
-        cron::reconcile(builder, &mut cron_starts);
+        cron::reconcile(builder, cron_starts);
         orchestrator::start(builder);
         rollout::activate_pending_specs(builder);
         self.unchanged_services.invalidate(builder.state(), builder.now);
@@ -116,23 +134,8 @@ impl ControlLoop {
             let wake_at = builder.capture_wakeup(|builder| orchestrator::reconcile(builder, service));
             reconciled.push((service, before, wake_at));
         }
-        loop {
-            schedule_pending_tasks(builder);
-            let gave_up = rebalance::abort_stuck_rebalances(builder);
-            // Finalize the tasks that became unnecessary in this pass now, instead of in the next pass.
-            let finalized = reaper::finalize_abandoned_tasks(builder);
-            // Repeat these steps, because this pass may have unblocked services or changed which rebalancing moves are
-            // worthwhile.
-            let mut changed = rebalance::advance_rebalance(builder);
-            changed.extend(finalized);
-            changed.extend(cron::reconcile(builder, &mut cron_starts));
-            changed.extend(orchestrator::start(builder));
-            changed.extend(rollout::activate_pending_specs(builder));
-            if !gave_up && changed.is_empty() {
-                break;
-            }
-            changed.into_iter().for_each(|service| orchestrator::reconcile(builder, service));
-        }
+        schedule_pending_tasks(builder);
+        rebalance::abort_stuck_rebalances(builder);
         for service in builder.state().service_ids() {
             if self.unchanged_services.cached_wakeup(builder.state(), service).is_none() {
                 reaper::prune_task_history(builder, service);
@@ -188,10 +191,7 @@ fn raise_feature_level(builder: &mut PlanBuilder) {
 
 /// Allocates addresses to pending tasks and schedules them, where possible.
 pub(crate) fn schedule_pending_tasks(builder: &mut PlanBuilder) {
-    let mut retry_services = BTreeSet::new();
     loop {
-        // An update that was waiting for a node may be able to proceed once its task has one.
-        retry_services.extend(orchestrator::unschedulable_services(builder.state()));
         allocator::allocate(builder);
         // A pending task may require releasing a volume from its home node, or moving the volume.
         while builder.state().unscheduled_tasks().next().is_some() && reconcile_volumes(builder) {
@@ -203,12 +203,7 @@ pub(crate) fn schedule_pending_tasks(builder: &mut PlanBuilder) {
         }
         let before = builder.len();
         reconcile_volumes(builder);
-        retry_services.extend(orchestrator::resolve_deadlocks(builder));
-        // Reconcile services with unschedulable slots again, because their other slots may now be able to proceed.
-        retry_services.extend(orchestrator::unscheduled_services(builder.state()));
-        for service in std::mem::take(&mut retry_services) {
-            orchestrator::reconcile(builder, service);
-        }
+        orchestrator::resolve_deadlocks(builder);
         if builder.len() == before {
             break;
         }

@@ -4,7 +4,6 @@ use crate::ids::{NetworkId, ServiceId};
 use crate::model::{Network, Node, NodeStatus, Observed, RestartPolicy, Service, Task};
 use crate::plan::PlanBuilder;
 use crate::state::Change;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,8 +12,8 @@ pub const ORPHAN_AFTER: Duration = Duration::from_secs(24 * 3600);
 /// Maximum number of terminated tasks that are retained so that a restart policy can count attempts.
 const RESTART_HISTORY_MAX: u32 = 100;
 
-/// Moves tasks to a terminal state if no node will ever report on them. Returns their services.
-pub(crate) fn finalize_abandoned_tasks(builder: &mut PlanBuilder) -> BTreeSet<ServiceId> {
+/// Moves tasks to a terminal state if no node will ever report on them.
+pub(crate) fn finalize_abandoned_tasks(builder: &mut PlanBuilder) {
     let mut endings = Vec::new();
     for task in builder.state().unscheduled_tasks().filter(|task| !task.is_wanted()) {
         endings.push((task.id, Observed::Shutdown, "canceled before it was scheduled"));
@@ -37,12 +36,9 @@ pub(crate) fn finalize_abandoned_tasks(builder: &mut PlanBuilder) -> BTreeSet<Se
         };
         endings.extend(tasks.iter().map(|task| (task.id, Observed::Orphaned, reason)));
     }
-    let mut services = BTreeSet::new();
     for (task, observed, reason) in endings {
-        services.extend(builder.state().task(task).map(|task| task.service));
         builder.propose(Change::EndTask { task, observed, message: reason.into() });
     }
-    services
 }
 
 /// Removes networks that their stacks no longer declare, once nothing uses them.

@@ -131,10 +131,10 @@ fn select_moves(
 }
 
 /// Takes the next rebalancing step, one service at a time. A move is evaluated only once all other moves are complete,
-/// so that rebalancing again right away finds nothing to do. Returns the changed services.
-pub(crate) fn advance_rebalance(builder: &mut PlanBuilder) -> Vec<ServiceId> {
+/// so that rebalancing again right away finds nothing to do.
+pub(crate) fn advance_rebalance(builder: &mut PlanBuilder) {
     if builder.state().feature_level() < level::REBALANCE {
-        return Vec::new();
+        return;
     }
     rebalance_on_node_return(builder);
     let services: Vec<Arc<Service>> =
@@ -190,16 +190,14 @@ pub(crate) fn advance_rebalance(builder: &mut PlanBuilder) -> Vec<ServiceId> {
     if !moves && !is_waiting {
         changes.extend(idle.into_iter().map(|(service, since)| (service, since, None)));
     }
-    let changed = changes.iter().map(|(service, ..)| *service).collect();
     for (service, since, rebalance) in changes {
         builder.propose(Change::SetRebalance { service, since: Some(since), rebalance });
     }
-    changed
 }
 
 /// Aborts rebalances that cannot continue: the new task must run before the old one stops, and there is no capacity
-/// for both. Returns whether there were any, so that other services may move.
-pub(crate) fn abort_stuck_rebalances(builder: &mut PlanBuilder) -> bool {
+/// for both.
+pub(crate) fn abort_stuck_rebalances(builder: &mut PlanBuilder) {
     let state = builder.state();
     let waits = |task_id: &TaskId| {
         let task = state.task(*task_id).filter(|task| task.is_live() && task.is_wanted());
@@ -219,7 +217,6 @@ pub(crate) fn abort_stuck_rebalances(builder: &mut PlanBuilder) -> bool {
         builder.propose(Change::SetRebalance { service: *service, since: Some(*since), rebalance: None });
         orchestrator::reconcile(builder, *service);
     }
-    !stuck.is_empty()
 }
 
 /// Whether all tasks of the last step have left their nodes, and a replacement keeps failing. Other services do not

@@ -99,8 +99,9 @@ pub(super) fn skip_canaries(state: &State, changes: &mut [Change], except: &BTre
     for change in changes {
         if let Change::UpdateService { service, spec, .. } = change
             && !except.contains(service)
-            && state.service(*service).is_some_and(|it| {
-                it.spec.task != spec.task && it.next_canary(spec, false, state.feature_level()).is_some()
+            && state.service(*service).is_some_and(|current| {
+                current.spec.task != spec.task
+                    && current.next_canary(spec, false, state.feature_level()).is_some()
             })
         {
             spec.strategy.get_or_insert_default().once.skips_canary = true;

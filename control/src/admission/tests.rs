@@ -516,7 +516,7 @@ fn of_a_concurrent_promotion_and_departure_only_the_first_is_applied() {
             requests.reverse();
         }
         let [first, second] =
-            requests.map(|it| admit(&testbed.state, &it, testbed.now).expect("it is valid").0);
+            requests.map(|request| admit(&testbed.state, &request, testbed.now).expect("it is valid").0);
         testbed.commit(first).expect("nothing has changed yet");
         assert!(testbed.commit(second).is_err(), "promoted first: {is_promoted_first}");
     }

@@ -10,7 +10,6 @@ mod times;
 pub use crate::admission::cron_recovery::{after_quorum_loss, missed_since_backup};
 pub(crate) use runs::is_busy;
 
-use crate::ids::ServiceId;
 use crate::model::CronJob;
 use crate::plan::PlanBuilder;
 use crate::schedule;
@@ -36,15 +35,14 @@ pub(crate) fn format_time(job: &CronJob, at: WallTime) -> String {
     schedule::format_in_zone(&job.spec.schedule, at, "%Y-%m-%d %H:%M:%S %Z")
 }
 
-/// Reconciles all cron jobs, and returns the services of the runs that were started or stopped. At most `starts_left`
-/// runs start; the rest wait for the next pass, which these changes trigger.
-pub(crate) fn reconcile(builder: &mut PlanBuilder, starts_left: &mut usize) -> Vec<ServiceId> {
+/// Reconciles all cron jobs. At most `starts_left` runs start; the rest wait for the next pass, which these changes
+/// trigger.
+pub(crate) fn reconcile(builder: &mut PlanBuilder, starts_left: &mut usize) {
     let mut jobs: Vec<Arc<CronJob>> = builder.state().cron_jobs().cloned().collect();
     jobs.iter().for_each(|job| runs::update_blocked_runs(builder, job));
-    let Some(now) = builder.wall_now else { return Vec::new() };
+    let Some(now) = builder.wall_now else { return };
     jobs.sort_by_cached_key(|job| job.next.map(|next| next.after(job.offset())));
     times::forget_removed(builder);
-    let mut changed = Vec::new();
     for before in jobs {
         let mut step = |step: &mut dyn FnMut(&mut PlanBuilder, &CronJob)| {
             if let Some(job) = builder.state().cron_job(&before.name).cloned() {
@@ -60,11 +58,5 @@ pub(crate) fn reconcile(builder: &mut PlanBuilder, starts_left: &mut usize) -> V
             step(&mut |builder, job| runs::start_queued(builder, job, now, starts_left));
         }
         step(&mut |builder, job| runs::prune(builder, job, now));
-        if let Some(job) = builder.state().cron_job(&before.name).filter(|job| !Arc::ptr_eq(job, &before)) {
-            changed.extend(
-                job.history.iter().filter(|run| !before.history.contains(run)).filter_map(|run| run.service),
-            );
-        }
     }
-    changed
 }

@@ -52,13 +52,14 @@ impl Service {
 
     /// The spec of the [next stable revision](Self::next_stable).
     pub(crate) fn next_stable_spec(&self, feature_level: u32) -> &ServiceSpec {
-        self.earlier_revision(self.next_stable(feature_level).revision).map_or(&self.spec, |it| &it.spec)
+        let earlier = self.earlier_revision(self.next_stable(feature_level).revision);
+        earlier.map_or(&self.spec, |revision| &revision.spec)
     }
 
     /// Whether the current update only restores the tasks that served before it, so that its spec needs no proof.
     fn returns_to_stable(&self) -> bool {
-        let last_settled = self.previous.iter().rfind(|it| it.settled);
-        let restores_last_settled = last_settled.is_some_and(|it| it.spec.task == self.spec.task);
+        let last_settled = self.previous.iter().rfind(|revision| revision.settled);
+        let restores_last_settled = last_settled.is_some_and(|revision| revision.spec.task == self.spec.task);
         self.stable().is_none() && (restores_last_settled || self.has_rejected_canary())
     }
 

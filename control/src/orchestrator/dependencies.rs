@@ -12,16 +12,15 @@ use crate::state::{Change, State};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Starts the new services whose dependencies are now met, and returns their IDs.
-pub(crate) fn start(builder: &mut PlanBuilder) -> Vec<ServiceId> {
+/// Starts the new services whose dependencies are now met.
+pub(crate) fn start(builder: &mut PlanBuilder) {
     let state = builder.state();
     let may_start =
         |service: &&Arc<Service>| service.held && unmet_dependencies(state, service).next().is_none();
     let started: Vec<ServiceId> = state.services().filter(may_start).map(|service| service.id).collect();
-    for service in &started {
-        builder.propose(Change::StartService { service: *service });
+    for service in started {
+        builder.propose(Change::StartService { service });
     }
-    started
 }
 
 /// Describes each dependency that a service is still waiting for, such as `db to be healthy`.
@@ -84,10 +83,8 @@ impl CountedTasks {
     /// A stack declares which specs belong together. Any other service only needs its dependency to be up, so an update
     /// that is stuck does not block it. An earlier completion never stands in for the latest.
     fn of(dependency: &Service, waiting: &Service, condition: Condition) -> Self {
-        match condition == Condition::Completed || are_in_one_stack(dependency, waiting) {
-            true => Self::Latest,
-            false => Self::All,
-        }
+        let needs_latest = condition == Condition::Completed || are_in_one_stack(dependency, waiting);
+        if needs_latest { Self::Latest } else { Self::All }
     }
 }
 
@@ -229,7 +226,7 @@ fn slot_satisfies(
 
 /// Whether a task's container runs. It need not be healthy.
 fn has_process(task: &Task) -> bool {
-    let awaits_health_check = task.status.pid.is_some() && task.observed == Observed::Starting;
+    let awaits_health_check = task.observed == Observed::Starting && task.status.pid.is_some();
     task.observed == Observed::Running || awaits_health_check
 }
 

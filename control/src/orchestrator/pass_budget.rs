@@ -23,7 +23,10 @@ const LARGE_SCALE_DIVISOR: usize = 8;
 /// The number of slots that each service may add or remove in this pass. Services that are not listed are
 /// only limited by [`SLOTS_PER_PASS_MAX`].
 #[derive(Debug, Default)]
-pub(crate) struct PassBudget(BTreeMap<ServiceId, usize>);
+pub(crate) struct PassBudget {
+    shares: BTreeMap<ServiceId, usize>,
+    is_exhausted: bool,
+}
 
 impl PassBudget {
     /// Distributes a budget of `slots`. Services that need the fewest slots come first; ties go to the older service.
@@ -40,19 +43,26 @@ impl PassBudget {
         gaps.sort_unstable();
         let has_small_gap = gaps.first().is_some_and(|(gap, ..)| *gap <= SMALL_SCALE_MAX);
         let mut remaining = if has_small_gap { slots / LARGE_SCALE_DIVISOR } else { slots };
-        let budget = gaps.into_iter().map(|(gap, _, id)| {
+        let mut budget = Self::default();
+        for (gap, _, id) in gaps {
             let share = if gap <= SMALL_SCALE_MAX { gap } else { gap.min(remaining) };
             if gap > SMALL_SCALE_MAX {
                 remaining -= share;
             }
-            (id, share)
-        });
-        Self(budget.collect())
+            budget.shares.insert(id, share);
+            budget.is_exhausted |= share < gap;
+        }
+        budget
+    }
+
+    /// Whether a service got fewer slots than it needs.
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.is_exhausted
     }
 
     /// The number of slots that a service may add or remove.
     pub(super) fn slots_for(&self, service: ServiceId) -> usize {
-        self.0.get(&service).copied().unwrap_or(SLOTS_PER_PASS_MAX)
+        self.shares.get(&service).copied().unwrap_or(SLOTS_PER_PASS_MAX)
     }
 }
 

@@ -3,11 +3,9 @@
 //! unschedulable too.
 
 use super::slots::Slots;
-use crate::ids::ServiceId;
 use crate::model::{Observed, PortMode, Service, Slot, Task};
 use crate::plan::PlanBuilder;
 use crate::scheduler::NodeSet;
-use crate::state::State;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -58,26 +56,4 @@ fn is_unschedulable(task: &Task) -> bool {
         && !task.note.is_empty()
         && task.status.nominated_node.is_none()
         || crate::quota::is_blocked_by_quota(task)
-}
-
-/// The updated services with a task for which the scheduler has found no node.
-pub(crate) fn unschedulable_services(state: &State) -> BTreeSet<ServiceId> {
-    updated_services_waiting_with(state, is_unschedulable)
-}
-
-/// The updated services with a task that has no node, whether or not the scheduler has tried it.
-pub(crate) fn unscheduled_services(state: &State) -> BTreeSet<ServiceId> {
-    updated_services_waiting_with(state, Task::is_wanted)
-}
-
-/// The services that are being updated or were updated before, and have such a task without a node.
-fn updated_services_waiting_with(state: &State, is_waiting: fn(&Task) -> bool) -> BTreeSet<ServiceId> {
-    let is_active = |id: &ServiceId| {
-        let service = state.service(*id).filter(|service| !service.spec.mode.is_job());
-        service.and_then(|service| service.update_status.as_ref()).is_some_and(|s| !s.state.is_paused())
-    };
-    let mut services: BTreeSet<ServiceId> =
-        state.unscheduled_tasks().filter(|task| is_waiting(task)).map(|task| task.service).collect();
-    services.retain(is_active);
-    services
 }

@@ -719,9 +719,9 @@ fn propose_status(builder: &mut PlanBuilder, service: &Service, status: UpdateSt
 }
 
 /// Resolves deadlocks in start-first updates. If a new task is unschedulable because the old task holds what it needs
-/// (a host port, or the last free memory), the old task is stopped first. Returns the affected services.
-pub(crate) fn resolve_deadlocks(builder: &mut PlanBuilder) -> BTreeSet<ServiceId> {
-    let mut unblocked = BTreeSet::new();
+/// (a host port, or the last free memory), the old task is stopped first.
+pub(crate) fn resolve_deadlocks(builder: &mut PlanBuilder) {
+    let changes_before = builder.len();
     let mut stuck = Vec::new();
     let is_unschedulable =
         |task: &&Arc<Task>| task.observed == Observed::Pending && task.is_wanted() && !task.note.is_empty();
@@ -756,7 +756,6 @@ pub(crate) fn resolve_deadlocks(builder: &mut PlanBuilder) -> BTreeSet<ServiceId
         scheduler::schedule(&mut trial);
         if trial.state().task(new).is_some_and(|new| new.node.is_some()) {
             builder.stop_or_remove_task(&old);
-            unblocked.insert(old.service);
         } else if stop_for_other_slot.is_none() {
             // The freed capacity could instead go to another slot of this service, which has been waiting longer
             // because its node is offline.
@@ -767,13 +766,11 @@ pub(crate) fn resolve_deadlocks(builder: &mut PlanBuilder) -> BTreeSet<ServiceId
             stop_for_other_slot = waiting.any(is_placed).then_some(old);
         }
     }
-    // Stop at most one task per pass to make room for another slot, since the freed capacity changes which tasks can be
+    // Stop at most one task at a time to make room for another slot, since the freed capacity changes which tasks can be
     // scheduled.
-    if let Some(old) = stop_for_other_slot.filter(|_| unblocked.is_empty()) {
+    if let Some(old) = stop_for_other_slot.filter(|_| builder.len() == changes_before) {
         builder.stop_or_remove_task(&old);
-        unblocked.insert(old.service);
     }
-    unblocked
 }
 
 #[cfg(test)]

@@ -4,7 +4,6 @@
 use super::{AwaitedChange, Stage, has_running_container, status_ignoring_other_services};
 use crate::admission;
 use crate::convergence;
-use crate::ids::ServiceId;
 use crate::model::{Condition, PendingSpec, Service};
 use crate::orchestrator::{blocking_services, format_seconds, unmet_dependencies, was_rolled_back};
 use crate::plan::PlanBuilder;
@@ -22,20 +21,16 @@ pub(super) enum DependencyFailure {
     Overdue(String),
 }
 
-/// Activates the pending specs whose dependencies are met, and returns the affected services.
-pub(crate) fn activate_pending_specs(builder: &mut PlanBuilder) -> Vec<ServiceId> {
+/// Activates the pending specs whose dependencies are met.
+pub(crate) fn activate_pending_specs(builder: &mut PlanBuilder) {
     let pending = builder.state().services().filter(|service| service.pending.is_some());
-    let mut activated = Vec::new();
     for service in pending.cloned().collect::<Vec<_>>() {
         let Some(pending) = &service.pending else { continue };
         if unmet_dependencies(builder.state(), &service).next().is_some() {
             continue;
         }
         match admission::activate_pending_spec(builder.state(), &service, pending, builder.now) {
-            Ok(changes) => {
-                changes.into_iter().for_each(|change| builder.propose(change));
-                activated.push(service.id);
-            }
+            Ok(changes) => changes.into_iter().for_each(|change| builder.propose(change)),
             Err(rejected) if rejected.to_string() != pending.rejection => {
                 let pending = PendingSpec { rejection: rejected.to_string(), ..PendingSpec::clone(pending) };
                 let (version, pending) = (Some(service.meta.version), Some(Box::new(pending)));
@@ -44,7 +39,6 @@ pub(crate) fn activate_pending_specs(builder: &mut PlanBuilder) -> Vec<ServiceId
             Err(_) => {}
         }
     }
-    activated
 }
 
 /// Why a service's wait for its dependencies has failed, if it has.

@@ -188,7 +188,9 @@ fn shares_data_or_host_ports<'a>(
 fn has_canary_after(state: &State, set: &DeclaredSet, changes: &[Change], now: Timestamp) -> bool {
     state_after(state, changes, now).is_some_and(|after| {
         let mut services = set.services.iter().filter_map(|it| after.service_by_name(&it.spec.name));
-        services.any(|it| it.next_canary(it.desired_spec(), false, after.feature_level()).is_some())
+        services.any(|service| {
+            service.next_canary(service.desired_spec(), false, after.feature_level()).is_some()
+        })
     })
 }
 

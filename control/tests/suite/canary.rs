@@ -319,7 +319,7 @@ fn a_declared_canary_applies_to_updates_but_not_to_restarts_or_rollbacks() {
 fn a_discarded_canary_is_a_canary_again_while_the_stable_spec_is_restored() {
     for image in ["bad", "v3"] {
         let mut web = Web::routed();
-        web.update("image=bad", |it| it.canary = Some(TENTH)).unwrap();
+        web.update("image=bad", |strategy| strategy.canary = Some(TENTH)).unwrap();
         web.update("image=v1 replicas=4", |_| ()).unwrap();
         assert!(!web.service().is_settled(), "the return to v1 is still in progress");
 
