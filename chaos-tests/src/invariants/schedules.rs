@@ -59,7 +59,7 @@ pub(super) fn check_runs_finish(view: &ClusterView<'_>) -> CheckResult {
     }
     for run in state.cron_jobs().flat_map(|job| &job.history) {
         let Some(service) = run.service else { continue };
-        let has_deadline = state.service(service).is_some_and(|it| !it.spec.mode.deadline().is_zero());
+        let has_deadline = state.service(service).is_some_and(|run| !run.spec.mode.deadline().is_zero());
         if run.state == CronRunState::Running && has_deadline {
             return fail(format!("{} is running, and its deadline is still to come", run.name));
         }
