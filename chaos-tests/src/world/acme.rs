@@ -3,9 +3,9 @@
 //! the requests that it receives.
 
 use super::rng::Rng;
-use rswarm_control::State;
 use rswarm_control::certificates::{HOST_ORDERS_MAX, OrderError};
 use rswarm_control::model::{ChallengeResponse, Content};
+use rswarm_control::{State, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
@@ -33,6 +33,10 @@ pub(super) struct AcmeServer {
     faulted_hosts: BTreeSet<String>,
     /// No orders are accepted before this time.
     rate_limited_until: u64,
+    /// The end of the rate limit in cluster time. A clock that is set forward ends the cluster's pause early.
+    pause_ends_at: Timestamp,
+    /// Whether a challenge was validated after the faults had stopped, but while no node had a gateway.
+    pub found_no_gateway: bool,
     /// The term of each order that was placed for a host despite the rate limit.
     orders_while_limited: BTreeMap<String, Vec<u64>>,
     /// When orders were placed for each host.
@@ -83,6 +87,7 @@ impl AcmeServer {
         host: &str,
         term: u64,
         now: u64,
+        cluster_time: Timestamp,
         faults_stopped: bool,
     ) -> Result<String, OrderError> {
         self.placed.entry(host.to_owned()).or_default().push(now);
@@ -90,7 +95,7 @@ impl AcmeServer {
             self.orders_while_limited.entry(host.to_owned()).or_default().push(term);
         } else if self.should_fail(host, faults_stopped) {
             self.rate_limited_until = now + self.rng.between(5_000, 40_000);
-            self.orders_while_limited.clear();
+            self.pause_ends_at = Timestamp::default();
         } else {
             self.number += 1;
             let url = format!("https://ca.test/order/{}", self.number);
@@ -98,8 +103,17 @@ impl AcmeServer {
             self.orders.insert(url.clone(), order);
             return Ok(url);
         }
-        let pause = Some(Duration::from_millis(self.rate_limited_until - now));
-        Err(OrderError { message: "too many orders".into(), pause, for_all: true, ..OrderError::default() })
+        let pause = Duration::from_millis(self.rate_limited_until - now);
+        if cluster_time >= self.pause_ends_at {
+            self.pause_ends_at = cluster_time.after(pause);
+            self.orders_while_limited.clear();
+        }
+        Err(OrderError {
+            message: "too many orders".into(),
+            pause: Some(pause),
+            for_all: true,
+            ..OrderError::default()
+        })
     }
 
     /// The limit that the orders for a host exceed, if they exceed one.
@@ -138,6 +152,7 @@ impl AcmeServer {
         if self.should_fail(&host, faults_stopped) {
             return Err(OrderError { message: "the CA timed out".into(), ..OrderError::default() });
         }
+        self.found_no_gateway |= faults_stopped && gateways.is_empty();
         let is_served = self.rng.pick(gateways).unwrap_or(false);
         let order = self.order(url)?;
         if order.status == Status::Pending {

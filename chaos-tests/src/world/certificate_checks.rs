@@ -11,6 +11,8 @@ use std::time::Duration;
 
 /// The cluster has converged if no order is due within this time.
 const IDLE_HORIZON: Duration = Duration::from_secs(300);
+/// The time that a certificate order may take.
+const ORDER_TIMEOUT_MS: u64 = 30_000;
 
 impl World {
     /// How long the cluster will back off from ordering for some host after failed orders, in milliseconds.
@@ -18,6 +20,16 @@ impl World {
         let now = Timestamp(self.now).max(self.log.committed_state.cluster_time());
         let failures = self.log.committed_state.certificates().filter_map(|record| record.failure.as_ref());
         failures.map(|failure| failure.next_at().0.saturating_sub(now.0)).max().unwrap_or_default()
+    }
+
+    /// The time that orders still need if one has failed because no node had a gateway. The user may make a node active
+    /// again only after the other faults are repaired.
+    pub(super) fn delay_without_gateway_ms(&self) -> u64 {
+        let found_no_gateway = self.http.as_ref().is_some_and(|http| http.acme_server.found_no_gateway);
+        match self.order_backoff_ms() {
+            backoff_ms @ 1.. if found_no_gateway => self.with_slow_clocks(backoff_ms + ORDER_TIMEOUT_MS),
+            _ => 0,
+        }
     }
 
     /// Describes any pending certificate work, or a host or node that lacks a certificate.

@@ -149,7 +149,7 @@ impl World {
                 _ => 0,
             };
             if self.now >= deadline {
-                extension = self.progress_deadline_ms().max(extension);
+                extension = extension.max(self.progress_deadline_ms()).max(self.delay_without_gateway_ms());
             }
             if self.now >= deadline + extension && stable_seconds == 0 {
                 let (invariant, detail) = divergence
@@ -162,8 +162,9 @@ impl World {
             self.run_for(IDLE_PERIOD_MS);
             // A release whose tasks stay pending fails once, when it times out.
             let is_outcome = |change: &_| matches!(change, Change::SetOutcome { .. });
-            let written =
-                self.log.entries[before..].iter().find(|it| !it.proposal.changes.iter().all(is_outcome));
+            let written = self.log.entries[before..]
+                .iter()
+                .find(|entry| !entry.proposal.changes.iter().all(is_outcome));
             if let Some(entry) = written.filter(|_| self.violation.is_none()) {
                 self.fail(invariants::IDLE_WRITES_NOTHING, format!("{:?}", entry.proposal.changes));
             }

@@ -196,7 +196,7 @@ impl World {
                 StepResult::Wrote(vec![record.begin(key, at).into_change()], Some(Step::Place))
             }
             Step::Place => {
-                let url = acme_server.place_order(host, term, now, faults_stopped)?;
+                let url = acme_server.place_order(host, term, now, at, faults_stopped)?;
                 let accepted = record.accept(&url, Vec::new()).into_change();
                 StepResult::Wrote(vec![accepted], Some(Step::FetchChallenge { url }))
             }
