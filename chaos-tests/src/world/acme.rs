@@ -35,8 +35,9 @@ pub(super) struct AcmeServer {
     rate_limited_until: u64,
     /// The end of the rate limit in cluster time. A clock that is set forward ends the cluster's pause early.
     pause_ends_at: Timestamp,
-    /// Whether a challenge was validated after the faults had stopped, but while no node had a gateway.
-    pub found_no_gateway: bool,
+    /// The hosts whose latest attempt met a fault that outlasted the repair of all others: a rate limit that had not
+    /// ended yet, or a cluster in which the user had left no node with a gateway.
+    pub delayed_hosts: BTreeSet<String>,
     /// The term of each order that was placed for a host despite the rate limit.
     orders_while_limited: BTreeMap<String, Vec<u64>>,
     /// When orders were placed for each host.
@@ -92,6 +93,7 @@ impl AcmeServer {
     ) -> Result<String, OrderError> {
         self.placed.entry(host.to_owned()).or_default().push(now);
         if now < self.rate_limited_until {
+            self.delayed_hosts.extend(faults_stopped.then(|| host.to_owned()));
             self.orders_while_limited.entry(host.to_owned()).or_default().push(term);
         } else if self.should_fail(host, faults_stopped) {
             self.rate_limited_until = now + self.rng.between(5_000, 40_000);
@@ -152,7 +154,11 @@ impl AcmeServer {
         if self.should_fail(&host, faults_stopped) {
             return Err(OrderError { message: "the CA timed out".into(), ..OrderError::default() });
         }
-        self.found_no_gateway |= faults_stopped && gateways.is_empty();
+        if faults_stopped && gateways.is_empty() {
+            self.delayed_hosts.insert(host);
+        } else {
+            self.delayed_hosts.remove(&host);
+        }
         let is_served = self.rng.pick(gateways).unwrap_or(false);
         let order = self.order(url)?;
         if order.status == Status::Pending {

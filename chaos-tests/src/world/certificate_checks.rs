@@ -4,7 +4,7 @@ use super::World;
 use super::acme::Certificate;
 use super::machine::Power;
 use crate::invariants::has_gateway;
-use rswarm_control::model::{ACME_LABEL, NodeStatus};
+use rswarm_control::model::{ACME_LABEL, HostCertificate, NodeStatus};
 use rswarm_control::{PayloadId, State, Timestamp, certificates, level};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,19 +17,23 @@ const ORDER_TIMEOUT_MS: u64 = 30_000;
 impl World {
     /// How long the cluster will back off from ordering for some host after failed orders, in milliseconds.
     pub(super) fn order_backoff_ms(&self) -> u64 {
-        let now = Timestamp(self.now).max(self.log.committed_state.cluster_time());
-        let failures = self.log.committed_state.certificates().filter_map(|record| record.failure.as_ref());
-        failures.map(|failure| failure.next_at().0.saturating_sub(now.0)).max().unwrap_or_default()
+        let records = self.log.committed_state.certificates();
+        records.filter_map(|record| self.backoff_ms(record)).max().unwrap_or_default()
     }
 
-    /// The time that orders still need if one has failed because no node had a gateway. The user may make a node active
-    /// again only after the other faults are repaired.
-    pub(super) fn delay_without_gateway_ms(&self) -> u64 {
-        let found_no_gateway = self.http.as_ref().is_some_and(|http| http.acme_server.found_no_gateway);
-        match self.order_backoff_ms() {
-            backoff_ms @ 1.. if found_no_gateway => self.with_slow_clocks(backoff_ms + ORDER_TIMEOUT_MS),
-            _ => 0,
-        }
+    /// The time that orders still need if a fault has failed them after the repair of all others.
+    pub(super) fn late_order_delay_ms(&self) -> u64 {
+        let Some(http) = &self.http else { return 0 };
+        let records = self.log.committed_state.certificates();
+        let delayed = records.filter(|record| http.acme_server.delayed_hosts.contains(&record.host));
+        let backoff_ms = delayed.filter_map(|record| self.backoff_ms(record)).max();
+        backoff_ms.map_or(0, |backoff_ms| self.with_slow_clocks(backoff_ms + ORDER_TIMEOUT_MS))
+    }
+
+    /// The time until a host's next order, if its last one has failed.
+    fn backoff_ms(&self, record: &HostCertificate) -> Option<u64> {
+        let now = Timestamp(self.now).max(self.log.committed_state.cluster_time());
+        record.failure.as_ref().map(|failure| failure.next_at().0.saturating_sub(now.0))
     }
 
     /// Describes any pending certificate work, or a host or node that lacks a certificate.

@@ -3,7 +3,9 @@
 use super::machine::{Image, Power};
 use super::{MachineIndex, World};
 use crate::invariants::{self, Check, ClusterView, Invariant};
-use rswarm_control::model::{Availability, Desired, Node, NodeStatus, Observed, Service, TaskSpec};
+use rswarm_control::model::{
+    Availability, CanaryPhase, Desired, Node, NodeStatus, Observed, Service, Task, TaskSpec,
+};
 use rswarm_control::{Change, ServiceId, State, root_ca};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -63,6 +65,12 @@ impl World {
         if let Some(progress) = root_ca::rotation_progress(&self.log.committed_state) {
             return Some((invariants::CONVERGES_IN_TIME, format!("the root is being rotated: {progress:?}")));
         }
+        if let Some(task) = task_awaiting_fence(&self.log.committed_state) {
+            return Some((
+                invariants::CONVERGES_IN_TIME,
+                format!("{} is on a node that has left", task.name()),
+            ));
+        }
         // A task that waits for a node may have a restart delay as well.
         let delayed = self.log.committed_state.tasks().find(|task| {
             task.is_live() && task.desired == Desired::Ready && !failing_services.contains(&task.service)
@@ -89,7 +97,7 @@ impl World {
         // An update without a deadline may wait forever for capacity, and so may the updates after it.
         let is_stuck = |service: &Service| {
             is_updating(service)
-                && service.active_update_config().progress_deadline.is_zero()
+                && !has_deadline(service)
                 && has_waiting_task(&self.log.committed_state, service)
         };
         let balances = |service: &&Arc<Service>| {
@@ -149,7 +157,7 @@ impl World {
                 _ => 0,
             };
             if self.now >= deadline {
-                extension = extension.max(self.progress_deadline_ms()).max(self.delay_without_gateway_ms());
+                extension = extension.max(self.progress_deadline_ms()).max(self.late_order_delay_ms());
             }
             if self.now >= deadline + extension && stable_seconds == 0 {
                 let (invariant, detail) = divergence
@@ -214,6 +222,19 @@ impl World {
 
 fn is_updating(service: &Service) -> bool {
     service.update_status.as_ref().is_some_and(|status| status.state.is_in_progress())
+}
+
+/// Whether an update ends by itself if it makes no progress. An inconclusive canary waits for evidence or for the user.
+fn has_deadline(service: &Service) -> bool {
+    let is_inconclusive =
+        service.active_canary().is_some_and(|canary| canary.phase == CanaryPhase::Inconclusive);
+    !is_inconclusive && !service.active_update_config().progress_deadline.is_zero()
+}
+
+/// A task on a node that has left, which the leader has not yet declared stopped.
+fn task_awaiting_fence(state: &State) -> Option<&Arc<Task>> {
+    let left = state.nodes().filter(|node| node.status == NodeStatus::Left);
+    left.flat_map(|node| state.tasks_on(node.id)).find(|task| task.is_live())
 }
 
 fn has_waiting_task(state: &State, service: &Service) -> bool {

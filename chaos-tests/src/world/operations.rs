@@ -9,7 +9,7 @@ use super::{Event, MachineIndex, World};
 use crate::invariants;
 use rswarm_control::admission::{NetworkSpec, NodeUpdate, Request};
 use rswarm_control::model::{Availability, Node, NodeStatus, Role};
-use rswarm_control::{NodeId, level, membership, root_ca};
+use rswarm_control::{Change, NodeId, level, membership, root_ca};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -322,7 +322,7 @@ impl World {
     }
 
     /// Performs the cleanup that needs an administrator: nodes that have no machine (or never had one, because the join
-    /// response was lost), and machines removed during a root rotation, which no manager can notify.
+    /// response was lost), and machines that cannot reach the cluster.
     pub(super) fn tidy_up(&mut self) {
         let has_machine =
             |node| self.machines.iter().any(|machine| machine.node == Some(node) && !machine.leaving);
@@ -335,17 +335,30 @@ impl World {
         self.ensure_acme_setup();
         self.suspend_schedules();
         self.rejoin_stranded_nodes();
+        self.clean_up_locked_out_machines();
+    }
+
+    /// Runs `rswarm leave --force` on machines that missed a root rotation after their removal, or after a `leave` that
+    /// got no response. A rotation does not wait for those, and no manager can notify them.
+    fn clean_up_locked_out_machines(&mut self) {
         for m in 0..self.machines.len() {
             let machine = &self.machines[m];
-            let is_removed = machine.node.is_some_and(|node| self.log.committed_state.node(node).is_none());
-            if is_removed && machine.power == Power::On && !machine.leaving && !machine.agent.finished {
-                let leader = self.log.leader.unwrap_or(m);
-                if !self.handshake(m, leader, ConnectionKind::Session) {
-                    self.note(|| format!("m{m} is cleaned up manually after its removal"));
-                    self.remove_all_tasks(m);
-                }
+            let is_active = machine.power == Power::On && !machine.leaving && !machine.agent.finished;
+            let is_locked_out =
+                is_active && !self.handshake(m, self.log.leader.unwrap_or(m), ConnectionKind::Session);
+            if is_locked_out && machine.node.is_some_and(|node| self.has_departed(node)) {
+                self.note(|| format!("m{m} is cleaned up manually"));
+                self.machines[m].leaving = true;
+                self.remove_all_tasks(m);
             }
         }
+    }
+
+    /// Whether a node was removed, or has ever been recorded as having left.
+    fn has_departed(&self, id: NodeId) -> bool {
+        let is_leave = |change: &Change| matches!(change, Change::SetNodeStatus { node, status: NodeStatus::Left, .. } if *node == id);
+        let mut changes = self.log.entries.iter().flat_map(|entry| &entry.proposal.changes);
+        self.log.committed_state.node(id).is_none() || changes.any(is_leave)
     }
 
     /// Runs `rswarm rejoin` on machines whose known managers have all left the cluster.
