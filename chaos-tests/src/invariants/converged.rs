@@ -115,10 +115,23 @@ fn awaits_predecessor(state: &State, service: &Service, slots: &BTreeMap<Slot, V
     predecessor.is_some_and(|tasks| !tasks.iter().any(|task| serves(task)))
 }
 
+/// Whether a terminated task is the oldest of its slot, and yet the last to record where the slot's data is, or which
+/// addresses an ordered slot has.
+fn is_kept_for_successor(state: &State, task: &Task) -> bool {
+    let is_sibling = |other: &&Arc<Task>| other.slot == task.slot && other.id != task.id && !other.is_live();
+    let others: Vec<_> = state.tasks_of(task.service).filter(is_sibling).collect();
+    let is_only = |has: fn(&Task) -> bool| has(task) && !others.iter().any(|other| has(other));
+    let is_ordered = state.service(task.service).is_some_and(|service| service.ordering().is_some());
+    let records_data = task.spec.is_pinned_to_data() && is_only(|task| task.status.running_at.is_some());
+    let records_addresses = is_ordered && is_only(|task| !task.addresses.is_empty());
+    others.iter().all(|other| other.meta.number > task.meta.number) && (records_data || records_addresses)
+}
+
 pub(super) fn check_history_limit(view: &ClusterView<'_>) -> CheckResult {
     let limit = view.state.cluster().map_or(0, |cluster| cluster.settings.task_history_limit);
     let mut finished_counts: BTreeMap<_, u32> = BTreeMap::new();
-    for task in view.state.tasks().filter(|task| !task.is_live()) {
+    for task in view.state.tasks().filter(|task| !task.is_live() && !is_kept_for_successor(view.state, task))
+    {
         let policy = &task.spec.restart;
         let restart_history =
             policy.max_attempts.filter(|_| !policy.window.is_zero()).map_or(0, |max| max + 1);

@@ -20,14 +20,14 @@ pub(super) fn check_failures_stop_updates(step: &Step<'_>) -> CheckResult {
         if config.failure_action == FailureAction::Continue || new.spec_version != service.spec_version {
             continue;
         }
-        // What is replaced because of the update, and not because its node is lost, drained or changed.
+        // What is replaced because of the update, and not because its node is lost, drained, changed or shutting down.
         let replaced = before.tasks_of(service.id).any(|task| {
             let node = task.node.and_then(|node| before.node(node));
             task.slot == new.slot
                 && task.spec_version != service.spec_version
                 && task.is_live()
                 && task.is_wanted()
-                && node.is_some_and(|node| is_eligible(node, service))
+                && node.is_some_and(|node| is_eligible(node, service) && !node.description.shutting_down)
         });
         let mut touched: BTreeMap<Slot, bool> = BTreeMap::new();
         for task in before.tasks_of(service.id).filter(|task| task.desired != Desired::Remove) {
