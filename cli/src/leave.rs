@@ -5,6 +5,11 @@ use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use std::io::IsTerminal as _;
 use std::io::Write as _;
+use std::pin::pin;
+use std::time::Duration;
+
+/// How long the command runs before it says what it waits for.
+const PROGRESS_DELAY: Duration = Duration::from_secs(2);
 
 /// Leave the cluster
 #[derive(Debug, clap::Args)]
@@ -33,7 +38,17 @@ impl Leave {
                 "canceled; the node is still in the cluster"
             );
         }
-        let response = client.local.leave(pb::LeaveRequest { force, keep_volumes }).await;
+        let mut leaving = pin!(client.local.leave(pb::LeaveRequest { force, keep_volumes }));
+        let mut progress = cx.new_progress();
+        let response = match tokio::time::timeout(PROGRESS_DELAY, &mut leaving).await {
+            Ok(response) => response,
+            Err(_) => {
+                let line = "Leaving the cluster, and waiting until this node's tasks have stopped";
+                progress.redraw(&mut cx.err, vec![line.into()])?;
+                leaving.await
+            }
+        };
+        progress.clear(&mut cx.err)?;
         cx.print_warnings(&response.into_message().context("cannot leave the cluster")?.warnings)?;
         writeln!(cx.out, "Node left the cluster.")?;
         Ok(())

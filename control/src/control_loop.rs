@@ -17,10 +17,10 @@ use std::time::Duration;
 
 /// Examines the whole cluster and proposes the next changes.
 ///
-/// The same state always yields the same plan. Unless that plan is large, the state after applying it yields an empty
-/// plan. Call this when the state changes, when the plan's `wake_at` time is reached, and when a node that is not
-/// [`Ready`](crate::model::NodeStatus::Ready) sends a heartbeat. It is stateless, so a new leader can continue where
-/// the previous leader stopped.
+/// The same state always yields the same plan. Unless that plan is large, or has not settled in the permitted number of
+/// rounds, the state after applying it yields an empty plan. Call this when the state changes, when the plan's
+/// `wake_at` time is reached, and when a node that is not [`Ready`](crate::model::NodeStatus::Ready) sends a heartbeat.
+/// It is stateless, so a new leader can continue where the previous leader stopped.
 pub fn tick(state: &State, heartbeats: &Heartbeats, now: Timestamp) -> Plan {
     ControlLoop::default().reconcile(state, heartbeats, now)
 }
@@ -114,6 +114,7 @@ impl ControlLoop {
         liveness::update_node_statuses(builder, heartbeats);
         builder.reachable_nodes = heartbeats.reachable_nodes(builder.state(), builder.now);
         root_ca::advance_rotation(builder, heartbeats);
+        reaper::stop_tasks_of_left_nodes(builder);
         reaper::finalize_abandoned_tasks(builder);
         rebalance::advance_rebalance(builder);
         builder.wall_now = heartbeats.wall_time(builder.state(), builder.now);

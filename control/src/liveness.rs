@@ -335,12 +335,14 @@ pub(crate) fn update_node_statuses(builder: &mut PlanBuilder, heartbeats: &Heart
     }
 }
 
-/// Marks a node's fenced tasks as orphaned once the node has been down long enough to have certainly stopped them. A
+/// Marks the fenced tasks of a node that is down or has left as orphaned, once the node has certainly stopped them. A
 /// new leader does not know the node's last heartbeat, so it waits the full time.
 fn orphan_fenced_tasks(builder: &mut PlanBuilder, heartbeats: &Heartbeats, id: NodeId) {
-    if builder.state().node(id).is_none_or(|node| node.status != NodeStatus::Down) {
-        return;
-    }
+    let message = match builder.state().node(id).map(|node| node.status) {
+        Some(NodeStatus::Down) => "its node is lost and has fenced it",
+        Some(NodeStatus::Left) => "its node left the cluster",
+        _ => return,
+    };
     let fenced = builder.state().tasks_on(id).filter(|task| task.is_live() && task.spec.is_fenced());
     let fenced: Vec<_> = fenced.map(|task| task.id).collect();
     let due = heartbeats
@@ -352,8 +354,7 @@ fn orphan_fenced_tasks(builder: &mut PlanBuilder, heartbeats: &Heartbeats, id: N
         return builder.wake_at(due);
     }
     for task in fenced {
-        let message = "its node is lost and has fenced it".to_owned();
-        builder.propose(Change::EndTask { task, observed: Observed::Orphaned, message });
+        builder.propose(Change::EndTask { task, observed: Observed::Orphaned, message: message.into() });
     }
 }
 

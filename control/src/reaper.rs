@@ -1,7 +1,7 @@
 //! Finalizes tasks that no node will ever report on, and prunes the task history.
 
-use crate::ids::{NetworkId, ServiceId};
-use crate::model::{Network, Node, NodeStatus, Observed, RestartPolicy, Service, Task};
+use crate::ids::{NetworkId, ServiceId, TaskId};
+use crate::model::{Desired, Network, Node, NodeStatus, Observed, RestartPolicy, Service, Task};
 use crate::plan::PlanBuilder;
 use crate::state::Change;
 use std::sync::Arc;
@@ -11,6 +11,19 @@ use std::time::Duration;
 pub const ORPHAN_AFTER: Duration = Duration::from_secs(24 * 3600);
 /// Maximum number of terminated tasks that are retained so that a restart policy can count attempts.
 const RESTART_HISTORY_MAX: u32 = 100;
+
+/// Stops the tasks that keep their slots on nodes that have left. If its request to leave got no response, such a node
+/// stays connected, and would never fence them.
+pub(crate) fn stop_tasks_of_left_nodes(builder: &mut PlanBuilder) {
+    let state = builder.state();
+    let left = state.nodes().filter(|node| node.status == NodeStatus::Left);
+    let tasks = left.flat_map(|node| state.tasks_on(node.id));
+    let running = tasks.filter(|task| task.is_live() && task.is_wanted() && state.keeps_slot(task));
+    let running: Vec<TaskId> = running.map(|task| task.id).collect();
+    for task in running {
+        builder.set_desired_state(task, Desired::Shutdown);
+    }
+}
 
 /// Moves tasks to a terminal state if no node will ever report on them.
 pub(crate) fn finalize_abandoned_tasks(builder: &mut PlanBuilder) {

@@ -82,9 +82,7 @@ pub(super) fn check_one_running_container(view: &ClusterView<'_>) -> CheckResult
 
 pub(super) fn check_fencing(view: &ClusterView<'_>) -> CheckResult {
     let mut holders = BTreeMap::new();
-    let member = |container: &&ContainerInfo| {
-        view.state.node(container.node).is_some_and(|node| node.status != NodeStatus::Left)
-    };
+    let member = |container: &&ContainerInfo| view.state.node(container.node).is_some();
     for container in
         view.containers.iter().filter(|container| container.running && container.fenced).filter(member)
     {

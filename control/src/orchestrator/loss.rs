@@ -11,12 +11,17 @@ use std::sync::Arc;
 impl State {
     /// Whether a live task on a lost node keeps its slot, which blocks any replacement.
     ///
-    /// - A fenced task keeps its slot until it is guaranteed to have stopped, and is then marked orphaned.
+    /// - A fenced task keeps its slot until it is guaranteed to have stopped, and is then marked orphaned. That
+    ///   includes a task on a node that has left, which stops its containers only afterwards.
     /// - If fencing was enabled after the task was created, the node does not stop the task on its own, so the task
     ///   keeps its slot until the node returns.
     /// - A task with the `wait` policy keeps its slot until the service's constraints exclude its node.
     pub(crate) fn keeps_slot(&self, task: &Task) -> bool {
-        let keeps_it = |node: &Arc<Node>| node.status == NodeStatus::Down && !self.must_relocate(task, node);
+        let keeps_it = |node: &Arc<Node>| match node.status {
+            NodeStatus::Down => !self.must_relocate(task, node),
+            NodeStatus::Left => task.spec.is_fenced(),
+            NodeStatus::Unknown | NodeStatus::Ready | NodeStatus::Suspect => false,
+        };
         task.was_ordered_to_run()
             && self.node_of_task(task).is_some_and(keeps_it)
             && self.node_loss_policy(task) != OnNodeLoss::Replace

@@ -1,4 +1,5 @@
-//! A graceful shutdown without systemd: with a leader, without one, without a daemon, and by SIGTERM to a shim.
+//! A graceful shutdown without systemd: with a leader, without one, without a daemon, by SIGTERM to a shim, and by
+//! leaving the cluster.
 
 use crate::sandbox::{Node, Sandbox, cluster};
 use nix::sys::signal::{Signal, kill};
@@ -65,6 +66,31 @@ fn stateless_tasks_move_and_tasks_with_volumes_return_after_the_boot() {
     worker.stop();
     worker.start();
     manager.until("db is back", |node| running(node, "db").is_some_and(|(_, on)| on == worker_id));
+}
+
+#[test]
+fn a_fenced_task_stops_before_it_is_replaced_after_its_node_has_left() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 1);
+    let [manager, worker] = &nodes[..] else { unreachable!() };
+    let (manager_id, worker_id) = (manager.node_id(), worker.node_id());
+    manager.rswarm(&["node", "update", "--availability", "pause", &manager_id]).success();
+    let options = ["--on-node-loss", "fence", "--stop-grace-period", "3s"];
+    let old = create(manager, "db", &options, &["--ignore-sigterm"]);
+    manager.rswarm(&["node", "update", "--availability", "active", &manager_id]).success();
+    let container = worker.state.join("containers/containers").join(&old);
+    assert!(container.exists());
+
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let left = worker.rswarm(&["leave"]);
+            assert!(left.err.contains("waiting until this node's tasks have stopped"), "{left}");
+            left.success();
+            manager.rswarm(&["node", "rm", &worker_id]).success();
+        });
+        manager.until("db is replaced", |node| is_replaced(node, "db", &old));
+        assert!(!container.exists(), "the old task's container outlived the start of the new one");
+    });
 }
 
 #[test]

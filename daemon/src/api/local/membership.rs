@@ -20,7 +20,7 @@ use rswarm_containers::wall_clock;
 use rswarm_control::ids::RaftId;
 use rswarm_control::model::{Availability, JoinTokens, Role, SecretString, Settings};
 use rswarm_control::state::{Change, State};
-use rswarm_control::{address_pools, admission, autolock};
+use rswarm_control::{address_pools, admission, autolock, liveness};
 use rswarm_manager::{self as manager, Manager};
 use rswarm_netoverlay::peer::Underlay;
 use rswarm_proto::headers::{REQUEST_ID, request_id};
@@ -252,6 +252,17 @@ pub(super) async fn announce_leave(
     let channel = member.dialer().channel(&leader.node, &leader.addr, Purpose::Calls)?;
     let request = pb::GoodbyeRequest { protects_volumes: !force, abandons_volumes: force && !keep_volumes };
     Ok(pb::dispatcher_client::DispatcherClient::new(channel).goodbye(request).await?.into_inner().warnings)
+}
+
+/// How long after its session ends the managers refuse to remove this node, because its fenced tasks may still run.
+fn removal_delay_of(member: &Member) -> Duration {
+    /// The time for the leader to record that the tasks have stopped.
+    const COMMIT_TIME: Duration = Duration::from_secs(1);
+    let is_last_manager =
+        member.manager().is_some_and(|manager| manager.cluster().state().manager_count() <= 1);
+    let assignment = member.agent().assignment();
+    let has_fenced_task = assignment.tasks.values().any(|task| !task.is_terminal && task.spec.is_fenced());
+    if has_fenced_task && !is_last_manager { liveness::FENCED_AFTER + COMMIT_TIME } else { Duration::ZERO }
 }
 
 impl Local {
@@ -515,6 +526,7 @@ impl Local {
                 "this node cannot participate in its cluster ({why}), so it cannot notify the managers; use --force to leave anyway"
             ),
             Membership::Active(member) => {
+                let mut removal_delay = Duration::ZERO;
                 let is_accepted = member.denial().is_none();
                 if is_accepted {
                     if let Some(manager) = member.manager().filter(|_| !force) {
@@ -524,8 +536,9 @@ impl Local {
                             .await;
                         bail!("{}", manager_leave_error(&manager, &member));
                     }
+                    let delay = removal_delay_of(&member);
                     match announce_leave(&member, request).await {
-                        Ok(value) => warnings = value,
+                        Ok(value) => (warnings, removal_delay) = (value, delay),
                         Err(error) if force => {
                             tracing::warn!(
                                 error = format!("{error:#}"),
@@ -540,8 +553,10 @@ impl Local {
                         },
                     }
                 }
+                let removable_at = tokio::time::Instant::now() + removal_delay;
                 member.agent().clear().await.context("cannot stop this node's containers")?;
                 member.stop().await;
+                tokio::time::sleep_until(removable_at).await;
             }
         }
         let config = &self.daemon.host_services.config;
