@@ -143,7 +143,9 @@ impl Heartbeats {
         if gap < DOWN_AFTER {
             heartbeat.longest_gap = gap.max(heartbeat.longest_gap.mul_f32(0.9)).max(HEARTBEAT_INTERVAL);
         }
-        heartbeat.at = if heartbeat.at.is_ahead_of(at) { at } else { heartbeat.at.max(at) };
+        // Only `set_back` makes it earlier. If cluster time stepped back and forth between two reconcile passes, the node
+        // would otherwise seem to have been silent for hours.
+        heartbeat.at = heartbeat.at.max(at);
         self.congestion.record(at, late_range.is_some_and(|it| it.contains(&gap)).then_some(gap));
     }
 
@@ -164,6 +166,11 @@ impl Heartbeats {
     /// than three managers. `None` while there are too few readings to rule out a wrong clock.
     pub fn wall_time(&self, state: &State, now: Timestamp) -> Option<WallTime> {
         self.clocks.median(state.nodes().filter(|node| node.role == Role::Manager).map(|node| node.id), now)
+    }
+
+    /// Whether a heartbeat was recorded at a time that the cluster has since been set back from.
+    pub fn is_ahead_of(&self, now: Timestamp) -> bool {
+        self.nodes.values().any(|heartbeat| heartbeat.at.is_ahead_of(now))
     }
 
     /// Records that the cluster's time was set back to `now`, so that no node's last heartbeat lies in the future.
@@ -467,13 +474,20 @@ mod tests {
         testbed.heartbeats.record_heartbeat(node, late);
         testbed.heartbeats.set_back(testbed.now);
         assert_eq!(testbed.heartbeats.last_heartbeat_at(node), Some(testbed.now));
+        assert!(!testbed.heartbeats.is_ahead_of(testbed.now));
         testbed.heartbeats.record_heartbeat(node, late);
+        assert!(testbed.heartbeats.is_ahead_of(testbed.now), "this one was on its way meanwhile");
+    }
+
+    #[test]
+    fn a_clock_that_steps_back_and_forth_between_passes_marks_no_node_as_down() {
+        let mut testbed = Testbed::new();
+        let node = testbed.node("n1", 64);
+        let hour_ago = testbed.now;
+        testbed.pass(Duration::from_secs(3600));
         testbed.heartbeats.record_heartbeat(node, testbed.now);
-        assert_eq!(
-            testbed.heartbeats.last_heartbeat_at(node),
-            Some(testbed.now),
-            "this one was on its way meanwhile"
-        );
+        testbed.heartbeats.record_heartbeat(node, hour_ago);
+        assert_eq!(testbed.tick().changes, []);
     }
 
     #[test]

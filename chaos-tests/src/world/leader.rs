@@ -98,7 +98,7 @@ impl Leadership {
     fn compensate_clock_jump(&mut self, now: u64, at: Timestamp, clock: Timestamp) {
         let (last_pass_at, reported) = self.last_pass.replace((now, at)).unwrap_or((now, at));
         let expected = reported.after(Duration::from_millis(now - last_pass_at));
-        if expected.max(clock).is_ahead_of(at) {
+        if expected.max(clock).is_ahead_of(at) || self.heartbeats.is_ahead_of(at) {
             self.heartbeats.set_back(at);
         }
         if at.since(expected) > Duration::from_millis(STALL_THRESHOLD_MS) {

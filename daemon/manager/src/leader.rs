@@ -105,6 +105,11 @@ impl HeartbeatMonitor {
         self.heartbeats.lock().unwrap_or_else(PoisonError::into_inner).record_leader_resume(now);
     }
 
+    /// Whether a heartbeat was recorded at a time that the cluster has since been set back from.
+    fn is_ahead_of(&self, now: Timestamp) -> bool {
+        self.heartbeats.lock().unwrap_or_else(PoisonError::into_inner).is_ahead_of(now)
+    }
+
     /// Records that cluster time was set back to `now`.
     fn set_back(&self, now: Timestamp) {
         self.heartbeats.lock().unwrap_or_else(PoisonError::into_inner).set_back(now);
@@ -147,6 +152,8 @@ pub async fn run_leader(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, sto
         if due.is_ahead_of(now) || state.cluster_time().is_ahead_of(now) {
             let ahead_s = due.max(state.cluster_time()).since(now).as_secs();
             tracing::info!(ahead_s, "the clock was ahead; setting the cluster time back");
+            heartbeats.set_back(now);
+        } else if heartbeats.is_ahead_of(now) {
             heartbeats.set_back(now);
         }
         if now.since(due) > SUSPECT_AFTER && !heartbeats.was_receiving(due, now) {
