@@ -130,7 +130,7 @@ invariants! {
         "A slot has at most one running container, unless a node was marked down.",
         Check::Containers(slots::check_one_running_container);
     FENCED_RUNS_ONCE = "fenced runs once",
-        "A slot has at most one running container of tasks that are fenced, whatever happens to nodes that are members.",
+        "A slot has at most one running container of tasks that are fenced, unless a node was removed.",
         Check::Containers(slots::check_fencing);
     SLOTS_STAY_RESERVED = "slots stay reserved",
         "A slot whose task waits for its lost node, or has not certainly stopped there, gets no replacement.",
@@ -231,10 +231,10 @@ invariants! {
         "Once converged, a task waits for a node only if no node could take it.",
         Check::Converged(placement::check_pending_tasks);
     DRAINED_IS_EMPTY = "drained is empty",
-        "Once converged, nothing runs on a drained node that is ready.",
+        "Once converged, nothing runs on a drained node that is ready, unless its replacement cannot run.",
         Check::Converged(placement::check_drained_nodes);
     HISTORY_IS_BOUNDED = "history is bounded",
-        "Once converged, no slot retains more terminated tasks than the settings and its restart policy require.",
+        "Once converged, no slot retains more terminated tasks than the settings, its restart policy and its next task require.",
         Check::Converged(converged::check_history_limit);
 }
 

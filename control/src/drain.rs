@@ -38,6 +38,12 @@ fn blocking_reason(state: &State, task: &Task) -> String {
     if let Some(next) = state.tasks_in_slot(task.service, task.slot).find(is_replacement) {
         return format!("its replacement is {}", describe_state(next));
     }
+    if let Some(exited) = crate::orchestrator::exited_replacement(state, task) {
+        return format!(
+            "its replacement has ended as {}; the restart policy decides on another",
+            exited.observed
+        );
+    }
     if crate::orchestrator::is_blocked_by_disruption_budget(state, task) {
         return "its service already has as many unavailable tasks as --max-disrupted allows".into();
     }

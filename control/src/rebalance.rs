@@ -195,17 +195,18 @@ pub(crate) fn advance_rebalance(builder: &mut PlanBuilder) {
     }
 }
 
-/// Aborts rebalances that cannot continue: the new task must run before the old one stops, and there is no capacity
-/// for both.
+/// Aborts rebalances that cannot continue: the new task must run before the old one stops, and it has exited or there
+/// is no capacity for both.
 pub(crate) fn abort_stuck_rebalances(builder: &mut PlanBuilder) {
     let state = builder.state();
     let waits = |task_id: &TaskId| {
         let task = state.task(*task_id).filter(|task| task.is_live() && task.is_wanted());
         task.is_some_and(|task| {
-            state.tasks_in_slot(task.service, task.slot).any(|other| {
+            let lacks_capacity = state.tasks_in_slot(task.service, task.slot).any(|other| {
                 let waits = other.is_live() && other.is_wanted() && other.node.is_none();
                 waits && !other.note.is_empty()
-            })
+            });
+            lacks_capacity || orchestrator::exited_replacement(state, task).is_some()
         })
     };
     let stuck = |service: &Arc<Service>| {
@@ -223,9 +224,14 @@ pub(crate) fn abort_stuck_rebalances(builder: &mut PlanBuilder) {
 /// wait for such a service.
 fn is_replacement_failing(state: &State, service: &Service, rebalance: &Rebalance) -> bool {
     let mut live = state.tasks_of(service.id).filter(|task| task.is_live());
-    let moves = |id: &TaskId| state.task(*id).is_some_and(|task| task.is_live());
-    !rebalance.moving.keys().any(moves)
+    !has_unfinished_move(state, rebalance)
         && live.any(|task| task.observed != Observed::Running && task.failures > 0)
+}
+
+/// Whether a task of the last step has yet to stop. One on a lost node does not count, as it may never be heard of.
+fn has_unfinished_move(state: &State, rebalance: &Rebalance) -> bool {
+    let mut moving = rebalance.moving.keys().filter_map(|id| state.task(*id));
+    moving.any(|task| task.is_live() && !state.is_lost(task))
 }
 
 fn is_updating(service: &Service) -> bool {
@@ -235,7 +241,6 @@ fn is_updating(service: &Service) -> bool {
 /// Whether the last moves are complete, the update delay has passed, and nothing else is changing in the service.
 fn is_ready_for_moves(builder: &mut PlanBuilder, service: &Service, rebalance: &Rebalance) -> bool {
     let state = builder.state();
-    let moves = |id: &TaskId| state.task(*id).is_some_and(|task| task.is_live());
     let live = state.tasks_of(service.id).filter(|task| task.is_live() && !state.is_lost(task));
     // Do not wait for unscheduled tasks: the rebalance may be what makes them schedulable.
     let unsettled =
@@ -245,7 +250,7 @@ fn is_ready_for_moves(builder: &mut PlanBuilder, service: &Service, rebalance: &
         is_waiting |= unsettled(task);
         newest = newest.max(task.status.running_at);
     }
-    if is_updating(service) || is_waiting || rebalance.moving.keys().any(moves) {
+    if is_updating(service) || is_waiting || has_unfinished_move(state, rebalance) {
         return false;
     }
     let due = newest

@@ -3,7 +3,7 @@
 use super::{CheckResult, ClusterView, ContainerInfo, Step, fail, rules};
 use rswarm_control::model::{
     Availability, Constraint, ConstraintKey, ConstraintOp, Effect, Node, NodeStatus, Observed, PortMode,
-    Protocol, Resources, Service, Task,
+    Protocol, Resources, Service, Task, UpdateOrder,
 };
 use rswarm_control::{Change, NodeId, State};
 use std::collections::BTreeSet;
@@ -116,6 +116,18 @@ pub(super) fn check_pending_tasks(view: &ClusterView<'_>) -> CheckResult {
     Ok(())
 }
 
+/// Whether a task keeps serving because its service starts new tasks first, and the one for this drain has exited.
+fn outlives_its_replacement(state: &State, container: &ContainerInfo) -> bool {
+    let (Some(service), Some(node)) = (state.service(container.service), state.node(container.node)) else {
+        return false;
+    };
+    let slot = state.tasks_of(service.id).filter(|task| task.slot == container.slot);
+    let has_exited =
+        |task: &Arc<Task>| !task.is_live() && task.is_wanted() && task.meta.version >= node.meta.version;
+    service.active_update_config().order == UpdateOrder::StartFirst
+        && slot.max_by_key(|task| task.meta.number).is_some_and(has_exited)
+}
+
 pub(super) fn check_drained_nodes(view: &ClusterView<'_>) -> CheckResult {
     // A task that cannot be scheduled elsewhere blocks the other tasks of its service.
     let is_blocked = |service| {
@@ -124,6 +136,7 @@ pub(super) fn check_drained_nodes(view: &ClusterView<'_>) -> CheckResult {
     let runs = |container: &&ContainerInfo| {
         container.running
             && !is_blocked(container.service)
+            && !outlives_its_replacement(view.state, container)
             && !view.failing_services.contains(&container.service)
     };
     for container in view.containers.iter().filter(runs) {

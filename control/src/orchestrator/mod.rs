@@ -28,7 +28,7 @@ pub(crate) use pass_budget::{PassBudget, SLOTS_PER_PASS_MAX, replica_gap};
 pub(crate) use slot_cache::SlotCache;
 pub(crate) use slots::{has_exited_early, has_finished, open_slots, was_interrupted, will_not_restart};
 pub(crate) use update::{
-    AUTO_ROLLBACK_AUTHOR, format_seconds, is_blocked_by_disruption_budget, is_current,
+    AUTO_ROLLBACK_AUTHOR, exited_replacement, format_seconds, is_blocked_by_disruption_budget, is_current,
     is_current_or_unreplaceable, resolve_deadlocks, runs_spec_of,
 };
 

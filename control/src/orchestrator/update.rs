@@ -115,7 +115,8 @@ pub(super) fn advance_update(builder: &mut PlanBuilder, id: ServiceId) -> bool {
             builder.defer_until(WaitSubject::Slot(id, slot.slot), due, WaitReason::Restart);
             continue;
         }
-        let budget_left = if slot.must_move { budget.saturating_sub(waiting) } else { budget };
+        let is_draining = slot.tasks.iter().any(|task| is_drained(state, task));
+        let budget_left = if is_draining { budget.saturating_sub(waiting) } else { budget };
         if budget_left > 0 || !uses_budget || is_retry {
             let stable = retained_revision(&service, slot.slot, tasks);
             let paused =
@@ -235,6 +236,20 @@ pub(super) fn is_drained(state: &State, task: &Task) -> bool {
     state.node_of_task(task).is_some_and(|node| node.availability == Availability::Drain)
 }
 
+/// Whether a task leaves its drained node although the restart policy has given up on `tried`. It stays only if its
+/// replacement has to run first, and one has exited since the node last changed.
+fn is_drain_unattempted(state: &State, service: &Service, task: &Task, tried: &[Arc<Task>]) -> bool {
+    let stops_first = service.active_update_config().order != UpdateOrder::StartFirst;
+    let changed_later = |node: &Arc<Node>| tried.iter().all(|ended| ended.meta.version < node.meta.version);
+    is_drained(state, task) && (stops_first || state.node_of_task(task).is_some_and(changed_later))
+}
+
+/// A later task of the same slot that has exited by itself, and that the restart policy has not replaced.
+pub(crate) fn exited_replacement<'a>(state: &'a State, task: &Task) -> Option<&'a Arc<Task>> {
+    let newest = state.tasks_in_slot(task.service, task.slot).max_by_key(|other| other.meta.number)?;
+    (newest.id != task.id && newest.is_wanted() && !newest.is_live()).then_some(newest)
+}
+
 /// Whether a task stays on a drained node for now, because its service's disruption budget is used up.
 pub(crate) fn is_blocked_by_disruption_budget(state: &State, task: &Task) -> bool {
     let is_used_up = |service: &Arc<Service>| crate::disruption::remaining_budget(state, service) == Some(0);
@@ -311,16 +326,19 @@ fn replace(
         .cloned()
         .collect();
     let now = StartSchedule { not_before: builder.now, ..StartSchedule::default() };
-    let start = match (tried.is_empty(), outdated.tasks.last()) {
-        (true, Some(old)) => inherit_restart_counters(old, service.spec_version, now),
-        _ => match restart::decide_restart(service, &tried, builder.now) {
-            RestartDecision::At(start) => start,
-            RestartDecision::Wait(until) => {
-                builder.defer_until(WaitSubject::Slot(service.id, outdated.slot), until, WaitReason::Restart);
-                return false;
-            }
-            RestartDecision::Never => return false,
-        },
+    let Some(old) = outdated.tasks.last() else { return false };
+    let first_attempt = inherit_restart_counters(old, service.spec_version, now);
+    let start = match restart::decide_restart(service, &tried, builder.now) {
+        _ if tried.is_empty() => first_attempt,
+        RestartDecision::At(start) => start,
+        RestartDecision::Wait(until) => {
+            builder.defer_until(WaitSubject::Slot(service.id, outdated.slot), until, WaitReason::Restart);
+            return false;
+        }
+        RestartDecision::Never if is_drain_unattempted(builder.state(), service, old, &tried) => {
+            first_attempt
+        }
+        RestartDecision::Never => return false,
     };
     // A task that is pinned by its volume can only be replaced on the drained node, so it stops without waiting for
     // its replacement.
