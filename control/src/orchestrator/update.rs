@@ -301,8 +301,9 @@ pub(crate) fn is_current_or_unreplaceable(state: &State, service: &Service, task
 }
 
 /// Creates a slot's next task, and stops the old task either now or once the new task runs. If the new spec has already
-/// failed in this slot, the restart policy decides whether to try again. Returns whether other slots must wait for this
-/// slot; they do not wait for a slot that failed. With `concurrent_fallback`, a fallback task that is still starting stays too.
+/// failed in this slot, the restart policy decides whether to try again. A slot that a lost task reserves gets no new
+/// task. Returns whether other slots must wait for this slot; they do not wait for a slot that failed. With
+/// `concurrent_fallback`, a fallback task that is still starting stays too.
 fn replace(
     builder: &mut PlanBuilder,
     service: &Service,
@@ -358,6 +359,9 @@ fn replace(
         if !(overlaps && is_kept(task)) {
             builder.stop_or_remove_task(task);
         }
+    }
+    if tasks.iter().any(|task| task.is_live() && task.is_wanted() && builder.state().keeps_slot(task)) {
+        return false;
     }
     let collides =
         outdated.tasks.iter().any(|old| data::has_write_conflict(builder.state(), old, &service.spec.task));
