@@ -23,8 +23,9 @@ impl World {
             spec.depends_on = before.into_iter().collect();
             Arc::make_mut(&mut spec.task).containers[0].options.configs.clone_from(&configs);
             let declared = self.rng.between(0, 100);
-            let fields = field_names().filter(|_| self.rng.percent(declared)).map(ToOwned::to_owned);
-            let fields = fields.collect();
+            // Simulated nodes probe a container according to its image, so the probe has to change with the image.
+            let fields = field_names().filter(|name| self.rng.percent(declared) || *name == "readiness");
+            let fields = fields.map(ToOwned::to_owned).collect();
             let joined = Joined {
                 network: network.clone(),
                 aliases: [format!("alias-{number}")].into(),
