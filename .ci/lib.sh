@@ -81,7 +81,8 @@ run_profile() {
 build_release() {
     rswarm=${RSWARM_BINARY:-}
     [ -z "$rswarm" ] || return 0
-    RUSTC_WORKSPACE_WRAPPER='' cargo build --locked --release --bin rswarm
+    # With an empty wrapper, Cargo would not reuse the results of a plain `cargo build --release`.
+    env --unset RUSTC_WORKSPACE_WRAPPER cargo build --locked --release --bin rswarm
     # shellcheck disable=SC2034 # The caller reads it.
     rswarm=$target/$(rustc --print host-tuple)/release/rswarm
 }
