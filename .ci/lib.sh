@@ -15,16 +15,27 @@ require_root() {
     [ "$(id -u)" = 0 ] || fail "needs root"
 }
 
+# Prints those of the Debian packages that are not installed.
+apt_missing() {
+    local package
+    for package; do
+        [ "$(dpkg-query --show --showformat='${db:Status-Status}' "$package" 2>/dev/null)" = installed ] || echo "$package"
+    done
+}
+
 # Installs the Debian packages that are missing.
 apt_install() {
-    local package missing=()
-    for package; do
-        [ "$(dpkg-query --show --showformat='${db:Status-Status}' "$package" 2>/dev/null)" = installed ] || missing+=("$package")
+    local missing
+    # To install one, apt may remove another that came from elsewhere, such as a backport. The second round replaces it.
+    for _ in 1 2; do
+        mapfile -t missing < <(apt_missing "$@")
+        [ ${#missing[@]} != 0 ] || return 0
+        require_root
+        apt-get update -qq
+        DEBIAN_FRONTEND=noninteractive apt-get install -qq --no-install-recommends "${missing[@]}" >/dev/null
     done
-    [ ${#missing[@]} != 0 ] || return 0
-    require_root
-    apt-get update -qq
-    DEBIAN_FRONTEND=noninteractive apt-get install -qq --no-install-recommends "${missing[@]}" >/dev/null
+    mapfile -t missing < <(apt_missing "$@")
+    [ ${#missing[@]} = 0 ] || fail "cannot install these packages beside the others: ${missing[*]}"
 }
 
 # The directory of the conda-forge package NAME=VERSION.
