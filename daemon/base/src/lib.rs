@@ -30,5 +30,6 @@ pub mod supervisor;
 pub mod task_sockets;
 pub mod telemetry;
 pub mod timer;
+mod unix_accounts;
 pub mod uploads;
 pub mod volume_wire;

@@ -1,9 +1,8 @@
 //! The daemon's Unix sockets. File permissions decide who may connect, and all clients of a socket have the same role.
 
 use super::connection::{Connector, Peer};
-use crate::background;
+use crate::{background, unix_accounts};
 use anyhow::{Context, Result};
-use nix::unistd::{Group, Uid, User};
 use rswarm_control::model::{ALL_NAMESPACES, Grant, Identity, IdentityKind};
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,12 +11,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{UnixListener, UnixSocket};
+use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
 /// The listen backlog. The kernel caps it at `somaxconn`.
 const BACKLOG: u32 = 4096;
-/// The timeout for looking up a Unix user's name. On timeout, the numeric UID is used instead.
-const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Listens on a socket with mode 0660 until `stop` is canceled, and gives its clients `grant`. A stale socket file is
 /// replaced; it is an error if another daemon is listening on it.
@@ -29,14 +27,17 @@ pub async fn serve(
     stop: CancellationToken,
 ) -> Result<()> {
     let path = path.to_owned();
-    let listener = background::spawn_blocking(move || bind_socket_file(&path, group.as_deref())).await??;
+    let group = match group {
+        Some(name) => Some(unix_accounts::group_id(&name).await?),
+        None => None,
+    };
+    let listener = background::spawn_blocking(move || bind_socket_file(&path, group)).await??;
     background::spawn(stop.run_until_cancelled_owned(accept_clients(listener, grant, connector)));
     Ok(())
 }
 
-fn bind_socket_file(path: &Path, group: Option<&str>) -> Result<UnixListener> {
+fn bind_socket_file(path: &Path, group: Option<u32>) -> Result<UnixListener> {
     let name = path.display();
-    let group = group.map(group_id).transpose()?;
     if let Some(dir) = path.parent() {
         fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
     }
@@ -65,22 +66,9 @@ fn bind_socket_file(path: &Path, group: Option<&str>) -> Result<UnixListener> {
     socket.listen(BACKLOG).with_context(|| format!("cannot listen on {name}"))
 }
 
-fn group_id(group: &str) -> Result<u32> {
-    let id = group.parse().ok().or_else(|| Some(Group::from_name(group).ok()??.gid.as_raw()));
-    id.with_context(|| format!("this machine has no group `{group}`: create it, or use a numeric group ID"))
-}
-
 async fn accept_clients(listener: UnixListener, grant: Grant, connector: Connector) {
-    let home_namespace = if grant.namespace == ALL_NAMESPACES { "" } else { &grant.namespace };
-    let identity = |user: &str| {
-        Arc::new(Identity {
-            grants: vec![grant.clone()],
-            home_namespace: home_namespace.to_owned(),
-            address: connector.hostname().to_owned(),
-            ..Identity::new(IdentityKind::Socket, user)
-        })
-    };
-    let mut names: BTreeMap<u32, String> = BTreeMap::new();
+    let identity = |user: &str| socket_identity(user, &grant, &connector);
+    let mut names: BTreeMap<u32, Arc<OnceCell<String>>> = BTreeMap::new();
     loop {
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
@@ -96,9 +84,18 @@ async fn accept_clients(listener: UnixListener, grant: Grant, connector: Connect
             }
             Ok(client) => {
                 let name = names.entry(client.uid()).or_default();
-                if name.is_empty() {
-                    *name = unix_user_name(client.uid()).await.unwrap_or_else(|| client.uid().to_string());
-                }
+                let Some(name) = name.get() else {
+                    // A slow directory server must not hold up the clients of other users.
+                    let name = name.clone();
+                    let grant = grant.clone();
+                    let connector = connector.clone();
+                    background::spawn(async move {
+                        let name = name.get_or_init(|| unix_accounts::user_name(client.uid())).await;
+                        let peer = Peer::Client(socket_identity(name, &grant, &connector));
+                        connector.accept(stream, peer).await;
+                    });
+                    continue;
+                };
                 Peer::Client(identity(name))
             }
             Err(_) => Peer::Client(identity("")),
@@ -107,7 +104,12 @@ async fn accept_clients(listener: UnixListener, grant: Grant, connector: Connect
     }
 }
 
-async fn unix_user_name(uid: u32) -> Option<String> {
-    let lookup = background::spawn_blocking(move || User::from_uid(Uid::from_raw(uid)).ok().flatten());
-    Some(tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await.ok()?.ok()??.name)
+fn socket_identity(user: &str, grant: &Grant, connector: &Connector) -> Arc<Identity> {
+    let home_namespace = if grant.namespace == ALL_NAMESPACES { "" } else { &grant.namespace };
+    Arc::new(Identity {
+        grants: vec![grant.clone()],
+        home_namespace: home_namespace.to_owned(),
+        address: connector.hostname().to_owned(),
+        ..Identity::new(IdentityKind::Socket, user)
+    })
 }
