@@ -55,6 +55,16 @@ fn losing_a_worker_loses_no_acknowledged_write() -> Result<()> {
         };
         ensure!(value("writes_lost") == Some(0.0) && value("not_linearizable") == Some(0.0), "{report}");
         ensure!(value("writes_acknowledged").is_some_and(|count| count >= 20.0), "too few writes: {report}");
+        for (stream, figure) in [
+            ("published port", "published_port_failed_total"),
+            ("virtual IP", "virtual_ip_failed_total"),
+            ("write", "write_failed_total"),
+            ("read", "read_failed_total"),
+        ] {
+            let requests = report["requests"][stream].as_array().context(stream)?;
+            let failed = requests.iter().filter(|request| request[2] == false).count();
+            ensure!(value(figure) == Some(failed as f64), "{figure} is not {failed}: {}", report["lines"]);
+        }
         for line in report["lines"].as_array().into_iter().flatten() {
             println!("{line}");
         }

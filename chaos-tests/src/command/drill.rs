@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{self, Write};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::atomic::Ordering;
@@ -117,7 +117,7 @@ fn report_file(text: &str) -> Result<PathBuf, String> {
 }
 
 impl Command {
-    /// Runs the command. Blocks. The exit code indicates whether all drills passed.
+    /// Runs the command. Blocks. The exit code indicates whether a drill has failed.
     pub fn run(self, socket: PathBuf, out: &mut impl Write) -> Result<ExitCode> {
         match self.verb {
             Verb::List { json } => list(json, out),
@@ -202,23 +202,23 @@ fn soak(run: &Run, minutes: u64, out: &mut impl Write) -> Result<ExitCode> {
         writeln!(out, "\n{report}")?;
         out.flush()?;
         trials.add(&report);
-        let passed = report.passed();
+        let has_failed = report.has_failed();
         reports.push(report);
         // After a failure the lab may be damaged, so the results of further drills would mean nothing.
-        if is_last || !passed {
+        if is_last || has_failed {
             break;
         }
     }
     run.write(&reports, &trials)?;
-    let failed = reports.last().is_some_and(|report| !report.passed());
-    let message = if failed { "the last one failed" } else { "all passed" };
+    let failed = reports.iter().any(Report::has_failed);
+    let message = drill::soak_summary(&reports);
     writeln!(out, "soak, seed {seed}: {} drills, {message}", reports.len())?;
     Ok(if failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
 /// The number of rounds to count as completed. A failed drill uses up all of `rounds`.
 fn completed_rounds(report: &Report, rounds: u32) -> u32 {
-    if report.passed() { report.rounds } else { rounds }
+    if report.has_failed() { rounds } else { report.rounds }
 }
 
 /// Runs one drill, and prints its progress.
@@ -278,11 +278,11 @@ impl Run {
         self.write(&reports, &trials)?;
         result?;
         let failed: Vec<&str> =
-            reports.iter().filter(|report| !report.passed()).map(|report| report.drill).collect();
+            reports.iter().filter(|report| report.has_failed()).map(|report| report.drill).collect();
         if failed.is_empty() {
             return Ok(ExitCode::SUCCESS);
         }
-        writeln!(io::stderr(), "failed: {}", failed.join(", "))?;
+        eprintln!("failed: {}", failed.join(", "));
         Ok(ExitCode::FAILURE)
     }
 
@@ -316,10 +316,11 @@ impl Run {
                         None => self.open(nodes, managers, disk)?,
                     };
                     let report = run_drill(drill, Environment::Lab(&lab), seed, rounds);
-                    let (passed, completed) = (report.passed(), completed_rounds(&report, rounds));
+                    let is_lab_intact = !report.has_failed() && !drill.destroys_lab;
+                    let completed = completed_rounds(&report, rounds);
                     on_report(report)?;
                     // After a failure, the next drill gets a new lab so that leftover damage cannot affect it.
-                    if passed && !drill.destroys_lab || self.lab.is_some() {
+                    if is_lab_intact || self.lab.is_some() {
                         open = Some(lab);
                     }
                     Ok(completed)

@@ -3,7 +3,7 @@
 
 use std::fmt::Write as _;
 
-use super::result::{Report, TimelineEvent, Verdict, rounded};
+use super::result::{Outcome, Report, TimelineEvent, Verdict, rounded};
 
 /// The size of a chart, in pixels.
 const WIDTH: f64 = 860.0;
@@ -30,7 +30,7 @@ pub fn page(reports: &[Report]) -> String {
         "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\"><title>rswarm drills</title><style>{STYLE}</style>\n\
          <h1>rswarm drills</h1>\n"
     );
-    let passed_count = reports.iter().filter(|report| report.passed()).count();
+    let passed_count = reports.iter().filter(|report| report.outcome() == Outcome::Passed).count();
     let _ = writeln!(html, "<p>{passed_count} of {} drills passed.</p><table>", reports.len());
     for report in reports {
         let _ = writeln!(
@@ -47,8 +47,14 @@ pub fn page(reports: &[Report]) -> String {
     html
 }
 
-fn verdict(report: &Report) -> &'static str {
-    if report.passed() { "<b class=\"passed\">passed</b>" } else { "<b class=\"failed\">failed</b>" }
+fn verdict(report: &Report) -> String {
+    let outcome = report.outcome();
+    let class = match outcome {
+        Outcome::Passed => "passed",
+        Outcome::Missed(_) => "missed",
+        Outcome::Failed => "failed",
+    };
+    format!("<b class=\"{class}\">{}</b>", outcome.to_string().to_lowercase())
 }
 
 fn section(report: &Report, html: &mut String) {

@@ -17,7 +17,7 @@ use super::requests::RequestPlan;
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for in-flight requests, each of which also has its own timeout.
 pub(super) const IN_FLIGHT_TIMEOUT: Duration = Duration::from_secs(15);
-/// The maximum number of distinct error messages to keep.
+/// The maximum number of distinct error messages to keep. Further ones are counted together.
 const ERRORS_MAX: usize = 20;
 
 /// One request.
@@ -98,9 +98,9 @@ impl Recorder {
         lock(&self.records).push(record);
         if let Some(message) = reason {
             let mut errors = lock(&self.errors);
-            if errors.len() < ERRORS_MAX || errors.contains_key(message) {
-                *errors.entry(message.to_owned()).or_default() += 1;
-            }
+            let has_room = errors.len() < ERRORS_MAX || errors.contains_key(message);
+            let message = if has_room { message } else { "other errors" };
+            *errors.entry(message.to_owned()).or_default() += 1;
         }
     }
 
@@ -276,6 +276,19 @@ mod tests {
         assert!(!lock(&recorder.open).is_empty());
         drop(late);
         recorder.wait_for_in_flight(at(40), IN_FLIGHT_TIMEOUT).unwrap();
+    }
+
+    #[test]
+    fn errors_are_counted_even_if_their_messages_are_not_kept() {
+        let recorder = Recorder::default();
+        let record =
+            RequestRecord { at: Duration::ZERO, elapsed: Duration::ZERO, ok: false, opened: None, port: 0 };
+        for number in 0..100 {
+            recorder.push(record, Some(&format!("write {number} timed out")));
+        }
+        let errors = lock(&recorder.errors);
+        assert_eq!(errors.len(), ERRORS_MAX + 1);
+        assert_eq!(errors.values().sum::<usize>(), 100);
     }
 
     #[test]

@@ -41,7 +41,9 @@ pub use history::History;
 pub use html::page;
 pub use load::{RequestRecord, Stream};
 pub use phases::DrillContext;
-pub use result::{Measurement, Report, Sample, TimelineEvent, Verdict, commit, machine};
+pub use result::{
+    Measurement, Outcome, Report, Sample, TimelineEvent, Verdict, commit, machine, soak_summary,
+};
 pub use scorecard::{Trials, render as scorecard};
 
 /// A drill.

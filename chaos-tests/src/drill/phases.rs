@@ -142,6 +142,7 @@ pub(super) fn run(
     // If the drill has started, clean up even after an error, so that the next drill finds a clean cluster.
     ctx.cluster.stop = &NEVER_STOP;
     ctx.stop_load();
+    ctx.count_failed_requests();
     if !ctx.query_managers.is_empty()
         && let Err(error) = ctx.clean_up()
     {
@@ -342,6 +343,16 @@ impl DrillContext<'_> {
     fn stop_load(&mut self) {
         self.connections = None;
         self.streams.values_mut().for_each(Stream::stop);
+    }
+
+    /// Counts the failures of each stream over the whole drill. Figures with targets cover only some streams and phases.
+    fn count_failed_requests(&mut self) {
+        let stream_names: Vec<&'static str> = self.streams.keys().copied().collect();
+        for stream_name in stream_names {
+            let failed = self.records(stream_name).iter().filter(|record| !record.ok).count();
+            let name = format!("{}_failed_total", stream_name.to_lowercase().replace(' ', "_"));
+            self.measure(&name, failed as f64, "count", None, None);
+        }
     }
 
     fn wait_for_load(&self, phase: &str) -> Result<()> {

@@ -54,14 +54,47 @@ pub struct Sample {
     pub tasks: BTreeMap<String, u32>,
 }
 
-/// Whether the guarantee held.
+/// Whether a drill stayed within its limits, which decides the exit code. People are shown the [`Outcome`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
-    /// The guarantee held.
+    /// No check failed and no limit was exceeded, though targets may have been missed.
     Passed,
     /// The guarantee was violated or could not be tested, with one sentence per reason.
     Failed(Vec<String>),
+}
+
+/// How a drill ended, for people.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outcome {
+    /// It met all targets.
+    Passed,
+    /// It stayed within its limits, but missed this many targets.
+    Missed(usize),
+    /// See [`Verdict::Failed`].
+    Failed,
+}
+
+impl Outcome {
+    /// The outcome of a drill with these results.
+    pub fn new<'a>(has_failed: bool, results: impl Iterator<Item = &'a Distribution>) -> Self {
+        match results.filter(|measured| measured.met() == Some(false)).count() {
+            _ if has_failed => Self::Failed,
+            0 => Self::Passed,
+            missed => Self::Missed(missed),
+        }
+    }
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Passed => write!(f, "passed"),
+            Self::Missed(1) => write!(f, "MISSED 1 target"),
+            Self::Missed(count) => write!(f, "MISSED {count} targets"),
+            Self::Failed => write!(f, "FAILED"),
+        }
+    }
 }
 
 /// The whole result of a drill.
@@ -142,9 +175,25 @@ impl Report {
         distributions
     }
 
-    /// Whether the guarantee held.
-    pub fn passed(&self) -> bool {
-        self.verdict == Verdict::Passed
+    /// Whether a check failed or a limit was exceeded.
+    pub fn has_failed(&self) -> bool {
+        self.verdict != Verdict::Passed
+    }
+
+    /// How the drill ended.
+    pub fn outcome(&self) -> Outcome {
+        Outcome::new(self.has_failed(), self.results().iter().map(|(_, measured)| measured))
+    }
+}
+
+/// How a soak ended. It stops at its first failure.
+pub fn soak_summary(reports: &[Report]) -> String {
+    if reports.iter().any(Report::has_failed) {
+        return "the last one failed".to_owned();
+    }
+    match reports.iter().filter(|report| report.outcome() != Outcome::Passed).count() {
+        0 => "all passed".to_owned(),
+        missed => format!("{missed} MISSED a target"),
     }
 }
 
@@ -167,16 +216,9 @@ pub fn millis(time: Duration) -> u64 {
 /// The human-readable form: the verdict, the measurements, and the reasons for a failure.
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let results = self.results();
-        let missed = results.iter().filter(|(_, measured)| measured.met() == Some(false)).count();
-        let verdict = match (&self.verdict, missed) {
-            (Verdict::Failed(_), _) => "FAILED".to_owned(),
-            (Verdict::Passed, 0) => "passed".to_owned(),
-            (Verdict::Passed, missed) => format!("passed, {missed} missed its target"),
-        };
-        writeln!(f, "{}: {verdict}", self.drill)?;
+        writeln!(f, "{}: {}", self.drill, self.outcome())?;
         writeln!(f, "  promise: {}", self.promise)?;
-        for (metric, measured) in &results {
+        for (metric, measured) in &self.results() {
             let name = metric.strip_prefix(self.drill).unwrap_or(metric).trim_start_matches('.');
             write!(f, "  {name:<28} {:>10} {:<8}", rounded(measured.percentile(50)), measured.unit)?;
             if measured.count() > 1 {

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use anyhow::{Context, Result};
 use serde::Deserialize;
 
-use super::result::{Distribution, Report, Verdict, rounded};
+use super::result::{Distribution, Outcome, Report, Verdict, rounded};
 
 /// The aggregate of many reports.
 #[derive(Debug, Default)]
@@ -200,8 +200,11 @@ pub fn render(trials: &Trials) -> String {
     let (commits, machines) = (listed(&trials.commits, ", "), listed(&trials.machines, "; "));
     let _ = writeln!(text, "\n{COMMIT_PREFIX}{commits}.\n{MACHINES_PREFIX}{machines}.\n");
     let drills = trials.drills.iter().map(|(name, summary)| {
-        let verdict =
-            if summary.failed == 0 { "yes".to_owned() } else { format!("**no**, {} failed", summary.failed) };
+        let verdict = match Outcome::new(summary.failed > 0, summary.results.values()) {
+            Outcome::Passed => "yes".to_owned(),
+            Outcome::Missed(count) => format!("**no**, missed {count} of its targets"),
+            Outcome::Failed => format!("**no**, {} failed", summary.failed),
+        };
         let seeds: Vec<String> = summary.seeds.iter().map(u64::to_string).collect();
         let (promise, count, seeds) = (&summary.promise, summary.trials, seeds.join(", "));
         (name.clone(), format!("| {name} | {promise} | {verdict} | {count} | {seeds} |"))
@@ -241,7 +244,7 @@ pub fn render(trials: &Trials) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::drill::result::Measurement;
+    use crate::drill::{Measurement, page, soak_summary};
 
     fn report(value: f64, verdict: Verdict) -> Report {
         let line = Measurement {
@@ -287,6 +290,30 @@ mod tests {
         let page = render(&trials);
         assert!(page.contains("**no**, 1 failed") && page.contains("**missed**"), "{page}");
         assert!(page.contains("Commit abc.") && page.contains("Measured on: two CPUs."), "{page}");
+    }
+
+    #[test]
+    fn only_the_json_verdict_calls_a_drill_with_a_missed_target_passed() {
+        let reports = [report(1200.0, Verdict::Passed)];
+        let [missed] = &reports;
+        assert!(!missed.has_failed());
+        assert_eq!(serde_json::to_value(missed).unwrap()["verdict"], "passed");
+
+        let mut trials = Trials::default();
+        trials.add(missed);
+        for (text, expected) in [
+            (missed.to_string(), "leader-kill: MISSED 1 target\n"),
+            (soak_summary(&reports), "1 MISSED a target"),
+            (page(&reports), "0 of 1 drills passed"),
+            (page(&reports), ">missed 1 target</b>"),
+            (render(&trials), "| Writes continue. | **no**, missed 1 of its targets |"),
+        ] {
+            assert!(text.contains(expected), "{text}");
+        }
+
+        let met = report(1000.0, Verdict::Passed);
+        assert!(met.to_string().starts_with("leader-kill: passed\n"), "{met}");
+        assert_eq!(soak_summary(&[met]), "all passed");
     }
 
     #[test]
