@@ -7,6 +7,7 @@ pub mod history;
 pub mod image;
 pub mod invariants;
 pub mod lab;
+mod output;
 pub mod process;
 pub mod vm;
 pub mod world;

@@ -353,7 +353,8 @@ pub fn run_without_daemon(run: impl FnOnce(&mut StdoutLock<'static>) -> Result<E
         if is_broken_pipe(&error) {
             return ExitCode::SUCCESS;
         }
-        eprintln!("Error: {error:#}");
+        // If standard error is closed, the error cannot be reported.
+        let _ = writeln!(std::io::stderr(), "Error: {error:#}");
         ExitCode::FAILURE
     })
 }

@@ -4,7 +4,7 @@ mod unit;
 
 use crate::{Failure, pb};
 use anyhow::{Context, Result};
-use rswarm_client::{Client, DEFAULT_SOCKET};
+use rswarm_client::{Client, DEFAULT_SOCKET, lab};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -61,7 +61,8 @@ impl StartMethod {
     }
 }
 
-/// Ensures that the daemon is listening, and returns how it was started. A remote daemon is never started.
+/// Ensures that the daemon is listening, and returns how it was started. A remote daemon is never started, and nor is
+/// that of a lab's node.
 ///
 /// # Errors
 /// If the daemon cannot be started, or does not respond in time. The error quotes the end of its log.
@@ -83,6 +84,10 @@ pub fn linux_required_error() -> anyhow::Error {
 }
 
 fn ensure_local_daemon(socket: &Path, options: &DaemonOptions, err: &mut dyn Write) -> Result<StartMethod> {
+    if lab::manages_daemon(socket) {
+        wait_for_lab_daemon(socket, err)?;
+        return Ok(StartMethod::AlreadyRunning);
+    }
     let state_dir = options.state_dir.as_deref();
     // Use systemd only with the default socket and state directory, because the unit always uses those.
     let has_default_paths = state_dir.is_none() && socket == Path::new(DEFAULT_SOCKET);
@@ -116,6 +121,17 @@ fn ensure_local_daemon(socket: &Path, options: &DaemonOptions, err: &mut dyn Wri
          at boot and `rswarm prepare-shutdown` at shutdown"
     )?;
     Ok(child.map_or(StartMethod::AlreadyRunning, StartMethod::AsChild))
+}
+
+/// Waits for the daemon of a lab's node, which may have just been powered on.
+fn wait_for_lab_daemon(socket: &Path, err: &mut dyn Write) -> Result<()> {
+    let Err(error) = UnixStream::connect(socket) else { return Ok(()) };
+    // A node that is off has no run directory.
+    let Some(run_dir) = socket.parent().filter(|run_dir| run_dir.exists()) else {
+        return Err(rswarm_client::daemon_unreachable_error(socket, &error).into());
+    };
+    writeln!(err, "Waiting for the daemon of the lab node")?;
+    wait(socket, &mut None, run_dir, lab::START_HELP, &String::new)
 }
 
 /// The daemon's log, and the position of its first entry for this start attempt.

@@ -7,6 +7,7 @@ pub mod autolock;
 mod connection;
 mod container;
 mod error;
+pub mod lab;
 pub mod lists;
 mod newer_options;
 mod retrying_channel;
@@ -177,14 +178,12 @@ fn build_clients(channel: Connection, ages: Option<SharedResponseAge>, may_be_ma
 
 /// Explains why a connection to the daemon's socket has failed.
 pub fn daemon_unreachable_error(socket: &Path, error: &std::io::Error) -> Error {
-    // Detect a lab node's socket: `rswarm lab env` exports a path under `<lab directory>/sockets/`.
-    let is_lab =
-        socket.ancestors().any(|it| it.ends_with("sockets") && it.with_file_name("lab.json").exists());
+    let is_lab = lab::manages_daemon(socket);
     let socket = socket.display();
     match error.kind() {
         ErrorKind::NotFound | ErrorKind::ConnectionRefused if is_lab => {
             Error::new(Code::Unavailable, format!("the lab node at {socket} is not running"))
-                .with_help("start it with `rswarm lab start NODE` (`lab reset` if its daemon crashed), or switch nodes with `rswarm lab env`")
+                .with_help(lab::START_HELP)
         }
         ErrorKind::NotFound | ErrorKind::ConnectionRefused => {
             Error::new(Code::Unavailable, format!("no rswarm daemon is listening on {socket}")).with_help(

@@ -2,11 +2,12 @@
 //! API.
 
 use crate::memory;
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use rswarm::api_listener::{DockerConnection, RemoteAccess};
 use rswarm_base::config::{Config, DockerPort, Flags, Otlp};
 use rswarm_base::idle_memory;
 use rswarm_base::task_sockets::TaskSocket;
+use rswarm_client::lab;
 use rswarm_control::access::Caller;
 use rswarm_control::model::Identity;
 use rswarm_docker_api::{Authenticator, RemoteClients, TlsFiles, TlsPort};
@@ -40,6 +41,12 @@ pub fn run_in_foreground(flags: Flags, socket: PathBuf) -> ExitCode {
         // Unblock all signals before any thread starts: a signal mask inherited from the parent process could block
         // SIGTERM, and threads inherit the mask too.
         nix::sys::signal::SigSet::empty().thread_set_mask().context("cannot unblock signals")?;
+        let has_own_state = flags.state_dir.is_some() && flags.cgroup_parent.is_some();
+        ensure!(
+            has_own_state || !lab::manages_daemon(&socket),
+            "without --state-dir and --cgroup-parent, the daemon of a lab node would use the host's state; {}",
+            lab::START_HELP
+        );
         let config = Config::new(flags, Some(socket))?;
         let port = tls_port(&config)?;
         let otlp = otlp_endpoint(&config)?;

@@ -1,7 +1,8 @@
 //! `rswarm prepare-shutdown`. It belongs to this crate because it also works when the daemon is dead.
 
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use rswarm_base::config::{Config, Flags};
+use rswarm_client::lab;
 use std::io::Write;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
@@ -41,6 +42,11 @@ impl PrepareShutdown {
                 )
             })?
         } else {
+            ensure!(
+                !lab::manages_daemon(&socket),
+                "the lab node's daemon is not running; {}",
+                lab::START_HELP
+            );
             let Self { state_dir, run_dir, config, .. } = self;
             // With both directories given, a broken configuration file must not keep containers from stopping.
             let config = if state_dir.is_some() && run_dir.is_some() { PathBuf::new() } else { config };

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use crate::drill::{self, Drill, Environment, Report, Trials};
 use crate::lab::{self, DaemonClient, Lab, Options};
+use crate::output::{IgnoreBrokenPipe, print_progress};
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Subcommand};
 
@@ -119,6 +120,7 @@ fn report_file(text: &str) -> Result<PathBuf, String> {
 impl Command {
     /// Runs the command. Blocks. The exit code indicates whether a drill has failed.
     pub fn run(self, socket: PathBuf, out: &mut impl Write) -> Result<ExitCode> {
+        let out = &mut IgnoreBrokenPipe(out);
         match self.verb {
             Verb::List { json } => list(json, out),
             Verb::Run(run) => run.run(socket, out),
@@ -186,7 +188,7 @@ fn soak(run: &Run, minutes: u64, out: &mut impl Write) -> Result<ExitCode> {
         .iter()
         .filter(|drill| drill.disk.is_none() && !drill.destroys_lab && (drill.check_programs)().is_ok())
         .collect();
-    eprintln!("soak, seed {seed}, for {minutes} min");
+    print_progress!("soak, seed {seed}, for {minutes} min");
     let (mut reports, mut trials, mut is_last) = (Vec::new(), Trials::default(), false);
     for iteration in 0_u64.. {
         is_last |= Instant::now() >= end;
@@ -223,8 +225,8 @@ fn completed_rounds(report: &Report, rounds: u32) -> u32 {
 
 /// Runs one drill, and prints its progress.
 fn run_drill(drill: &Drill, environment: Environment<'_>, seed: u64, rounds: u32) -> Report {
-    eprintln!("{}, seed {seed}", drill.name);
-    let mut progress = |at: Duration, message: &str| eprintln!("{:6.1}s  {message}", at.as_secs_f32());
+    print_progress!("{}, seed {seed}", drill.name);
+    let mut progress = |at: Duration, message: &str| print_progress!("{:6.1}s  {message}", at.as_secs_f32());
     drill.run(environment, seed, rounds, &INTERRUPTED, &mut progress)
 }
 
@@ -257,7 +259,7 @@ impl Run {
         for drill in if self.all { all_drills() } else { self.names.clone() } {
             match self.check_drill(drill) {
                 Ok(()) => drills.push(drill),
-                Err(error) if self.all => eprintln!("skipping {}: {error:#}", drill.name),
+                Err(error) if self.all => print_progress!("skipping {}: {error:#}", drill.name),
                 Err(error) => return Err(error.context(format!("cannot run {}", drill.name))),
             }
         }
@@ -282,7 +284,7 @@ impl Run {
         if failed.is_empty() {
             return Ok(ExitCode::SUCCESS);
         }
-        eprintln!("failed: {}", failed.join(", "));
+        print_progress!("failed: {}", failed.join(", "));
         Ok(ExitCode::FAILURE)
     }
 
@@ -356,7 +358,7 @@ impl Run {
         let program = own_program()?;
         let disks = disk.map(|size| (None, size)).into_iter().collect();
         let options = Options { name: LAB_NAME.into(), nodes, managers, disks, ..Options::new(program) };
-        Lab::up_with(&options, &mut |node, message| eprintln!("        {node} {message}"), &INTERRUPTED)
+        Lab::up_with(&options, &mut |node, message| print_progress!("        {node} {message}"), &INTERRUPTED)
     }
 
     fn write(&self, reports: &[Report], trials: &Trials) -> Result<()> {

@@ -18,6 +18,7 @@ use crate::lab::{
     self, Backend, Lab, NodeConfig, Options, Power, Status, ValidateConfig,
     rootless::{self, Intent},
 };
+use crate::output::{IgnoreBrokenPipe, print_progress};
 use anyhow::{Context, Result, anyhow, bail};
 use clap::{Args, Subcommand, ValueEnum};
 use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, sigaction};
@@ -229,6 +230,7 @@ enum OutputFormat {
 impl Command {
     /// Runs the command. Blocks, so it must not be called from async code.
     pub fn run(mut self, validate: ValidateConfig, out: &mut impl Write) -> Result<ExitCode> {
+        let out = &mut IgnoreBrokenPipe(out);
         if let Action::Load { file, name: name @ None } = &mut self.action {
             *name = Some(lab::saved_name(file)?);
         }
@@ -305,7 +307,7 @@ impl Action {
 
 fn load(file: &Path, name: &str, out: &mut impl Write) -> Result<()> {
     let program = own_program()?;
-    let mut progress = |node: &str, message: &str| eprintln!("{node} {message}");
+    let mut progress = |node: &str, message: &str| print_progress!("{node} {message}");
     let mut lab = Lab::load(&lab::base_directory(), name, file, &program, &mut progress, &INTERRUPTED)?;
     lab.keep();
     writeln!(out, "loaded lab \"{name}\"; run `rswarm lab status --name {name}` to watch it recover")?;
@@ -351,9 +353,9 @@ impl Up {
         let mut progress = |subject: &str, message: &str| {
             let elapsed = format!("{:5.1}s", start.elapsed().as_secs_f32());
             if use_color {
-                eprintln!("\x1b[2m{elapsed}\x1b[0m  \x1b[1m{subject:<6}\x1b[0m {message}");
+                print_progress!("\x1b[2m{elapsed}\x1b[0m  \x1b[1m{subject:<6}\x1b[0m {message}");
             } else {
-                eprintln!("{elapsed}  {subject:<6} {message}");
+                print_progress!("{elapsed}  {subject:<6} {message}");
             }
         };
         let mut lab = Lab::up_with(&options, &mut progress, &INTERRUPTED).map_err(explain_interrupt)?;
@@ -511,7 +513,7 @@ fn list(format: OutputFormat, out: &mut impl Write) -> Result<()> {
         match Lab::open(&base, &name).and_then(|lab| lab.status()) {
             Ok(status) => statuses.push(status),
             Err(error) => {
-                eprintln!("lab \"{name}\": {error:#}; remove it with `rswarm lab down --name {name}`")
+                print_progress!("lab \"{name}\": {error:#}; remove it with `rswarm lab down --name {name}`")
             }
         }
     }

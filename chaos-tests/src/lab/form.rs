@@ -37,13 +37,10 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 const DEMO_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl Lab {
-    /// Waits for the daemons, and joins the nodes into one cluster.
+    /// Joins the nodes into one cluster.
     pub(super) fn form_cluster(&self, progress: Progress<'_>, interrupted: &AtomicBool) -> Result<()> {
         let nodes = self.record()?.nodes;
         let first = nodes.first().context("the lab has no nodes")?;
-        for node in &nodes {
-            self.await_daemon(&node.name, interrupted)?;
-        }
         let started_at = Instant::now();
         let address = self.node(&first.name).address()?;
         self.run(&first.name, &["init", "--advertise-addr", &address.to_string()])?;

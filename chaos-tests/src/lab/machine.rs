@@ -54,8 +54,12 @@ pub(super) const SOCKET: &str = "/run/rswarm/rswarm.sock";
 /// The socket of its Docker API, inside the node.
 pub(super) const DOCKER_SOCKET: &str = "/run/rswarm/docker.sock";
 
-/// The daemon's configuration file, inside the node, if the lab has one.
+/// The daemon's configuration file, inside the node. It exists only if the lab has one, but the daemon is always given
+/// this path, because it would otherwise read the host's file.
 const CONFIG_PATH: &str = "/run/lab/rswarm.toml";
+
+/// A file that tells `rswarm init` and similar commands not to start a daemon for this node; see `client/src/lab.rs`.
+const MANAGED_DAEMON_MARKER: &str = "/run/lab/manages-daemon";
 
 /// The control socket of a node's init process, inside the node.
 pub(super) const CONTROL_SOCKET: &str = "/run/lab/init.sock";
@@ -240,7 +244,10 @@ impl NodeInit {
         let control_listener = listen()?;
         let command = match &record.daemon {
             Some(args) => args.iter().map(OsString::from).collect(),
-            None => daemon_command(&node_dir, cgroups, record.config.is_some()),
+            None => {
+                mark_daemon_as_managed()?;
+                daemon_command(&node_dir, cgroups)
+            }
         };
         let clock = node_dir.join(CLOCK_FILE);
         // The daemon opens the file once, and rereads it.
@@ -458,7 +465,12 @@ fn describe_exit(status: WaitStatus) -> String {
     }
 }
 
-fn daemon_command(node_dir: &Path, cgroups: &Cgroups, has_config: bool) -> Vec<OsString> {
+/// Creates [`MANAGED_DAEMON_MARKER`]. The caller must have mounted the node's own `/run`.
+pub(super) fn mark_daemon_as_managed() -> Result<()> {
+    fs::write(MANAGED_DAEMON_MARKER, "").with_context(|| format!("cannot create {MANAGED_DAEMON_MARKER}"))
+}
+
+fn daemon_command(node_dir: &Path, cgroups: &Cgroups) -> Vec<OsString> {
     let state = node_dir.join("state");
     let mut args: Vec<OsString> = vec![format!("{BIN_DIRECTORY}/rswarm").into(), "daemon".into()];
     for (flag, value) in [
@@ -467,11 +479,9 @@ fn daemon_command(node_dir: &Path, cgroups: &Cgroups, has_config: bool) -> Vec<O
         ("--run-dir", OsStr::new("/run/rswarm")),
         ("--cgroup-parent", OsStr::new(cgroups.path())),
         ("--listen-addr", OsStr::new("0.0.0.0:2377")),
+        ("--config", OsStr::new(CONFIG_PATH)),
     ] {
         args.extend([flag.into(), value.into()]);
-    }
-    if has_config {
-        args.extend(["--config".into(), CONFIG_PATH.into()]);
     }
     args
 }

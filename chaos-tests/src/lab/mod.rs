@@ -277,7 +277,13 @@ impl Lab {
         lab.owned = true;
         lab.build(options, progress, interrupted)?;
         drop(lock);
-        if options.forms_cluster && options.daemon_command.is_none() {
+        if options.daemon_command.is_some() {
+            return Ok(lab);
+        }
+        for name in lab.names()? {
+            lab.await_daemon(&name, interrupted)?;
+        }
+        if options.forms_cluster {
             lab.form_cluster(progress, interrupted)?;
             lab.label_nodes(options)?;
         }

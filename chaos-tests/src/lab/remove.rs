@@ -11,6 +11,7 @@ use super::{
     record::Record,
     rootless, switch, vm,
 };
+use crate::output::print_progress;
 
 impl Lab {
     /// Removes the whole lab. Processes that a crash kept out of the record are found by cgroup and command line.
@@ -110,13 +111,13 @@ impl Drop for Lab {
             return;
         }
         let result = if thread::panicking() || std::env::var_os("RSWARM_LAB_KEEP").is_some() {
-            eprintln!("the lab's files are kept in {}", self.directory.display());
+            print_progress!("the lab's files are kept in {}", self.directory.display());
             self.stop_everything()
         } else {
             self.remove().map(drop)
         };
         if let Err(error) = result {
-            eprintln!("the lab \"{}\" was not removed: {error:#}", self.name);
+            print_progress!("the lab \"{}\" was not removed: {error:#}", self.name);
         }
     }
 }

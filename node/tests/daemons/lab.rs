@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
+use rswarm_chaos::lab::Lab;
 use rswarm_netoverlay::device::link::Links;
 
 use crate::image_kit::Layer;
@@ -77,6 +78,52 @@ fn invalid_options_are_rejected_before_a_lab_exists() {
             assert!(error.contains(expected), "{script}: {error}");
             assert!(!host.sandbox.path("home/labs").exists(), "{script}");
         }
+    });
+}
+
+#[test]
+fn lab_commands_finish_although_nobody_reads_their_output() {
+    on_host(ROOT, |host| {
+        assert_eq!(host.run_unread("rswarm lab up --nodes 2 --managers 1"), Some(0));
+        assert_eq!(host.in_lab("rswarm node ls -q").lines().count(), 2);
+
+        // This drill needs more nodes.
+        assert_eq!(host.run_unread("rswarm drill run leader-kill --lab lab"), Some(1));
+        assert_eq!(host.run_unread("rswarm lab kill n3"), Some(1));
+
+        assert_eq!(host.run_unread("rswarm lab kill n1 n2"), Some(0));
+        assert!(host.fails("rswarm lab exec n2 -- true").contains("n2 is off"));
+    });
+}
+
+#[test]
+fn a_node_never_uses_the_configuration_or_state_of_the_host() {
+    on_host(ROOT, |host| {
+        host.shadow_directory("/etc");
+        host.shadow_directory("/var/lib");
+        host.ok("mkdir -p /etc/rswarm; echo invalid >/etc/rswarm/rswarm.toml");
+        host.ok(
+            "rswarm lab up --nodes 1 --no-cluster; rswarm lab exec n1 -- test -S /run/rswarm/rswarm.sock",
+        );
+        host.ok("rm /etc/rswarm/rswarm.toml; rswarm lab env >env");
+
+        // The daemon is still starting when `init` runs.
+        host.ok("rswarm lab reset n1; rswarm lab exec n1 -- rswarm init");
+
+        let lab = Lab::open(&host.sandbox.path("home/labs"), "lab").unwrap();
+        lab.daemon_kill("n1").unwrap();
+        let socket = lab.node("n1").root().unwrap().join("run/rswarm/rswarm.sock");
+        for script in [
+            "rswarm lab exec n1 -- rswarm init",
+            "rswarm lab exec n1 -- rswarm daemon",
+            "rswarm lab exec n1 -- rswarm prepare-shutdown",
+            &format!("rswarm --socket {} daemon", socket.display()),
+            "rswarm lab kill n1; . ./env; rswarm init --egress-target none",
+        ] {
+            let error = host.fails(script);
+            assert!(error.contains("rswarm lab start NODE"), "{script}: {error}");
+        }
+        assert_eq!(fs::read_dir(host.sandbox.path("changes/var/lib")).unwrap().count(), 0);
     });
 }
 
@@ -164,6 +211,23 @@ impl Host<'_> {
         let output = self.command(script).output().unwrap();
         let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
         (output.status.success(), text(&output.stdout), text(&output.stderr))
+    }
+
+    /// The exit code of a script whose standard output and error are a pipe without a reader.
+    fn run_unread(&self, script: &str) -> Option<i32> {
+        let (reader, writer) = io::pipe().unwrap();
+        drop(reader);
+        self.command(script).stdout(writer.try_clone().unwrap()).stderr(writer).status().unwrap().code()
+    }
+
+    /// Redirects all changes of a directory to the same path below the sandbox's `changes`.
+    fn shadow_directory(&self, directory: &str) {
+        let upper = self.sandbox.path(&format!("changes{directory}"));
+        let work = self.sandbox.path(&format!("work{directory}"));
+        fs::create_dir_all(&upper).unwrap();
+        fs::create_dir_all(&work).unwrap();
+        let options = format!("lowerdir={directory},upperdir={},workdir={}", upper.display(), work.display());
+        mount(Some("overlay"), directory, Some("overlay"), MsFlags::empty(), Some(options.as_str())).unwrap();
     }
 
     #[track_caller]

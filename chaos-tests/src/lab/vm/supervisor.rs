@@ -149,7 +149,7 @@ fn set_up_mounts(directory: &Path, node_dir: &Path) -> Result<()> {
     for directory in ["/run/lab", "/run/rswarm"] {
         fs::create_dir(directory).with_context(|| format!("cannot create {directory}"))?;
     }
-    Ok(())
+    crate::lab::machine::mark_daemon_as_managed()
 }
 
 fn generate_key() -> Result<String> {
