@@ -28,6 +28,7 @@ pub(super) const READY_TIMEOUT: Duration = Duration::from_secs(20);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The gRPC service `Local`.
+#[derive(Clone)]
 pub struct Local {
     pub(super) daemon: Arc<Daemon>,
 }
@@ -62,15 +63,26 @@ impl Local {
     }
 }
 
+/// Runs an operation that must not stop halfway. The future of a handler is dropped when its client disconnects.
+async fn run_to_completion<T: Send + 'static>(
+    operation: impl Future<Output = Result<T>> + Send + 'static,
+) -> Reply<T> {
+    let result = rswarm_base::background::spawn(operation).await;
+    result.context("the operation did not finish").flatten().map(Response::new).map_err(error_status)
+}
+
 #[tonic::async_trait]
 impl pb::local_server::Local for Local {
     async fn init(&self, request: Request<pb::InitRequest>) -> Reply<pb::InitResponse> {
         let request = request.into_inner();
-        let result = match request.force_new_cluster {
-            true => self.force_new_cluster(request).await,
-            false => self.init_cluster(request).await,
-        };
-        result.map(Response::new).map_err(error_status)
+        let local = self.clone();
+        run_to_completion(async move {
+            match request.force_new_cluster {
+                true => local.force_new_cluster(request).await,
+                false => local.init_cluster(request).await,
+            }
+        })
+        .await
     }
 
     async fn rejoin(&self, request: Request<pb::RejoinRequest>) -> Reply<pb::RejoinResponse> {
@@ -83,35 +95,41 @@ impl pb::local_server::Local for Local {
     }
 
     async fn restore(&self, request: Request<Streaming<pb::RestoreChunk>>) -> Reply<pb::RestoreResponse> {
-        self.restore_from_file(request.into_inner()).await.map(Response::new).map_err(error_status)
+        let local = self.clone();
+        run_to_completion(async move { local.restore_from_file(request.into_inner()).await }).await
     }
 
     async fn restore_snapshot(
         &self,
         request: Request<pb::RestoreSnapshotRequest>,
     ) -> Reply<rswarm_base::rpc::Stream<pb::RestoreSnapshotEvent>> {
-        Ok(Response::new(Self::new(self.daemon.clone()).restore_from_repository(request.into_inner())))
+        Ok(Response::new(self.clone().restore_from_repository(request.into_inner())))
     }
 
     async fn join(&self, request: Request<pb::JoinRequest>) -> Reply<pb::JoinResponse> {
-        self.join_cluster(request.into_inner()).await.map(Response::new).map_err(error_status)
+        let local = self.clone();
+        run_to_completion(async move { local.join_cluster(request.into_inner()).await }).await
     }
 
     async fn leave(&self, request: Request<pb::LeaveRequest>) -> Reply<pb::LeaveResponse> {
-        let warnings = self.leave_cluster(request.into_inner()).await.map_err(error_status)?;
-        Ok(Response::new(pb::LeaveResponse { warnings }))
+        let local = self.clone();
+        run_to_completion(async move {
+            let warnings = local.leave_cluster(request.into_inner()).await?;
+            Ok(pb::LeaveResponse { warnings })
+        })
+        .await
     }
 
     async fn prepare_shutdown(
         &self,
         _: Request<pb::PrepareShutdownRequest>,
     ) -> Reply<pb::PrepareShutdownResponse> {
-        // Stop the tasks in a spawned future, so that it finishes even if the client disconnects.
         let daemon = self.daemon.clone();
-        let prepared =
-            rswarm_base::background::spawn(async move { crate::shutdown::stop_tasks(&daemon).await }).await;
-        let stopped = prepared.context("the shutdown task panicked").flatten().map_err(error_status)?;
-        Ok(Response::new(pb::PrepareShutdownResponse { stopped: stopped.try_into().unwrap_or(u32::MAX) }))
+        run_to_completion(async move {
+            let stopped = crate::shutdown::stop_tasks(&daemon).await?;
+            Ok(pb::PrepareShutdownResponse { stopped: stopped.try_into().unwrap_or(u32::MAX) })
+        })
+        .await
     }
 
     async fn status(&self, request: Request<pb::StatusRequest>) -> Reply<pb::StatusResponse> {

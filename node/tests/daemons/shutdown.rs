@@ -6,6 +6,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use rswarm_shim::protocol::{ExitRecord, RunningRecord};
 use std::fs;
+use std::io::{BufRead as _, BufReader};
+use std::process::{Command, Stdio};
 
 /// Creates a service whose task exits with 0 on SIGTERM, and would then never be restarted.
 fn create(manager: &Node<'_>, name: &str, options: &[&str], args: &[&str]) -> String {
@@ -91,6 +93,32 @@ fn a_fenced_task_stops_before_it_is_replaced_after_its_node_has_left() {
         manager.until("db is replaced", |node| is_replaced(node, "db", &old));
         assert!(!container.exists(), "the old task's container outlived the start of the new one");
     });
+}
+
+#[test]
+fn a_node_finishes_leaving_after_the_command_is_interrupted() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 1);
+    let [manager, worker] = &nodes[..] else { unreachable!() };
+    let on_worker = format!("node.id=={}", worker.node_id());
+    create(
+        manager,
+        "slow",
+        &["--constraint", &on_worker, "--stop-grace-period", "5s"],
+        &["--ignore-sigterm"],
+    );
+
+    let mut command = Command::new(env!("CARGO_BIN_EXE_rswarm"));
+    command.arg("leave").env_clear().env("RSWARM_SOCKET", worker.socket());
+    let mut leave = command.stdin(Stdio::null()).stderr(Stdio::piped()).spawn().expect("the binary runs");
+    let mut progress = String::new();
+    BufReader::new(leave.stderr.take().expect("a pipe")).read_line(&mut progress).expect("a line");
+    leave.kill().expect("the command is running");
+    leave.wait().expect("the command exits");
+    assert!(progress.contains("waiting until this node's tasks have stopped"), "{progress}");
+
+    worker.until("it has left", |node| node.state() == "inactive");
+    worker.join(&manager.token("worker"), "127.0.0.1", "127.0.0.2").success();
 }
 
 #[test]

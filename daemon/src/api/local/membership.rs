@@ -511,8 +511,10 @@ impl Local {
 
     /// Leaves the cluster. Returns warnings about data on this node that the cluster loses access to.
     pub(super) async fn leave_cluster(&self, request: pb::LeaveRequest) -> Result<Vec<String>> {
-        let (force, mut warnings) = (request.force, Vec::new());
-        let _changing = self.daemon.membership_lock.lock().await;
+        let force = request.force;
+        let mut warnings = Vec::new();
+        let mut removable_at = tokio::time::Instant::now();
+        let changing = self.daemon.membership_lock.lock().await;
         let state_dir = self.daemon.host_services.config.state_dir.clone();
         match self.daemon.membership() {
             Membership::Inactive => bail!("this node is not part of a cluster"),
@@ -553,10 +555,9 @@ impl Local {
                         },
                     }
                 }
-                let removable_at = tokio::time::Instant::now() + removal_delay;
+                removable_at = tokio::time::Instant::now() + removal_delay;
                 member.agent().clear().await.context("cannot stop this node's containers")?;
                 member.stop().await;
-                tokio::time::sleep_until(removable_at).await;
             }
         }
         let config = &self.daemon.host_services.config;
@@ -567,6 +568,10 @@ impl Local {
         }
         remove_membership_files(&state_dir)?;
         self.daemon.set_membership(Membership::Inactive);
+        drop(changing);
+
+        // Wait last, so that a daemon that restarts meanwhile does not return to the cluster.
+        tokio::time::sleep_until(removable_at).await;
         Ok(warnings)
     }
 }
