@@ -401,6 +401,10 @@ impl FindLeader for Member {
         managers.iter().filter_map(channel).collect()
     }
 
+    fn term(&self) -> u64 {
+        self.manager().map_or(0, |manager| manager.cluster().log().status().term)
+    }
+
     fn deduplicates_requests(&self) -> bool {
         let manager = self.manager.load();
         manager

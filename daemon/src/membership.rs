@@ -235,6 +235,10 @@ impl FindLeader for Daemon {
         self.member().map_or_else(|_| Vec::new(), |member| member.managers())
     }
 
+    fn term(&self) -> u64 {
+        self.member().map_or(0, |member| member.term())
+    }
+
     fn deduplicates_requests(&self) -> bool {
         self.member().is_ok_and(|member| member.deduplicates_requests())
     }

@@ -11,7 +11,7 @@ use rswarm_control::admission::{
     find_service,
 };
 use rswarm_control::dry_run::{self, DryRunOutcome, simulate_as};
-use rswarm_control::state::{State, UNREFERENCED_PAYLOAD_TTL};
+use rswarm_control::state::{RequestId, State, UNREFERENCED_PAYLOAD_TTL};
 use rswarm_control::volumes;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::planned_request::What;
@@ -55,7 +55,11 @@ impl Control {
         Ok(pb::Rehearsal { warnings, index, plan: plan.encode_to_vec().into(), ..response })
     }
 
-    pub(super) async fn execute_plan(&self, plan: &[u8]) -> Result<pb::ApplyPlanResponse, Status> {
+    pub(super) async fn execute_plan(
+        &self,
+        request_id: Option<RequestId>,
+        plan: &[u8],
+    ) -> Result<pb::ApplyPlanResponse, Status> {
         let plan = pb::Plan::decode(plan).map_err(|_| Status::invalid_argument("not a valid plan file"))?;
         if plan.format != PLAN_FORMAT {
             let message = format!(
@@ -76,22 +80,25 @@ impl Control {
         let planned = DryRunOutcome::try_from(plan.outcome.ok_or_else(missing)?)
             .map_err(|error| Status::invalid_argument(format!("outcome.{error}")))?;
         if let Some(What::WriteObjects(request)) = plan.request.as_ref().and_then(|it| it.what.as_ref()) {
-            return self.apply_planned_objects(request, &planned).await;
+            return self.apply_planned_objects(request_id, request, &planned).await;
         }
         let operation = self.to_admission_request(plan.request.ok_or_else(missing)?)?;
         authorize(&decision_inputs.state, self.caller(), &operation).map_err(rejected)?;
-        check_payloads(&self.cluster()?.state(), &operation)?;
-        let (outcome, _) = run_simulation(decision_inputs, self.caller().clone(), operation.clone()).await?;
-        if let Some(moved) = planned.describe_drift(&outcome) {
-            return Err(Status::failed_precondition(format!(
-                "the plan is out of date: {moved}\nhelp: review the current changes with --dry-run, and create a new plan"
-            )));
+        if !control::is_already_applied(&decision_inputs.state, request_id) {
+            check_payloads(&self.cluster()?.state(), &operation)?;
+            let (outcome, _) =
+                run_simulation(decision_inputs, self.caller().clone(), operation.clone()).await?;
+            if let Some(moved) = planned.describe_drift(&outcome) {
+                return Err(Status::failed_precondition(format!(
+                    "the plan is out of date: {moved}\nhelp: review the current changes with --dry-run, and create a new plan"
+                )));
+            }
         }
         // Use the unfiltered state: the request is already authorized, and the plan may be for a namespace other than
         // the selected one.
         let before = self.unrestricted_state()?;
         let set = declared_set(&operation, &before);
-        let (reply, _, commit) = self.commit(None, operation).await?;
+        let (reply, _, commit) = self.commit(request_id, operation).await?;
         let state = self.unrestricted_state()?;
         let mut response = pb::ApplyPlanResponse::default();
         match reply {

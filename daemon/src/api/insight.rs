@@ -1,7 +1,7 @@
 //! Diagnostics: explains the state of services, tasks and nodes, and performs dry runs. The leader serves these
 //! calls, because only it receives the nodes' heartbeats.
 
-use super::control::{Control, rejected};
+use super::control::{Control, rejected, request_id};
 use rswarm_base::clock;
 use rswarm_base::rpc::Reply;
 use rswarm_control::admission::{find_any, find_cron_job};
@@ -102,7 +102,7 @@ impl pb::insight_server::Insight for Control {
     }
 
     async fn apply_plan(&self, request: Request<pb::ApplyPlanRequest>) -> Reply<pb::ApplyPlanResponse> {
-        self.execute_plan(&request.into_inner().plan).await.map(Response::new)
+        self.execute_plan(request_id(&request)?, &request.get_ref().plan).await.map(Response::new)
     }
 
     async fn doctor(&self, request: Request<pb::DoctorRequest>) -> Reply<pb::DoctorReport> {

@@ -5,6 +5,7 @@
 mod from_worker;
 mod older_leader;
 mod options;
+mod retry;
 
 use super::access::{IDENTITY_HEADER, Peer, encode_identity};
 use super::rules::Rule;
@@ -12,13 +13,13 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Frame, SizeHint};
+use retry::{Idempotency, RetryWindow};
 use rswarm_control::access::Caller;
 use rswarm_control::model::IdentityKind;
 use rswarm_proto::errors::Reason;
 use rswarm_proto::headers::{MASKED, REQUEST_ID, STALE, is_open_to_workers, is_read, request_id};
-use rswarm_proto::request_level::is_plan;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 use tonic::Status;
@@ -32,24 +33,6 @@ pub const HOP_HEADER: &str = "rswarm-hop";
 /// manager.
 pub const CALLER_HEADER: &str = "rswarm-caller";
 
-/// The gRPC services and methods with single-message requests, which are buffered so that they can be retried after a
-/// leader change.
-const BUFFERED_SERVICES: &[&str] = &[
-    "/rswarm.v1.Accounts/",
-    "/rswarm.v1.Alerts/",
-    "/rswarm.v1.Autolock/",
-    "/rswarm.v1.Autoscaling/",
-    "/rswarm.v1.Backups/ChangeBackupPolicy",
-    "/rswarm.v1.Canaries/",
-    "/rswarm.v1.Control/",
-    "/rswarm.v1.CronJobs/",
-    "/rswarm.v1.Join/",
-    "/rswarm.v1.Kubernetes/",
-    "/rswarm.v1.Login/",
-    "/rswarm.v1.Namespaces/",
-    "/rswarm.v1.NetworkShares/",
-    "/rswarm.v1.Syncs/",
-];
 /// The largest message that is buffered, in bytes: more than any server accepts.
 const BUFFERED_BYTES_MAX: usize = 5 << 20;
 
@@ -105,6 +88,9 @@ pub trait FindLeader: Send + Sync + 'static {
     /// Checks that all managers support this feature level.
     fn check_feature_level(&self, level: u32) -> BoxFuture<'_, Result<(), Status>>;
 
+    /// The latest Raft term that this node knows of.
+    fn term(&self) -> u64;
+
     /// How long a call keeps looking for a leader after failing to reach one: an election, plus a margin.
     fn leader_search_timeout(&self) -> Duration;
 
@@ -143,7 +129,7 @@ where
         self.inner.poll_ready(cx)
     }
 
-    fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         if let Some(Peer::Container { task, .. }) = request.extensions().get::<Peer>()
             && Rule::of(request.uri().path()).is_some_and(Rule::is_forwardable)
             && !self.finder.can_serve_reads()
@@ -199,25 +185,20 @@ where
                     Err(status) => Ok(status.into_http()),
                 };
             }
-            let has_request_id =
-                BUFFERED_SERVICES.iter().any(|service| request.uri().path().starts_with(service));
-            if has_request_id {
-                ensure_request_id(&mut request);
-            }
-            let call = match has_request_id || is_plan(request.uri().path()) {
-                true => match RetryableRequest::buffer(request, has_request_id).await {
+            let call = match Idempotency::of(request.uri().path()) {
+                Some(idempotency) => match RetryableRequest::buffer(request, idempotency).await {
                     Ok(call) => call,
                     Err(status) => return Ok(status.into_http()),
                 },
-                false => RetryableRequest::new(request),
+                None => RetryableRequest::new(request),
             };
-            let started_at = Instant::now();
+            call.window().observe_term(finder.term(), Instant::now());
             loop {
                 let result = match finder.leader().await {
                     Ok(Leader::Me) => ForwardResult::BecameLeader,
                     Ok(Leader::Other { node, channel }) => {
                         match options::check_supported(&*finder, &call).await {
-                            Ok(()) => forward_to_leader(&*finder, &call, started_at, node, channel).await,
+                            Ok(()) => forward_to_leader(&*finder, &call, node, channel).await,
                             Err(status) => ForwardResult::Lost(status),
                         }
                     }
@@ -237,7 +218,7 @@ where
                         let response = ready.call(call.to_request(false)).await?;
                         // `Unavailable` means that this manager may have lost leadership during the call. Retry if
                         // possible: the next leader knows from the request ID whether the call was applied.
-                        if !call.can_retry(&*finder, started_at) || !is_unavailable(&response) {
+                        if !call.can_retry(&*finder) || !is_unavailable(&response) {
                             return Ok(response);
                         }
                         tokio::time::sleep(RETRY_INTERVAL).await;
@@ -293,7 +274,6 @@ enum ForwardResult {
 async fn forward_to_leader(
     finder: &dyn FindLeader,
     call: &RetryableRequest,
-    started_at: Instant,
     mut node: String,
     mut channel: Channel,
 ) -> ForwardResult {
@@ -302,13 +282,13 @@ async fn forward_to_leader(
         let replaced = async {
             finder.wait_for_leader_change(&node).await;
             // If the call cannot be retried, give the former leader a little longer to respond.
-            if !call.can_retry(finder, started_at) {
+            if !call.can_retry(finder) {
                 tokio::time::sleep(FORMER_LEADER_GRACE).await;
             }
         };
         let failed = tokio::select! {
             reply = send_request(channel, call.to_request(true)) => match reply {
-                Ok(response) if is_unavailable(&response) && call.can_retry(finder, started_at) => {
+                Ok(response) if is_unavailable(&response) && call.can_retry(finder) => {
                     "leadership has just changed".into()
                 }
                 Ok(response) => return ForwardResult::Responded(older_leader::explain_unknown_method(response)),
@@ -318,7 +298,7 @@ async fn forward_to_leader(
         };
         let _ = tokio::time::timeout(RETRY_INTERVAL, finder.wait_for_leader_change(&node)).await;
         let next = finder.leader().await;
-        if call.was_sent() && !call.can_retry(finder, started_at) {
+        if call.was_sent() && !call.can_retry(finder) {
             let now = match &next {
                 Ok(_) => "check the result before trying again",
                 Err(status) => status.message(),
@@ -331,7 +311,7 @@ async fn forward_to_leader(
         (node, channel) = match next {
             Err(status) => return ForwardResult::Lost(status),
             Ok(Leader::Me) => return ForwardResult::BecameLeader,
-            Ok(Leader::Other { .. }) if started_at.elapsed() > finder.leader_search_timeout() => {
+            Ok(Leader::Other { .. }) if !call.has_time(finder) => {
                 return ForwardResult::Lost(Status::unavailable(format!(
                     "the leader is unreachable ({failed}), and no new one has been elected yet: more than half of the \
                      managers must be online and reach each other (see `rswarm status`)"
@@ -352,12 +332,13 @@ async fn send_request(
 }
 
 /// A request that can be resent. Resending is safe if the body was never read, because no server executes a call
-/// without a message, or if the request has an ID that the cluster deduplicates.
+/// without a message, or if the call is idempotent.
 struct RetryableRequest {
     head: http::request::Parts,
     body: Arc<Mutex<BufferedRequest>>,
     buffered: Option<Bytes>,
-    has_request_id: bool,
+    idempotency: Option<Idempotency>,
+    window: Mutex<RetryWindow>,
 }
 
 struct BufferedRequest {
@@ -369,17 +350,26 @@ impl RetryableRequest {
     fn new(request: http::Request<Body>) -> Self {
         let (head, body) = request.into_parts();
         let body = Arc::new(Mutex::new(BufferedRequest { body, is_started: false }));
-        Self { head, body, buffered: None, has_request_id: false }
+        Self {
+            head,
+            body,
+            buffered: None,
+            idempotency: None,
+            window: Mutex::new(RetryWindow::new(Instant::now())),
+        }
     }
 
     /// Buffers the whole body.
-    async fn buffer(request: http::Request<Body>, has_request_id: bool) -> Result<Self, Status> {
+    async fn buffer(mut request: http::Request<Body>, idempotency: Idempotency) -> Result<Self, Status> {
+        if idempotency == Idempotency::RequestId {
+            ensure_request_id(&mut request);
+        }
         let (head, body) = request.into_parts();
         let buffered = http_body_util::Limited::new(body, BUFFERED_BYTES_MAX).collect().await;
         let buffered = buffered
             .map_err(|error| Status::resource_exhausted(format!("cannot read the request: {error}")))?;
-        let body = Arc::new(Mutex::new(BufferedRequest { body: Body::empty(), is_started: false }));
-        Ok(Self { head, body, buffered: Some(buffered.to_bytes()), has_request_id })
+        let without_body = Self::new(http::Request::from_parts(head, Body::empty()));
+        Ok(Self { buffered: Some(buffered.to_bytes()), idempotency: Some(idempotency), ..without_body })
     }
 
     /// Rebuilds the request, marking it as forwarded if `marked` is set.
@@ -397,10 +387,24 @@ impl RetryableRequest {
     }
 
     /// Whether a retry is safe, and there is still time for one.
-    fn can_retry(&self, finder: &dyn FindLeader, started_at: Instant) -> bool {
-        self.has_request_id
-            && started_at.elapsed() < finder.leader_search_timeout()
-            && finder.deduplicates_requests()
+    fn can_retry(&self, finder: &dyn FindLeader) -> bool {
+        let is_safe = match self.idempotency {
+            Some(Idempotency::ReadOnly) => true,
+            Some(Idempotency::RequestId) => finder.deduplicates_requests(),
+            None => false,
+        };
+        is_safe && self.has_time(finder)
+    }
+
+    fn has_time(&self, finder: &dyn FindLeader) -> bool {
+        let now = Instant::now();
+        let mut window = self.window();
+        window.observe_term(finder.term(), now);
+        window.is_open(finder.leader_search_timeout(), now)
+    }
+
+    fn window(&self) -> MutexGuard<'_, RetryWindow> {
+        self.window.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -4,6 +4,7 @@
 use super::super::Control;
 use super::{wire, write::Mode};
 use prost::Message as _;
+use rswarm_control::RequestId;
 use rswarm_control::admission::Request;
 use rswarm_control::dry_run::DryRunOutcome;
 use rswarm_control::model::namespace_of;
@@ -45,6 +46,7 @@ impl Control {
 
     pub(in crate::api) async fn apply_planned_objects(
         &self,
+        request_id: Option<RequestId>,
         request: &[u8],
         planned: &DryRunOutcome,
     ) -> Result<pb::ApplyPlanResponse, Status> {
@@ -53,7 +55,7 @@ impl Control {
         // Accept saved references to Secret payloads only for a stack. Its Secrets can never be read back, so a
         // reference cannot reveal the data.
         let write = Write { is_saved: !request.stack.is_empty(), ..wire::parse(&request, self.caller())? };
-        let mut other_sets = self.write_locally(write, Mode::Planned(planned)).await?.sets;
+        let mut other_sets = self.write_locally(write, Mode::Planned(request_id, planned)).await?.sets;
         Ok(pb::ApplyPlanResponse {
             name: request.stack,
             set: other_sets.pop(),

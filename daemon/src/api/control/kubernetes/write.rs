@@ -34,7 +34,7 @@ pub(super) enum Mode<'a> {
     Commit(Option<RequestId>),
     DryRun(&'a pb::WriteObjectsRequest),
     /// Commit only if a dry run still has this outcome.
-    Planned(&'a DryRunOutcome),
+    Planned(Option<RequestId>, &'a DryRunOutcome),
 }
 
 impl Control {
@@ -78,7 +78,7 @@ impl Control {
         origin_node: &str,
         mode: Mode<'_>,
     ) -> Result<pb::WriteObjectsResponse, Status> {
-        let id = if let Mode::Commit(id) = mode { id } else { None };
+        let id = if let Mode::Commit(id) | Mode::Planned(id, _) = mode { id } else { None };
         if is_already_applied(&*self.unrestricted_state()?, id) {
             write.objects.iter_mut().for_each(|it| it.1 = None);
             write.deletions.iter_mut().for_each(|it| it.1 = None);
@@ -109,7 +109,8 @@ impl Control {
                     ..wire::response(&write, &plan, Some((&before, &after)))
                 });
             }
-            Mode::Planned(planned) => {
+            Mode::Planned(..) if is_already_applied(&before, id) => {}
+            Mode::Planned(_, planned) => {
                 if let Some(drift) = planned.describe_drift(&self.simulate_batch(batch.clone()).await?) {
                     return Err(Status::failed_precondition(format!(
                         "the plan is out of date: {drift}\nhelp: create a new plan"
