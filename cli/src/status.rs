@@ -212,6 +212,11 @@ fn format_quorum(status: &pb::StatusResponse) -> String {
         return if status.quorum { "yes".into() } else { "no".into() };
     }
     let needed = voters / 2 + 1;
+    if !status.quorum && reachable >= needed {
+        return format!(
+            "{reachable} of {voters} managers reachable, but contact with the leader is LOST; changes are rejected here"
+        );
+    }
     if !status.quorum {
         return format!(
             "LOST: fewer than {needed} of {voters} managers can reach each other; changes are rejected"

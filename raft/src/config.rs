@@ -9,7 +9,7 @@ use crate::disk::DiskGauge;
 use crate::storage::medium::StorageBackend;
 use crate::{ClusterEpoch, ClusterTag, OpenError, RaftId, WrappingKey};
 
-/// The settings of a log. [`Config::new`] has the defaults; timings must be the same on all managers.
+/// The settings of a log. [`Config::new`] has the defaults.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The directory for the log, the snapshots and the key. Created with mode 0700 if missing; only one log
@@ -32,6 +32,9 @@ pub struct Config {
     /// Maximum time that a follower waits before it stands for election, and also the length of the leader's lease.
     /// Default 400 ms. Replacing a lost leader takes between `election_max + election_min` and twice `election_max`.
     pub election_max: Duration,
+    /// On a slow network or machine, the three times above grow in proportion until `election_max` reaches this
+    /// limit. Default 3 s.
+    pub election_limit: Duration,
     /// Number of entries after which a snapshot is taken. Default 50,000.
     pub snapshot_after_entries: u64,
     /// Number of entries that stay in the log although a snapshot covers them, for followers that are slightly behind.
@@ -76,6 +79,7 @@ impl Config {
             heartbeat_interval: Duration::from_millis(100),
             election_min: Duration::from_millis(200),
             election_max: Duration::from_millis(400),
+            election_limit: Duration::from_secs(3),
             snapshot_after_entries: 50_000,
             keep_entries: 10_000,
             log_bytes_max: 32 << 20,
@@ -92,7 +96,7 @@ impl Config {
         }
     }
 
-    /// Timings for geographically distributed or slow managers: heartbeat 500 ms, election timeout 1.5 to 3 s.
+    /// Long timings from the start: heartbeat 500 ms, election timeout 1.5 to 3 s.
     pub fn wide_area(mut self) -> Self {
         self.heartbeat_interval = Duration::from_millis(500);
         self.election_min = Duration::from_millis(1500);
@@ -100,11 +104,6 @@ impl Config {
         self.append_timeout = Duration::from_secs(10);
         self.request_timeout = Duration::from_secs(15);
         self
-    }
-
-    /// Time in which a working quorum would have responded, even if it had to elect a leader first.
-    pub(crate) fn quorum_timeout(&self) -> Duration {
-        self.request_timeout.min(4 * self.election_max)
     }
 
     /// The storage backend for the log's files.
@@ -171,6 +170,6 @@ impl Config {
     }
 }
 
-fn millis(duration: Duration) -> u64 {
+pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -6,13 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::Instant as _;
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, RaftError};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout};
 
 use crate::disk::{DiskFull, DiskStatus};
-use crate::network::PeerContext;
+use crate::peer_context::PeerContext;
 use crate::status::{Metrics, MetricsReceiver};
 use crate::storage::log::LogStore;
 use crate::storage::machine::Machine;
@@ -42,8 +41,6 @@ pub(crate) struct Core {
     pub(crate) status_sender: Arc<watch::Sender<Status>>,
     /// Locked during a change of membership.
     pub(crate) membership_lock: tokio::sync::Mutex<()>,
-    /// The index of the last locally applied entry. Updated earlier than the index in the status.
-    pub(crate) applied: watch::Receiver<u64>,
     pub(crate) proposals: Semaphore,
     pub(crate) store: LogStore,
     pub(crate) snapshots: Snapshots,
@@ -52,6 +49,7 @@ pub(crate) struct Core {
 impl Core {
     pub(crate) fn status(&self) -> Status {
         let mut status = self.status.borrow().clone();
+        status.heartbeat_interval = self.heartbeat_interval();
         match status.role {
             Role::Leader if status.voters.len() == 1 => {
                 status.quorum_seen_at = Some(std::time::Instant::now())
@@ -60,6 +58,19 @@ impl Core {
             _ => status.quorum_seen_at = self.context.leader_contact.last_contact(),
         }
         status
+    }
+
+    pub(crate) fn heartbeat_interval(&self) -> Duration {
+        self.context.timing.heartbeat_interval()
+    }
+
+    pub(crate) fn election_timeout(&self) -> Duration {
+        self.context.timing.timeout()
+    }
+
+    /// Time in which a working quorum would have responded, even if it had to elect a leader first.
+    pub(crate) fn quorum_timeout(&self) -> Duration {
+        self.config.request_timeout.min(4 * self.election_timeout())
     }
 
     pub(crate) async fn wait(
@@ -88,7 +99,7 @@ impl Core {
         };
         let mut write = std::pin::pin!(self.raft.client_write(Command(command)));
         let written = loop {
-            let retry_at = deadline.min(Instant::now() + self.config.election_max);
+            let retry_at = deadline.min(Instant::now() + self.election_timeout());
             match tokio::time::timeout_at(retry_at, &mut write).await {
                 Ok(written) => break written,
                 Err(_) if Instant::now() >= deadline => {
@@ -122,7 +133,7 @@ impl Core {
         if full().is_none() {
             return Ok(());
         }
-        let max_wait = self.config.request_timeout.min(2 * self.config.election_max);
+        let max_wait = self.config.request_timeout.min(2 * self.election_timeout());
         self.wait(max_wait, |status| !status.is_leader()).await;
         full().map_or(Ok(()), |full| Err(ProposeError::Full(full)))
     }
@@ -142,7 +153,7 @@ impl Core {
     /// The disk status of the other voters that respond to this leader.
     pub(crate) fn disks_of_voters(&self) -> BTreeMap<RaftId, DiskStatus> {
         let metrics = self.raft.metrics().current();
-        let acked = self.acked_within(&metrics, self.config.election_max);
+        let acked = self.acked_within(&metrics, self.election_timeout());
         let disks = self.context.disks.lock().expect("nothing panics while it holds this lock");
         let voters = metrics.membership_config.voter_ids().filter(|id| acked.contains(id)).map(RaftId);
         voters.map(|id| (id, disks.get(&id).copied().unwrap_or_default())).collect()
@@ -151,8 +162,8 @@ impl Core {
     /// Whether this leader has gone so long without a response from a quorum that a request would likely time out.
     fn quorum_is_lost(&self) -> bool {
         let metrics = self.raft.metrics().current();
-        let max_wait = self.config.quorum_timeout();
-        let is_ack_overdue = metrics.last_quorum_acked.is_some_and(|at| at.elapsed() > max_wait);
+        let max_wait = self.quorum_timeout();
+        let is_ack_overdue = metrics.last_quorum_acked.is_some_and(|at| at.real_elapsed() > max_wait);
         // A single voter is its own quorum, however slow its disk is.
         is_ack_overdue && metrics.state.is_leader() && metrics.membership_config.voter_ids().count() > 1
     }
@@ -196,9 +207,10 @@ impl Core {
                 self.best_successor(&metrics).ok_or(TransferError::NoCandidate)?
             }
         };
+        self.context.timing.record_transfer();
         let triggered = self.raft.trigger().transfer_leader(to.0).await;
         triggered.map_err(|error| TransferError::Stopped(error.to_string()))?;
-        let max_wait = self.config.quorum_timeout();
+        let max_wait = self.quorum_timeout();
         let local_id = self.config.id;
         let has_other_leader =
             |status: &Status| status.leader.as_ref().is_some_and(|leader| leader.id != local_id);
@@ -209,7 +221,7 @@ impl Core {
     /// Returns the responsive voter with the most complete log, which can take over leadership fastest.
     fn best_successor(&self, metrics: &Metrics) -> Option<RaftId> {
         let replication = metrics.replication.as_ref()?;
-        let reachable = self.acked_within(metrics, self.config.election_max);
+        let reachable = self.acked_within(metrics, self.election_timeout());
         metrics
             .membership_config
             .voter_ids()
@@ -221,7 +233,7 @@ impl Core {
     /// Waits until `has_enough_acks` holds, and returns `false` on timeout. Waiting is necessary because openraft
     /// forgets the members' last responses at each membership change.
     pub(crate) async fn wait_for_acks(&self, has_enough_acks: impl Fn(&Metrics) -> bool) -> bool {
-        let deadline = Instant::now() + self.config.election_max + self.config.heartbeat_interval;
+        let deadline = Instant::now() + self.election_timeout() + self.heartbeat_interval();
         let mut metrics = self.raft.metrics();
         loop {
             if has_enough_acks(&metrics.current()) {
@@ -237,7 +249,7 @@ impl Core {
     pub(crate) fn acked_within(&self, metrics: &Metrics, time: Duration) -> BTreeSet<u64> {
         let acked = metrics.heartbeat.iter().flatten();
         acked
-            .filter(|(id, at)| **id != self.config.id.0 && at.is_some_and(|at| at.elapsed() < time))
+            .filter(|(id, at)| **id != self.config.id.0 && at.is_some_and(|at| at.real_elapsed() < time))
             .map(|(id, _)| *id)
             .collect()
     }

@@ -24,13 +24,17 @@ mod match_index_probe;
 mod membership;
 pub mod memory;
 mod network;
+mod peer_context;
+mod peers;
 mod reads;
+mod revert_guard;
 mod serve;
 #[cfg(feature = "sim")]
 pub mod sim;
 mod stall;
 mod status;
 mod storage;
+mod timing;
 mod types;
 mod wire;
 mod wrapping_key;
@@ -53,6 +57,7 @@ pub use network::{Exchange, Frames, ResponseStream, Transport, Unreachable};
 pub use status::{Role, Status};
 pub use storage::rekey::{is_key_wrapped, unwrap_key, wrap_new_key};
 pub use storage::{exists, wipe};
+pub use timing::RECENT_ELECTIONS_PERIOD;
 pub use wire::{COMMAND_BYTES_MAX, FRAME_BYTES_MAX};
 pub use wrapping_key::WrappingKey;
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,13 +14,17 @@ use tokio::time::{Instant, timeout};
 
 use crate::disk::{self, DiskFull, DiskStatus};
 use crate::engine::{Core, ProposalResult, Raft};
-use crate::network::{LeaderContact, Network, PeerContext};
+use crate::network::Network;
+use crate::peer_context::{LeaderContact, PeerContext};
+use crate::peers::Peers;
 use crate::reads::ReadQueue;
+use crate::revert_guard::{self, RevertGuard};
 use crate::storage::log::LogStore;
 use crate::storage::machine::Machine;
 use crate::storage::snapshot::Snapshots;
 use crate::storage::wal::{RecoveredLog, Wal};
 use crate::storage::{Dir, Identity, run_blocking};
+use crate::timing::{self, Timing};
 use crate::wire::ClusterIdentity;
 use crate::{
     ChangeError, ClusterEpoch, Config, Member, MemberRole, OpenError, ProposeError, RaftId, Role,
@@ -95,6 +99,7 @@ impl Log {
                 .await
                 .map_err(|error| OpenError::Start { dir: Default::default(), reason: error.to_string() })??
         };
+        let machine = Machine::new(machine, snapshots.clone());
         let context = Arc::new(PeerContext {
             local_id: config.id,
             identity: ClusterIdentity { cluster: config.cluster, epoch },
@@ -109,16 +114,18 @@ impl Log {
             removed_by: AtomicU64::new(0),
             leader_contact: LeaderContact::default(),
             members: Mutex::default(),
-            last_seen: Mutex::default(),
+            peers: Peers::default(),
+            timing: Timing::new(&config),
+            revert_guard: RevertGuard::default(),
+            applied: machine.applied(),
+            durable_position: OnceLock::new(),
             superseded_by: AtomicU64::new(0),
             disks: Mutex::default(),
             disk_full_members: Mutex::default(),
         });
-        let machine = Machine::new(machine, snapshots.clone());
-        let (applied, is_applying) = (machine.applied(), machine.busy_probe());
-        let started =
-            Raft::new(config.id.0, settings, Network(context.clone()), store.clone(), machine).await;
-        let raft = match started {
+        let is_applying = machine.busy_probe();
+        let starting = Raft::new(config.id.0, settings, Network(context.clone()), store.clone(), machine);
+        let raft = match context.timing.clock.scope(starting).await {
             Ok(raft) => raft,
             Err(error) => {
                 drop(run_blocking(move || store.close()).await);
@@ -127,19 +134,26 @@ impl Log {
             }
         };
 
-        let local_id = config.id.0;
-        let is_sole_voter =
-            raft.with_raft_state(move |state| state.membership_state.effective().voter_ids().eq([local_id]));
-        if is_sole_voter.await.unwrap_or(false) && raft.trigger().elect(false).await.is_ok() {
+        let progress = raft.watch_log_progress();
+        let durable_position = move || {
+            let flushed = progress.get()?;
+            Some(revert_guard::position(flushed.vote.leader_id, flushed.last_log_id))
+        };
+        context.durable_position.get_or_init(|| Box::new(durable_position));
+
+        let voters = raft
+            .with_raft_state(|state| state.membership_state.effective().voter_ids().map(RaftId).collect());
+        let mut peers: BTreeSet<RaftId> = voters.await.unwrap_or_default();
+        let is_voter = peers.remove(&config.id);
+        if is_voter && peers.is_empty() && raft.trigger().elect(false).await.is_ok() {
             tracing::debug!("starting an election immediately as the only voter");
         }
 
-        let heartbeat = config.heartbeat_interval;
         let first = Status {
             id: config.id,
             role: Role::Learner,
             epoch,
-            heartbeat_interval: heartbeat,
+            heartbeat_interval: config.heartbeat_interval,
             ..Status::default()
         };
         let (publisher, status) = watch::channel(first);
@@ -150,7 +164,7 @@ impl Log {
             server_metrics,
             publisher.clone(),
             context.clone(),
-            (heartbeat, config.stall_timeout),
+            config.stall_timeout,
             is_applying,
         );
         let mut tasks = vec![tokio::spawn(publishing)];
@@ -162,7 +176,6 @@ impl Log {
             raft,
             context,
             status,
-            applied,
             status_sender: publisher,
             store,
             snapshots,
@@ -171,6 +184,8 @@ impl Log {
         tasks.push(tokio::spawn(membership::finish_interrupted_changes(core.clone())));
         tasks.push(tokio::spawn(compaction::limit_memory(core.clone())));
         tasks.push(tokio::spawn(step_down_on_bad_disk(core.clone())));
+        tasks.push(tokio::spawn(timing::monitor(core.clone())));
+        tasks.push(tokio::spawn(revert_guard::check_after_start(core.context.clone(), peers)));
         let runtime = tokio::runtime::Handle::current();
         Ok(Self(Arc::new(Handle { core, reads, runtime, tasks: Mutex::new(tasks) })))
     }
@@ -235,12 +250,23 @@ impl Log {
         self.0.core.context.leader_contact.last_contact()
     }
 
-    /// When this member last received a message from member `id`. Followers only hear from each other while there is
-    /// no leader.
-    pub fn last_contact(&self, id: RaftId) -> Option<std::time::Instant> {
-        let last_seen =
-            self.0.core.context.last_seen.lock().expect("nothing panics while it holds this lock");
-        last_seen.get(&id).copied()
+    /// The time since the last message from member `id`. All members ping each other once a second.
+    pub fn time_since_contact(&self, id: RaftId) -> Option<Duration> {
+        self.0.core.context.peers.silence(id)
+    }
+
+    /// Another member that responds to this one and gets heartbeats from a leader.
+    pub fn member_with_leader(&self) -> Option<RaftId> {
+        self.0.core.context.peers.find_with_leader()
+    }
+
+    /// Whether this manager leads, and a quorum has acknowledged that too recently for another leader to exist. That
+    /// is judged by the shortest timeouts, because a follower may use those at any time.
+    pub fn has_lease(&self) -> bool {
+        const LEASE: Duration = Duration::from_millis(300);
+        let lease = LEASE.min(self.0.core.config.election_max * 3 / 4);
+        let status = self.status();
+        status.is_leader() && status.quorum_seen_at.is_some_and(|at| at.elapsed() < lease)
     }
 
     /// The state of the disk that holds this log.

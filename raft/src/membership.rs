@@ -10,6 +10,7 @@ use openraft::ChangeMembers;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::config::millis;
 use crate::engine::Core;
 use crate::status::{Metrics, MetricsReceiver};
 use crate::types::{Contact, Types};
@@ -30,10 +31,6 @@ const MAKE_LEARNER: u32 = 2;
 const REMOVE: u32 = 3;
 
 type WriteError = RaftError<Types, ClientWriteError<Types>>;
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
 
 /// Completes a change of voters that an earlier leader left half done, whenever this manager becomes leader.
 /// Runs as a task.
@@ -104,7 +101,7 @@ impl Core {
         for _ in 0..4 {
             let has_leader_or_error =
                 |status: &Status| status.leader.is_some() || status.fatal_error.is_some();
-            let status = self.wait(4 * self.config.election_max, has_leader_or_error).await;
+            let status = self.wait(4 * self.election_timeout(), has_leader_or_error).await;
             let status = status.ok_or(ChangeError::NotLeader { leader: None })?;
             if let Some(reason) = status.fatal_error {
                 return Err(ChangeError::Stopped(reason));
@@ -119,7 +116,7 @@ impl Core {
                 result => return result,
             }
             let moved = |now: &Status| now.leader.as_ref() != Some(&leader);
-            self.wait(self.config.heartbeat_interval, moved).await;
+            self.wait(self.heartbeat_interval(), moved).await;
         }
         Err(error)
     }
@@ -304,7 +301,7 @@ impl Core {
             if !self.is_retryable(&error) || Instant::now() >= deadline {
                 return Err(self.change_error(error));
             }
-            sleep(self.config.heartbeat_interval / 4).await;
+            sleep(self.heartbeat_interval() / 4).await;
         }
     }
 

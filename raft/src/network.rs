@@ -4,11 +4,10 @@
 //! Every exchange has an inactivity timeout.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -27,29 +26,14 @@ use openraft::raft::{
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
-use crate::disk::DiskStatus;
+use crate::Member;
 use crate::format::LogIdPb;
 use crate::match_index_probe::{self, MatchIndexProbe};
+use crate::peer_context::PeerContext;
 use crate::storage::is_simulated;
-use crate::storage::log::LogStore;
 use crate::storage::snapshot::{CHUNK_BYTES, SnapshotFile, Snapshots};
 use crate::types::{Contact, LogId, Types, Vote};
-use crate::wire::{self, Body, ClusterIdentity, SnapshotBeginPb, SnapshotEndPb, TransferPb};
-use crate::{ClusterEpoch, Member, RaftId};
-
-/// The time of the last message from the leader, as recorded by the receiving side.
-#[derive(Default)]
-pub(crate) struct LeaderContact(Mutex<Option<std::time::Instant>>);
-
-impl LeaderContact {
-    pub(crate) fn record_now(&self) {
-        *self.0.lock().expect("nothing panics while it holds this lock") = Some(std::time::Instant::now());
-    }
-
-    pub(crate) fn last_contact(&self) -> Option<std::time::Instant> {
-        *self.0.lock().expect("nothing panics while it holds this lock")
-    }
-}
+use crate::wire::{Body, SnapshotBeginPb, SnapshotEndPb, TransferPb};
 
 /// The request frames that are sent to a peer.
 pub type Frames = Pin<Box<dyn Stream<Item = Bytes> + Send>>;
@@ -93,116 +77,6 @@ pub trait Transport: Send + Sync + 'static {
     fn snapshot<'a>(&'a self, to: &'a Member, frames: Frames) -> Exchange<'a, Bytes>;
 }
 
-/// The data that every exchange with a peer needs.
-pub(crate) struct PeerContext {
-    pub(crate) local_id: RaftId,
-    pub(crate) identity: ClusterIdentity,
-    #[cfg(feature = "sim")]
-    pub(crate) injected_faults: crate::sim::InjectedFaults,
-    pub(crate) transport: Arc<dyn Transport>,
-    /// Maximum time without a response on an append stream.
-    pub(crate) append_timeout: Duration,
-    /// Maximum time without progress while a snapshot is sent and installed.
-    pub(crate) snapshot_timeout: Duration,
-    pub(crate) snapshots: Snapshots,
-    pub(crate) log: LogStore,
-    /// Number of snapshots whose transmission was started.
-    pub(crate) snapshots_sent: AtomicU64,
-    /// The index of the committed membership entry that removed this manager, as reported by a peer.
-    pub(crate) removed_by: AtomicU64,
-    pub(crate) leader_contact: LeaderContact,
-    /// The current members, from which clients refresh their peer's address, because it may change while they are in
-    /// use.
-    pub(crate) members: Mutex<BTreeMap<RaftId, Member>>,
-    /// When each peer last sent a valid message to this manager.
-    pub(crate) last_seen: Mutex<BTreeMap<RaftId, std::time::Instant>>,
-    /// A later cluster epoch seen in a peer's message; 0 if none. Once set, this manager stops sending and accepting
-    /// messages.
-    pub(crate) superseded_by: AtomicU64,
-    /// The state of the followers' disks, as they last reported it.
-    pub(crate) disks: Mutex<BTreeMap<RaftId, DiskStatus>>,
-    /// The members without space for their log, as the leader last reported them.
-    pub(crate) disk_full_members: Mutex<BTreeSet<RaftId>>,
-}
-
-impl PeerContext {
-    /// Sends a request to a peer and returns the response.
-    pub(crate) async fn send_request(
-        &self,
-        to: &Member,
-        body: Body,
-        deadline: Duration,
-    ) -> Result<Body, Unreachable> {
-        self.exchange(to, wire::encode_envelope(self.identity, self.local_id, to.id, body), deadline).await
-    }
-
-    async fn exchange(&self, to: &Member, frame: Bytes, deadline: Duration) -> Result<Body, Unreachable> {
-        let response = timeout(deadline, self.transport.call(to, frame, deadline))
-            .await
-            .map_err(|_| Unreachable(format!("no response from {to} within {deadline:?}")))??;
-        self.decode_response(to, response)
-    }
-
-    fn decode_response(&self, from: &Member, frame: Bytes) -> Result<Body, Unreachable> {
-        let (sender, body) = self.decode_frame(frame).map_err(Unreachable)?;
-        if sender != from.id {
-            return Err(Unreachable(format!("{from} responded as manager {sender}")));
-        }
-        match body {
-            Body::AppendDone(done) => {
-                let mut disks = self.disks.lock().expect("nothing panics while it holds this lock");
-                disks.insert(sender, done.disk());
-                Ok(body)
-            }
-            Body::Refused(rejected) => {
-                Err(Unreachable(format!("{from} rejected the request: {}", rejected.reason)))
-            }
-            body => Ok(body),
-        }
-    }
-
-    /// Decodes a message's envelope. If the sender belongs to a later cluster epoch, that epoch is recorded.
-    pub(crate) fn decode_frame(&self, frame: Bytes) -> Result<(RaftId, Body), String> {
-        if let Some(now) = self.superseded_by() {
-            return Err(format!(
-                "this manager belongs to cluster epoch {}, but the current epoch is {now}",
-                self.identity.epoch
-            ));
-        }
-        let opened = wire::open(self.identity, self.local_id, frame).map_err(|rejected| {
-            if let Some(newer) = rejected.newer_epoch {
-                self.superseded_by.fetch_max(newer.0, Ordering::Relaxed);
-            }
-            rejected.message
-        });
-        if let Ok((from, _)) = &opened {
-            let mut last_seen = self.last_seen.lock().expect("nothing panics while it holds this lock");
-            last_seen.insert(*from, std::time::Instant::now());
-        }
-        opened
-    }
-
-    /// Encodes an append request, along with the leader's list of members whose disks are full.
-    fn encode_append(&self, to: RaftId, request: &AppendEntriesRequest<Types>) -> Bytes {
-        let full = self.members_with_full_disk(true).into_iter().map(|id| id.0).collect();
-        wire::encode_append(self.identity, self.local_id, to, request, full)
-    }
-
-    /// The members whose log disk is full. A leader uses the followers' reports; other members use the leader's.
-    pub(crate) fn members_with_full_disk(&self, is_leader: bool) -> BTreeSet<RaftId> {
-        if is_leader {
-            let disks = self.disks.lock().expect("nothing panics while it holds this lock");
-            return disks.iter().filter(|(_, disk)| disk.full).map(|(id, _)| *id).collect();
-        }
-        self.disk_full_members.lock().expect("nothing panics while it holds this lock").clone()
-    }
-
-    /// Returns the newer cluster epoch seen in a peer's message, if any.
-    pub(crate) fn superseded_by(&self) -> Option<ClusterEpoch> {
-        Some(self.superseded_by.load(Ordering::Relaxed)).filter(|epoch| *epoch != 0).map(ClusterEpoch)
-    }
-}
-
 fn unexpected_response(from: &Member) -> Unreachable {
     Unreachable(format!("unexpected response from {from}"))
 }
@@ -243,6 +117,11 @@ impl Client {
         Self { context, to, uses_streams, match_probe: search }
     }
 
+    /// openraft's time limit for a request, in real time.
+    fn deadline(&self, option: &RPCOption) -> Duration {
+        self.context.timing.clock.to_real(option.hard_ttl())
+    }
+
     /// Updates the peer's address: openraft keeps a client for as long as the peer is a member.
     fn refresh_peer_address(&mut self) {
         let members = self.context.members.lock().expect("nothing panics while it holds this lock");
@@ -266,7 +145,7 @@ impl NetAppend<Types> for Client {
     ) -> Rpc<AppendEntriesResponse<Types>> {
         self.refresh_peer_address();
         let body = self.context.encode_append(self.to.id, &request);
-        match self.context.exchange(&self.to, body, option.hard_ttl()).await.map_err(rpc_error)? {
+        match self.context.exchange(&self.to, body, self.deadline(&option)).await.map_err(rpc_error)? {
             Body::AppendDone(done) => Ok(match StreamAppendResult::<Types>::from(done) {
                 Ok(matched) => AppendEntriesResponse::PartialSuccess(matched),
                 Err(StreamAppendError::Conflict(_)) => AppendEntriesResponse::Conflict,
@@ -293,6 +172,8 @@ impl NetStreamAppend<Types> for Client {
             return stream_append_sequential(self, input, option);
         }
         self.refresh_peer_address();
+        // openraft reads the time when the transport's task takes a request.
+        let input = self.context.timing.clock.scope_stream(input);
         Box::pin(async move {
             // Take the first request before connecting, because that is when openraft applies its backoff. Otherwise
             // an unreachable manager would be redialed in a tight loop.
@@ -367,7 +248,7 @@ async fn next_response(
 
 impl Client {
     async fn request_vote(&self, body: Body, option: &RPCOption) -> Rpc<VoteResponse<Types>> {
-        match self.context.send_request(&self.to, body, option.hard_ttl()).await.map_err(rpc_error)? {
+        match self.context.send_request(&self.to, body, self.deadline(option)).await.map_err(rpc_error)? {
             Body::VoteDone(done) => {
                 if let Some(index) = done.removed_by {
                     self.context.removed_by.fetch_max(index, Ordering::Relaxed);
@@ -383,8 +264,8 @@ impl Client {
 impl Client {
     /// Fault injection: makes a candidate count its own vote twice, in place of the first peer's vote.
     fn inject_double_vote(&self, request: &VoteRequest<Types>) -> Option<VoteResponse<Types>> {
-        let first = RaftId(if self.context.local_id == RaftId(1) { 2 } else { 1 });
-        let votes_twice = self.context.injected_faults.vote_twice && self.to.id == first;
+        let first = if self.context.local_id.0 == 1 { 2 } else { 1 };
+        let votes_twice = self.context.injected_faults.vote_twice && self.to.id.0 == first;
         votes_twice.then_some(VoteResponse {
             vote: request.vote,
             vote_granted: true,
@@ -399,6 +280,7 @@ impl NetVote<Types> for Client {
         if let Some(granted) = self.inject_double_vote(&request) {
             return Ok(granted);
         }
+        self.context.admit_candidate(request.last_log_id).await.map_err(rpc_error)?;
         self.request_vote(Body::Vote(request.into()), &option).await
     }
 
@@ -407,6 +289,7 @@ impl NetVote<Types> for Client {
         if let Some(granted) = self.inject_double_vote(&request) {
             return Ok(granted);
         }
+        self.context.admit_candidate(request.last_log_id).await.map_err(rpc_error)?;
         self.request_vote(Body::PreVote(request.into()), &option).await
     }
 }
@@ -423,7 +306,7 @@ impl NetTransferLeader<Types> for Client {
             to: *request.to_node_id(),
             last: request.last_log_id().copied().map(LogIdPb::from),
         });
-        match self.context.send_request(&self.to, body, option.hard_ttl()).await.map_err(rpc_error)? {
+        match self.context.send_request(&self.to, body, self.deadline(&option)).await.map_err(rpc_error)? {
             Body::TransferDone(done) => Ok(match (done.vote_changed, done.not_flushed) {
                 (Some(actual), _) => Err(TransferLeaderError::VoteChanged {
                     expected: *request.from_leader(),
@@ -485,7 +368,7 @@ impl Client {
         let (frames, out) = mpsc::channel(2);
         let (context, to, unread) = (self.context.clone(), self.to.id, failed.clone());
         let read = move |send: &dyn Fn(Bytes) -> bool| {
-            let send = |body| send(wire::encode_envelope(context.identity, context.local_id, to, body));
+            let send = |body| send(context.encode(to, body));
             if let Err(error) = read_snapshot(&context.snapshots, &file, vote, send) {
                 tracing::error!(file = %file.path.display(), %error, "cannot read a snapshot");
                 unread.store(true, Ordering::Relaxed);

@@ -60,7 +60,7 @@ impl Core {
         let timed_out =
             |_| ReadError::Unavailable(format!("timed out after {:?}", self.config.request_timeout));
         let index = timeout_at(deadline, self.confirmed_index()).await.map_err(timed_out)??;
-        let mut applied = self.applied.clone();
+        let mut applied = self.context.applied.clone();
         if *applied.borrow() >= index {
             return Ok(index);
         }
@@ -83,7 +83,7 @@ impl Core {
             let has_leader_or_error =
                 |status: &Status| status.leader.is_some() || status.fatal_error.is_some();
             let status = self
-                .wait(2 * self.config.election_max, has_leader_or_error)
+                .wait(2 * self.election_timeout(), has_leader_or_error)
                 .await
                 .ok_or(ReadError::NoLeader)?;
             if let Some(reason) = status.fatal_error {
@@ -106,7 +106,7 @@ impl Core {
                     // The leader has stepped down; wait for the local status to show that before retrying.
                     error = ReadError::NoLeader;
                     let moved = |now: &Status| now.leader.as_ref() != Some(&leader);
-                    self.wait(self.config.heartbeat_interval, moved).await;
+                    self.wait(self.heartbeat_interval(), moved).await;
                 }
                 Err(other) => return Err(other),
             }
@@ -122,7 +122,7 @@ impl Core {
         }
         let confirmed = self.raft.get_read_linearizer(ReadPolicy::ReadIndex);
         let lost = || ReadError::Unavailable("the leader cannot reach a quorum".into());
-        match timeout(self.config.quorum_timeout(), confirmed).await.map_err(|_| lost())? {
+        match timeout(self.quorum_timeout(), confirmed).await.map_err(|_| lost())? {
             Ok(linearizer) => Ok(linearizer.read_log_id().index()),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
                 Err(match self.redirect_target(&forward) {
@@ -140,7 +140,7 @@ impl Core {
 
     async fn request_read_index(&self, leader: &Member) -> Result<u64, ReadError> {
         let outcome =
-            self.context.send_request(leader, Body::ReadIndex(Empty {}), self.config.quorum_timeout()).await;
+            self.context.send_request(leader, Body::ReadIndex(Empty {}), self.quorum_timeout()).await;
         match outcome.map_err(|error| ReadError::Unavailable(error.to_string()))? {
             Body::ReadIndexDone(done) => Ok(done.index),
             Body::NotLeader(_) => Err(ReadError::NoLeader),

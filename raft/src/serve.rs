@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use futures_util::stream::{self, Stream, StreamExt};
-use openraft::raft::{AppendEntriesRequest, TransferLeaderError, TransferLeaderRequest};
+use openraft::raft::{AppendEntriesRequest, TransferLeaderError, TransferLeaderRequest, VoteRequest};
 use openraft::storage::Snapshot;
 
 use crate::engine::Core;
@@ -18,8 +18,8 @@ use crate::storage::machine::blocking;
 use crate::storage::snapshot::Writer;
 use crate::types::{LogId, SnapshotMeta, Types, Vote};
 use crate::wire::{
-    self, AppendDonePb, AppendPb, Body, FlushedPb, NotLeaderPb, ReadIndexDonePb, SnapshotDonePb,
-    TransferDonePb, TransferPb, VoteDonePb,
+    AppendDonePb, AppendPb, Body, FlushedPb, NotLeaderPb, ReadIndexDonePb, SnapshotDonePb, TransferDonePb,
+    TransferPb, VoteDonePb,
 };
 use crate::{Frames, RaftId, ReadError};
 
@@ -47,20 +47,13 @@ impl Log {
         let requests = {
             let (core, from, rejection) = (core.clone(), from.clone(), rejection.clone());
             frames.scan((), move |(), frame| {
-                let request = core.decode_frame(frame).and_then(|(sender, body)| {
-                    from.store(sender.0, Ordering::Relaxed);
-                    match body {
-                        Body::Append(append) => {
-                            core.record_full_members(&append);
-                            AppendRequest::try_from(append).map_err(|error| error.to_string())
-                        }
-                        _ => Err("unexpected message on an append stream".into()),
-                    }
-                });
-                let request = request.map_err(|reason| {
-                    rejection.lock().expect("nothing panics while it holds this lock").replace(reason);
-                });
-                std::future::ready(request.ok())
+                let (core, from, rejection) = (core.clone(), from.clone(), rejection.clone());
+                async move {
+                    let request = core.admit_streamed_append(frame, &from).await.map_err(|reason| {
+                        rejection.lock().expect("nothing panics while it holds this lock").replace(reason);
+                    });
+                    request.ok()
+                }
             })
         };
         let results = core.raft.stream_append(requests);
@@ -104,18 +97,22 @@ impl Core {
     }
 
     fn encode_response(&self, to: RaftId, body: Body) -> Bytes {
-        wire::encode_envelope(self.context.identity, self.config.id, to, body)
+        self.context.encode(to, body)
     }
 
     async fn handle_message(&self, from: RaftId, body: Body) -> Body {
+        if let Body::Vote(request) | Body::PreVote(request) = &body
+            && let Err(error) =
+                self.context.admit_candidate(VoteRequest::<Types>::from(*request).last_log_id).await
+        {
+            return Body::rejected(error);
+        }
         match body {
-            Body::Append(append) => {
-                self.record_full_members(&append);
-                match AppendRequest::try_from(append) {
-                    Ok(request) => self.serve_append(request).await,
-                    Err(error) => Body::rejected(error),
-                }
-            }
+            Body::Ping(_) => body,
+            Body::Append(append) => match self.admit_append(append).await {
+                Ok(request) => self.serve_append(request).await,
+                Err(error) => Body::rejected(error),
+            },
             Body::Vote(vote_request) => match self.raft.vote(vote_request.into()).await {
                 Ok(response) => Body::VoteDone(VoteDonePb::new(response, self.removed_at_index(from))),
                 Err(error) => Body::rejected(error),
@@ -132,6 +129,24 @@ impl Core {
             },
             Body::Change(change) => self.handle_change(change).await,
             _ => Body::rejected("the message is not a request"),
+        }
+    }
+
+    /// Converts an append request, once this manager may accept it.
+    async fn admit_append(&self, append: AppendPb) -> Result<AppendRequest, String> {
+        self.record_full_members(&append);
+        let request = AppendRequest::try_from(append).map_err(|error| error.to_string())?;
+        self.context.admit_leader(request.vote.leader_id).await.map_err(|error| error.0)?;
+        Ok(request)
+    }
+
+    /// Decodes a frame of an append stream, and stores its sender in `from`.
+    async fn admit_streamed_append(&self, frame: Bytes, from: &AtomicU64) -> Result<AppendRequest, String> {
+        let (sender, body) = self.decode_frame(frame)?;
+        from.store(sender.0, Ordering::Relaxed);
+        match body {
+            Body::Append(append) => self.admit_append(append).await,
+            _ => Err("unexpected message on an append stream".into()),
         }
     }
 
@@ -160,6 +175,7 @@ impl Core {
     }
 
     async fn serve_transfer(&self, transfer: TransferPb) -> Body {
+        self.context.timing.record_transfer();
         let request: TransferLeaderRequest<Types> =
             TransferLeaderRequest::new(transfer.from.into(), transfer.to, transfer.last.map(LogId::from));
         let mut response = TransferDonePb { vote_changed: None, not_flushed: None };
@@ -206,6 +222,7 @@ impl Core {
             return Err("the first message of a snapshot must contain its metadata".into());
         };
         let vote = Vote::from(begin.vote);
+        self.context.admit_leader(vote.leader_id).await.map_err(|error| error.0)?;
         let meta = SnapshotMeta::try_from(begin.meta).map_err(|Malformed(what)| what.to_owned())?;
         let local = |error: std::io::Error| format!("cannot store the snapshot: {error}");
 

@@ -9,7 +9,6 @@ use std::os::unix::fs::FileExt;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use openraft::AsyncRuntime;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
@@ -36,6 +35,8 @@ pub struct InjectedFaults {
     pub restore_leader: bool,
     /// A candidate counts its own vote twice.
     pub vote_twice: bool,
+    /// A manager trusts its disk, whatever its peers report.
+    pub ignore_reverts: bool,
 }
 
 /// A simulated disk for one manager, from its start until it stops; clones share it. After [`Disk::cut_power`] or
@@ -253,76 +254,11 @@ pub fn seed(seed: u64) {
     SEED.set(seed);
 }
 
-/// tokio's runtime, with random numbers derived from [`seed`].
-#[derive(Debug)]
-pub(crate) struct Runtime(openraft_rt_tokio::TokioRuntime);
-
-type Tokio = openraft_rt_tokio::TokioRuntime;
-
-impl AsyncRuntime for Runtime {
-    type JoinError = <Tokio as AsyncRuntime>::JoinError;
-    type JoinHandle<T: openraft::OptionalSend + 'static> = <Tokio as AsyncRuntime>::JoinHandle<T>;
-    type Sleep = <Tokio as AsyncRuntime>::Sleep;
-    type Instant = <Tokio as AsyncRuntime>::Instant;
-    type TimeoutError = <Tokio as AsyncRuntime>::TimeoutError;
-    type Timeout<R, T: Future<Output = R> + openraft::OptionalSend> = <Tokio as AsyncRuntime>::Timeout<R, T>;
-    type ThreadLocalRng = StdRng;
-
-    fn spawn<T>(future: T) -> Self::JoinHandle<T::Output>
-    where
-        T: Future + openraft::OptionalSend + 'static,
-        T::Output: openraft::OptionalSend + 'static,
-    {
-        Tokio::spawn(future)
-    }
-
-    fn sleep(duration: Duration) -> Self::Sleep {
-        Tokio::sleep(duration)
-    }
-
-    fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        Tokio::sleep_until(deadline)
-    }
-
-    fn timeout<R, F: Future<Output = R> + openraft::OptionalSend>(
-        duration: Duration,
-        future: F,
-    ) -> Self::Timeout<R, F> {
-        Tokio::timeout(duration, future)
-    }
-
-    fn timeout_at<R, F: Future<Output = R> + openraft::OptionalSend>(
-        deadline: Self::Instant,
-        future: F,
-    ) -> Self::Timeout<R, F> {
-        Tokio::timeout_at(deadline, future)
-    }
-
-    fn is_panic(join_error: &Self::JoinError) -> bool {
-        Tokio::is_panic(join_error)
-    }
-
-    fn thread_rng() -> StdRng {
-        let seed = SEED.get();
-        SEED.set(seed.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(0x1405_7b7e_f767_814f));
-        StdRng::seed_from_u64(seed)
-    }
-
-    type Mpsc = <Tokio as AsyncRuntime>::Mpsc;
-    type Watch = <Tokio as AsyncRuntime>::Watch;
-    type Oneshot = <Tokio as AsyncRuntime>::Oneshot;
-    type Mutex<T: openraft::OptionalSend + 'static> = <Tokio as AsyncRuntime>::Mutex<T>;
-
-    fn new(threads: usize) -> Self {
-        Self(Tokio::new(threads))
-    }
-
-    fn block_on<F, T>(&mut self, future: F) -> T
-    where
-        F: Future<Output = T>,
-    {
-        self.0.block_on(future)
-    }
+/// The next generator that follows from [`seed`].
+pub(crate) fn next_rng() -> StdRng {
+    let seed = SEED.get();
+    SEED.set(seed.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(0x1405_7b7e_f767_814f));
+    StdRng::seed_from_u64(seed)
 }
 
 #[cfg(test)]

@@ -4,14 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
 use openraft::{RaftMetrics, ServerState};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::network::PeerContext;
+use crate::peer_context::PeerContext;
 use crate::types::{LogId, StoredMembership, Types};
 use crate::{ClusterEpoch, Member, RaftId};
 
@@ -59,8 +58,13 @@ pub struct Status {
     /// On a leader, the time of the last quorum acknowledgment; on a follower, the time of the leader's last message.
     /// Updated without notifying watchers.
     pub quorum_seen_at: Option<Instant>,
-    /// Interval of a leader's heartbeats.
+    /// The current interval of a leader's heartbeats. All timeouts of the log change in proportion to it.
     pub heartbeat_interval: Duration,
+    /// How often the leader has changed within [`crate::RECENT_ELECTIONS_PERIOD`], other than by a transfer.
+    pub recent_elections: usize,
+    /// Whether this manager has forgotten votes or entries, as when its disk is reverted to a snapshot. It then no longer
+    /// votes or replicates, and must never be started with this ID again.
+    pub reverted: bool,
     /// Whether this manager has been removed from the Raft group. If so, it receives no more entries and should wipe
     /// its directory.
     pub removed: bool,
@@ -79,6 +83,11 @@ impl Status {
     /// Whether this manager is the leader.
     pub fn is_leader(&self) -> bool {
         self.role == Role::Leader
+    }
+
+    /// Whether this manager has a vote.
+    pub fn is_voter(&self) -> bool {
+        self.voters.iter().any(|voter| voter.id == self.id)
     }
 
     /// The voter or learner with this id.
@@ -119,7 +128,7 @@ pub(crate) async fn publish(
     mut server_metrics: openraft::alias::WatchReceiverOf<Types, RaftServerMetrics<Types>>,
     status: Arc<watch::Sender<Status>>,
     context: Arc<PeerContext>,
-    (heartbeat, stall): (Duration, Duration),
+    stall: Duration,
     is_applying: impl Fn() -> bool + Send,
 ) {
     let mut members = MemberCache::default();
@@ -141,7 +150,9 @@ pub(crate) async fn publish(
         let left_out_by = context.removed_by.load(Ordering::Relaxed);
         next.removed = left_out_by > next.membership_index;
         next.epoch = context.identity.epoch;
-        next.heartbeat_interval = heartbeat;
+        next.heartbeat_interval = context.timing.heartbeat_interval();
+        next.recent_elections = context.timing.recent_elections();
+        next.reverted = context.revert_guard.is_reverted();
         next.superseded = context.superseded_by();
         let is_changed = status.send_if_modified(|status| status.replace_with(next));
         // Throttle polling only under load, when the metrics change several times per entry or read. An idle cluster
@@ -223,8 +234,12 @@ impl MemberCache {
             learners: self.learners.clone(),
             membership_index: index(metrics.membership_config.log_id()),
             joint: metrics.membership_config.get_joint_config().len() > 1,
-            quorum_seen_at: metrics.last_quorum_acked.and_then(|at| Instant::now().checked_sub(at.elapsed())),
+            quorum_seen_at: metrics
+                .last_quorum_acked
+                .and_then(|at| Instant::now().checked_sub(at.real_elapsed())),
             heartbeat_interval: Duration::default(),
+            recent_elections: 0,
+            reverted: false,
             removed: false,
             epoch: ClusterEpoch::FIRST,
             superseded: None,

@@ -34,11 +34,47 @@ pub(crate) struct Envelope {
     pub(crate) from: u64,
     #[prost(uint64, tag = "4")]
     pub(crate) to: u64,
-    #[prost(oneof = "Body", tags = "5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21")]
+    #[prost(oneof = "Body", tags = "5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 24")]
     pub(crate) body: Option<Body>,
     /// The cluster epoch. Managers that predate epochs send 0, which means the first epoch.
     #[prost(uint64, tag = "22")]
     pub(crate) epoch: u64,
+    #[prost(message, optional, tag = "23")]
+    pub(crate) report: Option<ReportPb>,
+}
+
+/// What a manager tells its peer with every message, since 0.3.0.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub(crate) struct ReportPb {
+    /// The [position](crate::revert_guard::position) on the sender's disk.
+    #[prost(message, optional, tag = "1")]
+    pub(crate) durable: Option<LogIdPb>,
+    /// The furthest position that the sender knows to have been on the receiver's disk.
+    #[prost(message, optional, tag = "2")]
+    pub(crate) remembered: Option<LogIdPb>,
+    #[prost(message, optional, tag = "3")]
+    pub(crate) last_log: Option<LogIdPb>,
+    /// The election timeout that the sender's own measurements call for.
+    #[prost(uint64, tag = "4")]
+    pub(crate) needed_timeout_ms: u64,
+    /// The election timeout that the sender uses.
+    #[prost(uint64, tag = "5")]
+    pub(crate) timeout_ms: u64,
+    /// Whether the sender gets heartbeats from a leader.
+    #[prost(bool, tag = "6")]
+    pub(crate) has_leader: bool,
+}
+
+/// The manager that sends a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Sender {
+    pub(crate) id: RaftId,
+    pub(crate) report: Option<ReportPb>,
+}
+
+#[cfg(test)]
+fn sender(id: u64) -> Sender {
+    Sender { id: RaftId(id), report: None }
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]
@@ -77,6 +113,9 @@ pub(crate) enum Body {
     Refused(RefusedPb),
     #[prost(message, tag = "21")]
     NotLeader(NotLeaderPb),
+    /// Both the request and the response.
+    #[prost(message, tag = "24")]
+    Ping(Empty),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
@@ -123,7 +162,7 @@ impl TryFrom<AppendPb> for AppendRequest {
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(crate) struct AppendDonePb {
     #[prost(message, optional, tag = "1")]
-    matched: Option<LogIdPb>,
+    pub(crate) matched: Option<LogIdPb>,
     #[prost(message, optional, tag = "2")]
     conflict: Option<LogIdPb>,
     #[prost(message, optional, tag = "3")]
@@ -369,11 +408,12 @@ impl From<&str> for RejectedMessage {
     }
 }
 
-pub(crate) fn encode_envelope(identity: ClusterIdentity, from: RaftId, to: RaftId, body: Body) -> Bytes {
+pub(crate) fn encode_envelope(identity: ClusterIdentity, from: Sender, to: RaftId, body: Body) -> Bytes {
     let envelope = Envelope {
         version: VERSION,
         cluster: identity.cluster.0,
-        from: from.0,
+        from: from.id.0,
+        report: from.report,
         to: to.0,
         body: Some(body),
         epoch: identity.epoch.0,
@@ -387,7 +427,7 @@ const ENTRIES_TAG: u32 = 4;
 /// Like [`encode_envelope`], for an append request, whose entries are encoded without a copy.
 pub(crate) fn encode_append(
     identity: ClusterIdentity,
-    from: RaftId,
+    from: Sender,
     to: RaftId,
     request: &AppendRequest,
     full: Vec<u64>,
@@ -402,7 +442,8 @@ pub(crate) fn encode_append(
     let envelope = Envelope {
         version: VERSION,
         cluster: identity.cluster.0,
-        from: from.0,
+        from: from.id.0,
+        report: from.report,
         to: to.0,
         body: None,
         epoch: identity.epoch.0,
@@ -427,7 +468,7 @@ pub(crate) fn open(
     identity: ClusterIdentity,
     local_id: RaftId,
     frame: Bytes,
-) -> Result<(RaftId, Body), RejectedMessage> {
+) -> Result<(Sender, Body), RejectedMessage> {
     if frame.len() > FRAME_BYTES_MAX {
         return Err(
             format!("the frame is too large: {} bytes (maximum {FRAME_BYTES_MAX})", frame.len()).into()
@@ -466,7 +507,7 @@ pub(crate) fn open(
         );
     }
     let body = envelope.body.ok_or("unknown message type")?;
-    Ok((RaftId(envelope.from), body))
+    Ok((Sender { id: RaftId(envelope.from), report: envelope.report }, body))
 }
 
 /// Converts a message to openraft's types and discards the result, so that tests and fuzzers exercise the conversions.
@@ -517,11 +558,11 @@ mod tests {
     fn a_message_for_another_recipient_is_rejected() {
         let body = || Body::ReadIndex(Empty {});
         let identity = |cluster| ClusterIdentity { cluster: ClusterTag(cluster), epoch: ClusterEpoch::FIRST };
-        let frame = encode_envelope(identity(1), RaftId(2), RaftId(3), body());
-        assert_eq!(open(identity(1), RaftId(3), frame.clone()), Ok((RaftId(2), body())));
+        let frame = encode_envelope(identity(1), sender(2), RaftId(3), body());
+        assert_eq!(open(identity(1), RaftId(3), frame.clone()), Ok((sender(2), body())));
         assert!(open(identity(9), RaftId(3), frame.clone()).unwrap_err().message.contains("cluster"));
         assert!(open(identity(1), RaftId(4), frame).unwrap_err().message.contains("meant for"));
-        let mirror = encode_envelope(identity(1), RaftId(3), RaftId(3), body());
+        let mirror = encode_envelope(identity(1), sender(3), RaftId(3), body());
         assert!(open(identity(1), RaftId(3), mirror).unwrap_err().message.contains("itself"));
     }
 
@@ -529,7 +570,7 @@ mod tests {
     fn a_message_from_another_epoch_is_rejected_and_a_later_epoch_supersedes_ours() {
         let identity = |epoch| ClusterIdentity { cluster: ClusterTag(1), epoch };
         let (first, second) = (ClusterEpoch::FIRST, ClusterEpoch::FIRST.next(7));
-        let sealed = |of| encode_envelope(identity(of), RaftId(2), RaftId(3), Body::ReadIndex(Empty {}));
+        let sealed = |of| encode_envelope(identity(of), sender(2), RaftId(3), Body::ReadIndex(Empty {}));
         let receive = |of, by| open(identity(by), RaftId(3), sealed(of)).map_err(|unfit| unfit.newer_epoch);
         assert!(receive(second, second).is_ok());
         assert_eq!(receive(second, first), Err(Some(second)));
@@ -559,10 +600,10 @@ mod tests {
         ];
         for entries in [Vec::new(), entries] {
             let request = sent(entries.clone());
-            let frame = encode_append(identity, RaftId(1), RaftId(2), &request, vec![3, 400]);
+            let frame = encode_append(identity, sender(1), RaftId(2), &request, vec![3, 400]);
             let (from, body) = open(identity, RaftId(2), frame).unwrap();
             let Body::Append(append) = body else { panic!("{body:?}") };
-            assert_eq!((from, &append.full[..]), (RaftId(1), &[3, 400][..]));
+            assert_eq!((from, &append.full[..]), (sender(1), &[3, 400][..]));
             let got = AppendRequest::try_from(append).unwrap();
             assert_eq!((got.vote, got.prev_log_id, got.entries), (vote, Some(id(8)), entries));
         }

@@ -1,96 +1,10 @@
 //! Managers whose disks are slow, stuck, full or broken, while the others keep running.
 
 use super::registers::encode;
-use super::world::{Plan, World};
+use super::scenario::scenario;
 use rswarm_chaos::history::RegisterOp;
-use rswarm_raft::sim::Disk;
-use rswarm_raft::{Log, ProposeError};
+use rswarm_raft::ProposeError;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
-
-/// The time limit of every step.
-const TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Runs a scenario with three managers whose disks are equal.
-fn scenario<F: Future<Output = ()>>(run_steps: impl FnOnce(Scenario) -> F + Send + 'static) {
-    let output = std::thread::spawn(move || {
-        rswarm_raft::sim::seed(5);
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-        runtime.expect("a runtime starts").block_on(async {
-            let mut world = World::new(Plan { snapshot_after: 5000, ..super::plan(5, 3, 0) });
-            world.bootstrap().await;
-            let scenario = Scenario { world, written: 0 };
-            for id in 1..=3 {
-                scenario.disk(id).set_sync_time(Duration::from_millis(1));
-            }
-            run_steps(scenario).await;
-        });
-    });
-    output.join().expect("the scenario does not panic");
-}
-
-struct Scenario {
-    world: World,
-    written: u64,
-}
-
-impl Scenario {
-    fn disk(&self, id: u64) -> Disk {
-        self.world.disks.lock().unwrap()[&id].clone()
-    }
-
-    fn log(&self, id: u64) -> Log {
-        self.world.logs().remove(&id).expect("the manager is running").0
-    }
-
-    /// Writes consecutive values to the current leader for this duration.
-    async fn write(&mut self, time: Duration) {
-        let until = Instant::now() + time;
-        let before = self.written;
-        while Instant::now() < until {
-            let Some(leader) = self.world.leader() else {
-                sleep(Duration::from_millis(5)).await;
-                continue;
-            };
-            let log = self.log(leader);
-            let requested = log.propose(encode(0, RegisterOp::Write(self.written + 1)));
-            if timeout(Duration::from_millis(500), requested).await.is_ok_and(|done| done.is_ok()) {
-                self.written += 1;
-            }
-            sleep(Duration::from_millis(5)).await;
-        }
-        assert!(self.written > before, "nothing was written");
-    }
-
-    async fn leader(&self) -> u64 {
-        let found = async {
-            loop {
-                if let Some(leader) = self.world.leader() {
-                    return leader;
-                }
-                sleep(Duration::from_millis(5)).await;
-            }
-        };
-        timeout(TIMEOUT, found).await.expect("a leader is elected")
-    }
-
-    fn term(&self) -> u64 {
-        self.world.logs().values().map(|(log, _)| log.status().term).max().unwrap_or(0)
-    }
-
-    async fn wait_for_replication(&self) {
-        let last = self.log(self.leader().await).status().last_log;
-        for (log, _) in self.world.logs().into_values() {
-            log.wait(TIMEOUT, |status| status.applied >= last).await.expect("the manager catches up");
-        }
-    }
-
-    async fn shut_down(mut self) {
-        for id in 1..=3 {
-            self.world.crash(id, false).await;
-        }
-    }
-}
 
 #[test]
 fn a_leader_with_a_stuck_disk_transfers_leadership_permanently() {

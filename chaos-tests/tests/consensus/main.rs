@@ -19,7 +19,10 @@ mod failpoints;
 mod network;
 mod record;
 mod registers;
+mod reverts;
 mod rng;
+mod scenario;
+mod timeouts;
 mod world;
 
 use rswarm_chaos::history;
@@ -66,10 +69,16 @@ const RESULT_PREFIX: &str = "run result: ";
 
 /// Runs a plan in a process of its own.
 fn run(plan: Plan) -> RunResult {
-    let InjectedFaults { ack_before_sync, read_local_state, restore_leader, vote_twice } =
+    let InjectedFaults { ack_before_sync, read_local_state, restore_leader, vote_twice, ignore_reverts } =
         plan.injected_faults;
-    let injected_faults =
-        [ack_before_sync, read_local_state, restore_leader, vote_twice, plan.forgets_requests];
+    let injected_faults = [
+        ack_before_sync,
+        read_local_state,
+        restore_leader,
+        vote_twice,
+        plan.forgets_requests,
+        ignore_reverts,
+    ];
     let injected_faults: Vec<&str> =
         FLAWS.into_iter().zip(injected_faults).filter(|(_, on)| *on).map(|(name, _)| name).collect();
     let output = std::process::Command::new(std::env::current_exe().expect("this program has a path"))
@@ -98,8 +107,14 @@ fn run(plan: Plan) -> RunResult {
 }
 
 /// The names that `FLAWS` may contain.
-const FLAWS: [&str; 5] =
-    ["ack-before-sync", "read-local-state", "restore-leader", "vote-twice", "forget-requests"];
+const FLAWS: [&str; 6] = [
+    "ack-before-sync",
+    "read-local-state",
+    "restore-leader",
+    "vote-twice",
+    "forget-requests",
+    "ignore-reverts",
+];
 
 fn plan(seed: u64, managers: u64, seconds: u64) -> Plan {
     Plan {
@@ -180,6 +195,11 @@ fn counting_a_vote_twice_is_detected() {
 }
 
 #[test]
+fn trusting_a_reverted_disk_is_detected() {
+    assert_detected(InjectedFaults { ignore_reverts: true, ..InjectedFaults::default() });
+}
+
+#[test]
 fn forgetting_completed_requests_is_detected() {
     assert_detected_in(|seed| Plan { forgets_requests: true, ..plan(seed, 3, 30) });
 }
@@ -218,6 +238,7 @@ fn one_seed() {
         read_local_state: has(1),
         restore_leader: has(2),
         vote_twice: has(3),
+        ignore_reverts: has(5),
     };
     let plan = plan(env_number("SEED", 0), env_number("MANAGERS", 3), env_number("SECONDS", 30));
     let RunResult { hash, events, responses, violation } =

@@ -1,5 +1,7 @@
 //! Several managers with their disks, the clients that use them, and the faults.
 
+mod reverts;
+
 use super::network::Network;
 use super::record::{Outcome, Record};
 use super::registers::{Registers, View, encode};
@@ -181,7 +183,7 @@ impl World {
     }
 
     fn ids(&self) -> Vec<u64> {
-        (1..=self.plan.managers).collect()
+        self.known.iter().copied().collect()
     }
 
     pub fn leader(&self) -> Option<u64> {
@@ -196,12 +198,12 @@ impl World {
     }
 
     fn random_manager(&mut self) -> u64 {
-        1 + self.rng.below(self.plan.managers)
+        self.ids()[self.rng.below(self.plan.managers) as usize]
     }
 
     async fn inject_fault(&mut self) {
-        let target = self.leader().unwrap_or(1);
-        match self.rng.below(10) {
+        let target = self.leader().unwrap_or(self.ids()[0]);
+        match self.rng.below(13) {
             0 => {
                 self.crash(target, false).await;
                 self.pause(0, 2500).await;
@@ -227,7 +229,9 @@ impl World {
             // The leader is cut off in a minority.
             6 => {
                 let with = self.rng.below(self.plan.managers.div_ceil(2));
-                let apart = |id: u64| (id + self.plan.managers - target) % self.plan.managers < with.max(1);
+                let from_target = self.ids().into_iter().cycle().skip_while(|id| *id != target);
+                let minority: Vec<u64> = from_target.take(with.max(1) as usize).collect();
+                let apart = |id: u64| minority.contains(&id);
                 self.record.note(format_args!("part {target} and {with} from the others"));
                 for one in self.ids() {
                     for other in self.ids() {
@@ -248,6 +252,7 @@ impl World {
                 self.network.set_loss(20);
                 self.pause(500, 2500).await;
             }
+            9..=11 => self.revert_a_disk().await,
             _ => {
                 self.network.set_delay(20, 80);
                 self.pause(500, 2500).await;
@@ -260,6 +265,11 @@ impl World {
 
     /// Starts managers that have crashed, and those whose log has failed.
     async fn restart(&mut self) {
+        for (id, (log, _)) in self.logs() {
+            if log.status().reverted && !self.plan.injected_faults.ack_before_sync {
+                self.record.add_violation(format!("manager {id} counts as reverted, but its disk is intact"));
+            }
+        }
         for id in self.ids() {
             let failed = {
                 let managers = self.managers.lock().unwrap();
@@ -322,7 +332,6 @@ impl World {
         Client {
             number,
             managers: self.managers.clone(),
-            count: self.plan.managers,
             record: self.record.clone(),
             rng: Rng::new(self.plan.seed, 100 + number),
             target: 1 + number % self.plan.managers,
@@ -349,7 +358,6 @@ async fn watch(managers: Managers, record: Record) {
 struct Client {
     number: u64,
     managers: Managers,
-    count: u64,
     record: Record,
     rng: Rng,
     target: u64,
@@ -392,7 +400,10 @@ impl Client {
     }
 
     fn switch_manager(&mut self) {
-        self.target = 1 + self.rng.below(self.count);
+        let running: Vec<u64> = self.managers.lock().unwrap().keys().copied().collect();
+        if !running.is_empty() {
+            self.target = running[self.rng.below(running.len() as u64) as usize];
+        }
     }
 
     async fn read(&mut self, log: &Log, view: &View, register: u64) {

@@ -115,8 +115,8 @@ pub enum WriteError {
     Timeout,
 }
 
-/// How long a read waits for a leader.
-const READ_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a read waits for a leader, in Raft heartbeat intervals.
+const READ_TIMEOUT_HEARTBEATS: u32 = 30;
 
 /// The message for users when there is no quorum.
 const NO_QUORUM: &str = "the cluster has no leader with a quorum: no changes are possible until more than half of the \
@@ -241,7 +241,7 @@ impl Cluster {
 
     /// A linearizable read: the state includes every write that was acknowledged before this call.
     pub async fn read_linearizable(&self) -> Result<Arc<State>, Status> {
-        let deadline = tokio::time::Instant::now() + READ_TIMEOUT;
+        let started_at = tokio::time::Instant::now();
         loop {
             // This returns once all entries up to the index have been applied here.
             let read = tokio::time::timeout(WRITE_TIMEOUT, self.log.read_index()).await;
@@ -249,7 +249,7 @@ impl Cluster {
                 break;
             };
             tracing::debug!(%error, "linearizable read failed");
-            if tokio::time::Instant::now() >= deadline {
+            if started_at.elapsed() >= self.log.status().heartbeat_interval * READ_TIMEOUT_HEARTBEATS {
                 let help = "use `rswarm --stale` with a list or inspect command to show the last known state";
                 return Err(Status::unavailable(format!("{NO_QUORUM}\nhelp: {help}")));
             }

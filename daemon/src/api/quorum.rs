@@ -45,10 +45,7 @@ pub fn no_leader_advice(voters: &[Voter], leaderless: Duration) -> Advice {
         "no leader for {since}: {reachable} of {all} managers are reachable from this node, but a quorum of {needed} must \
         be online and reach each other"
     )];
-    problems.extend(missing.iter().map(|voter| {
-        let since = format_seconds(voter.unresponsive_for.unwrap_or_default());
-        format!("manager {} ({}) has been unreachable for {since}", voter.name, voter.addr)
-    }));
+    problems.extend(voters.iter().filter_map(unreachable_problem));
     problems.push(LEADERLESS_IMPACT.into());
     let names: Vec<&str> = missing.iter().map(|voter| voter.name.as_str()).collect();
     let shortfall = needed - reachable;
@@ -68,6 +65,38 @@ pub fn no_leader_advice(voters: &[Voter], leaderless: Duration) -> Advice {
             .into(),
     ];
     Advice { problems, remedies }
+}
+
+/// Builds the status messages for a manager that has no leader, although the manager named `witness` has one.
+pub fn cut_off_advice(witness: &str, voters: &[Voter], leaderless: Duration) -> Advice {
+    let since = format_seconds(leaderless);
+    let mut problems = vec![format!(
+        "this manager has not heard from the leader for {since}, but manager {witness} still does"
+    )];
+    problems.extend(voters.iter().filter_map(unreachable_problem));
+    let remedy = format!(
+        "repair the network between this manager and the leader, and check that its advertised address is right; \
+        until then, run commands on {witness}"
+    );
+    Advice { problems, remedies: vec![remedy] }
+}
+
+/// Builds the status messages for a leader that keeps changing, if it does.
+pub fn unstable_leader_advice(recent_elections: usize) -> Advice {
+    const ELECTIONS_MIN: usize = 3;
+    if recent_elections < ELECTIONS_MIN {
+        return Advice::default();
+    }
+    let period = format_seconds(rswarm_raft::RECENT_ELECTIONS_PERIOD);
+    let problem = format!("the leader keeps changing: {recent_elections} elections in the last {period}");
+    let remedy =
+        "check the managers for crashes, pauses and CPU load, and their links with `rswarm network doctor`";
+    Advice { problems: vec![problem], remedies: vec![remedy.into()] }
+}
+
+fn unreachable_problem(voter: &Voter) -> Option<String> {
+    let since = format_seconds(voter.unresponsive_for?);
+    Some(format!("manager {} ({}) has been unreachable for {since}", voter.name, voter.addr))
 }
 
 /// Builds the status messages for a worker that has lost contact with the leader. `stale_for` is the time since the

@@ -15,9 +15,9 @@ use rswarm_control::time::Timestamp;
 use rswarm_control::{convergence, drain, headroom, liveness};
 use rswarm_manager::Manager;
 use rswarm_manager::cluster::FREE_DISK_HINT;
-use rswarm_manager::leader_hint;
+use rswarm_manager::{leader_hint, log_identity};
 use rswarm_proto::v1 as pb;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// A manager that has been unresponsive for this long is reported as missing.
 const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(3);
@@ -88,9 +88,14 @@ pub(super) fn status(daemon: &Daemon, caller: &Caller, request: pb::StatusReques
             "this manager has lost its Raft log ({lost}) and does not vote; it will be restored from the other \
             managers as soon as they have a leader"
         ));
+        let last_resort = if log_identity::is_reverted(&daemon.host_services.config.state_dir) {
+            "run it here to continue with the earlier state".into()
+        } else {
+            format!("the cluster state is lost, and {FORCE_LEAVE_HINT}")
+        };
         response.remedies.push(format!(
-            "if there are other managers, bring more than half of them online; if there are none, the cluster state \
-            is lost, and {FORCE_LEAVE_HINT}"
+            "if there are other managers, bring more than half of them online, or else run `rswarm init \
+            --force-new-cluster` on one that is intact; if there are none, {last_resort}"
         ));
     }
     let manager = member.manager();
@@ -272,11 +277,8 @@ fn fill_manager_status(
     let uptime = started_at.elapsed().unwrap_or_default();
     let leaderless = raft.quorum_seen_at.map_or(uptime, |at| at.elapsed());
     let missing = |member_id: rswarm_raft::RaftId| -> Option<Duration> {
-        let last_contact = manager.cluster().log().last_contact(member_id);
-        let stale_for = last_contact.map_or(uptime, |at| Instant::now().saturating_duration_since(at));
-        // Followers talk to each other only during elections, so contact with the leader counts as contact
-        // with every manager.
-        (member_id != raft.id && stale_for >= UNRESPONSIVE_AFTER).then(|| stale_for.min(leaderless))
+        let silence = manager.cluster().log().time_since_contact(member_id).unwrap_or(uptime);
+        (member_id != raft.id && silence >= UNRESPONSIVE_AFTER).then_some(silence)
     };
     response.managers = state
         .nodes()
@@ -318,10 +320,20 @@ fn fill_manager_status(
         response.problems.extend(
             member.agent().rejection_reason().map(|reason| format!("a manager rejects this node: {reason}")),
         );
-        let advice = quorum::no_leader_advice(&voters, leaderless);
+        let witness = manager.cluster().log().member_with_leader().and_then(|id| raft.member(id));
+        let advice = match witness {
+            Some(witness) => {
+                let name = hostname(&state, &witness.node).unwrap_or_else(|| witness.addr.clone());
+                quorum::cut_off_advice(&name, &voters, leaderless)
+            }
+            None => quorum::no_leader_advice(&voters, leaderless),
+        };
         response.problems.extend(advice.problems);
         response.remedies.extend(advice.remedies);
     }
+    let advice = quorum::unstable_leader_advice(raft.recent_elections);
+    response.problems.extend(advice.problems);
+    response.remedies.extend(advice.remedies);
 }
 
 fn hostname(state: &State, node: &str) -> Option<String> {

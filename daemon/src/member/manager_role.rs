@@ -18,6 +18,8 @@ use std::time::Duration;
 /// How many heartbeats to wait for a new leader before the quorum counts as lost: enough for several
 /// elections.
 const LEADERLESS_HEARTBEATS: u32 = 40;
+/// The same for a node whose manager does not run.
+const LEADER_CONTACT_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Builds the Raft membership status that this node reports to the leader.
 pub(super) fn member_status(identity: &Identity, lost: bool) -> MemberStatus {
@@ -95,10 +97,17 @@ impl Member {
                 let manager = self.manager()?;
                 let mut status = manager.cluster().log().watch();
                 let unhealthy = |status: &rswarm_raft::Status| {
-                    status.fatal_error.is_some() || status.stalled || status.superseded.is_some()
+                    status.fatal_error.is_some()
+                        || status.stalled
+                        || status.reverted
+                        || status.superseded.is_some()
                 };
-                let unhealthy = status.wait_for(unhealthy).await.ok()?.clone();
-                Some(unhealthy)
+                // A log that was shut down may have a successor, which needs watching instead.
+                let has_ended = |status: &rswarm_raft::Status| {
+                    unhealthy(status) || status.role == rswarm_raft::Role::Stopped
+                };
+                let status = status.wait_for(has_ended).await.ok()?.clone();
+                unhealthy(&status).then_some(status)
             };
             let unhealthy = tokio::select! {
                 () = self.stop.cancelled() => return,
@@ -109,8 +118,7 @@ impl Member {
                     self.handle_newer_epoch(newer_epoch).await;
                     continue;
                 }
-                let reason = status.fatal_error.as_deref().unwrap_or("entries are committed but not applied");
-                if let Err(error) = self.reopen_log(reason).await {
+                if let Err(error) = self.reopen_log(&status).await {
                     tracing::error!(error = format!("{error:#}"), "cannot restart the manager, retrying");
                 }
             }
@@ -121,12 +129,18 @@ impl Member {
         }
     }
 
-    async fn reopen_log(&self, why: &str) -> Result<()> {
+    async fn reopen_log(&self, status: &rswarm_raft::Status) -> Result<()> {
         let _changing = self.role_change_lock.lock().await;
         let Some(manager) = self.manager() else { return Ok(()) };
         let identity = self.identity();
-        let Some(member_id) = identity.raft_id else { return Ok(()) };
-        tracing::warn!(why, "the Raft log has stopped, reopening it");
+        let Some(member_id) = identity.raft_id.filter(|id| *id == status.id.0) else { return Ok(()) };
+        if status.reverted {
+            // From now on, the log counts as lost.
+            log_identity::mark_reverted(&self.state_dir, member_id)?;
+        } else {
+            let why = status.fatal_error.as_deref().unwrap_or("entries are committed but not applied");
+            tracing::warn!(why, "the Raft log has stopped, reopening it");
+        }
         manager.stop().await;
         self.start_manager(&identity, member_id).await
     }
@@ -298,7 +312,14 @@ impl Member {
                 "this node is a worker and does not have the cluster state; run this command on a surviving manager"
             );
         };
-        if let Some(lost) = self.log_loss_reason() {
+        if log_identity::is_reverted(&self.state_dir) {
+            // Its state is old, but may be the best that is left.
+            let has_leader = self.agent.time_since_contact().is_some_and(|age| age < LEADER_CONTACT_TIMEOUT);
+            ensure!(
+                !has_leader,
+                "the cluster has a leader, which restores this manager; see `rswarm status`"
+            );
+        } else if let Some(lost) = self.log_loss_reason() {
             bail!(
                 "this manager has lost the cluster state ({lost}); run this command on another surviving manager"
             );
@@ -380,8 +401,12 @@ async fn confirmed_leader(log: &rswarm_raft::Log) -> Option<String> {
 async fn force_new_cluster(location: LogLocation, local_member: rswarm_raft::Member) -> Result<ClusterEpoch> {
     let tail = u32::from_le_bytes(rswarm_proto::secret::random_bytes());
     let forced = rswarm_base::background::spawn_blocking(move || {
-        log_identity::check_before_open(&location.state_dir, location.member_id)?;
-        Ok(rswarm_raft::force_new_cluster(&location.config(), &local_member, tail)?)
+        if !log_identity::is_reverted(&location.state_dir) {
+            log_identity::check_before_open(&location.state_dir, location.member_id)?;
+        }
+        let epoch = rswarm_raft::force_new_cluster(&location.config(), &local_member, tail)?;
+        log_identity::mark_opened(&location.state_dir, location.member_id)?;
+        Ok(epoch)
     });
     let forced: Result<ClusterEpoch> = forced.await.context("the Raft log writer task failed")?;
     forced.map_err(|error| match error.downcast_ref::<OpenError>() {

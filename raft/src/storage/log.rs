@@ -124,6 +124,16 @@ impl LogStore {
         &self.0.gauge
     }
 
+    pub(crate) fn last_log_id(&self) -> Option<LogId> {
+        self.read().last_log_id()
+    }
+
+    /// The [position](crate::revert_guard::position) of this log, including writes that are not synced yet.
+    pub(crate) fn position(&self) -> Option<LogId> {
+        let memory = self.read();
+        Some(crate::revert_guard::position(memory.vote?.leader_id, memory.last_log_id()))
+    }
+
     /// The last entry from a term before `term`.
     pub(crate) fn last_before(&self, term: u64) -> Option<LogId> {
         let memory = self.read();

@@ -13,6 +13,7 @@ const IDENTITY: ClusterIdentity =
 
 fn name(body: &Body) -> &'static str {
     match body {
+        Body::Ping(_) => "ping",
         Body::Append(_) => "append",
         Body::AppendDone(_) => "append-done",
         Body::Vote(_) => "vote",
@@ -80,6 +81,7 @@ fn bodies() -> Vec<Body> {
             not_flushed: Some(FlushedPb { actual: Some(pb(7)) }),
         }),
         Body::ReadIndex(Empty {}),
+        Body::Ping(Empty {}),
         Body::ReadIndexDone(ReadIndexDonePb { index: 9 }),
         Body::SnapshotBegin(SnapshotBeginPb { vote, meta: (&meta).into() }),
         Body::SnapshotChunk(b"a part".to_vec().into()),
@@ -104,7 +106,7 @@ fn round_trip(body: Body) -> Body {
         Body::Append(append) => {
             let full = append.full.clone();
             let request = AppendRequest::try_from(append).expect("a stored message stays valid");
-            let frame = encode_append(IDENTITY, RaftId(2), RaftId(3), &request, full);
+            let frame = encode_append(IDENTITY, sender(2), RaftId(3), &request, full);
             open(IDENTITY, RaftId(3), frame).expect("the frame was just encoded").1
         }
         Body::Vote(query) => Body::Vote(VoteRequest::from(query).into()),
@@ -118,6 +120,19 @@ fn round_trip(body: Body) -> Body {
     }
 }
 
+fn reporting_sender() -> Sender {
+    let id = |index| Some(LogIdPb::from(LogId { leader_id: LeaderId { term: 4, node_id: 3 }, index }));
+    let report = ReportPb {
+        durable: id(7),
+        remembered: id(6),
+        last_log: id(8),
+        needed_timeout_ms: 400,
+        timeout_ms: 900,
+        has_leader: true,
+    };
+    Sender { id: RaftId(2), report: Some(report) }
+}
+
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/forms")
 }
@@ -126,7 +141,7 @@ fn root() -> PathBuf {
 fn message_forms_of_all_versions_stay_decodable() {
     let version_dir = root().join(env!("CARGO_PKG_VERSION"));
     let mut missing: BTreeMap<&str, Body> = bodies().into_iter().map(|body| (name(&body), body)).collect();
-    assert_eq!(missing.len(), 17, "one of each kind");
+    assert_eq!(missing.len(), 18, "one of each kind");
     let versions = std::fs::read_dir(root()).into_iter().flatten().map(|version| version.unwrap().path());
     for path in versions.flat_map(|version| std::fs::read_dir(version).unwrap()) {
         let path = path.unwrap().path();
@@ -147,7 +162,7 @@ fn message_forms_of_all_versions_stay_decodable() {
         for (name, body) in std::mem::take(&mut missing) {
             std::fs::write(
                 version_dir.join(name).with_extension("bin"),
-                encode_envelope(IDENTITY, RaftId(2), RaftId(3), body),
+                encode_envelope(IDENTITY, reporting_sender(), RaftId(3), body),
             )
             .unwrap();
         }

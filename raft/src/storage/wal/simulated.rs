@@ -76,6 +76,8 @@ async fn run(shared: Shared, mut queue: UnboundedReceiver<Op>, disk: Disk, sim: 
         if let Some(writer) = shared.writer().as_mut() {
             let flushed = writer.flush();
             writer.record_result(flushed);
+            // The batch may not have needed a sync.
+            writer.backend.gauge.end_sync();
         }
     }
 }

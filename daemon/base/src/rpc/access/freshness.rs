@@ -2,12 +2,8 @@
 //! revocation yet, and a manager that is cut off from the quorum never learns of them.
 
 use super::Roles;
-use rswarm_raft::Log;
 use tonic::Status;
 
-/// A leader treats its own state as current for this many heartbeat intervals after a quorum last acknowledged it. No
-/// other manager can be elected that quickly.
-const LEASE_HEARTBEATS: u32 = 3;
 /// How long a call waits for a leader, in Raft heartbeat intervals: enough for an election, plus a margin.
 const TIMEOUT_HEARTBEATS: u32 = 30;
 
@@ -19,7 +15,7 @@ pub struct ConfirmedState;
 /// Waits until this manager's state is up to date. Returns [`ConfirmedState`] if a linearizable read was performed; a
 /// leader with a valid lease skips it.
 pub(super) async fn ensure_current_state(roles: &dyn Roles) -> Result<Option<ConfirmedState>, Status> {
-    let Some(log) = roles.raft_log().filter(|log| !has_lease(log)) else { return Ok(None) };
+    let Some(log) = roles.raft_log().filter(|log| !log.has_lease()) else { return Ok(None) };
     let heartbeat = log.status().heartbeat_interval;
     let read = async {
         while log.read_index().await.is_err() {
@@ -33,12 +29,6 @@ pub(super) async fn ensure_current_state(roles: &dyn Roles) -> Result<Option<Con
              manager, or run `rswarm status` on this one as root",
         )),
     }
-}
-
-fn has_lease(log: &Log) -> bool {
-    let status = log.status();
-    let lease = status.heartbeat_interval * LEASE_HEARTBEATS;
-    status.is_leader() && status.quorum_seen_at.is_some_and(|at| at.elapsed() < lease)
 }
 
 pub(super) fn not_a_manager() -> Status {
