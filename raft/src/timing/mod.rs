@@ -104,7 +104,8 @@ impl Timing {
             return;
         }
         state.elections.push(Instant::now());
-        if absence.is_some_and(|absence| absence < self.longest) {
+        // An election takes up to two timeouts. A leader that stayed away much longer did have to be replaced.
+        if absence.is_some_and(|absence| absence < self.timeout() * 4) {
             state.estimator.record_spurious_election(self.timeout(), Instant::now());
         }
     }

@@ -69,7 +69,7 @@ impl Monitor<'_> {
     fn record_timer_delay(&self, delay: Duration) {
         let timing = &self.core.context.timing;
         // No timeout could cover a longer delay.
-        if delay < timing.longest {
+        if delay < timing.longest / 2 {
             timing.state().estimator.record_timer_delay(delay, Instant::now());
         }
     }
