@@ -140,7 +140,11 @@ impl Service {
     /// The update config in effect: the rollback config during a rollback, and the update config otherwise.
     pub fn active_update_config(&self) -> &UpdateConfig {
         match &self.update_status {
-            Some(status) if status.state.is_rollback() => &self.spec.rollback,
+            Some(status)
+                if status.state.is_rollback() && status.state != super::UpdateState::RollbackCompleted =>
+            {
+                &self.spec.rollback
+            }
             Some(_) | None => &self.spec.update,
         }
     }
