@@ -116,6 +116,15 @@ impl SystemdService {
     }
 }
 
+/// The name of the daemon's unit, if systemd runs it now but would not start it at boot.
+pub async fn disabled_unit() -> Option<String> {
+    std::env::var_os("NOTIFY_SOCKET")?;
+    let cgroup = own_cgroup().filter(|cgroup| companion_unit_name(cgroup).is_some())?;
+    let (_, unit) = cgroup.rsplit_once('/')?;
+    let state = run(Command::new("systemctl").args(["is-enabled", unit])).await.ok()?;
+    (state.stdout.trim_ascii() == b"disabled").then(|| unit.to_owned())
+}
+
 /// Sends an `sd_notify(3)` message, if systemd has provided a notification socket.
 pub fn notify(message: &str) {
     let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return };

@@ -31,6 +31,11 @@ fn a_debian_node_returns_after_a_reset_and_a_power_cut() -> Result<()> {
     )?;
     ensure!(tasks()? == before, "the task was replaced: {}", tasks()?);
 
+    shell("systemctl disable rswarm; systemctl restart rswarm")?;
+    shell(
+        "until rswarm status | grep -q 'rswarm.service is disabled'; do sleep 2; done; systemctl enable rswarm",
+    )?;
+
     lab.pause("n1")?;
     ensure!(lab.status()?.nodes[0].power == Power::Paused);
     let archive = Path::new(env!("CARGO_TARGET_TMPDIR")).join("lifecycle.tar.zst");

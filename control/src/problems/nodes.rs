@@ -4,7 +4,7 @@ use super::{Kind, Problem, Severity, Subject};
 use crate::model::{Availability, Node, NodeStatus, Role};
 use crate::state::State;
 use crate::time::Timestamp;
-use crate::{drain, liveness, root_ca};
+use crate::{drain, level, liveness, root_ca};
 use std::time::Duration;
 
 /// Time in which a new node should send its first heartbeat.
@@ -19,6 +19,7 @@ pub(super) fn node_problems(state: &State, now: Timestamp) -> Vec<Problem> {
     problems.extend(state.nodes().filter_map(|node| drain_problem(state, node)));
     problems.extend(rescheduling_pause_problem(state, now));
     problems.extend(ca_rotation_problem(state));
+    problems.extend(upgrade_problem(state));
     problems
 }
 
@@ -77,6 +78,30 @@ fn membership_problem(node: &Node) -> Option<Problem> {
     }
     let text = "was offline when the cluster was re-created and is no longer a Raft member: run `rswarm rejoin` on it";
     Some(new_problem(node, Severity::Degraded, Kind::NoVote, node.meta.updated_at, text.into()))
+}
+
+/// Reports nodes that support fewer features than others.
+fn upgrade_problem(state: &State) -> Option<Problem> {
+    let nodes =
+        || state.nodes().filter(|node| !matches!(node.status, NodeStatus::Left | NodeStatus::Unknown));
+    let newest = nodes().max_by_key(|node| level::reported_by_node(&node.description))?;
+    let is_older = |node: &Node| {
+        node.description.engine_version != newest.description.engine_version
+            && level::reported_by_node(&node.description) < level::reported_by_node(&newest.description)
+    };
+    let older = nodes().filter(|node| is_older(node)).count();
+    (older > 0).then(|| Problem {
+        severity: Severity::Warning,
+        kind: Kind::Host,
+        subject: Subject::Cluster,
+        since: None,
+        message: format!(
+            "the upgrade to {} is unfinished on {older} of {} nodes, so its new options may be rejected",
+            newest.description.engine_version,
+            nodes().count()
+        ),
+        command: "rswarm node ls".into(),
+    })
 }
 
 /// Reports a drained node that still has tasks.
@@ -150,4 +175,29 @@ fn ca_rotation_problem(state: &State) -> Option<Problem> {
         message: format!("CA rotation is waiting for {node_list}; the old root certificate is still trusted"),
         command: "rswarm ca".into(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::Testbed;
+
+    #[test]
+    fn an_upgrade_is_reported_until_the_last_node_has_it() {
+        let mut testbed = Testbed::new();
+        testbed.node("n1", 64);
+        let nodes: Vec<_> = testbed.state.nodes().map(|node| node.id).collect();
+        let mut install = |node, version: &str, level| {
+            testbed.alter(node, |node| {
+                node.status = NodeStatus::Ready;
+                node.description.engine_version = version.into();
+                node.description.level = level;
+            });
+            upgrade_problem(&testbed.state).map(|problem| problem.message)
+        };
+        install(nodes[0], "0.2.0", 7);
+        assert_eq!(install(nodes[1], "0.2.0", 7), None);
+        assert!(install(nodes[0], "0.3.0", 8).unwrap().contains("0.3.0 is unfinished on 1 of 2 nodes"));
+        assert_eq!(install(nodes[1], "0.3.0", 8), None);
+    }
 }

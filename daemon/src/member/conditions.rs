@@ -136,7 +136,7 @@ pub(super) async fn monitor_conditions(member: Arc<Member>) {
     };
     tokio::select! {
         () = member.stop_token().cancelled() => {}
-        _ = async { tokio::join!(disks, watch_daemon(member), watch_host(member), watch_egress(member)) } => {}
+        _ = async { tokio::join!(disks, watch_daemon(member), watch_host(member), watch_egress(member), watch_unit(member)) } => {}
     }
 }
 
@@ -192,6 +192,21 @@ async fn watch_host(member: &Member) {
                 kernel::missing_features().await.into_iter().map(|(condition, _)| condition).collect();
             is_kernel_complete = missing.is_empty();
             publish(member, "kernel", missing);
+        }
+    }
+}
+
+async fn watch_unit(member: &Member) {
+    loop {
+        sleep_coalesced(SLOW_INTERVAL).await;
+        let condition = crate::systemd::disabled_unit().await.map(|unit| {
+            let message = format!("{unit} is disabled, so this node will not return after a reboot");
+            NodeCondition::new(Kind::Host, message, format!("run `systemctl enable {unit}`"))
+        });
+        let is_enabled = condition.is_none();
+        publish(member, "systemd", condition.into_iter().collect());
+        if is_enabled {
+            sleep_coalesced(PROBE_INTERVAL - SLOW_INTERVAL).await;
         }
     }
 }

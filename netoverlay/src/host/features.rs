@@ -44,10 +44,12 @@ impl MissingFeature {
 pub async fn missing_features() -> Result<Vec<MissingFeature>> {
     let scratch = Netns::anonymous()?;
     let links = Links::open(&scratch)?;
-    let mut results = vec![
-        ("veth", "container interfaces", true, links.create_veth("veth0", 1500, "veth1", &scratch).await),
-        ("bridge", "benchmarks", false, links.ensure_bridge("bridge0").await),
-    ];
+    let mut results = vec![(
+        "veth",
+        "container interfaces",
+        true,
+        links.create_veth("veth0", 1500, "veth1", &scratch).await,
+    )];
     results.extend(run_blocking_in_netns(&scratch, |scratch| Ok(try_devices_and_rules(scratch))).await?);
     let missing = results.into_iter().filter_map(|(module, purpose, required, result)| {
         Some(MissingFeature { module, purpose, required, error: format_error_chain(&result.err()?) })
