@@ -2,6 +2,7 @@
 
 use super::stdin::{InputTarget, PtyMaster, WINDOW_BYTES, forward_input};
 use rswarm_containers::executor::{AttachEnd, Error, ExecHandle, ExecOptions, Executor, WindowSize};
+use rswarm_control::worker::Observation;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::enter_input::What as Input;
 use rswarm_proto::v1::enter_output::What as Output;
@@ -18,6 +19,8 @@ use tonic::{Status, Streaming};
 
 /// The read buffer size, in bytes.
 const CHUNK_BYTES: usize = 32 * 1024;
+/// The exit code of a process that SIGTERM has killed.
+const TERMINATED_EXIT_CODE: i32 = 143;
 /// How long output is read after the process has exited. Its descendants may keep its streams open forever.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -181,8 +184,8 @@ pub async fn attach(
     let (mut readers, mut writers) = (JoinSet::new(), JoinSet::new());
     forward_output(std::mem::take(&mut streams.outputs), &sink, &mut readers);
     writers.spawn(forward_input(
-        executor,
-        id,
+        executor.clone(),
+        id.clone(),
         InputTarget::MainProcess,
         streams.stdin,
         streams.terminal,
@@ -202,7 +205,18 @@ pub async fn attach(
     }
     match exit_result {
         Ok(AttachEnd::Exited(exit)) => {
-            send_output(&sink, Output::ExitCode(exit.code)).await;
+            // Many programs exit with 0 on SIGTERM, although their work is not done.
+            let observation = crate::exit_observation(&exit, executor.is_evicted(&id));
+            let is_cut_short = exit.code == 0 && matches!(observation, Observation::Interrupted(_));
+            if is_cut_short {
+                send_output(
+                    &sink,
+                    Output::Stderr("the task was stopped because its node shuts down\n".into()),
+                )
+                .await;
+            }
+            send_output(&sink, Output::ExitCode(if is_cut_short { TERMINATED_EXIT_CODE } else { exit.code }))
+                .await;
         }
         Ok(AttachEnd::Lagging) => {
             let reason = "detached: the task produces output faster than this connection can receive it; \

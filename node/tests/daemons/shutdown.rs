@@ -96,6 +96,28 @@ fn a_fenced_task_stops_before_it_is_replaced_after_its_node_has_left() {
 }
 
 #[test]
+fn run_fails_if_a_shutdown_stops_its_job_even_if_that_exits_with_zero() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
+    let node = &nodes[0];
+    let mut command = Command::new(env!("CARGO_BIN_EXE_rswarm"));
+    command.args(["run", "--name", "job", "rswarm/demo"]).env_clear().env("RSWARM_SOCKET", node.socket());
+    let run = command
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .expect("the binary runs");
+    node.until("the job has started", |node| !node.rswarm(&["logs", "job"]).out.is_empty());
+
+    node.rswarm(&["prepare-shutdown"]).success();
+    let output = run.wait_with_output().expect("the command exits");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(143), "{stderr}");
+    assert!(stderr.contains("its node shuts down"), "{stderr}");
+}
+
+#[test]
 fn a_node_finishes_leaving_after_the_command_is_interrupted() {
     let Some(sandbox) = Sandbox::open() else { return };
     let nodes = cluster(&sandbox, 1, 1);
