@@ -104,10 +104,7 @@ pub fn find<'a>(nodes: &'a [Node], self_id: &str, name: &str) -> Result<&'a Node
     match (exact, by_name.as_slice(), by_id.as_slice()) {
         (Some(node), _, _) => Ok(node),
         (None, [node], _) | (None, [], [node]) => Ok(*node),
-        (None, [], []) => {
-            Err(Failure::general(format!("no such node: `{name}`"))
-                .with_help("`rswarm node ls` shows the nodes"))
-        }
+        (None, [], []) => Err(no_such_node(name)),
         _ => {
             Err(Failure::general(format!("`{name}` matches multiple nodes"))
                 .with_help("specify the node by ID"))
@@ -120,6 +117,17 @@ async fn list_nodes(client: &mut Client) -> Result<(Vec<Node>, pb::ListNodesResp
     let mut response = client.nodes().await?;
     let nodes = decode_all(std::mem::take(&mut response.nodes))?;
     Ok((nodes, response))
+}
+
+/// Checks that a filter names a node, by its hostname or the start of its ID.
+pub async fn check_exists(client: &mut Client, name: &str) -> Result<()> {
+    let nodes: Vec<Node> = decode_all(client.nodes().await?.nodes)?;
+    let exists = nodes.iter().any(|node| node.hostname == name || node.id.to_string().starts_with(name));
+    if exists { Ok(()) } else { Err(no_such_node(name).into()) }
+}
+
+fn no_such_node(name: &str) -> Failure {
+    Failure::general(format!("no such node: `{name}`")).with_help("`rswarm node ls` shows the nodes")
 }
 
 /// Sets the role of each node in turn. A failure does not stop the others.

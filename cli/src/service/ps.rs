@@ -100,6 +100,10 @@ pub async fn print(
     for filter in options.list.filters.iter_mut().filter(|filter| filter.key == "node") {
         if response.node_names.values().all(|name| *name != filter.value) {
             filter.value = client.resolve_node_name(&filter.value).await?;
+            // Old tasks may name a node that was removed.
+            if !response.tasks.iter().any(|task| task.node.starts_with(&filter.value)) {
+                crate::node::check_exists(client, &filter.value).await?;
+            }
         }
     }
     let tasks = decode_all(response.tasks)?;

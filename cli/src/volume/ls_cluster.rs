@@ -26,6 +26,9 @@ pub async fn run(cx: &mut Context, options: &ListOptions) -> Result<()> {
     filter::validate_keys(&options.filters, &["name", "node", "state"])?;
     let mut client = cx.client().await?;
     let response = super::cluster::list(&mut client).await?;
+    for filter in options.filters.iter().filter(|filter| filter.key == "node") {
+        crate::node::check_exists(&mut client, &filter.value).await?;
+    }
     // Sizes are best effort: nodes that are down or slow to measure report none.
     let measured = match options.quiet {
         true => None,
