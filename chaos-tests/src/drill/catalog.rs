@@ -4,8 +4,8 @@ use anyhow::{Context, Result};
 
 use super::phases::DrillContext;
 use super::{
-    DEFAULT_LOAD, Drill, backups, clocks, containers, disks, http_updates, joins, machines, operations,
-    overlap, releases, roots, stalls, updates, volumes,
+    DEFAULT_LOAD, Drill, backups, clocks, containers, disks, http_updates, joins, machines, managers,
+    operations, overlap, releases, roots, stalls, updates, volumes,
 };
 
 /// Most drills run on three managers and two workers, with the default load.
@@ -163,6 +163,22 @@ pub const ALL: &[Drill] = &[
         disks::disk_corrupt,
     )
     .needs_namespaces("it corrupts a file on a node's disk"),
+    drill(
+        "manager-revert",
+        "A manager whose disk is reverted to a snapshot votes again within ten seconds, and no acknowledged write is lost.",
+        two_managers,
+        managers::manager_revert,
+    )
+    .needs_namespaces("it replaces files on a node's disk"),
+    Drill {
+        nodes: 3,
+        ..drill(
+            "distant-managers",
+            "Managers that are 180 ms apart, with 1% packet loss, have at most two elections in five minutes and reject no command.",
+            no_nodes,
+            managers::distant_managers,
+        )
+    },
     Drill {
         disk: Some(1 << 30),
         ..drill(

@@ -22,6 +22,12 @@ pub(super) fn ensure_leader(ctx: &DrillContext<'_>, chosen: &str) -> Result<()> 
     Ok(())
 }
 
+/// The links between these nodes, in both directions.
+pub(super) fn all_links(nodes: &[String]) -> Vec<(String, String)> {
+    let pairs = nodes.iter().flat_map(|from| nodes.iter().map(move |to| (from.clone(), to.clone())));
+    pairs.filter(|(from, to)| from != to).collect()
+}
+
 /// Kills the leader's daemon.
 pub fn leader_kill(ctx: &mut DrillContext<'_>) -> Result<()> {
     let leader = ctx.victims[0].clone();
@@ -191,13 +197,9 @@ pub fn packet_loss(ctx: &mut DrillContext<'_>) -> Result<()> {
     let before = desired_task_ids(ctx)?;
     let term = ctx.cluster.manager_view(&ctx.manager()?)?.term;
     let nodes = ctx.cluster.nodes()?;
-    let pairs: Vec<(String, String)> = nodes
-        .iter()
-        .flat_map(|from| nodes.iter().filter(move |to| *to != from).map(move |to| (from.clone(), to.clone())))
-        .collect();
     let baseline = ctx.cluster.lab()?.packet_counters()?;
     let since = ctx.record_fault("every link loses 5% of its packets");
-    ctx.cluster.lab()?.links(&pairs, Link { loss: 500, ..Link::default() })?;
+    ctx.cluster.lab()?.links(&all_links(&nodes), Link { loss: 500, ..Link::default() })?;
     let mut not_ready = 0;
     while ctx.now() - since < OBSERVATION_PERIOD {
         if let Ok(view) = ctx.cluster.manager_view(&ctx.manager()?) {

@@ -17,6 +17,7 @@ mod joins;
 mod load;
 mod long_lived_connections;
 mod machines;
+mod managers;
 mod operations;
 mod overlap;
 mod phases;
