@@ -212,6 +212,8 @@ invariants! {
     TOLERATES_MANAGER_LOSS = "tolerates manager loss",
         "With three managers or more, writes survive the loss of any one after operations have completed.",
         Check::Harness;
+    QUORUM_IS_KEPT = "quorum is kept",
+        "No accepted request leaves managers of which no majority works, if one did before.", Check::Harness;
     NOTHING_PANICS = "nothing panics", "No decision panics, whatever happened before it.", Check::Harness;
     CONVERGES_IN_TIME = "converges in time",
         "After faults have ended the cluster converges in bounded time.", Check::Harness;

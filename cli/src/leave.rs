@@ -20,11 +20,15 @@ pub struct Leave {
     /// With --force, let services wait for the node's volumes instead of starting with empty ones
     #[arg(long, requires = "force")]
     keep_volumes: bool,
+    /// With --force, leave even if the other managers then have no quorum
+    #[arg(long, requires = "force")]
+    ignore_quorum: bool,
 }
 
 impl Leave {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let (mut client, Self { force, keep_volumes }) = (cx.client().await?, self);
+        let Self { force, keep_volumes, ignore_quorum } = self;
+        let mut client = cx.client().await?;
         if keep_volumes
             && matches!(cluster::list_if_tracked(cx).await, Ok(None))
             && client.brief_status().await?.quorum
@@ -38,7 +42,7 @@ impl Leave {
                 "canceled; the node is still in the cluster"
             );
         }
-        let mut leaving = pin!(client.local.leave(pb::LeaveRequest { force, keep_volumes }));
+        let mut leaving = pin!(client.local.leave(pb::LeaveRequest { force, keep_volumes, ignore_quorum }));
         let mut progress = cx.new_progress();
         let response = match tokio::time::timeout(PROGRESS_DELAY, &mut leaving).await {
             Ok(response) => response,

@@ -55,10 +55,10 @@ pub async fn networks(client: &mut Client) -> Result<BTreeMap<NetworkId, Network
     Ok(networks.into_iter().map(|network| (network.id, network)).collect())
 }
 
-/// A manager's status according to the node list; `None` for a worker.
+/// A manager's status according to the node list; `None` for a worker without a vote.
 pub fn manager_status(node: &Node, list: &pb::ListNodesResponse) -> Option<Manager> {
     let id = node.id.to_string();
     let leader = id == list.leader_id;
     let reachable = leader || list.reachable_managers.contains(&id);
-    (node.role == Role::Manager).then_some(Manager { leader, reachable })
+    (node.role == Role::Manager || list.demoted_voters.contains(&id)).then_some(Manager { leader, reachable })
 }

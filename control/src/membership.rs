@@ -1,7 +1,11 @@
 //! Decides which nodes have a vote in the Raft group.
 
+mod departure;
+
+pub use departure::Departure;
+
 use crate::ids::{NodeId, RaftId};
-use crate::model::Role;
+use crate::model::{NodeStatus, Role};
 use crate::state::{Change, State};
 use std::collections::BTreeMap;
 
@@ -13,6 +17,16 @@ pub struct RaftMember {
     /// The node's address, `ip:port`.
     pub addr: String,
 }
+
+impl RaftMember {
+    /// The member's hostname, or its address if the state has no such node.
+    pub fn name(&self, state: &State) -> String {
+        state.node(self.node).map_or(&self.addr, |node| &node.hostname).clone()
+    }
+}
+
+/// The members that have a vote now, whatever their roles are.
+pub type Voters = BTreeMap<RaftId, RaftMember>;
 
 /// The desired Raft members, excluding demoted and removed managers. The leader compares them with the current members,
 /// and adds or removes one member at a time.
@@ -34,31 +48,59 @@ pub enum MembershipChange {
 }
 
 /// The changes that turn the current `voters` into the desired members. The leader applies the first change that
-/// succeeds, so that an unresponsive new manager does not block the removal of another manager.
-pub fn membership_changes(state: &State, voters: &BTreeMap<RaftId, RaftMember>) -> Vec<MembershipChange> {
+/// succeeds. Removals come first, because commands wait for them, and a new manager may take long to catch up.
+pub fn membership_changes(state: &State, voters: &Voters) -> Vec<MembershipChange> {
     let members = raft_membership(state);
     if members.is_empty() {
         // A new cluster's state lists no managers yet, so leave the voters unchanged.
         return Vec::new();
     }
-    let removed_voters: Vec<RaftId> = voters.keys().filter(|id| !members.contains_key(id)).copied().collect();
-    let missing = members.into_iter().filter(|(id, member)| voters.get(id) != Some(member));
-    let mut steps: Vec<MembershipChange> = missing
-        .map(|(id, member)| {
-            // A node has one member ID at a time: if it was demoted and promoted again, the old one is removed first.
-            match removed_voters.iter().find(|old| voters[old].node == member.node) {
-                Some(old) => MembershipChange::Remove(*old),
-                None => MembershipChange::Add(id, member),
-            }
-        })
-        .collect();
-    let other_removals: Vec<MembershipChange> = removed_voters
-        .into_iter()
-        .map(MembershipChange::Remove)
-        .filter(|step| !steps.contains(step))
-        .collect();
-    steps.extend(other_removals);
+    let removed = voters.keys().filter(|id| !members.contains_key(id));
+    let mut steps: Vec<_> = removed.copied().map(MembershipChange::Remove).collect();
+
+    for (id, member) in members {
+        let is_due = match voters.get(&id) {
+            Some(voter) => *voter != member,
+            None => may_become_voter(state, voters, member.node),
+        };
+        if is_due {
+            steps.push(MembershipChange::Add(id, member));
+        }
+    }
     steps
+}
+
+/// Catching up shows that the leader reaches a node, and a session shows that the node reaches the leader. A node has
+/// one member ID at a time.
+fn may_become_voter(state: &State, voters: &Voters, node: NodeId) -> bool {
+    let has_session = state.node(node).is_some_and(|node| node.status == NodeStatus::Ready);
+    has_session && voters.values().all(|voter| voter.node != node)
+}
+
+/// Whether a node has left the cluster or was removed. Both are final.
+pub fn has_departed(state: &State, node: NodeId) -> bool {
+    state.removed_at(node).is_some() || state.node(node).is_some_and(|node| node.status == NodeStatus::Left)
+}
+
+/// Describes each node whose vote does not match its role.
+pub fn vote_problems(state: &State, voters: &Voters) -> Vec<String> {
+    let members = raft_membership(state);
+    let is_manager = |node| members.values().any(|member| member.node == node);
+    let surplus = voters.values().filter(|voter| !members.is_empty() && !is_manager(voter.node));
+    let surplus = surplus.map(|voter| {
+        format!(
+            "{} is no longer a manager, but the quorum still counts its vote: keep it running",
+            voter.name(state)
+        )
+    });
+    let missing = members.iter().filter(|(id, _)| !voters.contains_key(id)).map(|(_, member)| {
+        format!(
+            "manager {} has no vote yet: it must be online, reachable at {} and caught up",
+            member.name(state),
+            member.addr
+        )
+    });
+    surplus.chain(missing).collect()
 }
 
 /// The first change that the leader proposes in a new cluster `epoch`. It records that the leader is the only manager
@@ -96,21 +138,34 @@ mod tests {
         // The second was demoted and promoted again, the third demoted, the fourth promoted.
         let voters = BTreeMap::from([(RaftId(1), member(0)), (RaftId(2), member(1)), (RaftId(3), member(2))]);
         let expected = [
-            MembershipChange::Add(RaftId(4), member(3)),
             MembershipChange::Remove(RaftId(2)),
             MembershipChange::Remove(RaftId(3)),
+            MembershipChange::Add(RaftId(4), member(3)),
         ];
         assert_eq!(membership_changes(&testbed.state, &voters), expected);
 
         let mut moved = voters.clone();
         moved.insert(RaftId(1), RaftMember { node: nodes[0], addr: "192.0.2.1:2377".into() });
         assert_eq!(
-            membership_changes(&testbed.state, &moved)[0],
+            membership_changes(&testbed.state, &moved)[2],
             MembershipChange::Add(RaftId(1), member(0)),
             "it has another address"
         );
         let settled =
             BTreeMap::from([(RaftId(1), member(0)), (RaftId(5), member(1)), (RaftId(4), member(3))]);
         assert_eq!(membership_changes(&testbed.state, &settled), []);
+        assert_eq!(vote_problems(&testbed.state, &settled), [""; 0]);
+
+        let problems = vote_problems(&testbed.state, &voters).join("\n");
+        for expected in ["n3 is no longer a manager", "n2 has no vote", "n4 has no vote"] {
+            assert!(problems.contains(expected), "{problems}");
+        }
+
+        testbed.alter(nodes[3], |node| node.status = NodeStatus::Unknown);
+        assert_eq!(
+            membership_changes(&testbed.state, &voters),
+            expected[..2],
+            "n4 has never reached the leader"
+        );
     }
 }

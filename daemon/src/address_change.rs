@@ -1,14 +1,16 @@
-//! Handles a change of the machine's address, by DHCP or a move to another network, while it is a member of a
+//! Handles a change of the machine's address, by DHCP, a move or a command, while it is a member of a
 //! cluster: the member restarts with the new address, and the leader tells the other nodes.
 
 use crate::member::Member;
 use crate::membership::{Daemon, Membership};
-use anyhow::Result;
-use rswarm_base::address::{changed_address, is_local, with_address};
-use rswarm_base::handover;
+use anyhow::{Context, Result, ensure};
+use rswarm_base::address::{changed_address, check_family, is_local, with_address};
+use rswarm_base::identity::Identity;
+use rswarm_base::rpc::addresses::ADDRESS_IN_USE_PERIOD;
+use rswarm_base::{config, handover};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
@@ -61,11 +63,91 @@ pub async fn restart_if_changed(daemon: &Arc<Daemon>) -> Result<()> {
     let identity = member.identity();
     let Some(next) = changed_address(&identity) else { return Ok(()) };
     tracing::warn!(before = identity.advertise_addr, now = %next, "this machine's address has changed");
-    restart_member(daemon, &member, next).await
+    restart_member(daemon, &member, |identity| with_address(identity, next)).await
+}
+
+/// Advertises another address. If the node was connected and is not afterward, it returns to the previous address, because
+/// a mistake on a manager could end the quorum.
+pub async fn advertise(daemon: &Arc<Daemon>, value: &str) -> Result<SocketAddr> {
+    let member = daemon.member()?;
+    let before = member.identity();
+    let previous: SocketAddr =
+        before.advertise_addr.parse().context("the stored advertise address is invalid")?;
+    let listen: SocketAddr = before.listen_addr.parse().context("the stored listen address is invalid")?;
+    let next = config::advertise_addr(value, listen.port())?;
+    if next == previous {
+        return Ok(next);
+    }
+    check_family(listen, next)?;
+
+    let contacts = Contacts::of(&member);
+    let advertises_own = is_local(&next.to_string());
+    let change = async {
+        restart_member(daemon, &member, |identity| {
+            with_address(Identity { advertises_own, ..identity }, next)
+        })
+        .await?;
+        contacts.wait_until_restored(&*daemon.member()?).await
+    };
+    let Err(error) = change.await else { return Ok(next) };
+
+    let restore = |identity| Identity {
+        advertises_own: before.advertises_own,
+        listen_addr: before.listen_addr,
+        ..with_address(identity, previous)
+    };
+    match daemon.membership() {
+        Membership::Active(member) => restart_member(daemon, &member, restore).await?,
+        // The daemon keeps trying to start the member from this file.
+        Membership::Failed(_) => restore(member.identity()).save(&daemon.host_services.config.state_dir)?,
+        Membership::Inactive | Membership::Locked => return Err(error),
+    }
+    Err(error.context(format!("{next} does not work, so this node keeps {previous}")))
+}
+
+/// Whom a node is in contact with.
+struct Contacts {
+    has_leader: bool,
+    /// The number of other managers that reach this one.
+    callers: usize,
+}
+
+impl Contacts {
+    fn of(member: &Member) -> Self {
+        Self {
+            has_leader: member.agent().time_since_contact().is_some_and(|age| age < ADDRESS_IN_USE_PERIOD),
+            callers: member.dialer().addresses().recent_callers(ADDRESS_IN_USE_PERIOD),
+        }
+    }
+
+    async fn wait_until_restored(&self, member: &Member) -> Result<()> {
+        const TIMEOUT: Duration = Duration::from_secs(15);
+        let started_at = Instant::now();
+        if self.callers > 0 {
+            // The others go on calling the previous address for one period and a ping, and their calls count for another.
+            tokio::time::sleep(ADDRESS_IN_USE_PERIOD * 3).await;
+        }
+        loop {
+            let now = Self::of(member);
+            let problem = if now.callers < self.callers {
+                "the other managers cannot reach it".into()
+            } else if self.has_leader && !now.has_leader {
+                member.agent().rejection_reason().unwrap_or_else(|| "the leader does not respond".into())
+            } else {
+                return Ok(());
+            };
+            ensure!(started_at.elapsed() < TIMEOUT, problem);
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    }
 }
 
 /// Stops this node's cluster components and restarts them with the new address. Containers keep running.
-async fn restart_member(daemon: &Arc<Daemon>, member: &Arc<Member>, next: SocketAddr) -> Result<()> {
+async fn restart_member(
+    daemon: &Arc<Daemon>,
+    member: &Arc<Member>,
+    change: impl FnOnce(Identity) -> Identity,
+) -> Result<()> {
     let changing = daemon.membership_lock.lock().await;
     let is_same = matches!(daemon.membership(), Membership::Active(now) if Arc::ptr_eq(&now, member));
     if !is_same {
@@ -78,9 +160,12 @@ async fn restart_member(daemon: &Arc<Daemon>, member: &Arc<Member>, next: Socket
             "cannot hand over sockets; connections will be refused briefly"
         );
     }
-    let identity = with_address(member.identity(), next);
+    let identity = change(member.identity());
     let saved = identity.save(&daemon.host_services.config.state_dir);
-    daemon.set_membership(Membership::Failed(format!("this machine's address has changed to {next}")));
+    daemon.set_membership(Membership::Failed(format!(
+        "this machine's address has changed to {}",
+        identity.advertise_addr
+    )));
     drop(changing);
     daemon.restart_from_identity().await;
     saved

@@ -146,7 +146,7 @@ impl Member {
             (None, None) => None,
         };
         let (member_status, status_receiver) =
-            watch::channel(manager_role::member_status(&identity, lost.is_some()));
+            watch::channel(manager_role::member_status(&state_dir, &identity, lost.is_some()));
         let agent = Agent::start(agent::AgentConfig {
             host_services: host_services.clone(),
             node,
@@ -521,7 +521,12 @@ impl FindLeader for Member {
 }
 
 fn no_leader_error(manager: &Manager) -> Status {
-    let managers = manager.cluster().state().nodes().filter(|node| node.role == Role::Manager).count();
+    let managers = manager.cluster().log().status().voters.len();
+    if managers == 0 || manager.cluster().log().member_with_leader().is_some() {
+        return Status::unavailable(
+            "this manager has no contact with the leader: run the command on another one (see `rswarm status`)",
+        );
+    }
     Status::unavailable(format!(
         "the cluster has no leader: more than half of its {managers} managers must be online and reach each \
          other; containers keep running (see `rswarm status`)"

@@ -105,7 +105,7 @@ pub(crate) async fn join(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
 }
 
 pub(crate) async fn leave(api: &Api, call: &Call) -> Result<Reply, Failure> {
-    let request = pb::LeaveRequest { force: call.query_flag("force"), keep_volumes: false };
+    let request = pb::LeaveRequest { force: call.query_flag("force"), ..Default::default() };
     match api.client().local.leave(request).await {
         Ok(_) => Ok(Reply::empty(StatusCode::OK)),
         // Map the rejection to 503 only without `force`, because Docker's SDK treats 503 as success for a forced leave.

@@ -3,7 +3,7 @@
 use crate::testbed::Testbed;
 use anyhow::{Context, Result};
 use futures_util::{StreamExt, TryStreamExt};
-use rswarm::api::local::request_join;
+use rswarm::api::local::JoinAttempt;
 use rswarm_agent::MemberStatus;
 use rswarm_agent::SessionMessage;
 use rswarm_agent::session::{KnownManagers, Outbox, Session};
@@ -133,7 +133,7 @@ impl Fleet {
             availability: pb::Availability::Active.into(),
             description: Some((&description).into()),
         };
-        let issued = request_join(addrs, token, request).await?;
+        let issued = JoinAttempt::new(addrs, token).request_certificate(request).await?;
         let credentials = Credentials::new(&issued.cert_pem, &issued.ca_pem, &key_pem)?;
         let addresses = issued.managers.iter().map(|manager| ManagerAddr {
             node: manager.node_id.clone(),
@@ -145,10 +145,11 @@ impl Fleet {
         let outbox = Outbox::default();
         let epoch = ClusterEpoch(issued.epoch);
         let (member_status, member_status_rx) =
-            watch::channel(MemberStatus { epoch, member_id: 0, is_log_lost: false });
+            watch::channel(MemberStatus { epoch, member_id: 0, log_loss: None });
         let session = Session {
             dialer: Arc::new(Dialer::new(credentials, issued.cluster_id.clone())?),
             outbox: outbox.clone(),
+            disk_counter: Default::default(),
             message_tx,
             managers: Arc::new(Mutex::new(managers)),
             build_hello: Box::new(move || {

@@ -12,7 +12,7 @@ use rswarm_control::assignment::Assignment;
 use rswarm_control::endpoints::EndpointTable;
 use rswarm_control::model::{Description, Desired, Health, NodeStatus, Observed, Role};
 use rswarm_control::{Change, Heartbeats, NewTask, NodeId, Proposal, Report, State, TaskId, Timestamp};
-use rswarm_control::{ControlLoop, root_ca, tick};
+use rswarm_control::{ControlLoop, membership, root_ca, tick};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -377,8 +377,8 @@ impl World {
                 );
             }
             // A leader that was replaced without noticing may not know a node that has joined since: only a
-            // node that was removed is told so.
-            Err(Rejection::Denied(_)) if replica.state.removed_at(node).is_some() => {
+            // node that has left or was removed is told so.
+            Err(Rejection::Denied(_)) if membership::has_departed(&replica.state, node) => {
                 self.send_to_node(stream, ManagerMessage::Removed);
             }
             Ok(_) | Err(_) => self.close_stream(stream),

@@ -36,6 +36,13 @@ pub(super) struct Log {
     recent: VecDeque<State>,
 }
 
+impl Log {
+    /// Whether all proposals are committed.
+    pub(super) fn is_idle(&self) -> bool {
+        self.tail.is_empty()
+    }
+}
+
 #[derive(Clone)]
 pub(super) struct Entry {
     pub proposal: Arc<Proposal>,
@@ -88,9 +95,12 @@ impl World {
     }
 
     /// The voters that a voter can reach in both directions, including itself.
-    fn reachable_voters(&self, m: MachineIndex) -> Vec<MachineIndex> {
+    pub(super) fn reachable_voters(&self, m: MachineIndex) -> Vec<MachineIndex> {
         let is_reachable = |other: &MachineIndex| {
-            self.is_running(*other) && self.reach_each_other(m, *other) && self.can_replicate(m, *other)
+            self.machines[*other].replica.is_some()
+                && self.is_running(*other)
+                && self.reach_each_other(m, *other)
+                && self.can_replicate(m, *other)
         };
         self.log.voters.values().copied().filter(is_reachable).collect()
     }
@@ -425,13 +435,7 @@ impl World {
         self.log.membership_at = self.now + 500;
         let Some(replica) = self.machines[leader].replica.as_ref() else { return };
         let state = &replica.state;
-        let to_member = |(member_id, m): (&RaftId, &MachineIndex)| {
-            let node = self.machines[*m].node.unwrap_or(NodeId(0));
-            let addr = state.node(node).map(|node| node.addr.clone()).unwrap_or_default();
-            (*member_id, membership::RaftMember { node, addr })
-        };
-        let voters = self.log.voters.iter().map(to_member).collect();
-        for step in membership::membership_changes(state, &voters) {
+        for step in membership::membership_changes(state, &self.voters(state)) {
             let done = match step {
                 membership::MembershipChange::Add(member_id, member) => {
                     self.add_voter(leader, member_id, member.node)
@@ -442,6 +446,16 @@ impl World {
                 return;
             }
         }
+    }
+
+    /// The voters, with their addresses in `state`.
+    pub(super) fn voters(&self, state: &State) -> membership::Voters {
+        let to_member = |(member_id, m): (&RaftId, &MachineIndex)| {
+            let node = self.machines[*m].node.unwrap_or(NodeId(0));
+            let addr = state.node(node).map(|node| node.addr.clone()).unwrap_or_default();
+            (*member_id, membership::RaftMember { node, addr })
+        };
+        self.log.voters.iter().map(to_member).collect()
     }
 
     /// Adds a voter, if its machine can be reached.

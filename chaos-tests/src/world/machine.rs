@@ -424,6 +424,10 @@ impl World {
             && self.machines[manager].power == Power::On
             && self.handshake(m, manager, ConnectionKind::Session);
         if !reached || self.machines[manager].replica.is_none() {
+            // A former manager tells the caller what it knows.
+            if reached && self.machines[manager].agent.has_session() {
+                self.machines[m].agent.known_managers = self.machines[manager].agent.known_managers.clone();
+            }
             self.machines[m].agent.leader = None;
             return self.schedule(wait, Event::FindLeader { m, boot, tries: tries + 1 });
         }

@@ -16,6 +16,7 @@ mod http;
 mod leader;
 mod log;
 mod machine;
+mod membership;
 mod namespaces;
 mod node_views;
 mod operations;
@@ -120,11 +121,13 @@ pub enum InjectedBug {
     IgnoresPauses,
     /// After a clock that was ahead, the cluster's time stands still until the others have caught up.
     TimeStops,
+    /// The leader demotes and removes managers without regard to the quorum.
+    UnguardedQuorum,
 }
 
 impl InjectedBug {
     /// All injectable bugs.
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 21] = [
         Self::StaleAssignment,
         Self::DeafToSilence,
         Self::DoubleCreate,
@@ -145,6 +148,7 @@ impl InjectedBug {
         Self::OrdersAnew,
         Self::IgnoresPauses,
         Self::TimeStops,
+        Self::UnguardedQuorum,
     ];
 }
 
@@ -233,47 +237,114 @@ enum Event {
     /// Renews leases, holds elections, and lets managers catch up.
     Raft,
     /// The leader of a term sends its entries, and counts the managers that have them.
-    Replicate { m: MachineIndex, term: u64 },
+    Replicate {
+        m: MachineIndex,
+        term: u64,
+    },
     /// A follower receives entries.
-    Deliver { m: MachineIndex, boot: u64, upto: usize },
+    Deliver {
+        m: MachineIndex,
+        boot: u64,
+        upto: usize,
+    },
     /// The leader runs a reconcile pass.
-    Reconcile { m: MachineIndex, term: u64, pass: u64 },
+    Reconcile {
+        m: MachineIndex,
+        term: u64,
+        pass: u64,
+    },
     /// The leader sends its nodes their changes.
-    Push { m: MachineIndex, term: u64 },
+    Push {
+        m: MachineIndex,
+        term: u64,
+    },
     /// The leader proposes the reports that it has collected.
-    ProposeReports { m: MachineIndex, term: u64 },
+    ProposeReports {
+        m: MachineIndex,
+        term: u64,
+    },
     /// A node looks for the leader.
-    FindLeader { m: MachineIndex, boot: u64, tries: u64 },
+    FindLeader {
+        m: MachineIndex,
+        boot: u64,
+        tries: u64,
+    },
     /// A node sends a heartbeat, and checks whether the leader still responds.
-    Heartbeat { m: MachineIndex, boot: u64 },
+    Heartbeat {
+        m: MachineIndex,
+        boot: u64,
+    },
     /// A stream may have a message to deliver.
-    Flush { stream: u64, up: bool },
+    Flush {
+        stream: u64,
+        up: bool,
+    },
     /// The executor has finished a step.
-    Step { m: MachineIndex, boot: u64, task: TaskId, generation: u64, done: Done },
+    Step {
+        m: MachineIndex,
+        boot: u64,
+        task: TaskId,
+        generation: u64,
+        done: Done,
+    },
     /// The executor reports a container's state to the daemon.
-    Observe { m: MachineIndex, boot: u64, task: TaskId, observation: Observation },
+    Observe {
+        m: MachineIndex,
+        boot: u64,
+        task: TaskId,
+        observation: Observation,
+    },
     /// A daemon probes a container.
-    Probe { m: MachineIndex, boot: u64, task: TaskId },
+    Probe {
+        m: MachineIndex,
+        boot: u64,
+        task: TaskId,
+    },
     /// A container exits.
-    Exit { m: MachineIndex, power: u64, task: TaskId, code: i32 },
+    Exit {
+        m: MachineIndex,
+        power: u64,
+        task: TaskId,
+        code: i32,
+    },
     /// A container's lease may have expired.
-    Lease { m: MachineIndex, power: u64, task: TaskId },
+    Lease {
+        m: MachineIndex,
+        power: u64,
+        task: TaskId,
+    },
     /// A daemon starts.
-    Boot { m: MachineIndex, power: bool },
+    Boot {
+        m: MachineIndex,
+        power: bool,
+    },
     /// The user makes a request.
     User,
     /// The user's request is tried again.
-    SendRequest { request: u64 },
+    SendRequest {
+        request: u64,
+    },
     /// A fault happens.
     Fault,
+    Membership,
     /// A fault of the network ends.
-    RepairNetwork { cut: u64 },
+    RepairNetwork {
+        cut: u64,
+    },
     /// A machine that has left is switched off when it is empty.
-    Gone { m: MachineIndex },
+    Gone {
+        m: MachineIndex,
+    },
     /// A machine that is shutting down checks whether its tasks have stopped.
-    ShutDown { m: MachineIndex, boot: u64 },
+    ShutDown {
+        m: MachineIndex,
+        boot: u64,
+    },
     /// A node asks for a new certificate.
-    Renew { m: MachineIndex, boot: u64 },
+    Renew {
+        m: MachineIndex,
+        boot: u64,
+    },
     /// An operation happens.
     Operate,
     /// The user changes an HTTP setting.
@@ -281,7 +352,11 @@ enum Event {
     /// Leaders check for certificates that are due.
     Certificates,
     /// A leader continues the order for a host's certificate.
-    Order { m: MachineIndex, term: u64, host: String },
+    Order {
+        m: MachineIndex,
+        term: u64,
+        host: String,
+    },
     /// The user changes a cron job or a backup policy.
     Schedules,
     /// A backup makes progress.
@@ -291,7 +366,10 @@ enum Event {
     /// A clock is stepped.
     Clock,
     /// NTP corrects the clock of a machine that has booted.
-    TimeServer { m: MachineIndex, power: u64 },
+    TimeServer {
+        m: MachineIndex,
+        power: u64,
+    },
 }
 
 /// The whole state of a run.
@@ -388,6 +466,7 @@ impl World {
         }
         self.start_schedules();
         self.start_delivery();
+        self.start_membership_changes();
         self.clocks = clocks::fault_rng(self.seed, &self.options);
         if self.clocks.is_some() {
             self.schedule(1_000, Event::Clock);
@@ -518,6 +597,7 @@ impl World {
             Event::Boot { m, power } => self.boot(m, power),
             Event::User => self.record_action(Self::make_user_request),
             Event::SendRequest { request } => self.send_request(request),
+            Event::Membership => self.tick_membership(),
             Event::Fault => self.record_action(Self::inject_fault),
             Event::RepairNetwork { cut } => {
                 if self.cuts.remove(&cut).is_some() {

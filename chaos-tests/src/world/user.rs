@@ -2,6 +2,7 @@
 
 use super::leader::Ticket;
 use super::machine::{Image, Machine, Power};
+use super::membership::QuorumCheck;
 use super::schedules::DATABASE;
 use super::{Event, InjectedBug, MachineIndex, World};
 use crate::invariants;
@@ -90,7 +91,7 @@ impl World {
         m
     }
 
-    fn join(&mut self, role: Role) {
+    pub(super) fn join(&mut self, role: Role) {
         self.numbered_join(role);
     }
 
@@ -165,11 +166,14 @@ impl World {
                 self.requests.remove(&number);
             }
             Ok((changes, response)) => {
-                self.propose(
-                    m,
-                    Proposal { changes, proposed_at: at },
-                    Ticket::User { request: number, response },
-                );
+                let proposal = Proposal { changes, proposed_at: at };
+                match self.check_quorum(m, &request, &proposal) {
+                    QuorumCheck::Passed => {
+                        self.propose(m, proposal, Ticket::User { request: number, response })
+                    }
+                    QuorumCheck::Rejected => drop(self.requests.remove(&number)),
+                    QuorumCheck::TryLater => self.schedule(100, Event::SendRequest { request: number }),
+                }
             }
             Err(rejected) => {
                 self.note(|| format!("rejected: {rejected}"));

@@ -8,7 +8,7 @@ use crate::cluster::{self, Cluster, container, eventually, scenario_with_default
 use anyhow::{Context, Result, ensure};
 
 /// Whether a node's status reports all managers as reachable.
-fn all_managers_reachable(cluster: &Cluster, node: &str, managers: usize) -> Result<bool> {
+pub fn all_managers_reachable(cluster: &Cluster, node: &str, managers: usize) -> Result<bool> {
     let status = cluster.ok(node, &["status"])?;
     ensure!(status.contains(&format!("{managers} of {managers} managers")), "{status}");
     Ok(true)

@@ -135,10 +135,10 @@ fn table_row(node: &Node, response: &pb::ListNodesResponse) -> Struct {
 fn manager_status(node: &Node, response: &pb::ListNodesResponse) -> &'static str {
     let id = node.id.to_string();
     match node.role {
-        Role::Worker => "",
-        Role::Manager if id == response.leader_id => "Leader",
-        Role::Manager if response.reachable_managers.contains(&id) => "Reachable",
-        Role::Manager => "Unreachable",
+        Role::Worker if !response.demoted_voters.contains(&id) => "",
+        _ if id == response.leader_id => "Leader",
+        _ if response.reachable_managers.contains(&id) => "Reachable",
+        _ => "Unreachable",
     }
 }
 

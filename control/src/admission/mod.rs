@@ -70,7 +70,7 @@ pub use data_guard::DataPolicy;
 pub use defaults::{apply_job_defaults, downgrade_to_on_failure, generate_name};
 pub use network_sharing::ShareAction;
 pub(crate) use network_sharing::{create_default_network, remove_namespace_networks};
-pub use node::{JoinRequest, NodeUpdate, SessionRequest};
+pub use node::{JoinRequest, NodeUpdate, SessionRequest, joined_node};
 pub use offline::EmptyCluster;
 pub(crate) use pending::activate_pending_spec;
 pub use profile::{LOG_BYTES_MIN, LOG_FILES_MAX, log_options, parse_log_size};
@@ -233,6 +233,16 @@ impl Request {
     #[must_use]
     pub fn with_abandon_data(self, abandons: bool) -> Self {
         if abandons { Self::WithData { policy: DataPolicy::Abandon, request: Box::new(self) } } else { self }
+    }
+
+    /// Whether the request demotes or removes a node, and so must pass [the quorum rule](crate::membership::Departure).
+    pub fn may_remove_voter(&self) -> bool {
+        match self {
+            Self::By { request, .. } | Self::WithData { request, .. } => request.may_remove_voter(),
+            Self::UpdateNode(update) => update.role == Some(Role::Worker),
+            Self::RemoveNode { .. } | Self::Leave { .. } => true,
+            _ => false,
+        }
     }
 
     fn data_policy(&self) -> DataPolicy {

@@ -9,7 +9,7 @@ use crate::model::{
     Availability, Description, Labels, Meta, Node, NodeStatus, Role, SecretString, Taint, Toleration,
 };
 use crate::root_ca;
-use crate::state::{Change, State};
+use crate::state::{Change, RequestId, State};
 use crate::support;
 use crate::time::Timestamp;
 use crate::{address_pools, allocator, conditions};
@@ -84,10 +84,26 @@ pub(super) fn join(state: &State, join: &JoinRequest, now: Timestamp) -> Admissi
 
 /// Verifies a machine's join token and returns the role that it grants.
 pub(super) fn verify_join_token(state: &State, join: &JoinRequest) -> Result<Role, Rejection> {
+    role_of_token(state, &join.secret)
+}
+
+/// The node that the join with this request ID has created, if it still exists. Only the machine that joined knows the ID.
+pub fn joined_node(
+    state: &State,
+    secret: &SecretString,
+    join: RequestId,
+) -> Result<Option<NodeId>, Rejection> {
+    role_of_token(state, secret)?;
+    let Some(RequestResult::Node(id)) = state.stored_response(join) else { return Ok(None) };
+    let created = state.node(id).filter(|node| Some(node.meta.created_at) == state.request_applied_at(join));
+    Ok(created.map(|node| node.id))
+}
+
+fn role_of_token(state: &State, secret: &SecretString) -> Result<Role, Rejection> {
     let cluster = state.cluster().ok_or_else(no_cluster_error)?;
     // Both comparisons always run, so that their timing reveals nothing.
-    let is_manager = constant_time_eq(&join.secret, &cluster.tokens.manager);
-    let is_worker = constant_time_eq(&join.secret, &cluster.tokens.worker);
+    let is_manager = constant_time_eq(secret, &cluster.tokens.manager);
+    let is_worker = constant_time_eq(secret, &cluster.tokens.worker);
     match (is_manager, is_worker) {
         (true, _) => Ok(Role::Manager),
         (false, true) => Ok(Role::Worker),
@@ -136,6 +152,9 @@ pub(super) fn open_session(state: &State, session: &SessionRequest) -> Admission
     let node = state
         .node(id)
         .ok_or_else(|| Rejection::Denied(format!("node {id} is not a member of this cluster")))?;
+    if node.status == NodeStatus::Left {
+        return Err(Rejection::Denied(format!("node {} has left the cluster", node.hostname)));
+    }
     check_hostname(&session.hostname)?;
     check_addr(&session.addr)?;
     // Check only a changed address: a node can keep its existing address even if it is inside a container network.

@@ -33,7 +33,7 @@ fn volume_problems(state: &State, listing: &VolumeListing) -> Vec<Problem> {
             command: LIST_COMMAND.into(),
         });
     };
-    if !volume.notice.is_empty() {
+    if !volume.notice.is_empty() && volume.state != VolumeState::Conflicted {
         let text = format!(
             "{what} {}; run `rswarm volume dismiss {name}` to acknowledge this{}",
             volume.notice,

@@ -195,6 +195,12 @@ impl Volume {
         let has_copy = |node: &&Arc<Node>| state.copies_on(node.id).any(|copy| copy.name == *name);
         let holders = || list(state.nodes().filter(has_copy).map(|node| &node.hostname));
         match self.state {
+            VolumeState::Conflicted if !self.notice.is_empty() => format!(
+                "{what} {}: accept a copy with `rswarm volume adopt {name} --node NODE`, or start empty with \
+                 `rswarm volume reset {name}`{}",
+                self.notice,
+                state.restore_hint(name)
+            ),
             VolumeState::Undecided | VolumeState::Conflicted => format!(
                 "cannot tell which copy of {what} is current, among those on {}: compare them with `rswarm volume ls \
                  --cluster`, and choose one with `rswarm volume adopt {name} --node NODE`",

@@ -95,6 +95,12 @@ impl VolumeContext<'_> {
                 Some((Volume { scope: VolumeScope::Node, state, ..volume }, false))
             }
             (VolumeScope::Single, VolumeState::Placed) => self.reconcile_placed(volume),
+            // A reverted disk may predate the volume. Nobody has removed that copy.
+            (VolumeScope::Single, VolumeState::Conflicted)
+                if self.copies.is_empty() && !volume.notice.is_empty() =>
+            {
+                None
+            }
             (VolumeScope::Single, VolumeState::Conflicted) => self.copies.iter().all(is_removed).then(|| {
                 let (state, origin) = (VolumeState::Unplaced, VolumeOrigin::Unstamped);
                 let notice = "starts empty, because none of its copies is left".to_owned();

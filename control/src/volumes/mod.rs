@@ -8,6 +8,7 @@ pub(crate) mod deletion;
 mod homes;
 mod inventory;
 pub(crate) mod moves;
+mod reverts;
 mod switches;
 mod warnings;
 
@@ -18,6 +19,7 @@ pub use inventory::{
     used_by_other_owners,
 };
 pub(crate) use inventory::{find, volumes_needed_on};
+pub use reverts::hold_reverted_volumes;
 pub(crate) use switches::describe_renamed_volume;
 pub use switches::switch_warnings;
 pub use warnings::missing_data_warnings;

@@ -8,6 +8,7 @@ pub mod containers;
 mod contents;
 mod copy;
 mod directory_replica;
+mod disk_counter;
 mod enter;
 mod environment;
 mod event_loop;
@@ -94,7 +95,7 @@ const MESSAGE_QUEUE_CAPACITY: usize = 64;
 /// How long a node that leaves the cluster waits for its containers to exit.
 const LEAVE_CLEANUP_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub use session::MemberStatus;
+pub use session::{LogLoss, MemberStatus};
 
 /// A message from the session to the agent.
 #[allow(missing_docs, reason = "the names and types say it")]
@@ -224,7 +225,17 @@ impl Agent {
         let (outbox, reconnect) = (Outbox::default(), Arc::new(Notify::new()));
         let hello_host = host_services.clone();
         let copies = NodeVolumes::new(host_services.volumes.clone(), executor.clone(), assignment.clone());
+        let counter_path = dir.join("disk-counter");
+        let disk_counter = disk_counter::DiskCounter::load(&counter_path);
+        tracker.spawn(disk_counter.clone().run(
+            counter_path,
+            assignment.clone(),
+            contact.clone(),
+            stop.clone(),
+        ));
+        let instance = u64::from_le_bytes(rswarm_proto::secret::random_bytes());
         let session = Session {
+            disk_counter,
             dialer: dialer.clone(),
             outbox: outbox.clone(),
             message_tx: incoming_sender,
@@ -240,6 +251,7 @@ impl Agent {
                             ..(&rswarm_base::machine::describe(&hello_host, underlay).await).into()
                         }),
                         addr: my_addr.to_string(),
+                        instance,
                         ..Default::default()
                     }
                 })

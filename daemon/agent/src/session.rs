@@ -2,6 +2,7 @@
 //! tables. Rediscovers the leader whenever the session closes.
 
 use super::SessionMessage;
+use super::disk_counter::DiskCounter;
 use super::session_timing::{LEADER_TIMEOUT, RECONNECT_BACKOFF, SessionTiming};
 use anyhow::{Context, Result, bail};
 use futures_util::future::BoxFuture;
@@ -42,7 +43,8 @@ const SUPERSEDED_LIMIT: (usize, Duration) = (5, Duration::from_secs(60));
 const WAKE_CALLS_MAX: usize = 1_000;
 
 /// The status codes with which a reachable manager rejects a session.
-const REJECTION_CODES: [tonic::Code; 2] = [tonic::Code::FailedPrecondition, tonic::Code::InvalidArgument];
+const REJECTION_CODES: [tonic::Code; 3] =
+    [tonic::Code::Unauthenticated, tonic::Code::FailedPrecondition, tonic::Code::InvalidArgument];
 
 /// Outgoing messages for the leader. Each task's latest report is retained until the managers delete the task.
 #[derive(Clone, Default)]
@@ -250,6 +252,7 @@ impl KnownManagers {
 pub struct Session {
     pub dialer: Arc<Dialer>,
     pub outbox: Outbox,
+    pub disk_counter: DiskCounter,
     /// The agent's queue for messages from the leader.
     pub message_tx: mpsc::Sender<SessionMessage>,
     pub managers: Arc<Mutex<KnownManagers>>,
@@ -270,8 +273,17 @@ pub struct MemberStatus {
     pub epoch: ClusterEpoch,
     /// The node's Raft member ID; 0 for none.
     pub member_id: u64,
-    /// Whether the node's Raft log is lost or corrupt.
-    pub is_log_lost: bool,
+    /// Why the node's Raft log cannot be used, if it cannot.
+    pub log_loss: Option<LogLoss>,
+}
+
+/// How a manager has lost its Raft log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogLoss {
+    /// It is missing or corrupt.
+    Damaged,
+    /// The disk was reverted to an earlier state.
+    Reverted,
 }
 
 impl Session {
@@ -425,7 +437,8 @@ impl Session {
                         unconfirmed.pop_front();
                     }
                     last_heartbeat = Instant::now();
-                    let heartbeat = Up::Heartbeat(pb::Heartbeat { sequence, wall_ms: rswarm_base::clock::now().0 });
+                    let wall_ms = rswarm_base::clock::now().0;
+                    let heartbeat = Up::Heartbeat(pb::Heartbeat { sequence, wall_ms, disk_counter: self.disk_counter.get() });
                     outgoing_tx.try_send(pb::FromNode { what: Some(heartbeat) }).context("the connection is stalled")?;
                 }
                 Ok(()) = member_status.changed() => {
@@ -479,12 +492,14 @@ impl Session {
     }
 
     async fn hello_message(&self, member_status: MemberStatus) -> Up {
-        let MemberStatus { epoch, member_id, is_log_lost: lost } = member_status;
+        let MemberStatus { epoch, member_id, log_loss } = member_status;
         let hello = (self.build_hello)().await;
         Up::Hello(pb::Hello {
             epoch: epoch.0,
             member_id,
-            member_id_lost: lost,
+            member_id_lost: log_loss.is_some(),
+            log_reverted: log_loss == Some(LogLoss::Reverted),
+            disk_counter: self.disk_counter.get(),
             follows_updates: true,
             follows_steps: true,
             ..hello
@@ -545,7 +560,8 @@ impl Session {
                 Ok(SessionOutcome::Outdated)
             }
             Reason::Superseded => Ok(SessionOutcome::Superseded(rejection.message)),
-            Reason::Removed => {
+            // A clone stops its containers too, because the original runs the same tasks.
+            Reason::Removed | Reason::Duplicate => {
                 self.report_fatal_rejection(true, rejection.message).await;
                 Ok(SessionOutcome::PermanentlyRejected)
             }
@@ -562,8 +578,8 @@ impl Session {
 /// The times at which this node's session was superseded by a newer session.
 ///
 /// The newer session can be an abandoned attempt by this same daemon, delayed by a broken link; reconnecting fixes
-/// that. Two daemons with the same identity supersede each other repeatedly, and the daemon that started first detects
-/// this first and gives up.
+/// that. Two daemons that the leader cannot tell apart supersede each other repeatedly, until one detects this and
+/// gives up.
 #[derive(Default)]
 struct SupersededHistory(VecDeque<Instant>);
 

@@ -4,6 +4,7 @@ use crate::config;
 use crate::identity::Identity;
 use crate::rpc::listen;
 use anyhow::{Context, Result};
+use rswarm_proto::v1 as pb;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 use tokio::net::TcpListener;
@@ -52,6 +53,21 @@ pub fn check_family(listen: SocketAddr, advertise: SocketAddr) -> Result<()> {
     Ok(())
 }
 
+/// A warning about an advertised address that this machine does not have, which is right only behind NAT.
+pub fn foreign_address_warning(advertise: SocketAddr) -> Option<pb::MachineCheck> {
+    let ip = advertise.ip();
+    let is_foreign = !(ip.is_unspecified() || ip.is_loopback() || is_local(&advertise.to_string()));
+    is_foreign.then(|| pb::MachineCheck {
+        name: "address".into(),
+        outcome: pb::machine_check::Outcome::Warning.into(),
+        message: format!("this machine does not have the advertised address {ip}"),
+        fix: format!(
+            "behind NAT, forward TCP and UDP port {}; otherwise run `rswarm rejoin --advertise-addr ADDRESS`",
+            advertise.port()
+        ),
+    })
+}
+
 fn interface_addresses() -> Result<Vec<IpAddr>> {
     let interfaces = nix::ifaddrs::getifaddrs().context("cannot list this machine's addresses")?;
     let ip = |address: nix::sys::socket::SockaddrStorage| {
@@ -92,6 +108,7 @@ pub fn with_address(mut identity: Identity, next: SocketAddr) -> Identity {
     let ip = |addr: &str| addr.parse::<SocketAddr>().map(|addr| addr.ip());
     if let (Ok(listens), Ok(old_ip)) = (identity.listen_addr.parse::<SocketAddr>(), ip(&before))
         && listens.ip() == old_ip
+        && (identity.advertises_own || next.ip().is_loopback())
     {
         identity.listen_addr = SocketAddr::new(next.ip(), listens.port()).to_string();
     }

@@ -2,6 +2,7 @@
 
 mod id_lock;
 mod views;
+mod voters;
 
 use super::load::LoadMonitor;
 use arc_swap::ArcSwap;
@@ -41,6 +42,8 @@ pub struct Cluster {
     /// Lets one new request at a time run admission, so that a burst of requests cannot occupy all runtime threads.
     admission_lock: Arc<Mutex<()>>,
     object_locks: Arc<[Mutex<()>; OBJECT_LOCKS]>,
+    /// Held from the quorum check of a request until it is committed.
+    departure_lock: Arc<Mutex<()>>,
     load: Arc<LoadMonitor>,
 }
 
@@ -113,6 +116,11 @@ pub enum WriteError {
         WRITE_TIMEOUT.as_secs()
     )]
     Timeout,
+    #[error(
+        "the node is no longer a manager, but its vote has not been removed yet: keep it running until `rswarm status` \
+         no longer reports that"
+    )]
+    StillVotes,
 }
 
 /// How long a read waits for a leader, in Raft heartbeat intervals.
@@ -157,7 +165,7 @@ impl From<WriteError> for Status {
             )),
             WriteError::Propose(_) | WriteError::Timeout => Status::unavailable(error.to_string()),
             WriteError::Stale => Status::aborted(error.to_string()),
-            WriteError::Level(_) => Status::failed_precondition(error.to_string()),
+            WriteError::Level(_) | WriteError::StillVotes => Status::failed_precondition(error.to_string()),
             WriteError::RequestResult => Status::internal(error.to_string()),
         }
     }
@@ -186,6 +194,7 @@ impl Cluster {
             id_allocation_lock: Arc::default(),
             admission_lock: Arc::default(),
             object_locks,
+            departure_lock: Arc::default(),
             load: Arc::default(),
         }
     }
@@ -268,6 +277,17 @@ impl Cluster {
     /// Executes a request idempotently. If a request with this ID was executed before, the original response is
     /// returned.
     pub async fn admit_once(
+        &self,
+        id: Option<RequestId>,
+        request: &Request,
+    ) -> Result<(RequestResult, u64), WriteError> {
+        if request.may_remove_voter() {
+            return Box::pin(self.admit_departure(id, request)).await;
+        }
+        self.execute(id, request).await
+    }
+
+    async fn execute(
         &self,
         id: Option<RequestId>,
         request: &Request,

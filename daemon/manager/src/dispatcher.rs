@@ -1,9 +1,11 @@
 //! The leader's side of the nodes' sessions: sends assignments and tables to the nodes, and receives their
 //! reports.
 
+mod machines;
 mod queue;
 mod session;
 
+pub(super) use machines::Machines;
 pub(super) use queue::ADMISSIONS_MAX;
 
 use super::cluster::{Cluster, WriteError};
@@ -15,8 +17,9 @@ use bytes::Bytes;
 use prost::Message;
 use rswarm_base::clock;
 use rswarm_base::rpc::{self, Reply, access, stream_from_channel};
-use rswarm_control::admission::{self, Rejection, RequestResult};
+use rswarm_control::admission::{self, RequestResult};
 use rswarm_control::ids::{NodeId, RaftId};
+use rswarm_control::membership;
 use rswarm_control::model::Role;
 use rswarm_control::state::{Change, Report, State};
 use rswarm_proto::v1 as pb;
@@ -164,12 +167,17 @@ fn is_change(state: &State, report: &Report) -> bool {
 /// The gRPC service `Dispatcher`.
 pub struct Dispatcher {
     manager: Arc<dyn Fn() -> Option<Arc<Manager>> + Send + Sync>,
+    known_managers: Box<dyn Fn() -> Option<pb::ManagerList> + Send + Sync>,
 }
 
 impl Dispatcher {
-    /// Creates the service. `manager` returns the manager currently running on this node, if any.
-    pub fn new(manager: Arc<dyn Fn() -> Option<Arc<Manager>> + Send + Sync>) -> Self {
-        Self { manager }
+    /// Creates the service. `manager` returns the manager currently running on this node, if any. Otherwise callers
+    /// are sent to the `known_managers`.
+    pub fn new(
+        manager: Arc<dyn Fn() -> Option<Arc<Manager>> + Send + Sync>,
+        known_managers: Box<dyn Fn() -> Option<pb::ManagerList> + Send + Sync>,
+    ) -> Self {
+        Self { manager, known_managers }
     }
 }
 
@@ -184,7 +192,13 @@ type SessionSender = mpsc::Sender<Result<Box<Down>, Status>>;
 impl pb::dispatcher_server::Dispatcher for Dispatcher {
     async fn session(&self, request: Request<Streaming<pb::FromNode>>) -> Reply<Stream> {
         let node = access::calling_node(&request)?;
-        let manager = (self.manager)().ok_or_else(|| Status::unavailable("this node is not a manager"))?;
+        let Some(manager) = (self.manager)() else {
+            // The caller was away while this node was demoted, and may know none of the current managers.
+            let text = "this node is not a manager";
+            let list = (self.known_managers)().ok_or_else(|| Status::unavailable(text))?;
+            let rejection = rejection_message(pb::rejection::Reason::NotLeader, text);
+            return Ok(finite_stream(vec![Down::Managers(list), rejection]));
+        };
         let mut incoming = request.into_inner();
         let Some(leadership) = manager.leadership().filter(|_| reaches_quorum(&manager)) else {
             return Ok(redirect_to_leader(manager, node, incoming));
@@ -277,33 +291,27 @@ async fn open(
         .try_into()
         .map_err(|error| Status::invalid_argument(format!("hello.description.{error}")))?;
     let state = manager.cluster().state();
-    if state.removed_at(node).is_none()
-        && let Some(rejection) = check_epoch(manager.cluster().log().status().epoch, hello)?
-    {
+    if membership::has_departed(&state, node) {
+        if manager.cluster().is_raft_member(node) {
+            return Err(Status::unavailable("this node's vote is being removed"));
+        }
+        let text = match state.removed_at(node) {
+            Some(_) => "this node was removed from the cluster",
+            None => "this node has left the cluster",
+        };
+        return Ok(Err(rejection_message(pb::rejection::Reason::Removed, text)));
+    }
+    if let Some(rejection) = check_epoch(manager.cluster().log().status().epoch, hello)? {
         return Ok(Err(rejection));
     }
-    let existing = match state.node(node) {
-        Some(existing) => existing,
-        None if state.removed_at(node).is_some() => {
-            return Ok(Err(rejection_message(
-                pb::rejection::Reason::Removed,
-                "this node was removed from the cluster",
-            )));
-        }
-        // Return a retryable error, because this manager's state may be stale if it has lost leadership without
-        // noticing.
-        None => return Err(Status::unavailable("this manager does not know the node yet")),
-    };
+    // Return a retryable error, because this manager's state may be stale if it has lost leadership without noticing.
+    let existing =
+        state.node(node).ok_or_else(|| Status::unavailable("this manager does not know the node yet"))?;
     let addr = if hello.addr.is_empty() { existing.addr.clone() } else { hello.addr.clone() };
     let session = admission::SessionRequest { node, hostname: hello.hostname.clone(), addr, description };
     match manager.cluster().admit(&admission::Request::OpenSession(session)).await {
         Ok((RequestResult::Session { epoch }, index)) => Ok(Ok((epoch, index))),
         Ok(_) => Err(Status::internal("unexpected response to a request to open a session")),
-        Err(WriteError::Rejected(Rejection::Denied(text)))
-            if manager.cluster().state().removed_at(node).is_some() =>
-        {
-            Ok(Err(rejection_message(pb::rejection::Reason::Removed, &text)))
-        }
         Err(error) => Err(error.into()),
     }
 }
@@ -344,7 +352,21 @@ async fn replace_lost_member(manager: &Manager, node: NodeId, hello: &pb::Hello)
     let lost = hello.member_id_lost && existing.raft == reported;
     if existing.role == Role::Manager && (lacks_member_id || lost) {
         tracing::warn!(%node, hostname = %existing.hostname, "assigning a new Raft member ID to a manager that has no log");
+        if hello.log_reverted {
+            hold_reverted_volumes(manager, node).await?;
+        }
         manager.cluster().admit(&admission::Request::Reseat { node, lost: reported }).await?;
+    }
+    Ok(())
+}
+
+async fn hold_reverted_volumes(manager: &Manager, node: NodeId) -> Result<(), WriteError> {
+    let state = manager.cluster().state();
+    let changes = rswarm_control::volumes::hold_reverted_volumes(&state, node);
+    tracing::warn!(%node, volumes = changes.len(), "the node's disk was reverted to an earlier state");
+    if !changes.is_empty() {
+        let now = clock::cluster_time_after(state.cluster_time());
+        manager.cluster().commit(changes, now).await?.ok_or(WriteError::Stale)?;
     }
     Ok(())
 }

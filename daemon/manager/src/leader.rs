@@ -1,20 +1,21 @@
 //! The leader's loop: read the state, decide (`control::tick`), propose, and sleep until something changes.
 //! All state that the next leader needs is in the Raft log.
 
+mod membership;
 mod reception;
 mod wall_time;
+
+pub use membership::reconcile_membership;
 
 use super::cluster::{Cluster, WriteError};
 use super::leader_hint;
 use super::threads;
 use rswarm_base::clock;
-use rswarm_control::ids::{NodeId, RaftId};
+use rswarm_control::ids::NodeId;
 use rswarm_control::liveness::{Heartbeats, SUSPECT_AFTER};
-use rswarm_control::membership::{self, MembershipChange};
 use rswarm_control::state::State;
 use rswarm_control::time::Timestamp;
 use rswarm_control::{ControlLoop, Plan};
-use rswarm_raft::{Member, MemberRole, RaftId as RaftMember};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -42,8 +43,6 @@ const RECONNECT_RATE: (usize, Duration) = (500, Duration::from_millis(2));
 /// After this long without a leader, nodes also try unresponsive managers, so a new leader gives them extra time to
 /// reconnect. Longer than a normal election.
 const LEADERLESS_THRESHOLD: Duration = Duration::from_secs(2);
-/// How long a new manager may take to catch up before another attempt.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Tracks the nodes' heartbeats, in memory only.
 pub struct HeartbeatMonitor {
@@ -274,69 +273,6 @@ pub(super) async fn wait_for_change(cluster: &Cluster, mut previous: Arc<State>)
 
 fn time_until(at: Timestamp, now: Timestamp) -> Duration {
     Duration::from_millis(at.0.saturating_sub(now.0))
-}
-
-/// Reconciles Raft membership with the managers' roles, one change at a time, until `stop`.
-pub async fn reconcile_membership(cluster: Cluster, stop: CancellationToken) {
-    let mut watch = cluster.view().watch();
-    // The number of failed attempts since the last change.
-    let mut failures = 0;
-    loop {
-        watch.mark_unchanged();
-        let mut steps = membership_steps(&cluster);
-        let idle = steps.is_empty();
-        let step = (!idle).then(|| steps.swap_remove(failures % steps.len()));
-        let failed = match step {
-            None => false,
-            Some(MembershipChange::Add(id, member_id)) => {
-                let member =
-                    Member { id: RaftMember(id.0), addr: member_id.addr, node: member_id.node.to_string() };
-                tracing::info!(node = %member.node, addr = %member.addr, "adding a manager");
-                tokio::select! {
-                    () = stop.cancelled() => return,
-                    added = cluster.log().add(member, MemberRole::Voter, CATCH_UP_TIMEOUT) => match added {
-                        Ok(()) => false,
-                        Err(error) => {
-                            tracing::warn!(%error, "cannot add the manager yet");
-                            true
-                        }
-                    }
-                }
-            }
-            Some(MembershipChange::Remove(id)) => {
-                let member_id = RaftMember(id.0);
-                tracing::info!(%member_id, "removing a manager");
-                tokio::select! {
-                    () = stop.cancelled() => return,
-                    removed = cluster.log().remove(member_id) => match removed {
-                        Ok(()) => false,
-                        Err(error) => {
-                            tracing::warn!(%error, "cannot remove the manager yet");
-                            true
-                        }
-                    }
-                }
-            }
-        };
-        failures = if failed { failures + 1 } else { 0 };
-        if idle || failed {
-            tokio::select! {
-                () = stop.cancelled() => return,
-                changed = watch.changed(), if !failed => if changed.is_err() { return },
-                () = tokio::time::sleep(Duration::from_millis(500)), if failed => {}
-            }
-        }
-    }
-}
-
-/// The pending Raft membership changes.
-fn membership_steps(cluster: &Cluster) -> Vec<MembershipChange> {
-    let status = cluster.log().status();
-    let voters = status.voters.iter().map(|voter| {
-        let node = voter.node.parse().unwrap_or(NodeId(0));
-        (RaftId(voter.id.0), membership::RaftMember { node, addr: voter.addr.clone() })
-    });
-    membership::membership_changes(&cluster.state(), &voters.collect())
 }
 
 #[cfg(test)]

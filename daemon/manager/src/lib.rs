@@ -97,6 +97,7 @@ pub struct Leadership {
     pub session_progress: Arc<session_progress::SessionProgress>,
     /// Limits how many node sessions are being recorded in the Raft log at once.
     session_permits: tokio::sync::Semaphore,
+    machines: dispatcher::Machines,
     /// The table deltas that the sessions send.
     pub tables: Arc<deltas::DeltaPublisher>,
     pub manager_list: watch::Receiver<Arc<manager_list::ManagerList>>,
@@ -326,6 +327,7 @@ async fn begin_leadership(
         stop,
         session_progress,
         session_permits: tokio::sync::Semaphore::new(dispatcher::ADMISSIONS_MAX),
+        machines: dispatcher::Machines::default(),
         tables,
         manager_list,
         reports,

@@ -20,8 +20,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ManagerList {
     managers: Vec<pb::Manager>,
-    /// The Raft member IDs of the voters, keyed by node ID.
-    voters: BTreeMap<String, u64>,
+    /// The Raft member IDs of the voters and learners, keyed by node ID.
+    members: BTreeMap<String, u64>,
     leader: String,
     epoch: u64,
     unlock_key: Option<SecretString>,
@@ -46,7 +46,7 @@ impl ManagerList {
                     behind_since_ms: 0,
                 })
                 .collect(),
-            voters: status.voters.iter().map(|voter| (voter.node.clone(), voter.id.0)).collect(),
+            members: status.members().map(|member| (member.node.clone(), member.id.0)).collect(),
             leader: leader_hint(&status).map(|leader| leader.node).unwrap_or_default(),
             epoch: status.epoch.0,
             unlock_key: state.cluster().and_then(|cluster| cluster.unlock_key.clone()),
@@ -58,10 +58,10 @@ impl ManagerList {
         }
     }
 
-    /// Builds the manager list to send to a node, including that node's role. A demoted voter stays a manager until it
+    /// Builds the manager list to send to a node, including that node's role. A demoted node stays a manager until it
     /// is removed from the Raft group, because the removal might need its vote.
     pub fn for_node(&self, name: &str, node: Option<&Node>) -> pb::ManagerList {
-        let (role, member_id) = match self.voters.get(name) {
+        let (role, member_id) = match self.members.get(name) {
             Some(member_id) => (Role::Manager, *member_id),
             None => {
                 let member_id = node.and_then(|node| node.raft).map_or(0, |member_id| member_id.0);
@@ -115,7 +115,7 @@ pub async fn keep_updated(cluster: Cluster, manager_list: watch::Sender<Arc<Mana
         let state = cluster.state();
         let now = status.borrow_and_update().clone();
         // Compare only these fields, which rarely change; the full state and status change with every entry.
-        let key = (now.term, now.leader, now.voters, now.epoch);
+        let key = (now.term, now.leader, now.membership_index, now.epoch);
         let version = |state: &State| state.cluster().map(|cluster| cluster.meta.version);
         let is_unchanged = before
             .as_ref()

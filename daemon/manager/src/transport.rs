@@ -119,20 +119,19 @@ impl RaftService {
 
     fn log<T>(&self, request: &Request<T>) -> Result<Arc<Log>, Status> {
         let log = (self.log)().ok_or_else(|| Status::unavailable("this node is not a manager"))?;
-        self.record_caller_address(request, &log);
+        if self.record_caller_address(request, &log) == Some(false) {
+            return Err(Status::failed_precondition("another machine is using this manager's identity"));
+        }
         Ok(log)
     }
 
-    /// Records the calling manager's current address.
-    fn record_caller_address<T>(&self, request: &Request<T>, log: &Log) {
-        let Some(dialer) = &self.dialer else { return };
-        let Some(Peer::Remote { node: Some(node), .. }) = request.extensions().get::<Peer>() else { return };
-        let advertised = request.metadata().get(ADDRESS_HEADER).and_then(|addr| addr.to_str().ok());
-        let Some(addr) = advertised.and_then(|addr| addr.parse::<SocketAddr>().ok()) else { return };
-        let (node, status) = (node.to_string(), log.status());
-        if let Some(member) = status.member_by_node(&node) {
-            dialer.addresses().record_move(&node, &member.addr, &addr.to_string());
-        }
+    /// Records the address of the calling manager, and returns whether it was accepted; `None` if it is unknown.
+    fn record_caller_address<T>(&self, request: &Request<T>, log: &Log) -> Option<bool> {
+        let Peer::Remote { node: Some(node), .. } = request.extensions().get::<Peer>()? else { return None };
+        let addr: SocketAddr = request.metadata().get(ADDRESS_HEADER)?.to_str().ok()?.parse().ok()?;
+        let status = log.status();
+        let member = status.member_by_node(&node.to_string())?;
+        Some(self.dialer.as_ref()?.addresses().record_call(&member.node, &member.addr, &addr.to_string()))
     }
 }
 

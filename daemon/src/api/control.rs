@@ -40,7 +40,6 @@ use rswarm_proto::headers::{REQUEST_ID, STALE};
 use rswarm_proto::secret::random_bytes;
 use rswarm_proto::v1 as pb;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status};
 
@@ -57,8 +56,8 @@ pub struct Control {
     is_replicating: Arc<dyn Fn(&str) -> bool + Send + Sync>,
 }
 
-/// How long a role change waits for the matching Raft membership change.
-const VOTER_CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a promotion waits for the vote, in Raft heartbeat intervals.
+const PROMOTION_HEARTBEATS: u32 = 50;
 
 impl Control {
     /// Creates the service for this node's control port.
@@ -100,16 +99,13 @@ impl Control {
         Ok(self.manager()?.cluster().for_caller(self.caller.clone()))
     }
 
-    /// Waits until the node's Raft voter status matches its new role. Returns `false` on timeout.
-    /// The wait makes it safe to stop another manager right after a promotion or demotion.
-    async fn wait_for_voter_change(&self, node: &str, role: Role) -> Result<bool, Status> {
-        let mut status = self.cluster()?.log().watch();
-        let votes = status.wait_for(|status| {
-            let votes = status.voters.iter().any(|voter| voter.node == node);
-            votes == (role == Role::Manager) && !status.joint
-        });
-        // A closed channel counts as success: it means that this node is no longer a manager.
-        Ok(tokio::time::timeout(VOTER_CHANGE_TIMEOUT, votes).await.is_ok())
+    /// Waits until a promoted node votes, so that it is safe to stop another manager. Returns `false` on timeout.
+    async fn wait_for_vote(&self, node: &str) -> Result<bool, Status> {
+        let log = self.cluster()?.log().clone();
+        let votes = |status: &rswarm_raft::Status| {
+            !status.joint && status.voters.iter().any(|voter| voter.node == node)
+        };
+        Ok(log.wait(log.status().heartbeat_interval * PROMOTION_HEARTBEATS, votes).await.is_some())
     }
 
     pub(super) async fn read_linearizable(&self) -> Result<Arc<State>, Status> {
@@ -427,12 +423,16 @@ impl pb::control_server::Control for Control {
         let view_state = self.read_state(&request).await?;
         let state = &view_state.state;
         let leader = rswarm_manager::leader_hint(&self.cluster()?.log().status());
-        let managers = state.nodes().filter(|node| node.role == Role::Manager);
+        let voters = self.cluster()?.voters();
+        let voting = || voters.values().filter_map(|voter| state.node(voter.node));
+        let demoted = voting().filter(|node| node.role == Role::Worker);
         view_state.respond(pb::ListNodesResponse {
             nodes: state.nodes().map(|node| (&**node).into()).collect(),
             self_id: (self.local_node_id)(),
             leader_id: leader.map(|leader| leader.node).unwrap_or_default(),
-            reachable_managers: managers
+            demoted_voters: demoted.map(|node| node.id.to_string()).collect(),
+            reachable_managers: voting()
+                .filter(|node| node.raft.is_none_or(|id| voters.contains_key(&id)))
                 .filter(|node| matches!(node.status, NodeStatus::Ready | NodeStatus::Unknown))
                 .map(|node| node.id.to_string())
                 .filter(|node| (self.is_replicating)(node))
@@ -453,10 +453,7 @@ impl pb::control_server::Control for Control {
         let node =
             state.node(before.id).ok_or_else(|| Status::not_found("the node has just been removed"))?;
         let changed = repeated || node.meta.version != before.meta.version;
-        let vote_pending = match role {
-            Some(role) => !self.wait_for_voter_change(&node.id.to_string(), role).await?,
-            None => false,
-        };
+        let vote_pending = role == Some(Role::Manager) && !self.wait_for_vote(&node.id.to_string()).await?;
         Ok(Response::new(pb::UpdateNodeResponse { node: Some((&**node).into()), changed, vote_pending }))
     }
 
@@ -464,7 +461,10 @@ impl pb::control_server::Control for Control {
         let request_id = request_id(&request)?;
         let pb::RemoveNodeRequest { node, force, keep_volumes } = request.into_inner();
         let state = self.read_linearizable().await?;
-        if is_already_applied(&state, request_id) {
+        if let Some(response) = request_id.and_then(|id| state.stored_response(id)) {
+            if let RequestResult::Node(removed) = response {
+                self.cluster()?.wait_for_vote_removal(removed).await?;
+            }
             return Ok(Response::new(pb::RemoveNodeResponse { id: node, warnings: Vec::new() }));
         }
         let id = find_node(&state, &node).map_err(rejected)?.id;

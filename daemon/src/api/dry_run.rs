@@ -35,6 +35,7 @@ impl Control {
             decision_inputs.state.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default();
         let operation = self.to_admission_request(request.clone())?;
         authorize(&decision_inputs.state, self.caller(), &operation).map_err(rejected)?;
+        self.cluster()?.check_quorum(None, &operation).await?;
         self.check_upload_owners(&operation).await?;
         self.check_uploads(&decision_inputs.state, &operation).await?;
         let (state, planned, now) = (decision_inputs.state.clone(), operation.clone(), decision_inputs.now);

@@ -1,6 +1,6 @@
 //! Issues certificates to machines with a join token, and to nodes that present their old certificate.
 
-use super::control::request_id;
+use super::control::{rejected, request_id};
 use anyhow::Result;
 use rswarm_base::identity::ca;
 use rswarm_base::rpc::Reply;
@@ -62,6 +62,28 @@ impl pb::join_server::Join for Join {
             (true, None) => return Err(Status::unauthenticated("a join token is required")),
         };
         issue(&manager, &node, &request.csr_pem).map(Response::new)
+    }
+
+    async fn cancel_join(&self, request: Request<pb::CancelJoinRequest>) -> Reply<pb::CancelJoinResponse> {
+        let manager = (self.manager)().ok_or_else(|| Status::unavailable("this node is not a manager"))?;
+        let pb::CancelJoinRequest { secret, join_request_id } = request.into_inner();
+        let join = join_request_id
+            .parse()
+            .map_err(|error| Status::invalid_argument(format!("join_request_id: {error}")))?;
+        let state = manager.cluster().read_linearizable().await?;
+        let node = admission::joined_node(&state, &SecretString(secret), join).map_err(rejected)?;
+        if let Some(node) = node.and_then(|node| state.node(node)) {
+            let request = Box::new(admission::Request::RemoveNode { node: node.id.to_string(), force: true });
+            manager
+                .cluster()
+                .admit(&admission::Request::WithData { policy: admission::DataPolicy::Keep, request })
+                .await?;
+
+            let identity = Identity::new(IdentityKind::Node, &node.hostname);
+            let record = rswarm_control::audit::record(&identity, "node.remove", "", &node.hostname);
+            rswarm_base::audit_queue::push(AuditRecord { detail: "its join failed".into(), ..record });
+        }
+        Ok(Response::new(pb::CancelJoinResponse {}))
     }
 }
 

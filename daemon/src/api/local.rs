@@ -1,9 +1,11 @@
 //! Handles requests about this machine: creating, joining and leaving a cluster, its status, its images and
 //! volumes.
 
+mod join;
+mod leave;
 mod membership;
 
-pub use membership::request_join;
+pub use join::JoinAttempt;
 pub(super) use membership::{
     addresses, availability, clean_up_membership, format_join_tokens, wait_for_leader_session,
 };
@@ -24,8 +26,6 @@ use tonic::{Request, Response, Status, Streaming};
 
 /// How long `init` waits to become leader, and `join` waits for its first session.
 pub(super) const READY_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a manager may take to catch up with the others.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The gRPC service `Local`.
 #[derive(Clone)]
@@ -86,7 +86,8 @@ impl pb::local_server::Local for Local {
     }
 
     async fn rejoin(&self, request: Request<pb::RejoinRequest>) -> Reply<pb::RejoinResponse> {
-        self.rejoin_cluster(request.into_inner()).await.map(Response::new).map_err(error_status)
+        let local = self.clone();
+        run_to_completion(async move { local.rejoin_cluster(request.into_inner()).await }).await
     }
 
     async fn backup(&self, request: Request<pb::BackupRequest>) -> Reply<backup::BackupStream> {

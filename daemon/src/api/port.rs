@@ -89,10 +89,13 @@ fn router(member: &Arc<Member>) -> Router {
     let host_services = member.host_services();
     let raft = manager::transport::RaftService::new(manager.clone(), member.dialer().clone());
 
+    let this = member.clone();
+    let dispatcher = Dispatcher::new(manager.clone(), Box::new(move || known_managers(&this)));
+
     let mut services = super::control::Control::for_member(member).grpc_services();
     services.extend([
         pb::join_server::service(super::join::Join::new(manager.clone())),
-        session_encoder::service(Dispatcher::new(manager.clone())).max_decoding_message_size(MESSAGE_MAX),
+        session_encoder::service(dispatcher).max_decoding_message_size(MESSAGE_MAX),
         pb::raft_server::service(raft)
             .max_decoding_message_size(MESSAGE_MAX)
             .max_encoding_message_size(MESSAGE_MAX),
@@ -107,4 +110,23 @@ fn router(member: &Arc<Member>) -> Router {
         rswarm_base::backups::store::server(&host_services.config, member.clone()),
     ]);
     Router::new(services)
+}
+
+/// The managers, if this node has a session with their leader. An old list could replace a better one.
+fn known_managers(member: &Member) -> Option<pb::ManagerList> {
+    const AGE_MAX: Duration = Duration::from_secs(2);
+    member.agent().time_since_contact().filter(|age| *age < AGE_MAX)?;
+    let leader = member.agent().leader()?;
+    let managers = member.agent().managers().into_iter().map(|manager| pb::Manager {
+        node_id: manager.node,
+        addr: manager.addr,
+        raft_id: manager.raft_id,
+        behind_since_ms: 0,
+    });
+    Some(pb::ManagerList {
+        managers: managers.collect(),
+        leader_id: leader.node,
+        epoch: member.identity().epoch,
+        ..Default::default()
+    })
 }

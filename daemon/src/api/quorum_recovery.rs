@@ -3,8 +3,10 @@
 use super::local::{Local, READY_TIMEOUT, format_join_tokens};
 use crate::address_change;
 use crate::member::Member;
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use rswarm_agent::{AssignedRole, parse_manager_addr};
+use rswarm_base::address::foreign_address_warning;
+use rswarm_base::config;
 use rswarm_proto::v1 as pb;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -12,53 +14,67 @@ use std::time::Duration;
 impl Local {
     /// Makes this manager the only one, keeping its current state.
     pub(super) async fn force_new_cluster(&self, request: pb::InitRequest) -> Result<pb::InitResponse> {
-        let _changing = self.daemon.membership_lock.lock().await;
+        let changing = self.daemon.membership_lock.lock().await;
         let member = self.daemon.member().map_err(|status| {
             anyhow::anyhow!(
                 "--force-new-cluster uses the state of a surviving manager and must be run on that manager: {}",
                 status.message()
             )
         })?;
-        let addr = member.identity().advertise_addr;
-        ensure!(
-            request.advertise_addr.is_empty()
-                || rswarm_base::config::same_address(&request.advertise_addr, &addr),
-            "this manager keeps its address, {addr}; omit --advertise-addr"
-        );
+        let changes_address = !request.advertise_addr.is_empty()
+            && !config::same_address(&request.advertise_addr, &member.identity().advertise_addr);
+        if changes_address {
+            config::advertise_addr(&request.advertise_addr, config::PORT)?;
+        }
         let epoch = member.force_new_cluster().await?;
         let manager = member.manager().context("this manager has stopped")?;
         let state = manager.cluster().state();
         let cluster = state.cluster().context("the cluster is not initialized")?;
         let (worker_token, manager_token) = format_join_tokens(&cluster.ca_cert_pem, &cluster.tokens)?;
+        drop(changing);
+
+        let mut warnings = Vec::new();
+        if changes_address {
+            let changed = address_change::advertise(&self.daemon, &request.advertise_addr).await;
+            warnings.extend(foreign_address_warning(
+                changed.context("the cluster was re-created, but not at the new address")?,
+            ));
+        }
         Ok(pb::InitResponse {
             node_id: member.node.to_string(),
             cluster_id: member.cluster.to_string(),
             worker_token,
             manager_token,
-            addr,
+            addr: self.daemon.member()?.identity().advertise_addr,
             epoch: epoch.0,
-            warnings: Vec::new(),
+            warnings,
             unlock_key: cluster.unlock_key.clone().map(|key| key.0).unwrap_or_default(),
         })
     }
 
     /// Rejoins the cluster in its current epoch, with the role that the cluster has recorded for this node.
     pub(super) async fn rejoin_cluster(&self, request: pb::RejoinRequest) -> Result<pb::RejoinResponse> {
-        // This machine's own address may have changed without the daemon noticing yet.
-        address_change::restart_if_changed(&self.daemon).await?;
+        let mut warnings = Vec::new();
+        if request.advertise_addr.is_empty() {
+            // This machine's own address may have changed without the daemon noticing yet.
+            address_change::restart_if_changed(&self.daemon).await?;
+        } else {
+            let addr = address_change::advertise(&self.daemon, &request.advertise_addr).await?;
+            warnings.extend(foreign_address_warning(addr));
+        }
         let _changing = self.daemon.membership_lock.lock().await;
         let member = self.daemon.member()?;
-        if request.addrs.is_empty() {
-            member.rejoin().await?;
-        } else {
+        if !request.addrs.is_empty() {
             rejoin_at(&member, &request.addrs).await?;
+        } else if request.advertise_addr.is_empty() || member.denial().is_some() {
+            member.rejoin().await?;
         }
         // Keep probing: if managers change addresses one after another, contact is lost again at each restart.
         let role = tokio::select! {
             role = wait_for_role(&member) => role?,
             met = probe_managers(&member, &request.addrs) => match met? {},
         };
-        Ok(pb::RejoinResponse { role: role.into() })
+        Ok(pb::RejoinResponse { role: role.into(), addr: member.identity().advertise_addr, warnings })
     }
 }
 
@@ -160,8 +176,5 @@ async fn wait_for_role(member: &Member) -> Result<pb::Role> {
 }
 
 fn is_voter(member: &Member) -> bool {
-    member.manager().is_some_and(|manager| {
-        let status = manager.cluster().log().status();
-        status.voters.iter().any(|voter| voter.id == status.id)
-    })
+    member.manager().is_some_and(|manager| manager.cluster().log().status().is_voter())
 }

@@ -8,6 +8,7 @@ use rswarm_base::clock;
 use rswarm_base::doctor::cgroups;
 use rswarm_containers::wall_clock;
 use rswarm_control::access::Caller;
+use rswarm_control::membership::{RaftMember, vote_problems};
 use rswarm_control::model::{Availability, NodeStatus, Role};
 use rswarm_control::problems::Kind;
 use rswarm_control::state::State;
@@ -17,6 +18,7 @@ use rswarm_manager::Manager;
 use rswarm_manager::cluster::FREE_DISK_HINT;
 use rswarm_manager::{leader_hint, log_identity};
 use rswarm_proto::v1 as pb;
+use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// A manager that has been unresponsive for this long is reported as missing.
@@ -280,32 +282,42 @@ fn fill_manager_status(
         let silence = manager.cluster().log().time_since_contact(member_id).unwrap_or(uptime);
         (member_id != raft.id && silence >= UNRESPONSIVE_AFTER).then_some(silence)
     };
-    response.managers = state
-        .nodes()
-        .filter(|node| node.role == Role::Manager)
-        .map(|node| {
-            let id = node.id.to_string();
-            // Ignore any earlier Raft member ID of the same node.
-            let member_id = node.raft.map(|member_id| rswarm_raft::RaftId(member_id.0));
-            let voter = raft.voters.iter().find(|voter| Some(voter.id) == member_id);
-            let missing = voter.and_then(|voter| missing(voter.id)).filter(|_| !response.quorum);
-            let is_recorded_reachable = matches!(node.status, NodeStatus::Ready | NodeStatus::Unknown);
-            pb::ManagerStatus {
-                hostname: node.hostname.clone(),
-                addr: node.addr.clone(),
-                leader: id == response.leader_id,
-                // With a quorum, use the reachability recorded by the leader; otherwise use this node's view.
-                reachable: if response.quorum {
-                    is_recorded_reachable
-                } else {
-                    voter.is_some() && missing.is_none()
-                },
-                voter: voter.is_some(),
-                missing_since_ms: missing.map_or(0, unix_millis_ago),
-                node_id: id,
-            }
-        })
-        .collect();
+    let voters = manager.cluster().voters();
+    let mut members: BTreeMap<_, _> = voters.values().map(|voter| (voter.node, voter.clone())).collect();
+    for node in state.nodes().filter(|node| node.role == Role::Manager) {
+        members.insert(node.id, RaftMember { node: node.id, addr: node.addr.clone() });
+    }
+    for (id, raft_member) in members {
+        let vote = voters.iter().find(|(_, voter)| voter.node == id).map(|(member_id, _)| *member_id);
+        let missing = vote.and_then(|vote| missing(rswarm_raft::RaftId(vote.0)));
+        // With a quorum, use the reachability recorded by the leader; otherwise use this node's view.
+        let reachable = match state.node(id).filter(|node| response.quorum && node.role == Role::Manager) {
+            // The vote of a lost log is of no use.
+            Some(node) if vote.is_some() && vote != node.raft => false,
+            Some(node) => matches!(node.status, NodeStatus::Ready | NodeStatus::Unknown),
+            None => vote.is_some() && missing.is_none(),
+        };
+        response.managers.push(pb::ManagerStatus {
+            node_id: id.to_string(),
+            hostname: raft_member.name(&state),
+            addr: raft_member.addr,
+            leader: id.to_string() == response.leader_id,
+            reachable,
+            voter: vote.is_some(),
+            missing_since_ms: missing.filter(|_| !response.quorum).map_or(0, unix_millis_ago),
+        });
+    }
+    if voters.is_empty() {
+        response.leaderless_since_ms = unix_millis_ago(leaderless);
+        response
+            .problems
+            .push("this manager has no vote, because it has not received the cluster's state yet".into());
+        response.remedies.push(format!(
+            "check that the leader can reach {}; `rswarm rejoin --advertise-addr ADDRESS` changes that address",
+            response.addr
+        ));
+        return;
+    }
     if !response.quorum {
         response.leaderless_since_ms = unix_millis_ago(leaderless);
         let voters: Vec<Voter> = raft
@@ -331,6 +343,7 @@ fn fill_manager_status(
         response.problems.extend(advice.problems);
         response.remedies.extend(advice.remedies);
     }
+    response.problems.extend(vote_problems(&state, &voters));
     let advice = quorum::unstable_leader_advice(raft.recent_elections);
     response.problems.extend(advice.problems);
     response.remedies.extend(advice.remedies);

@@ -3,7 +3,7 @@
 
 use super::{Denial, Member};
 use anyhow::{Context, Result, bail, ensure};
-use rswarm_agent::{self as agent, MemberStatus};
+use rswarm_agent::{self as agent, LogLoss, MemberStatus};
 use rswarm_base::identity::Identity;
 use rswarm_base::identity::lock::DiskLock;
 use rswarm_base::timer::sleep_coalesced;
@@ -22,9 +22,10 @@ const LEADERLESS_HEARTBEATS: u32 = 40;
 const LEADER_CONTACT_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Builds the Raft membership status that this node reports to the leader.
-pub(super) fn member_status(identity: &Identity, lost: bool) -> MemberStatus {
+pub(super) fn member_status(state_dir: &Path, identity: &Identity, lost: bool) -> MemberStatus {
     let member_id = identity.raft_id.unwrap_or(0);
-    MemberStatus { epoch: ClusterEpoch(identity.epoch), member_id, is_log_lost: lost }
+    let cause = || if log_identity::is_reverted(state_dir) { LogLoss::Reverted } else { LogLoss::Damaged };
+    MemberStatus { epoch: ClusterEpoch(identity.epoch), member_id, log_loss: lost.then(cause) }
 }
 
 /// The location of the Raft log for this member ID.
@@ -170,7 +171,7 @@ impl Member {
     }
 
     pub(super) fn set_log_lost(&self, lost: Option<String>) {
-        let member_status = member_status(&self.identity(), lost.is_some());
+        let member_status = member_status(&self.state_dir, &self.identity(), lost.is_some());
         *self.log_loss_reason.lock().unwrap_or_else(PoisonError::into_inner) = lost;
         self.member_status
             .send_if_modified(|before| std::mem::replace(before, member_status) != member_status);
@@ -291,7 +292,7 @@ impl Member {
         log_identity::discard_log(&self.state_dir)?;
         *self.log_loss_reason.lock().unwrap_or_else(PoisonError::into_inner) = None;
         self.denial.send_replace(None);
-        self.member_status.send_replace(member_status(&identity, false));
+        self.member_status.send_replace(member_status(&self.state_dir, &identity, false));
         Ok(())
     }
 
@@ -328,7 +329,8 @@ impl Member {
             if let Some(leader) = confirmed_leader(manager.cluster().log()).await {
                 bail!(
                     "the cluster has a leader, the manager at {leader}, so --force-new-cluster is not needed; add managers \
-                     with `rswarm join`, and remove lost ones with `rswarm node rm --force`"
+                     with `rswarm join`, remove lost ones with `rswarm node rm --force`, and correct an address with \
+                     `rswarm rejoin --advertise-addr`"
                 );
             }
             manager.stop().await;

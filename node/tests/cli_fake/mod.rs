@@ -505,7 +505,7 @@ impl Local for FakeDaemon {
     }
 
     async fn rejoin(&self, _: Request<pb::RejoinRequest>) -> RpcResult<pb::RejoinResponse> {
-        ok(pb::RejoinResponse { role: pb::Role::Manager.into() })
+        ok(pb::RejoinResponse { role: pb::Role::Manager.into(), ..Default::default() })
     }
 
     async fn status(&self, _: Request<pb::StatusRequest>) -> RpcResult<pb::StatusResponse> {

@@ -191,9 +191,9 @@ fn from_node() -> BTreeMap<String, Vec<u8>> {
             member_id_lost: true,
             follows_updates: true,
             follows_steps: true,
-            addr: String::new(),
+            ..Default::default()
         }),
-        What::Heartbeat(pb::Heartbeat { sequence: 12, wall_ms: 0 }),
+        What::Heartbeat(pb::Heartbeat { sequence: 12, ..Default::default() }),
         What::Reports(pb::TaskReports { reports: vec![(&report).into()] }),
         What::Load(Default::default()),
         What::Wake(Default::default()),

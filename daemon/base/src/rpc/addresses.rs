@@ -3,9 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 /// A node's list of former addresses is cleared when it reaches this size.
 const FORMER_ADDRESSES_MAX: usize = 16;
+/// For this long after a manager's call, its address counts as in use. Managers call each other every second.
+pub const ADDRESS_IN_USE_PERIOD: Duration = Duration::from_secs(2);
 
 /// Address overrides for nodes whose recorded address is out of date.
 #[derive(Debug, Default)]
@@ -20,6 +23,8 @@ struct KnownAddress {
     recorded: String,
     current: String,
     former: BTreeSet<String>,
+    /// When the node last called from its current address.
+    called_at: Option<Instant>,
 }
 
 impl KnownAddress {
@@ -42,6 +47,7 @@ impl KnownAddress {
             self.former.insert(before);
         }
         self.former.remove(addr);
+        self.called_at = None;
     }
 }
 
@@ -74,6 +80,27 @@ impl Addresses {
         let record = nodes.entry(node.to_owned()).or_default();
         record.update_recorded(recorded_addr);
         record.move_to(new_addr);
+    }
+
+    /// Like [`Self::record_move`], for a call in which a manager states its address. Returns `false` if that manager is
+    /// still calling from another address, so that the caller must be a clone.
+    pub fn record_call(&self, node: &str, recorded_addr: &str, stated_addr: &str) -> bool {
+        let mut nodes = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);
+        let record = nodes.entry(node.to_owned()).or_default();
+        record.update_recorded(recorded_addr);
+        let is_in_use = record.called_at.is_some_and(|at| at.elapsed() < ADDRESS_IN_USE_PERIOD);
+        if is_in_use && record.current != stated_addr {
+            return false;
+        }
+        record.move_to(stated_addr);
+        record.called_at = Some(Instant::now());
+        true
+    }
+
+    /// The number of other managers that have reached this one within `period`.
+    pub fn recent_callers(&self, period: Duration) -> usize {
+        let nodes = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);
+        nodes.values().filter_map(|record| record.called_at).filter(|at| at.elapsed() < period).count()
     }
 
     /// The address to dial for a node, given the possibly outdated address `known_addr`.

@@ -30,9 +30,17 @@ pub enum Peer {
     OwnProcess(Arc<Identity>),
     /// A client in a container, on the container's own API socket.
     Container { task: ContainerId, identity: Arc<Identity> },
-    /// A client on the control port. `node` is the identity in its certificate, if it has one; `expired` is whether the
-    /// certificate had expired when the client connected.
-    Remote { addr: SocketAddr, node: Option<NodeId>, expired: bool },
+    /// A client on the control port. `node` is the identity in its certificate, if it has one; `expired_at` is the
+    /// certificate's end in Unix seconds, if that had passed when the client connected.
+    Remote { addr: SocketAddr, node: Option<NodeId>, expired_at: Option<u64> },
+}
+
+impl Peer {
+    /// Whether the client connected with an expired certificate. That is checked again, because this node's clock may have
+    /// been ahead at the time, and the connection may last for months.
+    pub fn is_expired(&self) -> bool {
+        matches!(self, Self::Remote { expired_at: Some(end), .. } if *end < crate::clock::now().0 / 1000)
+    }
 }
 
 /// Connects to this daemon's API on behalf of clients.

@@ -68,8 +68,10 @@ pub fn accept_tls(
                 let _ = stream.set_nodelay(true);
                 match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
                     Ok(Ok(stream)) => {
-                        let expired = peer_certificate(&stream).is_some_and(ca::has_expired);
-                        let peer = Peer::Remote { addr, node: peer_node_id(&stream, &cluster), expired };
+                        let expired =
+                            peer_certificate(&stream).filter(|certificate| ca::has_expired(certificate));
+                        let expired_at = expired.map(|certificate| ca::expires_at(certificate).unwrap_or(0));
+                        let peer = Peer::Remote { addr, node: peer_node_id(&stream, &cluster), expired_at };
                         let _ = sender.send(Ok(IdentifiedConnection::new(stream, peer))).await;
                     }
                     Ok(Err(error)) => tracing::debug!(%addr, %error, "handshake failed"),

@@ -27,6 +27,8 @@ pub enum Nodes {
     Joining,
     /// Nodes that are members now.
     Members,
+    /// The same on a manager. A worker, which does not know the members, accepts any certificate of this cluster.
+    PossibleMembers,
     /// Nodes with a certificate of this cluster, unless this node knows that they were removed.
     Certified,
     /// Nodes that are managers now.
@@ -68,9 +70,10 @@ impl Rule {
 
 fn allowed_nodes(call: (&str, &str)) -> Option<Nodes> {
     Some(match call {
-        ("Join", "IssueCertificate") => Nodes::Joining,
+        ("Join", "IssueCertificate" | "CancelJoin") => Nodes::Joining,
         ("Raft", "Call" | "Append" | "Snapshot") => Nodes::RaftMembers,
-        ("Dispatcher", "Session" | "Goodbye" | "ListNeededImages") => Nodes::Members,
+        ("Dispatcher", "Session") => Nodes::PossibleMembers,
+        ("Dispatcher", "Goodbye" | "ListNeededImages") => Nodes::Members,
         ("Webhooks", "Deliver") | ("WebUi", "Relay") => Nodes::Members,
         ("Agent", "TaskLogs" | "Enter" | "Ask" | "Peers" | "Throughput" | "Use" | "FindImage")
         | ("Agent", "CopyImage" | "RemoveVolumes" | "MeasureVolumes" | "ExportVolume")

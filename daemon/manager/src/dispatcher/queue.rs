@@ -2,7 +2,7 @@
 //! heartbeats, so it neither retries nor is marked as lost.
 
 use super::super::{Leadership, Manager};
-use super::{SessionSender, open, replace_lost_member};
+use super::{SessionSender, hold_reverted_volumes, open, rejection_message, replace_lost_member};
 use rswarm_base::clock;
 use rswarm_control::ids::NodeId;
 use rswarm_proto::v1 as pb;
@@ -28,10 +28,21 @@ pub(super) async fn admit(
     node: NodeId,
     hello: pb::Hello,
 ) -> Result<Result<(u64, u64), Down>, Status> {
+    if let Some(original) = leadership.machines.find_original(node, &hello).await {
+        tracing::warn!(%node, original, clone = hello.addr, "refusing a second machine with the same identity");
+        let text = format!(
+            "this machine is a clone: another one, at {original}, is already connected as node {node}"
+        );
+        return Ok(Err(rejection_message(pb::rejection::Reason::Duplicate, &text)));
+    }
     let permit = leadership.stop.run_until_cancelled(leadership.session_permits.acquire()).await;
     let _permit = permit.ok_or_else(|| Status::unavailable("this manager is no longer the leader"))?;
+    if leadership.machines.is_reverted(node, &hello) {
+        hold_reverted_volumes(&manager, node).await?;
+    }
     let opened = open(&manager, node, &hello).await?;
-    if opened.is_ok() {
+    if let Ok((session, _)) = opened {
+        leadership.machines.record_session(node, session, &hello);
         replace_lost_member(&manager, node, &hello).await?;
         leadership
             .heartbeats

@@ -50,6 +50,7 @@ impl Session {
         ]);
         let why = parts.next().await.unwrap_or_default();
         drop(parts);
+        self.leadership.machines.record_close(self.node, self.epoch);
         self.leadership.session_progress.close(self.node, self.epoch);
         tracing::info!(node = %self.node, why, "session closed");
     }
@@ -76,7 +77,8 @@ impl Session {
             if index >= self.start_index {
                 match &node {
                     None => {
-                        if is_removed {
+                        // The removal of a manager's vote may need that vote. It learns more when it reconnects.
+                        if is_removed && !self.manager.cluster().is_raft_member(self.node) {
                             let text = "this node was removed from the cluster";
                             let _ = self.send(rejection_message(pb::rejection::Reason::Removed, text)).await;
                         }
@@ -373,6 +375,7 @@ impl Session {
                     return text;
                 }
                 Some(Up::Heartbeat(heartbeat)) => {
+                    self.leadership.machines.record_heartbeat(self.node, self.epoch, heartbeat.disk_counter);
                     heartbeats.push_back((heartbeat.sequence, received_at));
                     let confirmed_at = self.leadership.leader_lease.confirmed_at();
                     let is_confirmed = |(_, heartbeat_at): &&(u64, Instant)| {

@@ -83,8 +83,8 @@ impl Claims {
             Peer::Client(identity) | Peer::OwnProcess(identity) | Peer::Container { identity, .. } => {
                 Identity::clone(identity)
             }
-            Peer::Remote { node: Some(node), expired: false, .. }
-                if rule.is_forwardable() && !roles.is_removed(*node) =>
+            Peer::Remote { node: Some(node), .. }
+                if !peer.is_expired() && rule.is_forwardable() && !roles.is_removed(*node) =>
             {
                 self.identify_node_caller(*node, path, roles)?.ok_or_else(|| rejection(path, peer))?
             }
@@ -138,7 +138,7 @@ fn task_identity(state: &State, node: NodeId, task: &HeaderValue) -> Option<Iden
 
 /// Authorizes a node-to-node call: the peer must be one of the `allowed` nodes.
 pub(super) fn check_node(path: &str, allowed: Nodes, peer: &Peer, roles: &dyn Roles) -> Result<(), Status> {
-    let Peer::Remote { node, expired, .. } = *peer else { return Err(rejection(path, peer)) };
+    let Peer::Remote { node, .. } = *peer else { return Err(rejection(path, peer)) };
     let is_allowed = match (allowed, node) {
         (Nodes::Joining, _) => true,
         (_, None) => false,
@@ -146,8 +146,9 @@ pub(super) fn check_node(path: &str, allowed: Nodes, peer: &Peer, roles: &dyn Ro
         // managers must be able to elect one first.
         (Nodes::RaftMembers, Some(node)) if roles.is_raft_member(node) => true,
         (Nodes::RaftMembers, Some(node)) => return Err(node_denial(path, node)),
-        _ if expired => false,
+        _ if peer.is_expired() => false,
         (Nodes::Members, Some(node)) => roles.is_member(node),
+        (Nodes::PossibleMembers, Some(node)) => roles.is_member(node) || roles.cluster_state().is_none(),
         (Nodes::Certified, Some(node)) => !roles.is_removed(node),
         (Nodes::Managers, Some(node)) => roles.is_manager(node),
     };
@@ -156,9 +157,9 @@ pub(super) fn check_node(path: &str, allowed: Nodes, peer: &Peer, roles: &dyn Ro
 
 fn rejection(path: &str, peer: &Peer) -> Status {
     match peer {
-        Peer::Remote { expired: true, .. } => {
-            Status::unauthenticated(format!("{path} requires an unexpired certificate"))
-        }
+        _ if peer.is_expired() => Status::unauthenticated(format!(
+            "{path} requires an unexpired certificate; check the clocks of both machines"
+        )),
         Peer::Remote { node: Some(node), .. } => node_denial(path, *node),
         _ => Status::unauthenticated(format!("{path} needs a certificate of this cluster")),
     }

@@ -69,7 +69,7 @@ fn identity(role: AccessRole, namespace: &str) -> Identity {
 }
 
 fn node(id: Option<u64>, expired: bool) -> Peer {
-    Peer::Remote { addr: ([127, 0, 0, 1], 1).into(), node: id.map(NodeId), expired }
+    Peer::Remote { addr: ([127, 0, 0, 1], 1).into(), node: id.map(NodeId), expired_at: expired.then_some(0) }
 }
 
 fn call(path: &str, peer: &Peer, headers: &[(&str, &[u8])]) -> Result<Parts, Code> {
