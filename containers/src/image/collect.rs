@@ -192,7 +192,7 @@ impl Store {
         Ok(leases)
     }
 
-    /// Whether a sweep was skipped and should be repeated.
+    /// Whether a sweep was skipped or has failed, and should be repeated.
     pub fn is_sweep_deferred(&self) -> bool {
         self.inner.is_sweep_deferred.load(Ordering::SeqCst)
     }
@@ -204,6 +204,10 @@ impl Store {
             return Ok(SweepResult { is_deferred: true, ..SweepResult::default() });
         };
         self.inner.is_sweep_deferred.store(false, Ordering::SeqCst);
+        self.sweep_while_locked().inspect_err(|_| self.inner.is_sweep_deferred.store(true, Ordering::SeqCst))
+    }
+
+    fn sweep_while_locked(&self) -> Result<SweepResult> {
         let index = self.in_namespace(None).update(|index| {
             let leased: BTreeSet<Digest> = self.leases()?.into_values().collect();
             for images in

@@ -95,8 +95,8 @@ pub enum Error {
     },
     #[error("cannot log in to {registry}: {why}")]
     Login { registry: String, why: String },
-    #[error("image store: cannot {what}: {source}")]
-    Io { what: String, source: io::Error },
+    #[error("image store: cannot {what}: {error}")]
+    Io { what: String, error: io::Error },
 }
 
 /// The result type of image operations.
@@ -109,7 +109,7 @@ trait IoContext<T> {
 
 impl<T, E: Into<io::Error>> IoContext<T> for std::result::Result<T, E> {
     fn io_context(self, what: impl FnOnce() -> String) -> Result<T> {
-        self.map_err(|error| Error::Io { what: what(), source: error.into() })
+        self.map_err(|error| Error::Io { what: what(), error: error.into() })
     }
 }
 

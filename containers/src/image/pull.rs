@@ -168,7 +168,7 @@ impl Store {
             }
         }
         workers.finish().await;
-        if matches!(&result, Err(Error::Io { source, .. }) if source.kind() == std::io::ErrorKind::StorageFull)
+        if matches!(&result, Err(Error::Io { error, .. }) if error.kind() == std::io::ErrorKind::StorageFull)
         {
             let image = self.namespace().map_or_else(|| reference.familiar_string(), |_| "(private)".into());
             self.inner.last_disk_full.store(Some(Arc::new(super::DiskFullPull { image, started_at })));

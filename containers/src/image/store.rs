@@ -106,7 +106,7 @@ pub(super) struct Inner {
     pub(super) services: ArcSwapOption<ServiceImageSource>,
     pub(super) incoming_blobs: Arc<IncomingBlobs>,
     pub(super) last_disk_full: ArcSwapOption<DiskFullPull>,
-    /// Set when a sweep was skipped, until the next one starts.
+    /// Set when a sweep was skipped or has failed, until the next one starts.
     pub(super) is_sweep_deferred: AtomicBool,
 }
 

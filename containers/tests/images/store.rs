@@ -660,6 +660,20 @@ fn images_are_found_by_name_id_and_digest_and_removed_with_their_last_name() {
 }
 
 #[test]
+fn a_failed_cleanup_stays_due_and_names_its_cause_once() {
+    let fixture = Fixture::new();
+    let obstacle = fixture.store.directory().join("blobs/sha256/not-a-file");
+    fs::create_dir_all(&obstacle).unwrap();
+    let error = anyhow::Error::new(fixture.store.sweep_unreferenced().unwrap_err());
+    assert_eq!(format!("{error:#}").matches("os error").count(), 1, "{error:#}");
+    assert!(fixture.store.is_sweep_deferred());
+
+    fs::remove_dir(obstacle).unwrap();
+    fixture.store.sweep_unreferenced().unwrap();
+    assert!(!fixture.store.is_sweep_deferred());
+}
+
+#[test]
 fn a_name_moves_to_the_newest_image_and_prune_takes_the_rest() {
     let fixture = Fixture::new();
     let (old, new) = (fixture.image(&["x"], "1"), fixture.image(&["x"], "2"));

@@ -12,6 +12,8 @@ use rswarm_base::rpc::dial::Purpose;
 use rswarm_base::timer::sleep_coalesced;
 use rswarm_containers::executor::State;
 use rswarm_containers::image::{EvictableImage, Reference, Store};
+use rswarm_control::model::NodeCondition;
+use rswarm_control::problems::Kind;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::dispatcher_client::DispatcherClient;
 use std::sync::Arc;
@@ -34,7 +36,8 @@ pub async fn run(member: Arc<Member>) {
         let (mut next_pass, mut reported, mut freed_at) = (Instant::now(), None, None);
         loop {
             sleep_coalesced(INTERVAL).await;
-            finish_deferred_sweep(&member.host_services().images).await;
+            let failure = finish_deferred_sweep(&member.host_services().images).await;
+            member.set_conditions("image cleanup", failure.into_iter().collect());
             let disk_full_pull = member.host_services().images.take_disk_full_pull();
             if reported.take_if(|at: &mut Instant| at.elapsed() >= DISK_FULL_REPORT_PERIOD).is_some() {
                 member.set_conditions("images", Vec::new());
@@ -72,15 +75,15 @@ pub async fn run(member: Arc<Member>) {
     member.stop_token().run_until_cancelled(join(watch, watch_namespaces(&member))).await;
 }
 
-/// Deletes the files of images that were removed while another image was being added.
-async fn finish_deferred_sweep(images: &Store) {
+/// Deletes the files of images that were removed while another image was being added. Returns the failure, if any.
+async fn finish_deferred_sweep(images: &Store) -> Option<NodeCondition> {
     if !images.is_sweep_deferred() {
-        return;
+        return None;
     }
     let images = images.clone();
-    if let Ok(Err(error)) = spawn_blocking(move || images.sweep_unreferenced()).await {
-        tracing::warn!("cannot delete the files of removed images: {error}");
-    }
+    let error = spawn_blocking(move || images.sweep_unreferenced()).await.ok()?.err()?;
+    let message = format!("cannot delete the files of removed images: {error}");
+    Some(NodeCondition::new(Kind::Host, message, "check the disk; the node keeps trying"))
 }
 
 /// On a manager, deletes the images and build caches of removed namespaces, which a new namespace with the same name
