@@ -2,7 +2,7 @@
 
 use super::{Explainer, Explanation, HistoryEntry, Wait, describe_wait_reason, truncate_waits};
 use crate::convergence;
-use crate::model::{Service, UpdateStatus};
+use crate::model::{NodeStatus, Observed, Service, Task, UpdateStatus};
 use crate::orchestrator::{describe_unmet_dependencies, open_slots};
 use crate::plan::{WaitReason, WaitSubject};
 use crate::rollout;
@@ -64,7 +64,15 @@ impl Explainer<'_> {
         explanation.facts.extend(self.priority_facts(service.id, None));
         let decision = self.state.tasks_of(service.id).find_map(|task| self.lost_node_advice(task));
         explanation.facts.extend(decision.map(|advice| ("What to do", advice)));
-        let replaced = self.state.tasks_of(service.id).filter(|task| self.is_replaced(task));
+        // A task whose static address its successor needs is orphaned at once.
+        let is_left_behind = |task: &Task| {
+            task.observed == Observed::Orphaned
+                && self.state.node_of_task(task).is_some_and(|node| {
+                    node.status == NodeStatus::Down && task.status.at >= node.status_since
+                })
+        };
+        let replaced =
+            self.state.tasks_of(service.id).filter(|task| self.is_replaced(task) || is_left_behind(task));
         explanation.facts.extend(self.describe_replaced_tasks(replaced));
         explanation.waits = truncate_waits(self.service_waits(service));
         explanation.history = self.service_history(service);
@@ -181,4 +189,43 @@ impl Explainer<'_> {
 
 fn format_update_status(status: &UpdateStatus) -> String {
     format!("{}: {}", status.state, status.message)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::explain::{ObjectRef, explain};
+    use crate::model::NodeStatus;
+    use crate::state::Change;
+    use crate::testing::{Testbed, spec, with_task};
+    use std::time::Duration;
+
+    #[test]
+    fn the_loss_of_a_node_is_explained_for_a_service_with_a_static_address() {
+        let mut testbed = Testbed::new();
+        let lost = testbed.node("n1", 64);
+        testbed.upgrade();
+        let network = testbed.state.networks().next().unwrap().clone();
+        let service = testbed.service(with_task(spec("db", 1), |task| {
+            task.networks = vec![network.id];
+            task.addresses.insert(network.id, network.subnet.nth_address(50).unwrap());
+        }));
+        testbed.settle();
+
+        testbed.pass(Duration::from_secs(10));
+        testbed.node("n2", 64);
+        let down = Change::SetNodeStatus {
+            node: lost,
+            was: NodeStatus::Ready,
+            status: NodeStatus::Down,
+            message: String::new(),
+        };
+        testbed.commit(vec![down]).unwrap();
+        testbed.settle();
+
+        assert!(testbed.state.tasks_on(lost).all(|task| !task.is_live()));
+        let facts = explain(&testbed.state, &testbed.heartbeats, testbed.now, ObjectRef::Service(service))
+            .unwrap()
+            .facts;
+        assert!(facts.iter().any(|(name, text)| *name == "Replaced" && text.contains("n1")), "{facts:?}");
+    }
 }
