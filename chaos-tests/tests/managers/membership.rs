@@ -155,3 +155,15 @@ fn dry_runs_and_explanations_outlast_a_change_of_leader() {
         })
     });
 }
+
+#[test]
+fn a_manager_that_boots_alone_reports_the_lost_quorum() {
+    scenario("boots-alone", 3, 3, |cluster| {
+        let follower = if cluster.leader("n1")? == "n3" { "n2" } else { "n3" };
+        for node in ["n1", "n2", "n3"] {
+            cluster.lab.kill(node)?;
+        }
+        cluster.lab.start(follower)?;
+        cluster.wait_for_output(follower, "status", "LOST: fewer than 2 of 3").map(drop)
+    });
+}

@@ -12,7 +12,8 @@ pub fn leader_hint(status: &rswarm_raft::Status) -> Option<rswarm_raft::Member> 
 
 /// The leader, if there was contact with a quorum within `time`.
 pub fn leader_seen_within(status: &rswarm_raft::Status, time: Duration) -> Option<rswarm_raft::Member> {
-    let is_sole_voter = status.voters.len() < 2;
-    let recent = is_sole_voter || status.quorum_seen_at.is_none_or(|at| at.elapsed() < time);
+    let is_sole_voter = status.is_leader() && status.voters.len() < 2;
+    // Without any contact, this manager has just been elected, or names the leader that it had before a restart.
+    let recent = is_sole_voter || status.quorum_seen_at.map_or(status.is_leader(), |at| at.elapsed() < time);
     status.leader.clone().filter(|_| recent)
 }
