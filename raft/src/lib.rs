@@ -7,6 +7,7 @@
 //! appear neither in this crate's API nor on disk nor on the wire.
 #![forbid(unsafe_code)]
 
+mod clock;
 mod compaction;
 mod config;
 mod disk;
@@ -23,6 +24,7 @@ mod log;
 mod match_index_probe;
 mod membership;
 pub mod memory;
+mod monitor;
 mod network;
 mod peer_context;
 mod peers;
@@ -35,6 +37,7 @@ mod stall;
 mod status;
 mod storage;
 mod timing;
+mod transport;
 mod types;
 mod wire;
 mod wrapping_key;
@@ -53,11 +56,11 @@ pub use force::force_new_cluster;
 pub use from_backup::create_from_backup;
 pub use log::Log;
 pub use membership::MemberRole;
-pub use network::{Exchange, Frames, ResponseStream, Transport, Unreachable};
 pub use status::{Role, Status};
 pub use storage::rekey::{is_key_wrapped, unwrap_key, wrap_new_key};
 pub use storage::{exists, wipe};
 pub use timing::RECENT_ELECTIONS_PERIOD;
+pub use transport::{Exchange, Frames, ResponseStream, Transport, Unreachable};
 pub use wire::{COMMAND_BYTES_MAX, FRAME_BYTES_MAX};
 pub use wrapping_key::WrappingKey;
 

@@ -18,17 +18,18 @@ use crate::network::Network;
 use crate::peer_context::{LeaderContact, PeerContext};
 use crate::peers::Peers;
 use crate::reads::ReadQueue;
-use crate::revert_guard::{self, RevertGuard};
+use crate::revert_guard::RevertGuard;
 use crate::storage::log::LogStore;
 use crate::storage::machine::Machine;
 use crate::storage::snapshot::Snapshots;
 use crate::storage::wal::{RecoveredLog, Wal};
 use crate::storage::{Dir, Identity, run_blocking};
-use crate::timing::{self, Timing};
+use crate::timing::Timing;
+use crate::types::position;
 use crate::wire::ClusterIdentity;
 use crate::{
     ChangeError, ClusterEpoch, Config, Member, MemberRole, OpenError, ProposeError, RaftId, Role,
-    StateMachine, Status, TransferError, Transport, compaction, membership, reads, status,
+    StateMachine, Status, TransferError, Transport, compaction, membership, monitor, reads, status,
 };
 
 /// A manager's handle to the replicated log; clones share it.
@@ -100,6 +101,7 @@ impl Log {
                 .map_err(|error| OpenError::Start { dir: Default::default(), reason: error.to_string() })??
         };
         let machine = Machine::new(machine, snapshots.clone());
+        let peers = Arc::<Peers>::default();
         let context = Arc::new(PeerContext {
             local_id: config.id,
             identity: ClusterIdentity { cluster: config.cluster, epoch },
@@ -114,9 +116,9 @@ impl Log {
             removed_by: AtomicU64::new(0),
             leader_contact: LeaderContact::default(),
             members: Mutex::default(),
-            peers: Peers::default(),
+            peers: peers.clone(),
             timing: Timing::new(&config),
-            revert_guard: RevertGuard::default(),
+            revert_guard: Arc::new(RevertGuard::new(store.clone(), machine.applied(), peers)),
             applied: machine.applied(),
             durable_position: OnceLock::new(),
             superseded_by: AtomicU64::new(0),
@@ -137,7 +139,7 @@ impl Log {
         let progress = raft.watch_log_progress();
         let durable_position = move || {
             let flushed = progress.get()?;
-            Some(revert_guard::position(flushed.vote.leader_id, flushed.last_log_id))
+            Some(position(flushed.vote.leader_id, flushed.last_log_id))
         };
         context.durable_position.get_or_init(|| Box::new(durable_position));
 
@@ -184,8 +186,8 @@ impl Log {
         tasks.push(tokio::spawn(membership::finish_interrupted_changes(core.clone())));
         tasks.push(tokio::spawn(compaction::limit_memory(core.clone())));
         tasks.push(tokio::spawn(step_down_on_bad_disk(core.clone())));
-        tasks.push(tokio::spawn(timing::monitor(core.clone())));
-        tasks.push(tokio::spawn(revert_guard::check_after_start(core.context.clone(), peers)));
+        tasks.push(tokio::spawn(monitor::run(core.clone())));
+        tasks.push(tokio::spawn(core.context.revert_guard.clone().check_after_start(peers)));
         let runtime = tokio::runtime::Handle::current();
         Ok(Self(Arc::new(Handle { core, reads, runtime, tasks: Mutex::new(tasks) })))
     }

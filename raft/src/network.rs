@@ -1,4 +1,4 @@
-//! Outgoing messages: encodes openraft's requests as frames and passes them to a [`Transport`].
+//! Outgoing messages: encodes openraft's requests as frames and passes them to a [`crate::Transport`].
 //!
 //! All errors are reported to openraft as an unreachable peer, so that it waits before the next attempt.
 //! Every exchange has an inactivity timeout.
@@ -32,50 +32,9 @@ use crate::match_index_probe::{self, MatchIndexProbe};
 use crate::peer_context::PeerContext;
 use crate::storage::is_simulated;
 use crate::storage::snapshot::{CHUNK_BYTES, SnapshotFile, Snapshots};
+use crate::transport::{Frames, ResponseStream, Unreachable};
 use crate::types::{Contact, LogId, Types, Vote};
 use crate::wire::{Body, SnapshotBeginPb, SnapshotEndPb, TransferPb};
-
-/// The request frames that are sent to a peer.
-pub type Frames = Pin<Box<dyn Stream<Item = Bytes> + Send>>;
-/// The response frames from a peer, until the connection breaks.
-pub type ResponseStream = Pin<Box<dyn Stream<Item = Result<Bytes, Unreachable>> + Send>>;
-
-/// The error for a peer that could not be reached, or an exchange that was interrupted.
-#[derive(Clone, Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct Unreachable(
-    /// The error message.
-    pub String,
-);
-
-impl Unreachable {
-    /// Wraps an error of the transport.
-    pub fn new(reason: impl std::fmt::Display) -> Self {
-        Self(reason.to_string())
-    }
-}
-
-/// The future of a request to a peer, which fails if the peer is unreachable.
-pub type Exchange<'a, T> = BoxFuture<'a, Result<T, Unreachable>>;
-
-/// Transports frames (opaque bytes, at most [`crate::FRAME_BYTES_MAX`]) to other managers, and their responses
-/// back.
-///
-/// A transport connects as needed, authenticates the peer as [`Member::node`], and passes incoming frames to
-/// [`crate::Log::handle_call`], [`crate::Log::handle_append`] and [`crate::Log::handle_snapshot`] there.
-/// Append and snapshot streams should have connections of their own, so that neither delays a call. Dropping
-/// a future or a response stream ends the exchange.
-pub trait Transport: Send + Sync + 'static {
-    /// Sends one frame and returns the response, within `deadline`.
-    fn call<'a>(&'a self, to: &'a Member, frame: Bytes, deadline: Duration) -> Exchange<'a, Bytes>;
-
-    /// Opens a log replication stream, which exchanges frames in order until either side closes it. Frames must be
-    /// pipelined: sent without waiting for earlier responses.
-    fn append<'a>(&'a self, to: &'a Member, frames: Frames) -> Exchange<'a, ResponseStream>;
-
-    /// Streams the frames of a snapshot to a peer, and returns the peer's single response.
-    fn snapshot<'a>(&'a self, to: &'a Member, frames: Frames) -> Exchange<'a, Bytes>;
-}
 
 fn unexpected_response(from: &Member) -> Unreachable {
     Unreachable(format!("unexpected response from {from}"))
@@ -280,7 +239,7 @@ impl NetVote<Types> for Client {
         if let Some(granted) = self.inject_double_vote(&request) {
             return Ok(granted);
         }
-        self.context.admit_candidate(request.last_log_id).await.map_err(rpc_error)?;
+        self.context.revert_guard.admit_candidate(request.last_log_id).await.map_err(rpc_error)?;
         self.request_vote(Body::Vote(request.into()), &option).await
     }
 
@@ -289,7 +248,7 @@ impl NetVote<Types> for Client {
         if let Some(granted) = self.inject_double_vote(&request) {
             return Ok(granted);
         }
-        self.context.admit_candidate(request.last_log_id).await.map_err(rpc_error)?;
+        self.context.revert_guard.admit_candidate(request.last_log_id).await.map_err(rpc_error)?;
         self.request_vote(Body::PreVote(request.into()), &option).await
     }
 }

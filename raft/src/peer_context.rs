@@ -43,12 +43,12 @@ pub(crate) struct PeerContext {
     /// The current members, from which clients refresh their peer's address, because it may change while they are in
     /// use.
     pub(crate) members: Mutex<BTreeMap<RaftId, Member>>,
-    pub(crate) peers: Peers,
+    pub(crate) peers: Arc<Peers>,
     pub(crate) timing: Timing,
-    pub(crate) revert_guard: RevertGuard,
+    pub(crate) revert_guard: Arc<RevertGuard>,
     /// The index of the last locally applied entry. Updated earlier than the index in the status.
     pub(crate) applied: watch::Receiver<u64>,
-    /// Reads the [position](crate::revert_guard::position) on this manager's disk, once openraft has started.
+    /// Reads the [position](crate::types::position) on this manager's disk, once openraft has started.
     pub(crate) durable_position: OnceLock<Box<dyn Fn() -> Option<LogId> + Send + Sync>>,
     /// A later cluster epoch seen in a peer's message; 0 if none. Once set, this manager stops sending and accepting
     /// messages.
@@ -143,7 +143,7 @@ impl PeerContext {
             self.timing.follow_leader(Duration::from_millis(report.timeout_ms));
         }
         if let Some(remembered) = report.remembered {
-            self.check_position(sender.id, remembered.into());
+            self.revert_guard.check_position(sender.id, remembered.into());
         }
         self.revert_guard.record_response(sender.id);
     }

@@ -22,7 +22,7 @@ struct Peer {
     report: Option<ReportPb>,
     /// The end of its log in its first message.
     initial_log: Option<LogId>,
-    /// The furthest [position](crate::revert_guard::position) that it has had on its disk.
+    /// The furthest [position](crate::types::position) that it has had on its disk.
     durable: Option<LogId>,
 }
 

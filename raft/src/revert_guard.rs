@@ -1,7 +1,7 @@
 //! Keeps a manager whose disk was reverted to an earlier copy from acting on what it has forgotten.
 //!
 //! Raft assumes that votes and acknowledged entries stay on disk. Every message therefore states the sender's durable
-//! [`position`], and the furthest one that the receiver is known to have had. A receiver that is behind that position
+//! [position](crate::types::position), and the furthest one that the receiver is known to have had. A receiver that is behind that position
 //! has been reverted. Its peers forget when they restart, so a manager that has just started also supports no candidate
 //! with a shorter log than theirs.
 
@@ -13,21 +13,15 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::RaftId;
-use crate::network::Unreachable;
-use crate::peer_context::PeerContext;
+use crate::peers::Peers;
+use crate::storage::log::LogStore;
+use crate::transport::Unreachable;
 use crate::types::{LeaderId, LogId};
 
 /// After the first peer has responded, how long a starting manager waits for the others.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long [`Phase::Cautious`] lasts. It must end, because the peer with the longest log may not reach a quorum.
 const CAUTIOUS_PERIOD: Duration = Duration::from_secs(10);
-
-/// A manager's vote and log as one value that never decreases: its last entry from the leader that it voted for, or
-/// index 0. Entries of earlier leaders do not count, because they may be truncated.
-pub(crate) fn position(voted_for: LeaderId, last_log: Option<LogId>) -> LogId {
-    let from_leader = last_log.filter(|entry| entry.leader_id == voted_for);
-    from_leader.unwrap_or(LogId { leader_id: voted_for, index: 0 })
-}
 
 /// The phases, which only advance.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,13 +36,19 @@ enum Phase {
     Reverted,
 }
 
-#[derive(Default)]
 pub(crate) struct RevertGuard {
+    log: LogStore,
+    applied: watch::Receiver<u64>,
+    peers: Arc<Peers>,
     phase: watch::Sender<Phase>,
     responded: watch::Sender<BTreeSet<RaftId>>,
 }
 
 impl RevertGuard {
+    pub(crate) fn new(log: LogStore, applied: watch::Receiver<u64>, peers: Arc<Peers>) -> Self {
+        Self { log, applied, peers, phase: Default::default(), responded: Default::default() }
+    }
+
     pub(crate) fn is_checking(&self) -> bool {
         *self.phase.borrow() == Phase::Checking
     }
@@ -67,32 +67,36 @@ impl RevertGuard {
     fn advance(&self, next: Phase) {
         self.phase.send_modify(|phase| *phase = next.max(*phase));
     }
-}
 
-/// Takes a manager that has just started through the phases. `peers` are the other voters in its log.
-pub(crate) async fn check_after_start(context: Arc<PeerContext>, peers: BTreeSet<RaftId>) {
-    let guard = &context.revert_guard;
-    if !peers.is_empty() {
-        // The network may come up later than the daemon, and no quorum can form before then.
-        let mut responded = guard.responded.subscribe();
-        drop(responded.wait_for(|responded| !responded.is_empty()).await);
-        drop(timeout(RESPONSE_TIMEOUT, responded.wait_for(|responded| responded.is_superset(&peers))).await);
+    /// Takes a manager that has just started through the phases. `peers` are the other voters in its log.
+    pub(crate) async fn check_after_start(self: Arc<Self>, peers: BTreeSet<RaftId>) {
+        if !peers.is_empty() {
+            // The network may come up later than the daemon, and no quorum can form before then.
+            let mut responded = self.responded.subscribe();
+            drop(responded.wait_for(|responded| !responded.is_empty()).await);
+            drop(
+                timeout(RESPONSE_TIMEOUT, responded.wait_for(|responded| responded.is_superset(&peers)))
+                    .await,
+            );
+        }
+        self.advance(Phase::Cautious);
+        sleep(CAUTIOUS_PERIOD).await;
+        self.advance(Phase::Trusted);
     }
-    guard.advance(Phase::Cautious);
-    sleep(CAUTIOUS_PERIOD).await;
-    guard.advance(Phase::Trusted);
-}
 
-impl PeerContext {
     /// Compares this manager's position with the one that a peer remembers.
     pub(crate) fn check_position(&self, witness: RaftId, remembered: LogId) {
+        // openraft reports a vote in term 0 for an empty log, but never stores it.
+        if remembered.leader_id.term == 0 {
+            return;
+        }
         let current = self.log.position();
         // A snapshot is applied before the log is cut to match it.
         let is_in_snapshot = current.is_some_and(|current| current.leader_id == remembered.leader_id)
             && remembered.index <= *self.applied.borrow();
-        if current < Some(remembered) && !is_in_snapshot && !self.revert_guard.is_reverted() {
+        if current < Some(remembered) && !is_in_snapshot && !self.is_reverted() {
             tracing::error!(%witness, %remembered, ?current, "this manager's log has gone back in time");
-            self.revert_guard.advance(Phase::Reverted);
+            self.advance(Phase::Reverted);
         }
     }
 
@@ -114,7 +118,7 @@ impl PeerContext {
 
     /// The last entry that this manager lacks, but may have acknowledged before it started.
     async fn possibly_forgotten_entry(&self) -> Result<Option<LogId>, Unreachable> {
-        let mut phases = self.revert_guard.phase.subscribe();
+        let mut phases = self.phase.subscribe();
         let phase = *phases.wait_for(|phase| *phase != Phase::Checking).await.map_err(Unreachable::new)?;
         match phase {
             Phase::Checking | Phase::Cautious => {

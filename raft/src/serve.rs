@@ -102,8 +102,11 @@ impl Core {
 
     async fn handle_message(&self, from: RaftId, body: Body) -> Body {
         if let Body::Vote(request) | Body::PreVote(request) = &body
-            && let Err(error) =
-                self.context.admit_candidate(VoteRequest::<Types>::from(*request).last_log_id).await
+            && let Err(error) = self
+                .context
+                .revert_guard
+                .admit_candidate(VoteRequest::<Types>::from(*request).last_log_id)
+                .await
         {
             return Body::rejected(error);
         }
@@ -136,7 +139,7 @@ impl Core {
     async fn admit_append(&self, append: AppendPb) -> Result<AppendRequest, String> {
         self.record_full_members(&append);
         let request = AppendRequest::try_from(append).map_err(|error| error.to_string())?;
-        self.context.admit_leader(request.vote.leader_id).await.map_err(|error| error.0)?;
+        self.context.revert_guard.admit_leader(request.vote.leader_id).await.map_err(|error| error.0)?;
         Ok(request)
     }
 
@@ -222,7 +225,7 @@ impl Core {
             return Err("the first message of a snapshot must contain its metadata".into());
         };
         let vote = Vote::from(begin.vote);
-        self.context.admit_leader(vote.leader_id).await.map_err(|error| error.0)?;
+        self.context.revert_guard.admit_leader(vote.leader_id).await.map_err(|error| error.0)?;
         let meta = SnapshotMeta::try_from(begin.meta).map_err(|Malformed(what)| what.to_owned())?;
         let local = |error: std::io::Error| format!("cannot store the snapshot: {error}");
 

@@ -29,7 +29,7 @@ pub(crate) struct Contact {
 }
 
 openraft::declare_raft_types!(
-    pub(crate) Types: D = Command, R = Bytes, NodeId = u64, Node = Contact, AsyncRuntime = crate::timing::Runtime,
+    pub(crate) Types: D = Command, R = Bytes, NodeId = u64, Node = Contact, AsyncRuntime = crate::clock::Runtime,
 );
 
 pub(crate) type LeaderId = alias::LeaderIdOf<Types>;
@@ -40,3 +40,10 @@ pub(crate) type Payload = openraft::EntryPayload<Command, u64, Contact>;
 pub(crate) type Membership = openraft::Membership<u64, Contact>;
 pub(crate) type StoredMembership = alias::StoredMembershipOf<Types>;
 pub(crate) type SnapshotMeta = alias::SnapshotMetaOf<Types>;
+
+/// A manager's vote and log as one value that never decreases: its last entry from the leader that it voted for, or
+/// index 0. Entries of earlier leaders do not count, because they may be truncated.
+pub(crate) fn position(voted_for: LeaderId, last_log: Option<LogId>) -> LogId {
+    let from_leader = last_log.filter(|entry| entry.leader_id == voted_for);
+    from_leader.unwrap_or(LogId { leader_id: voted_for, index: 0 })
+}

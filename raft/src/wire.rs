@@ -46,7 +46,7 @@ pub(crate) struct Envelope {
 /// What a manager tells its peer with every message, since 0.3.0.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(crate) struct ReportPb {
-    /// The [position](crate::revert_guard::position) on the sender's disk.
+    /// The [position](crate::types::position) on the sender's disk.
     #[prost(message, optional, tag = "1")]
     pub(crate) durable: Option<LogIdPb>,
     /// The furthest position that the sender knows to have been on the receiver's disk.

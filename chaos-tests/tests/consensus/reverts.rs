@@ -1,6 +1,8 @@
 //! Managers that restart, with their own disk or with an earlier copy of it.
 
 use super::scenario::scenario;
+use super::world::member;
+use rswarm_raft::MemberRole;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -25,6 +27,19 @@ fn a_reverted_leader_or_follower_is_detected_even_if_its_network_comes_up_late()
             scenario.shut_down().await;
         });
     }
+}
+
+#[test]
+fn a_new_member_that_hears_from_followers_before_the_leader_is_not_reverted() {
+    scenario(async |mut scenario| {
+        scenario.world.boot(4).await;
+        scenario.world.network.cut(1, 4);
+        scenario.log(1).add(member(4), MemberRole::Learner, SECOND).await.expect("a learner is added");
+        sleep(5 * SECOND).await;
+        assert!(!scenario.log(4).status().reverted);
+        scenario.world.crash(4, false).await;
+        scenario.shut_down().await;
+    });
 }
 
 #[test]

@@ -18,8 +18,8 @@ const INTERVAL: Duration = Duration::from_secs(5);
 pub struct DiskCounter(Arc<AtomicU64>);
 
 impl DiskCounter {
-    pub(crate) fn load(path: &Path) -> Self {
-        let stored = std::fs::read_to_string(path).ok().and_then(|text| text.parse().ok());
+    pub(crate) async fn load(path: &Path) -> Self {
+        let stored = tokio::fs::read_to_string(path).await.ok().and_then(|text| text.parse().ok());
         Self(Arc::new(AtomicU64::new(stored.unwrap_or(0))))
     }
 

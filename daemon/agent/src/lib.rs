@@ -226,7 +226,7 @@ impl Agent {
         let hello_host = host_services.clone();
         let copies = NodeVolumes::new(host_services.volumes.clone(), executor.clone(), assignment.clone());
         let counter_path = dir.join("disk-counter");
-        let disk_counter = disk_counter::DiskCounter::load(&counter_path);
+        let disk_counter = disk_counter::DiskCounter::load(&counter_path).await;
         tracker.spawn(disk_counter.clone().run(
             counter_path,
             assignment.clone(),

@@ -40,7 +40,7 @@ pub struct Flags {
     /// Address to serve Prometheus metrics on (disabled by default)
     #[arg(long, value_name = "IP:PORT")]
     pub metrics_addr: Option<SocketAddr>,
-    /// Use longer Raft timeouts, for slow or distant managers; set this on all managers or none
+    /// Always use the longest Raft timeouts, instead of adapting them to the network
     #[arg(long)]
     pub patient: bool,
     /// OCI runtime for containers: the absolute path of runc, crun or youki

@@ -128,10 +128,10 @@ impl LogStore {
         self.read().last_log_id()
     }
 
-    /// The [position](crate::revert_guard::position) of this log, including writes that are not synced yet.
+    /// The [position](crate::types::position) of this log, including writes that are not synced yet.
     pub(crate) fn position(&self) -> Option<LogId> {
         let memory = self.read();
-        Some(crate::revert_guard::position(memory.vote?.leader_id, memory.last_log_id()))
+        Some(crate::types::position(memory.vote?.leader_id, memory.last_log_id()))
     }
 
     /// The last entry from a term before `term`.

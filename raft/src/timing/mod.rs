@@ -4,20 +4,17 @@
 //! one in use, so that no follower expects heartbeats sooner than they are sent. No read or write depends on a timeout
 //! for its correctness, so managers may disagree.
 
-mod clock;
 mod estimator;
-mod monitor;
 
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-pub(crate) use clock::{Clock, Runtime};
-use estimator::{Estimator, RecentMax};
-pub(crate) use monitor::monitor;
+use estimator::{Estimator, ROUND_TRIPS_PER_TIMEOUT, RecentMax};
 
-use crate::Config;
+use crate::clock::Clock;
+use crate::{Config, RaftId};
 
 /// The period that [`crate::Status::recent_elections`] covers.
 pub const RECENT_ELECTIONS_PERIOD: Duration = Duration::from_secs(300);
@@ -98,7 +95,7 @@ impl Timing {
     }
 
     /// Records a change of leader. If this manager was the leader, it has been without its quorum for `absence`.
-    fn record_new_leader(&self, absence: Option<Duration>) {
+    pub(crate) fn record_new_leader(&self, absence: Option<Duration>) {
         let mut state = self.state();
         if state.transfer_at.take().is_some_and(|at| at.elapsed() < self.longest) {
             return;
@@ -110,10 +107,27 @@ impl Timing {
         }
     }
 
-    /// The longest timeout that any manager needs.
-    fn target_timeout(&self) -> Duration {
+    pub(crate) fn record_timer_delay(&self, delay: Duration) {
+        // No timeout could cover a longer delay.
+        if delay < self.longest / 2 {
+            self.state().estimator.record_timer_delay(delay, Instant::now());
+        }
+    }
+
+    /// Returns whether a second round trip like this one would lengthen the timeout.
+    pub(crate) fn record_round_trip(&self, peer: RaftId, round_trip: Duration) -> bool {
+        self.state().estimator.record_round_trip(peer, round_trip, Instant::now());
+        self.bounded(round_trip * ROUND_TRIPS_PER_TIMEOUT) > self.needed_timeout()
+    }
+
+    pub(crate) fn use_shortest_timeout(&self) {
+        self.set_timeout(self.shortest);
+    }
+
+    /// Uses the longest timeout that any manager needs.
+    pub(crate) fn adapt(&self) {
         let announced = self.state().announced.get(Instant::now());
-        self.needed_timeout().max(announced)
+        self.set_timeout(self.needed_timeout().max(announced));
     }
 
     fn set_timeout(&self, timeout: Duration) {

@@ -65,7 +65,7 @@ table! {
         /// Address for traffic between nodes, as `IP:PORT`, unless `init` or `join` sets another. A wildcard address
         /// listens on both IPv4 and IPv6.
         listen_addr: Option<SocketAddr> = r#"`"0.0.0.0:2377"`"#,
-        /// Use longer Raft timeouts, for slow or distant managers. Set this on all managers or none.
+        /// Always use the longest Raft timeouts, instead of adapting them to the network.
         #[serde(default)]
         patient: bool = "`false`",
         /// Labels of this node, such as `["rack=r1"]`. Constraints refer to them as `engine.labels.rack`.

@@ -56,7 +56,7 @@ impl Clock {
     }
 
     /// Changes the rate. Timers that are running keep their deadlines.
-    pub(super) fn set_slowdown(&self, slowdown: f64) {
+    pub(crate) fn set_slowdown(&self, slowdown: f64) {
         let mut rate = self.rate();
         *rate = Rate { since: rate.now(), slowdown };
     }

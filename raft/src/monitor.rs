@@ -7,8 +7,7 @@ use std::time::Duration;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::clock::ClockTime;
-use super::estimator::ROUND_TRIPS_PER_TIMEOUT;
+use crate::clock::ClockTime;
 use crate::engine::Core;
 use crate::status::MetricsReceiver;
 use crate::{Member, RaftId, Status};
@@ -18,7 +17,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(1);
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs until it is aborted.
-pub(crate) async fn monitor(core: Arc<Core>) {
+pub(crate) async fn run(core: Arc<Core>) {
     let mut monitor = Monitor { core: &core, pings: BTreeMap::new(), leader: None, quorum_acked_at: None };
     let mut in_flight = FuturesUnordered::new();
     let mut ticks = tokio::time::interval(TICK);
@@ -26,7 +25,7 @@ pub(crate) async fn monitor(core: Arc<Core>) {
     loop {
         tokio::select! {
             biased;
-            due = ticks.tick() => monitor.record_timer_delay(due.elapsed()),
+            due = ticks.tick() => core.context.timing.record_timer_delay(due.elapsed()),
             Some((peer, round_trip)) = in_flight.next() => monitor.finish_ping(peer, round_trip),
         }
         let status = core.status();
@@ -66,14 +65,6 @@ struct Monitor<'a> {
 }
 
 impl Monitor<'_> {
-    fn record_timer_delay(&self, delay: Duration) {
-        let timing = &self.core.context.timing;
-        // No timeout could cover a longer delay.
-        if delay < timing.longest / 2 {
-            timing.state().estimator.record_timer_delay(delay, Instant::now());
-        }
-    }
-
     fn is_ping_due(&self, peer: RaftId, status: &Status) -> bool {
         let finished_at = match self.pings.get(&peer) {
             None => return true,
@@ -91,10 +82,7 @@ impl Monitor<'_> {
         self.pings.insert(peer, Ping::Finished(Instant::now()));
         let Some(round_trip) = round_trip else { return };
 
-        let timing = &self.core.context.timing;
-        timing.state().estimator.record_round_trip(peer, round_trip, Instant::now());
-        let needs_confirmation =
-            timing.bounded(round_trip * ROUND_TRIPS_PER_TIMEOUT) > timing.needed_timeout();
+        let needs_confirmation = self.core.context.timing.record_round_trip(peer, round_trip);
         if needs_confirmation {
             self.pings.remove(&peer);
         }
@@ -117,13 +105,13 @@ impl Monitor<'_> {
         let context = &self.core.context;
         let timing = &context.timing;
         if !status.is_leader() {
-            return timing.set_timeout(timing.target_timeout());
+            return timing.adapt();
         }
         if status.voters.iter().any(|voter| context.peers.has_fixed_timeouts(voter.id)) {
-            return timing.set_timeout(timing.shortest);
+            return timing.use_shortest_timeout();
         }
         let before = timing.timeout();
-        timing.set_timeout(timing.target_timeout());
+        timing.adapt();
         if timing.timeout() > before {
             // The followers must learn of the longer interval before the next regular heartbeat. An error means that
             // the log has stopped.
