@@ -172,9 +172,10 @@ pub const ALL: &[Drill] = &[
     .needs_namespaces("it replaces files on a node's disk"),
     Drill {
         nodes: 3,
+        load: managers::DISTANT_LOAD,
         ..drill(
             "distant-managers",
-            "Managers that are 180 ms apart, with 1% packet loss, have at most two elections in five minutes and reject no command.",
+            "Managers that are 180 ms apart, with 1% packet loss, have at most two elections in five minutes, and no write fails.",
             no_nodes,
             managers::distant_managers,
         )

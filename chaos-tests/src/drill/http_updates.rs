@@ -22,6 +22,7 @@ pub const LOAD: Load = Load {
     published: 10,
     gateways: 510,
     write_pause: Duration::from_millis(400),
+    call_timeout: super::DEFAULT_LOAD.call_timeout,
 };
 
 /// The minimum request rate to the gateways, per second.

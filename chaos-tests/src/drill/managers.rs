@@ -2,14 +2,17 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
 use super::machines::{WAIT_TIMEOUT, all_links};
 use super::phases::DrillContext;
+use super::{DEFAULT_LOAD, Load};
 use crate::lab::Link;
+
+/// A command takes several round trips, and may have to wait for an election.
+pub(super) const DISTANT_LOAD: Load = Load { call_timeout: Duration::from_secs(15), ..DEFAULT_LOAD };
 
 /// Returns a manager's log to an earlier copy, and then makes the quorum depend on that manager.
 pub fn manager_revert(ctx: &mut DrillContext<'_>) -> Result<()> {
@@ -54,38 +57,25 @@ pub fn distant_managers(ctx: &mut DrillContext<'_>) -> Result<()> {
     const OBSERVATION_PERIOD: Duration = Duration::from_secs(300);
     const LINK: Link = Link { delay_us: 90_000, jitter_us: 30_000, loss: 100, duplicate: 0, rate: 0 };
     let cluster = ctx.cluster;
-    let managers = cluster.managers()?;
     let term = cluster.manager_view(&ctx.manager()?)?.term;
 
     let since =
         ctx.record_fault("for five minutes, every round trip takes 180 ms and 1% of all packets are lost");
     cluster.lab()?.links(&all_links(&cluster.nodes()?), LINK)?;
-    let (mut sent, mut failed) = (0_u32, 0_u32);
-    let mut fastest = Duration::MAX;
-    while ctx.now() - since < OBSERVATION_PERIOD {
-        ensure!(!cluster.stop.load(Ordering::Relaxed), "interrupted");
-        let manager = &managers[sent as usize % managers.len()];
-        sent += 1;
-        let sent_at = ctx.now();
-        match cluster.execute_line(manager, &format!("node update --label-add drill={sent} {}", managers[0]))
-        {
-            Ok(_) => fastest = fastest.min(ctx.now() - sent_at),
-            Err(error) => {
-                failed += 1;
-                ctx.note(&format!("{error:#}"));
-            }
-        }
-    }
-    ctx.expect(
-        fastest > Duration::from_millis(100),
-        format!("a write took {fastest:?}: the fault was not injected"),
-    );
+    cluster.wait_until("five minutes have passed", OBSERVATION_PERIOD * 2, || {
+        ensure!(ctx.now() - since >= OBSERVATION_PERIOD);
+        Ok(())
+    })?;
+    ctx.wait_for_in_flight();
 
+    let mut writes = ctx.records("write");
+    writes.retain(|write| write.ends_after(since));
+    let is_delayed = writes.last().is_some_and(|write| write.elapsed > Duration::from_millis(100));
+    ctx.expect(is_delayed, "writes are as fast as before: the fault was not injected");
+    let failed = writes.iter().filter(|write| !write.ok).count();
+    ctx.measure("writes_failed", failed as f64, "count", Some(0.0), Some(0.0));
     let elections = cluster.manager_view(&ctx.manager()?)?.term - term;
     ctx.measure("new_terms", elections as f64, "count", Some(2.0), Some(2.0));
-    ctx.measure("commands", sent.into(), "count", None, None);
-    ctx.measure("commands_failed", failed.into(), "count", Some(0.0), Some(0.0));
-    cluster.execute_line(&managers[0], &format!("node update --label-rm drill {}", managers[0]))?;
     ctx.count_restarts(&[])
 }
 

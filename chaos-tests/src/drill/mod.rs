@@ -92,6 +92,8 @@ pub struct Load {
     gateways: u32,
     /// The pause between two writes of one writer; there are two writers.
     write_pause: Duration,
+    /// How long a writer or reader waits for its command.
+    call_timeout: Duration,
 }
 
 /// The load of most drills.
@@ -104,6 +106,7 @@ const DEFAULT_LOAD: Load = Load {
     published: 75,
     gateways: 0,
     write_pause: Duration::from_millis(150),
+    call_timeout: Duration::from_secs(2),
 };
 
 /// The drill of this name.

@@ -46,8 +46,6 @@ const BASELINE_DURATION: Duration = Duration::from_secs(2);
 const POST_FAULT_PERIOD: Duration = Duration::from_secs(4);
 /// No round begins later than this: written names stay, so each read is more work than the last.
 const LAST_ROUND_START_MAX: Duration = Duration::from_secs(300);
-/// The timeout for a write or a read.
-const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between two reads.
 const READ_PAUSE: Duration = Duration::from_millis(150);
 /// The interval between samples of the cluster.
@@ -294,7 +292,7 @@ impl DrillContext<'_> {
             all_managers.iter().map(|node| cluster.caller(node)).collect::<Result<Vec<DaemonClient>>>()?;
         let (history, run) = (self.history.clone(), millis(self.drill_start.elapsed()));
         let (timeout, pause) =
-            (CALL_TIMEOUT * cluster.time_scale, self.load.write_pause * cluster.time_scale);
+            (self.load.call_timeout * cluster.time_scale, self.load.write_pause * cluster.time_scale);
         let writes = Stream::start(self.drill_start, 2, pause, move |number| {
             let name = format!("{WRITE_PREFIX}{run}-{number}");
             let args = ["service", "create", "--detach", "--name", &name, "--replicas", "0", "rswarm/demo"];

@@ -22,6 +22,7 @@ pub const LOAD: Load = Load {
     published: 40,
     gateways: 0,
     write_pause: Duration::from_millis(400),
+    call_timeout: super::DEFAULT_LOAD.call_timeout,
 };
 
 /// The minimum request rate to the virtual IP, per second.
