@@ -153,6 +153,7 @@ impl PeerContext {
     }
 
     fn sender(&self, to: RaftId) -> Sender {
+        self.revert_guard.record_informed(to);
         let report = ReportPb {
             durable: self.durable_position.get().and_then(|read| read()).map(LogIdPb::from),
             remembered: self.peers.durable_position(to).map(LogIdPb::from),

@@ -6,7 +6,7 @@
 //! with a shorter log than theirs.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -38,6 +38,10 @@ enum Phase {
 
 pub(crate) struct RevertGuard {
     log: LogStore,
+    /// The position at the start.
+    initial: Option<LogId>,
+    /// The peers that were told a position since then.
+    informed: Mutex<BTreeSet<RaftId>>,
     applied: watch::Receiver<u64>,
     peers: Arc<Peers>,
     phase: watch::Sender<Phase>,
@@ -46,7 +50,15 @@ pub(crate) struct RevertGuard {
 
 impl RevertGuard {
     pub(crate) fn new(log: LogStore, applied: watch::Receiver<u64>, peers: Arc<Peers>) -> Self {
-        Self { log, applied, peers, phase: Default::default(), responded: Default::default() }
+        Self {
+            initial: log.position(),
+            informed: Mutex::default(),
+            log,
+            applied,
+            peers,
+            phase: Default::default(),
+            responded: Default::default(),
+        }
     }
 
     pub(crate) fn is_checking(&self) -> bool {
@@ -62,6 +74,11 @@ impl RevertGuard {
         if self.is_checking() {
             self.responded.send_if_modified(|responded| responded.insert(peer));
         }
+    }
+
+    /// Records that a message with this manager's position is being sent to a peer.
+    pub(crate) fn record_informed(&self, peer: RaftId) {
+        self.informed.lock().expect("nothing panics while it holds this lock").insert(peer);
     }
 
     fn advance(&self, next: Phase) {
@@ -90,9 +107,13 @@ impl RevertGuard {
         if remembered.leader_id.term == 0 {
             return;
         }
-        let current = self.log.position();
+        // A log from before the witness joined may have elected a leader and advanced since, which hides what it lacks.
+        let is_informed =
+            self.informed.lock().expect("nothing panics while it holds this lock").contains(&witness);
+        let current = if is_informed { self.log.position() } else { self.initial };
         // A snapshot is applied before the log is cut to match it.
-        let is_in_snapshot = current.is_some_and(|current| current.leader_id == remembered.leader_id)
+        let is_in_snapshot = is_informed
+            && current.is_some_and(|current| current.leader_id == remembered.leader_id)
             && remembered.index <= *self.applied.borrow();
         if current < Some(remembered) && !is_in_snapshot && !self.is_reverted() {
             tracing::error!(%witness, %remembered, ?current, "this manager's log has gone back in time");

@@ -196,6 +196,11 @@ impl State {
         self.requests.applied_at(request)
     }
 
+    /// Whether this state has ever given out a Raft member ID. If a node of its epoch knows another, it was reverted.
+    pub fn has_issued(&self, member_id: crate::ids::RaftId) -> bool {
+        member_id.0 <= self.next_raft
+    }
+
     /// The seed from which object IDs are derived; zero before the cluster is initialized.
     pub fn id_seed(&self) -> u64 {
         self.cluster.as_ref().map_or(0, |cluster| cluster.id_seed)
