@@ -14,13 +14,14 @@ const PROGRESS_DELAY: Duration = Duration::from_secs(2);
 /// Leave the cluster
 #[derive(Debug, clap::Args)]
 pub struct Leave {
-    /// Leave even if this node is a manager, has volumes that services need, or cannot reach a manager
+    /// Leave even if this node is a manager, has volumes that services need, or cannot reach a leader. A manager that
+    /// leaves while the quorum is lost may keep it from returning
     #[arg(short, long)]
     force: bool,
     /// With --force, let services wait for the node's volumes instead of starting with empty ones
     #[arg(long, requires = "force")]
     keep_volumes: bool,
-    /// With --force, leave even if the other managers then have no quorum
+    /// With --force, leave even if that ends a working quorum
     #[arg(long, requires = "force")]
     ignore_quorum: bool,
 }

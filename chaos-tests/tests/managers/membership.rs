@@ -55,6 +55,16 @@ fn leaders_leave_one_after_the_other_and_stay_gone() {
 }
 
 #[test]
+fn one_command_demotes_several_managers_in_an_order_that_works() {
+    scenario("several", 3, 3, |cluster| {
+        cluster.lab.kill("n3")?;
+        cluster.wait_for_output("n1", NODES, "n3:Down")?;
+        cluster.run("n1", "node demote n1 n3")?;
+        cluster.wait_for_output("n2", "status", "1 of 1 managers").map(drop)
+    });
+}
+
+#[test]
 fn a_wrong_address_of_the_only_manager_is_noticed_and_corrected() {
     unjoined_nodes("typo", 2, |cluster| {
         for node in ["n1", "n2"] {

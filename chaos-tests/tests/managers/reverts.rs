@@ -1,10 +1,11 @@
 //! Machines whose disks are reverted to a snapshot, or cloned.
 
 use std::fs;
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 
-use crate::cluster::{eventually, scenario};
+use crate::cluster::{Cluster, eventually, scenario};
 use crate::quorum::all_managers_reachable;
 use anyhow::{Result, ensure};
 
@@ -25,32 +26,38 @@ fn copy(names: &[&str], from: &Path, to: &Path) -> Result<()> {
 
 const MANAGER_FILES: [&str; 3] = ["identity.json", "raft", "raft.seat"];
 
+fn take_snapshot(cluster: &Cluster, node: &str) -> Result<()> {
+    cluster.lab.pause(node)?;
+    copy(&MANAGER_FILES, &cluster.state(node), &cluster.lab.directory().join("snapshot"))?;
+    cluster.lab.resume(node)
+}
+
+fn start_from_snapshot(cluster: &Cluster, node: &str) -> Result<()> {
+    cluster.lab.kill(node)?;
+    copy(&MANAGER_FILES, &cluster.lab.directory().join("snapshot"), &cluster.state(node))?;
+    cluster.lab.start(node)
+}
+
 #[test]
 fn a_reverted_manager_gets_a_new_vote_and_its_clone_is_refused() {
     scenario("reverted", 4, 3, |cluster| {
         let leader = cluster.leader("n1")?;
         let victim = if leader == "n3" { "n2" } else { "n3" };
-        let snapshot = cluster.lab.directory().join("snapshot");
         let marker = || fs::read_to_string(cluster.state(victim).join("raft.seat"));
-        cluster.lab.kill(victim)?;
-        copy(&MANAGER_FILES, &cluster.state(victim), &snapshot)?;
-        cluster.lab.start(victim)?;
+        take_snapshot(cluster, victim)?;
         cluster.write(&leader, "later")?;
         cluster.wait_for_output(victim, "service ls", "later")?;
 
         let before = marker()?;
-        cluster.lab.kill(victim)?;
-        copy(&MANAGER_FILES, &snapshot, &cluster.state(victim))?;
-        cluster.lab.start(victim)?;
+        start_from_snapshot(cluster, victim)?;
         eventually("it votes with a new member ID", 20, || {
             let now = marker()?;
             Ok(now != before && now.ends_with("begun") && all_managers_reachable(cluster, victim, 3)?)
         })?;
 
-        cluster.lab.kill("n4")?;
-        copy(&MANAGER_FILES, &cluster.state(victim), &cluster.state("n4"))?;
+        take_snapshot(cluster, victim)?;
         let before = marker()?;
-        cluster.lab.start("n4")?;
+        start_from_snapshot(cluster, "n4")?;
         cluster.wait_for_output("n4", "status", "this machine is a clone")?;
         cluster.run("n4", "leave --force")?;
         ensure!(marker()? == before, "the clone has cost the original its log");
@@ -102,5 +109,59 @@ fn the_volumes_of_a_reverted_worker_wait_for_a_decision() {
         let status = cluster.run("n1", "status")?;
         ensure!(!status.contains("reverted"), "{status}");
         Ok(())
+    });
+}
+
+#[test]
+fn a_manager_from_before_the_others_were_promoted_takes_over_nothing() {
+    scenario("pretender", 3, 1, |cluster| {
+        take_snapshot(cluster, "n1")?;
+        cluster.run("n1", "node promote n2 n3")?;
+        cluster.wait_for_output("n1", "status", "3 of 3 managers")?;
+        cluster.write("n1", "kept")?;
+        cluster.wait_for_output("n2", "service ls", "kept")?;
+
+        // Without a leader of its own, n2 asks the reverted one.
+        cluster.lab.pause("n3")?;
+        start_from_snapshot(cluster, "n1")?;
+        cluster.wait_for_output("n2", "status", "n1 was reverted to a time before")?;
+        cluster.lab.resume("n3")?;
+        cluster.wait_for_output("n2", "service ls", "kept")?;
+
+        cluster.run("n1", &format!("rejoin {}", cluster.address("n2")?))?;
+        cluster.wait_for_output("n2", "status", "3 of 3 managers")?;
+        cluster.wait_for_output("n1", "service ls", "kept").map(drop)
+    });
+}
+
+#[test]
+fn workers_apply_the_routes_of_a_reverted_only_manager() {
+    scenario("rewound", 2, 1, |cluster| {
+        take_snapshot(cluster, "n1")?;
+        for number in 0..40 {
+            cluster.run("n1", &format!("node update --label-add entry={number} n1"))?;
+        }
+        cluster.create("n1", "forgotten", &["--publish", "8080:80"])?;
+        cluster.wait_for_port(&["n2"], 8080, 20)?;
+
+        start_from_snapshot(cluster, "n1")?;
+        cluster.wait_for_output("n1", "service ls", "NAME")?;
+        eventually("n2 drops the route", 20, || {
+            Ok(TcpStream::connect((cluster.address("n2")?, 8080)).is_err())
+        })?;
+        cluster.create("n1", "new", &["--publish", "8081:80"])?;
+        cluster.wait_for_port(&["n2"], 8081, 20)
+    });
+}
+
+#[test]
+fn a_clone_of_the_leader_says_what_it_is() {
+    scenario("twin", 4, 3, |cluster| {
+        let leader = cluster.leader("n1")?;
+        take_snapshot(cluster, &leader)?;
+        cluster.write(&leader, "later")?;
+        start_from_snapshot(cluster, "n4")?;
+        cluster.wait_for_output("n4", "status", "this machine is a clone")?;
+        cluster.wait_for_output(&leader, "status", "3 of 3 managers").map(drop)
     });
 }

@@ -130,6 +130,18 @@ fn no_such_node(name: &str) -> Failure {
     Failure::general(format!("no such node: `{name}`")).with_help("`rswarm node ls` shows the nodes")
 }
 
+/// Puts unreachable managers first, since the quorum needs the others until they are gone, and the manager that serves
+/// this command last.
+async fn sort_for_demotion(client: &mut Client, names: &mut [String]) -> Result<()> {
+    let list = client.nodes().await?;
+    let nodes: Vec<Node> = decode_all(list.nodes)?;
+    names.sort_by_cached_key(|name| {
+        let id = find(&nodes, &list.self_id, name).ok()?.id.to_string();
+        Some((id == list.self_id, list.reachable_managers.contains(&id)))
+    });
+    Ok(())
+}
+
 /// Sets the role of each node in turn. A failure does not stop the others.
 async fn set_role(cx: &mut Context, nodes: &[String], role: pb::Role) -> Result<()> {
     let (success_message, unchanged_message) = match role {
@@ -137,7 +149,11 @@ async fn set_role(cx: &mut Context, nodes: &[String], role: pb::Role) -> Result<
         _ => ("demoted to a worker", "is already a worker"),
     };
     let mut client = cx.client().await?;
-    cx.run_for_each(nodes, async |cx, node| {
+    let mut nodes = nodes.to_vec();
+    if role == pb::Role::Worker && nodes.len() > 1 {
+        sort_for_demotion(&mut client, &mut nodes).await?;
+    }
+    cx.run_for_each(&nodes, async |cx, node| {
         let resolved = client.resolve_node_name(node).await?;
         let request = pb::UpdateNodeRequest { node: resolved, role: Some(role.into()), ..Default::default() };
         let response = client.control.update_node(request).await.into_message();
@@ -147,12 +163,9 @@ async fn set_role(cx: &mut Context, nodes: &[String], role: pb::Role) -> Result<
             false => writeln!(cx.out, "Node {node} {unchanged_message}.")?,
         }
         if response.vote_pending {
-            let vote = if role == pb::Role::Manager {
-                "The node is not a Raft voter yet"
-            } else {
-                "The node is still a Raft voter"
-            };
-            writeln!(cx.err, "{vote}; the managers will keep retrying. See `rswarm status`.")?;
+            let vote =
+                if role == pb::Role::Manager { "is not a Raft voter yet" } else { "is still a Raft voter" };
+            writeln!(cx.err, "Node {node} {vote}; the managers will keep retrying. See `rswarm status`.")?;
         }
         Ok(())
     })

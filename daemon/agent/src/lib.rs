@@ -220,6 +220,7 @@ impl Agent {
         let checkers = HealthCheckers::new(executor.clone(), observation_sender.clone(), health_logs.clone());
         let managers = Arc::new(Mutex::new(KnownManagers {
             addresses: identity.managers.clone(),
+            newest_member_id: session::newest_member_id(&identity.managers),
             ..KnownManagers::default()
         }));
         let (outbox, reconnect) = (Outbox::default(), Arc::new(Notify::new()));
@@ -483,6 +484,7 @@ impl Agent {
         let addresses = addresses.collect::<Result<Vec<_>>>()?;
         let mut managers = self.managers.lock().unwrap_or_else(PoisonError::into_inner);
         (managers.addresses, managers.leader_id, managers.rejection_reason) = (addresses, None, None);
+        managers.newest_member_id = 0;
         drop(managers);
         self.reconnect_signal.notify_one();
         Ok(())

@@ -39,6 +39,8 @@ const CONNECT_TIMEOUT: std::ops::Range<Duration> = Duration::from_millis(500)..D
 const FAILED_MANAGER_COOLDOWN: Duration = Duration::from_millis(1500);
 /// A count and a time window: this many superseded sessions mean that another daemon has this node's identity.
 const SUPERSEDED_LIMIT: (usize, Duration) = (5, Duration::from_secs(60));
+/// Longer than any manager goes on naming a leader that has stopped.
+const LEADER_HINT_AGE_MAX: Duration = Duration::from_secs(12);
 /// The maximum number of queued requests to wake services that are scaled to zero. Gateways retry dropped requests.
 const WAKE_CALLS_MAX: usize = 1_000;
 
@@ -209,6 +211,8 @@ impl Outbox {
 pub struct KnownManagers {
     /// All managers.
     pub addresses: Vec<ManagerAddr>,
+    /// The highest Raft member ID in the last list from a leader. A leader that has never issued it was reverted.
+    pub newest_member_id: u64,
     /// The leader's node id, if it is known.
     pub leader_id: Option<String>,
     /// When each lagging manager stopped accepting log entries, in Unix milliseconds, as reported by the leader.
@@ -245,6 +249,10 @@ impl KnownManagers {
             || (0..count).filter_map(|next| self.addresses.get(attempt.wrapping_add(next) % count));
         round_robin().find(|manager| !has_failed(manager)).or_else(|| round_robin().next())
     }
+}
+
+pub(crate) fn newest_member_id(managers: &[ManagerAddr]) -> u64 {
+    managers.iter().map(|manager| manager.raft_id).max().unwrap_or(0)
 }
 
 /// The dependencies and channels of the session with the leader.
@@ -299,6 +307,7 @@ impl Session {
         let mut failed: Option<(String, Instant)> = None;
         let mut connect_timeout = CONNECT_TIMEOUT.start;
         let mut backoff = RECONNECT_BACKOFF.start;
+        let mut impersonated_since = None;
         while !stop.is_cancelled() {
             attempt = attempt.wrapping_add(1);
             failed = failed.filter(|(_, at)| at.elapsed() < FAILED_MANAGER_COOLDOWN);
@@ -321,6 +330,8 @@ impl Session {
             };
             self.record_attempt(&manager.node, &outcome);
             let was_stable = started_at.elapsed() > LEADER_TIMEOUT.start;
+            impersonated_since =
+                impersonated_since.filter(|_| self.member_status.borrow().log_loss.is_some());
             match outcome {
                 Ok(SessionOutcome::PermanentlyRejected) => return,
                 Ok(SessionOutcome::Outdated) => tokio::select! {
@@ -330,6 +341,13 @@ impl Session {
                 },
                 Ok(SessionOutcome::NotLeader) => {
                     tracing::debug!(manager = %manager.addr, "manager is not the leader");
+                    impersonated_since =
+                        self.is_named_leader_without_log().then(|| impersonated_since.unwrap_or(started_at));
+                    if impersonated_since.is_some_and(|since: Instant| since.elapsed() > LEADER_HINT_AGE_MAX)
+                    {
+                        let reason = "this machine is a clone: another one with its identity is the leader";
+                        return self.report_fatal_rejection(true, reason.into()).await;
+                    }
                     // This manager responded, so reset to the short timeout. That keeps unreachable managers from
                     // delaying the search for a new leader.
                     if self.lock_managers().leader_id.is_none() {
@@ -368,6 +386,16 @@ impl Session {
 
     fn lock_managers(&self) -> MutexGuard<'_, KnownManagers> {
         self.managers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether the managers follow this node, although it runs no manager.
+    fn is_named_leader_without_log(&self) -> bool {
+        let is_named = self
+            .lock_managers()
+            .leader_id
+            .as_ref()
+            .is_some_and(|leader| self.dialer.addresses().is_own(leader));
+        is_named && self.member_status.borrow().log_loss.is_some()
     }
 
     fn forget_leader(&self, node: &str) {
@@ -500,6 +528,7 @@ impl Session {
             member_id_lost: log_loss.is_some(),
             log_reverted: log_loss == Some(LogLoss::Reverted),
             disk_counter: self.disk_counter.get(),
+            newest_member_id: self.lock_managers().newest_member_id,
             follows_updates: true,
             follows_steps: true,
             ..hello
@@ -531,7 +560,9 @@ impl Session {
                 if list.role() != pb::Role::Unspecified {
                     let addresses = self.dialer.addresses();
                     known.iter().for_each(|manager| addresses.set_recorded(&manager.node, &manager.addr));
-                    self.lock_managers().rejection_reason = None;
+                    let mut managers = self.lock_managers();
+                    managers.rejection_reason = None;
+                    managers.newest_member_id = newest_member_id(&known);
                 }
                 let mut managers = self.lock_managers();
                 managers.leader_id = Some(list.leader_id.clone()).filter(|leader| !leader.is_empty());

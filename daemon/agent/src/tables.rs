@@ -45,6 +45,9 @@ pub(super) struct TableManager {
     replica: DirectoryReplica,
     /// The latest endpoint table that has been received but not yet applied.
     pending_table: Option<PendingTable>,
+    /// The overlay's generation. It never falls, although a leader whose state has gone back in time numbers its tables
+    /// lower. Tables arrive in order, and only from a leader that has committed the session.
+    overlay_generation: u64,
     cache: TableCache,
     outbox: Outbox,
     pending_ack: PendingTableAck,
@@ -69,6 +72,7 @@ impl TableManager {
             my_addr,
             replica: DirectoryReplica::default(),
             pending_table: None,
+            overlay_generation: overlay::CACHED_GENERATION,
             cache: TableCache::new(path),
             pending_ack: PendingTableAck::new(outbox.clone()),
             outbox,
@@ -130,7 +134,8 @@ impl TableManager {
     pub(super) async fn apply_pending(&mut self, overlay: &impl TableSink) {
         let Some(PendingTable { generation, full_table }) = self.pending_table.take() else { return };
         let table = full_table.unwrap_or_else(|| self.replica.table_for_node(self.node));
-        if self.apply(&table, generation, overlay).await {
+        self.overlay_generation = self.overlay_generation.max(generation);
+        if self.apply(&table, self.overlay_generation, overlay).await {
             self.pending_ack.begin(generation, &self.route_sender);
             self.cache.queue_write(table, generation);
         }

@@ -304,6 +304,15 @@ async fn open(
     if let Some(rejection) = check_epoch(manager.cluster().log().status().epoch, hello)? {
         return Ok(Err(rejection));
     }
+    let newest_member = RaftId(hello.member_id.max(hello.newest_member_id));
+    if hello.epoch == manager.cluster().log().status().epoch.0 && !state.has_issued(newest_member) {
+        // The node must not obey: it would stop newer tasks, and a manager would discard the current state.
+        let leader = rswarm_base::machine::hostname();
+        return Err(Status::failed_precondition(format!(
+            "{leader} was reverted to a time before the current managers; run `rswarm rejoin ADDRESS` on {leader} with \
+             the address of one of them, or on this node with the address of {leader} if they are gone"
+        )));
+    }
     // Return a retryable error, because this manager's state may be stale if it has lost leadership without noticing.
     let existing =
         state.node(node).ok_or_else(|| Status::unavailable("this manager does not know the node yet"))?;

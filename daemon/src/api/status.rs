@@ -85,7 +85,7 @@ pub(super) fn status(daemon: &Daemon, caller: &Caller, request: pb::StatusReques
         response.remedies.push(denial.fix.clone());
         response.error = denial.to_string();
     }
-    if let Some(lost) = member.log_loss_reason() {
+    if let Some(lost) = member.log_loss_reason().filter(|_| member.denial().is_none()) {
         response.problems.push(format!(
             "this manager has lost its Raft log ({lost}) and does not vote; it will be restored from the other \
             managers as soon as they have a leader"

@@ -30,6 +30,7 @@ impl Local {
             Membership::Inactive => bail!("this node is not part of a cluster"),
             Membership::Locked => {
                 ensure!(force, "this manager is locked; run `rswarm unlock`, or use --force to leave anyway");
+                warnings.push(unannounced_warning(true));
                 let host = &self.daemon.host_services;
                 agent::shutdown::stop_containers(&host.executor, &host.config.run_dir).await?;
             }
@@ -49,10 +50,9 @@ impl Local {
                             warnings = data_warnings;
                             removable_at = tokio::time::Instant::now() + removal_delay;
                         }
-                        Announcement::Failed => warnings.push(format!(
-                            "the cluster may still list this node; run `rswarm node rm --force {}` on a manager",
-                            member.node
-                        )),
+                        Announcement::Failed => {
+                            warnings.push(unannounced_warning(member.identity().raft_id.is_some()))
+                        }
                     }
                 }
                 member.agent().clear().await.context("cannot stop this node's containers")?;
@@ -175,6 +175,19 @@ async fn announce_as_worker(member: &Member, request: pb::LeaveRequest) -> Resul
             _ => bail!("cannot notify the managers: {error:#}; use --force to leave anyway"),
         },
     }
+}
+
+/// Names no node ID, because a clone has that of its original.
+fn unannounced_warning(is_manager: bool) -> String {
+    let mut warning =
+        "the cluster was not told; if `rswarm node ls` shows this node as down, remove it with `rswarm node \
+                       rm --force`"
+            .to_owned();
+    if is_manager {
+        warning += "; its vote counts until then, so if the other managers have no quorum without it, run `rswarm init \
+                    --force-new-cluster` on one of them";
+    }
+    warning
 }
 
 fn is_only_manager(manager: &Manager) -> bool {
