@@ -8,6 +8,7 @@ use rswarm_base::address::{changed_address, check_family, is_local, with_address
 use rswarm_base::identity::Identity;
 use rswarm_base::rpc::addresses::ADDRESS_IN_USE_PERIOD;
 use rswarm_base::{config, handover};
+use rswarm_control::model::NodeStatus;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -80,8 +81,17 @@ pub async fn advertise(daemon: &Arc<Daemon>, value: &str) -> Result<SocketAddr> 
     }
     check_family(listen, next)?;
 
-    let contacts = Contacts::of(&member);
+    let contacts = Contacts::required_of(&member);
     let advertises_own = is_local(&next.to_string());
+    if !advertises_own && is_only_manager_of_workers(&member) {
+        // No other manager can try the address, and workers that have learned a wrong one never hear the correction.
+        let found = member.dialer().node_at(next).await;
+        ensure!(
+            found.is_ok_and(|node| node == before.node),
+            "{next} does not lead to this node, so it keeps {previous}: its workers would lose their only manager\n\
+             help: if only other machines can reach that address, promote one of them first"
+        );
+    }
     let change = async {
         restart_member(daemon, &member, |identity| {
             with_address(Identity { advertises_own, ..identity }, next)
@@ -105,6 +115,17 @@ pub async fn advertise(daemon: &Arc<Daemon>, value: &str) -> Result<SocketAddr> 
     Err(error.context(format!("{next} does not work, so this node keeps {previous}")))
 }
 
+fn voter_count(member: &Member) -> usize {
+    member.manager().map_or(0, |manager| manager.cluster().voters().len())
+}
+
+fn is_only_manager_of_workers(member: &Member) -> bool {
+    let Some(manager) = member.manager() else { return false };
+    let state = manager.cluster().state();
+    let ready_count = state.nodes().filter(|node| node.status == NodeStatus::Ready).count();
+    voter_count(member) == 1 && ready_count > 1
+}
+
 /// Whom a node is in contact with.
 struct Contacts {
     has_leader: bool,
@@ -118,6 +139,13 @@ impl Contacts {
             has_leader: member.agent().time_since_contact().is_some_and(|age| age < ADDRESS_IN_USE_PERIOD),
             callers: member.dialer().addresses().recent_callers(ADDRESS_IN_USE_PERIOD),
         }
+    }
+
+    /// The current contacts, and at least the rest of a quorum: a manager that has just joined may not have called yet.
+    fn required_of(member: &Member) -> Self {
+        let now = Self::of(member);
+        let rest_of_quorum = if now.has_leader { voter_count(member) / 2 } else { 0 };
+        Self { callers: now.callers.max(rest_of_quorum), ..now }
     }
 
     async fn wait_until_restored(&self, member: &Member) -> Result<()> {
