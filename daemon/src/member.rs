@@ -146,7 +146,7 @@ impl Member {
             (None, None) => None,
         };
         let (member_status, status_receiver) =
-            watch::channel(manager_role::member_status(&state_dir, &identity, lost.is_some()));
+            watch::channel(manager_role::member_status(&identity, lost.is_some()));
         let agent = Agent::start(agent::AgentConfig {
             host_services: host_services.clone(),
             node,

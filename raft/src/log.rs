@@ -257,9 +257,12 @@ impl Log {
         self.0.core.context.peers.silence(id)
     }
 
-    /// Another member that responds to this one and gets heartbeats from a leader.
+    /// Another voter that gets heartbeats from a leader, if enough of them say so to form a quorum with that leader.
     pub fn member_with_leader(&self) -> Option<RaftId> {
-        self.0.core.context.peers.find_with_leader()
+        let status = self.status();
+        let voters = status.voters.iter().map(|voter| voter.id);
+        let followers: Vec<RaftId> = voters.filter(|id| self.0.core.context.peers.has_leader(*id)).collect();
+        followers.first().copied().filter(|_| followers.len() >= status.voters.len() / 2)
     }
 
     /// Whether this manager leads, and a quorum has acknowledged that too recently for another leader to exist. That

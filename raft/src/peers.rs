@@ -66,12 +66,11 @@ impl Peers {
         reachable.filter_map(|peer| peer.initial_log).max()
     }
 
-    /// A reachable peer that gets heartbeats from a leader.
-    pub(crate) fn find_with_leader(&self) -> Option<RaftId> {
+    /// Whether a peer is reachable and gets heartbeats from a leader.
+    pub(crate) fn has_leader(&self, id: RaftId) -> bool {
         let peers = self.lock();
-        let mut reachable = peers.iter().filter(|(_, peer)| peer.seen_at.elapsed() < UNREACHABLE_AFTER);
-        let (id, _) = reachable.find(|(_, peer)| peer.report.is_some_and(|report| report.has_leader))?;
-        Some(*id)
+        let reachable = peers.get(&id).filter(|peer| peer.seen_at.elapsed() < UNREACHABLE_AFTER);
+        reachable.and_then(|peer| peer.report).is_some_and(|report| report.has_leader)
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<RaftId, Peer>> {

@@ -145,11 +145,12 @@ impl Fleet {
         let outbox = Outbox::default();
         let epoch = ClusterEpoch(issued.epoch);
         let (member_status, member_status_rx) =
-            watch::channel(MemberStatus { epoch, member_id: 0, log_loss: None });
+            watch::channel(MemberStatus { epoch, member_id: 0, log_lost: false });
         let session = Session {
             dialer: Arc::new(Dialer::new(credentials, issued.cluster_id.clone())?),
             outbox: outbox.clone(),
             disk_counter: Default::default(),
+            revert_marker: Default::default(),
             message_tx,
             managers: Arc::new(Mutex::new(managers)),
             build_hello: Box::new(move || {

@@ -5,6 +5,7 @@ use std::thread;
 
 use crate::cluster::{Cluster, scenario, unjoined_nodes};
 use anyhow::{Result, ensure};
+use rswarm_chaos::lab::Link;
 
 const NODES: &str = "node ls --format {{.Hostname}}:{{.Status}}:{{.ManagerStatus}}";
 
@@ -34,6 +35,18 @@ fn no_command_takes_away_a_voter_that_the_quorum_needs() {
         cluster.run("n1", "node rm --force n2")?;
         cluster.lab.kill("n2")?;
         cluster.write("n1", "alone")
+    });
+}
+
+#[test]
+fn a_manager_that_is_only_cut_off_from_the_leader_cannot_force_a_new_cluster() {
+    scenario("cut-off", 3, 3, |cluster| {
+        let leader = cluster.leader("n1")?;
+        let victim = if leader == "n2" { "n3" } else { "n2" };
+        let both_ways = [(leader.clone(), victim.into()), (victim.into(), leader.clone())];
+        cluster.lab.links(&both_ways, Link { loss: 10_000, ..Link::default() })?;
+        cluster.rejects(victim, &["init", "--force-new-cluster"], " a leader")?;
+        cluster.write(&leader, "unharmed")
     });
 }
 
@@ -91,7 +104,13 @@ fn a_wrong_address_of_the_only_manager_is_noticed_and_corrected() {
             "does not work, so this node keeps",
         )?;
         cluster.wait_for_output("n1", NODES, "n2:Ready")?;
-        cluster.write("n1", "still-together")
+        cluster.write("n1", "still-together")?;
+
+        cluster.run("n1", "node demote n2")?;
+        cluster.wait_for_output("n1", NODES, "n2:Ready")?;
+        cluster
+            .rejects("n1", &["rejoin", "--advertise-addr", &wrong], "would lose their only manager")
+            .map(drop)
     });
 }
 

@@ -113,6 +113,30 @@ fn the_volumes_of_a_reverted_worker_wait_for_a_decision() {
 }
 
 #[test]
+fn the_volumes_of_a_reverted_manager_also_wait_in_a_new_cluster_epoch() {
+    scenario("old-epoch", 2, 2, |cluster| {
+        cluster.create(
+            "n1",
+            "db",
+            &["--constraint", "node.hostname==n2", "--mount", "src=data,dst=/data"],
+        )?;
+        take_snapshot(cluster, "n2")?;
+        cluster.write("n1", "later")?;
+        start_from_snapshot(cluster, "n2")?;
+        cluster.wait_for_output("n2", "status", "disk was reverted")?;
+
+        cluster.run("n1", "init --force-new-cluster")?;
+        cluster.wait_for_output("n2", "status", "rswarm rejoin")?;
+        cluster.run("n2", "rejoin")?;
+        cluster.wait_for_output("n1", "status", "may have lost writes")?;
+        eventually("n2 is back", 20, || all_managers_reachable(cluster, "n1", 2))?;
+        cluster.wait_for_output("n1", "service ps --no-trunc db", "may have lost writes")?;
+        cluster.run("n1", "volume adopt data --node n2")?;
+        cluster.wait_for_replicas("n1", "db", 1, 20).map(drop)
+    });
+}
+
+#[test]
 fn a_manager_from_before_the_others_were_promoted_takes_over_nothing() {
     scenario("pretender", 3, 1, |cluster| {
         take_snapshot(cluster, "n1")?;

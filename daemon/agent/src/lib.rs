@@ -24,6 +24,7 @@ mod payloads;
 mod pid_limits;
 mod profile;
 mod restart;
+mod revert_marker;
 mod route_ports;
 pub mod session;
 mod session_timing;
@@ -95,7 +96,7 @@ const MESSAGE_QUEUE_CAPACITY: usize = 64;
 /// How long a node that leaves the cluster waits for its containers to exit.
 const LEAVE_CLEANUP_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub use session::{LogLoss, MemberStatus};
+pub use session::MemberStatus;
 
 /// A message from the session to the agent.
 #[allow(missing_docs, reason = "the names and types say it")]
@@ -153,6 +154,7 @@ pub struct Agent {
     health_logs: HealthLogs,
     managers: Arc<Mutex<KnownManagers>>,
     reconnect_signal: Arc<Notify>,
+    revert_marker: revert_marker::RevertMarker,
     last_leader_contact: watch::Receiver<Option<Instant>>,
     assigned_role: watch::Receiver<AssignedRole>,
     trusted_roots: watch::Receiver<Option<pb::Roots>>,
@@ -235,7 +237,9 @@ impl Agent {
             stop.clone(),
         ));
         let instance = u64::from_le_bytes(rswarm_proto::secret::random_bytes());
+        let revert_marker = revert_marker::RevertMarker::new(&dir);
         let session = Session {
+            revert_marker: revert_marker.clone(),
             disk_counter,
             dialer: dialer.clone(),
             outbox: outbox.clone(),
@@ -405,6 +409,7 @@ impl Agent {
             health_logs,
             managers,
             reconnect_signal: reconnect,
+            revert_marker,
             last_leader_contact: contact,
             assigned_role: role_rx,
             trusted_roots: roots,
@@ -473,6 +478,13 @@ impl Agent {
     pub fn managers_provider(&self) -> impl Fn() -> Vec<ManagerAddr> + Send + Sync + 'static {
         let managers = self.managers.clone();
         move || managers.lock().unwrap_or_else(PoisonError::into_inner).addresses.clone()
+    }
+
+    /// Tells the next leader that accepts this node that its disk was reverted.
+    pub async fn report_reverted_disk(&self) -> Result<()> {
+        self.revert_marker.set().await?;
+        self.reconnect_signal.notify_one();
+        Ok(())
     }
 
     /// Uses these `ip[:port]` addresses for manager discovery until a manager sends the full manager list.

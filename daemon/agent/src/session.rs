@@ -3,10 +3,12 @@
 
 use super::SessionMessage;
 use super::disk_counter::DiskCounter;
+use super::revert_marker::RevertMarker;
 use super::session_timing::{LEADER_TIMEOUT, RECONNECT_BACKOFF, SessionTiming};
 use anyhow::{Context, Result, bail};
 use futures_util::future::BoxFuture;
 use rswarm_base::identity::ManagerAddr;
+use rswarm_base::identity::ca::ANY_NODE;
 use rswarm_base::rpc::dial::{Dialer, Purpose};
 use rswarm_base::supervisor::Supervised;
 use rswarm_control::ids::TaskId;
@@ -233,6 +235,19 @@ impl KnownManagers {
             && other_managers.all(|manager| self.untrusted.contains(&manager.node))
     }
 
+    /// Adopts a manager's list. Only the leader's assigns a `role`. Another may be stale, so the addresses that a user has
+    /// given stay.
+    fn replace_addresses(&mut self, mut listed: Vec<ManagerAddr>, role: pb::Role) {
+        if listed.is_empty() {
+            return;
+        }
+        if role == pb::Role::Unspecified {
+            listed.retain(|manager| manager.node != ANY_NODE);
+            listed.extend(self.addresses.drain(..).filter(|manager| manager.node == ANY_NODE));
+        }
+        self.addresses = listed;
+    }
+
     /// Picks the manager to connect to: the leader if known, otherwise round robin. The manager that just `failed` is
     /// tried last, even if other managers still report it as the leader.
     fn select_manager(&self, attempt: usize, failed: Option<&str>) -> Option<&ManagerAddr> {
@@ -261,6 +276,7 @@ pub struct Session {
     pub dialer: Arc<Dialer>,
     pub outbox: Outbox,
     pub disk_counter: DiskCounter,
+    pub revert_marker: RevertMarker,
     /// The agent's queue for messages from the leader.
     pub message_tx: mpsc::Sender<SessionMessage>,
     pub managers: Arc<Mutex<KnownManagers>>,
@@ -281,17 +297,8 @@ pub struct MemberStatus {
     pub epoch: ClusterEpoch,
     /// The node's Raft member ID; 0 for none.
     pub member_id: u64,
-    /// Why the node's Raft log cannot be used, if it cannot.
-    pub log_loss: Option<LogLoss>,
-}
-
-/// How a manager has lost its Raft log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LogLoss {
-    /// It is missing or corrupt.
-    Damaged,
-    /// The disk was reverted to an earlier state.
-    Reverted,
+    /// Whether the node's Raft log is missing, corrupt or reverted.
+    pub log_lost: bool,
 }
 
 impl Session {
@@ -330,8 +337,7 @@ impl Session {
             };
             self.record_attempt(&manager.node, &outcome);
             let was_stable = started_at.elapsed() > LEADER_TIMEOUT.start;
-            impersonated_since =
-                impersonated_since.filter(|_| self.member_status.borrow().log_loss.is_some());
+            impersonated_since = impersonated_since.filter(|_| self.member_status.borrow().log_lost);
             match outcome {
                 Ok(SessionOutcome::PermanentlyRejected) => return,
                 Ok(SessionOutcome::Outdated) => tokio::select! {
@@ -395,7 +401,7 @@ impl Session {
             .leader_id
             .as_ref()
             .is_some_and(|leader| self.dialer.addresses().is_own(leader));
-        is_named && self.member_status.borrow().log_loss.is_some()
+        is_named && self.member_status.borrow().log_lost
     }
 
     fn forget_leader(&self, node: &str) {
@@ -430,7 +436,8 @@ impl Session {
         let (outgoing_tx, messages) = mpsc::channel(64);
         let mut member_status = self.member_status.clone();
         let member_id = *member_status.borrow_and_update();
-        let hello = self.hello_message(member_id).await;
+        let mut disk_reverted = self.revert_marker.is_set().await;
+        let hello = Up::Hello(pb::Hello { disk_reverted, ..self.hello_message(member_id).await });
         outgoing_tx
             .send(pb::FromNode { what: Some(hello) })
             .await
@@ -471,7 +478,7 @@ impl Session {
                 }
                 Ok(()) = member_status.changed() => {
                     let member_id = *member_status.borrow_and_update();
-                    let hello = self.hello_message(member_id).await;
+                    let hello = Up::Hello(self.hello_message(member_id).await);
                     outgoing_tx.send(pb::FromNode { what: Some(hello) }).await.context("the leader closed the connection")?;
                 }
                 message = down.message() => {
@@ -501,6 +508,9 @@ impl Session {
                             // A follower sends only the manager list, so any other message comes from the leader.
                             if !matches!(what, Down::Managers(_)) {
                                 self.last_leader_contact.send_replace(Some(last));
+                                if std::mem::take(&mut disk_reverted) {
+                                    self.revert_marker.clear().await;
+                                }
                             }
                             self.handle_manager_message(what).await?;
                         }
@@ -519,20 +529,19 @@ impl Session {
         }
     }
 
-    async fn hello_message(&self, member_status: MemberStatus) -> Up {
-        let MemberStatus { epoch, member_id, log_loss } = member_status;
+    async fn hello_message(&self, member_status: MemberStatus) -> pb::Hello {
+        let MemberStatus { epoch, member_id, log_lost } = member_status;
         let hello = (self.build_hello)().await;
-        Up::Hello(pb::Hello {
+        pb::Hello {
             epoch: epoch.0,
             member_id,
-            member_id_lost: log_loss.is_some(),
-            log_reverted: log_loss == Some(LogLoss::Reverted),
+            member_id_lost: log_lost,
             disk_counter: self.disk_counter.get(),
             newest_member_id: self.lock_managers().newest_member_id,
             follows_updates: true,
             follows_steps: true,
             ..hello
-        })
+        }
     }
 
     async fn handle_manager_message(&self, message: Down) -> Result<()> {
@@ -569,9 +578,7 @@ impl Session {
                 let lagging = list.managers.iter().filter(|manager| manager.behind_since_ms != 0);
                 managers.lagging_since =
                     lagging.map(|manager| (manager.node_id.clone(), manager.behind_since_ms)).collect();
-                if !known.is_empty() {
-                    managers.addresses = known;
-                }
+                managers.replace_addresses(known, list.role());
                 drop(managers);
                 SessionMessage::Managers(list)
             }
@@ -698,6 +705,16 @@ mod tests {
         assert_eq!(chosen(&alone, Some("a")), ["a", "a", "a", "a"]);
         alone.addresses.clear();
         assert!(chosen(&alone, None).is_empty());
+    }
+
+    #[test]
+    fn an_address_from_the_user_is_tried_until_the_leader_responds() {
+        let given = ManagerAddr { node: ANY_NODE.into(), addr: "10.0.1.1:2377".into(), raft_id: 0 };
+        let mut known = KnownManagers { addresses: vec![given], ..KnownManagers::default() };
+        known.replace_addresses(managers(None).addresses, pb::Role::Unspecified);
+        assert_eq!(chosen(&known, None), ["a", "b", "c", ANY_NODE]);
+        known.replace_addresses(managers(None).addresses, pb::Role::Worker);
+        assert_eq!(chosen(&known, None), ["a", "b", "c", "a"]);
     }
 
     #[test]

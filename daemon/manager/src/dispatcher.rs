@@ -361,9 +361,6 @@ async fn replace_lost_member(manager: &Manager, node: NodeId, hello: &pb::Hello)
     let lost = hello.member_id_lost && existing.raft == reported;
     if existing.role == Role::Manager && (lacks_member_id || lost) {
         tracing::warn!(%node, hostname = %existing.hostname, "assigning a new Raft member ID to a manager that has no log");
-        if hello.log_reverted {
-            hold_reverted_volumes(manager, node).await?;
-        }
         manager.cluster().admit(&admission::Request::Reseat { node, lost: reported }).await?;
     }
     Ok(())

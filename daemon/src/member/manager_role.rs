@@ -3,7 +3,7 @@
 
 use super::{Denial, Member};
 use anyhow::{Context, Result, bail, ensure};
-use rswarm_agent::{self as agent, LogLoss, MemberStatus};
+use rswarm_agent::{self as agent, MemberStatus};
 use rswarm_base::identity::Identity;
 use rswarm_base::identity::lock::DiskLock;
 use rswarm_base::timer::sleep_coalesced;
@@ -22,10 +22,9 @@ const LEADERLESS_HEARTBEATS: u32 = 40;
 const LEADER_CONTACT_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Builds the Raft membership status that this node reports to the leader.
-pub(super) fn member_status(state_dir: &Path, identity: &Identity, lost: bool) -> MemberStatus {
+pub(super) fn member_status(identity: &Identity, log_lost: bool) -> MemberStatus {
     let member_id = identity.raft_id.unwrap_or(0);
-    let cause = || if log_identity::is_reverted(state_dir) { LogLoss::Reverted } else { LogLoss::Damaged };
-    MemberStatus { epoch: ClusterEpoch(identity.epoch), member_id, log_loss: lost.then(cause) }
+    MemberStatus { epoch: ClusterEpoch(identity.epoch), member_id, log_lost }
 }
 
 /// The location of the Raft log for this member ID.
@@ -136,6 +135,7 @@ impl Member {
         let identity = self.identity();
         let Some(member_id) = identity.raft_id.filter(|id| *id == status.id.0) else { return Ok(()) };
         if status.reverted {
+            self.agent.report_reverted_disk().await?;
             // From now on, the log counts as lost.
             log_identity::mark_reverted(&self.state_dir, member_id)?;
         } else {
@@ -171,7 +171,7 @@ impl Member {
     }
 
     pub(super) fn set_log_lost(&self, lost: Option<String>) {
-        let member_status = member_status(&self.state_dir, &self.identity(), lost.is_some());
+        let member_status = member_status(&self.identity(), lost.is_some());
         *self.log_loss_reason.lock().unwrap_or_else(PoisonError::into_inner) = lost;
         self.member_status
             .send_if_modified(|before| std::mem::replace(before, member_status) != member_status);
@@ -292,7 +292,7 @@ impl Member {
         log_identity::discard_log(&self.state_dir)?;
         *self.log_loss_reason.lock().unwrap_or_else(PoisonError::into_inner) = None;
         self.denial.send_replace(None);
-        self.member_status.send_replace(member_status(&self.state_dir, &identity, false));
+        self.member_status.send_replace(member_status(&identity, false));
         Ok(())
     }
 
@@ -333,6 +333,10 @@ impl Member {
                      `rswarm rejoin --advertise-addr`"
                 );
             }
+            ensure!(
+                manager.cluster().log().member_with_leader().is_none(),
+                "the other managers have a leader and a quorum, which --force-new-cluster would end; see `rswarm status`"
+            );
             manager.stop().await;
         }
         let log_location = log_location(

@@ -21,8 +21,8 @@ impl Denial {
             message: "the managers present certificates from a root CA that this node does not trust: the cluster's root \
                     certificate was rotated while this node was offline, and the old one is no longer trusted"
                 .into(),
-            fix: "run `rswarm leave --force`, then `rswarm join` with the token that `rswarm join-token` shows on a \
-                   manager"
+            fix: "run `rswarm leave --force --keep-volumes`, then `rswarm join` with the token that `rswarm join-token` shows on a \
+                   manager, then `rswarm node rm --force --keep-volumes` with the old node ID"
                 .into(),
         }
     }

@@ -37,7 +37,7 @@ pub(super) async fn admit(
     }
     let permit = leadership.stop.run_until_cancelled(leadership.session_permits.acquire()).await;
     let _permit = permit.ok_or_else(|| Status::unavailable("this manager is no longer the leader"))?;
-    if leadership.machines.is_reverted(node, &hello) {
+    if hello.disk_reverted || leadership.machines.is_reverted(node, &hello) {
         hold_reverted_volumes(&manager, node).await?;
     }
     let opened = open(&manager, node, &hello).await?;

@@ -107,7 +107,11 @@ async fn announce_as_manager(
         } else {
             "a manager".into()
         };
-        bail!("this node is {role}: demote it first (`rswarm node demote {}`), or use --force", member.node);
+        bail!(
+            "this node is {role}: demote it first (`rswarm node demote {}`), or use --force, which abandons its volumes \
+             unless you add --keep-volumes",
+            member.node
+        );
     }
 
     let error = match give_up_vote(member, manager, request.keep_volumes).await {
