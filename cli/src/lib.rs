@@ -44,6 +44,7 @@ mod manifests;
 mod namespace;
 mod network;
 mod node;
+mod node_name;
 pub mod output;
 pub mod parser;
 pub mod prompt;

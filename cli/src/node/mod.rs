@@ -9,6 +9,7 @@ pub mod rm;
 pub mod update;
 
 use super::output::table::capitalize;
+use crate::node_name::no_such_node;
 use crate::{Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use clap::ValueEnum;
@@ -117,17 +118,6 @@ async fn list_nodes(client: &mut Client) -> Result<(Vec<Node>, pb::ListNodesResp
     let mut response = client.nodes().await?;
     let nodes = decode_all(std::mem::take(&mut response.nodes))?;
     Ok((nodes, response))
-}
-
-/// Checks that a filter names a node, by its hostname or the start of its ID.
-pub async fn check_exists(client: &mut Client, name: &str) -> Result<()> {
-    let nodes: Vec<Node> = decode_all(client.nodes().await?.nodes)?;
-    let exists = nodes.iter().any(|node| node.hostname == name || node.id.to_string().starts_with(name));
-    if exists { Ok(()) } else { Err(no_such_node(name).into()) }
-}
-
-fn no_such_node(name: &str) -> Failure {
-    Failure::general(format!("no such node: `{name}`")).with_help("`rswarm node ls` shows the nodes")
 }
 
 /// Puts unreachable managers first, since the quorum needs the others until they are gone, and the manager that serves

@@ -102,7 +102,7 @@ pub async fn print(
             filter.value = client.resolve_node_name(&filter.value).await?;
             // Old tasks may name a node that was removed.
             if !response.tasks.iter().any(|task| task.node.starts_with(&filter.value)) {
-                crate::node::check_exists(client, &filter.value).await?;
+                crate::node_name::check_exists(client, &filter.value).await?;
             }
         }
     }

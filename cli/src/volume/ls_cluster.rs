@@ -27,7 +27,7 @@ pub async fn run(cx: &mut Context, options: &ListOptions) -> Result<()> {
     let mut client = cx.client().await?;
     let response = super::cluster::list(&mut client).await?;
     for filter in options.filters.iter().filter(|filter| filter.key == "node") {
-        crate::node::check_exists(&mut client, &filter.value).await?;
+        crate::node_name::check_exists(&mut client, &filter.value).await?;
     }
     // Sizes are best effort: nodes that are down or slow to measure report none.
     let measured = match options.quiet {
