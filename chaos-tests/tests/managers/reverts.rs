@@ -126,7 +126,7 @@ fn the_volumes_of_a_reverted_manager_also_wait_in_a_new_cluster_epoch() {
         cluster.wait_for_output("n2", "status", "disk was reverted")?;
 
         cluster.run("n1", "init --force-new-cluster")?;
-        cluster.wait_for_output("n2", "status", "rswarm rejoin")?;
+        cluster.wait_for_output("n2", "status", "re-created on another manager")?;
         cluster.run("n2", "rejoin")?;
         cluster.wait_for_output("n1", "status", "may have lost writes")?;
         eventually("n2 is back", 20, || all_managers_reachable(cluster, "n1", 2))?;
