@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, RaftError};
 use tokio::sync::{Semaphore, watch};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::disk::{DiskFull, DiskStatus};
 use crate::peer_context::PeerContext;
@@ -97,7 +97,20 @@ impl Core {
                 Err(_) => return Err(ProposeError::Unavailable),
             },
         };
-        let mut write = std::pin::pin!(self.raft.client_write(Command(command)));
+        // openraft rejects writes as soon as the followers are one election timeout late, as on a busy machine.
+        let give_up_at = deadline.min(Instant::now() + self.quorum_timeout());
+        loop {
+            let attempted_at = Instant::now();
+            match self.write(Command(command.clone()), deadline).await {
+                Err(ProposeError::Unavailable) if attempted_at < give_up_at && !self.quorum_is_lost() => {}
+                result => return result,
+            }
+            sleep_until(attempted_at + self.heartbeat_interval() / 4).await;
+        }
+    }
+
+    async fn write(&self, command: Command, deadline: Instant) -> Result<ProposalResult, ProposeError> {
+        let mut write = std::pin::pin!(self.raft.client_write(command));
         let written = loop {
             let retry_at = deadline.min(Instant::now() + self.election_timeout());
             match tokio::time::timeout_at(retry_at, &mut write).await {

@@ -69,7 +69,7 @@ pub async fn run(seconds: u64, hogs: usize) -> Result<Vec<Figure>> {
             Sum,
             &single_sample(failed as f64),
             "count",
-            "",
+            "<=0",
         ),
     ]))
 }

@@ -1,6 +1,9 @@
 //! Timeouts that follow the network.
 
+use super::registers::encode;
 use super::scenario::scenario;
+use futures_util::future::join_all;
+use rswarm_chaos::history::RegisterOp;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -88,6 +91,28 @@ fn transfers_crashes_and_long_partitions_leave_the_timeouts_alone() {
         for id in 1..=3 {
             assert_eq!(scenario.log(id).status().heartbeat_interval, LAN_HEARTBEAT, "manager {id}");
         }
+        scenario.shut_down().await;
+    });
+}
+
+#[test]
+fn a_write_waits_for_followers_that_are_late() {
+    scenario(async |scenario| {
+        sleep(SECOND).await;
+        let leader = &scenario.log(1);
+        let writes = (0..100).map(|number| async move {
+            sleep(Duration::from_millis(number * 10)).await;
+            leader.propose(encode(0, RegisterOp::Write(number))).await.err()
+        });
+        let stall_once = async {
+            for sync_time in [Duration::from_millis(480), Duration::from_millis(1)] {
+                sleep(LAN_HEARTBEAT).await;
+                scenario.disk(2).set_sync_time(sync_time);
+                scenario.disk(3).set_sync_time(sync_time);
+            }
+        };
+        let (errors, ()) = tokio::join!(join_all(writes), stall_once);
+        assert_eq!(errors.into_iter().flatten().next(), None);
         scenario.shut_down().await;
     });
 }
