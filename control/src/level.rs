@@ -108,6 +108,8 @@ pub const ALERTS: u32 = 7;
 pub const NAMED_ENDPOINTS: u32 = 7;
 /// The feature level from which a cluster can have its own stability period.
 pub const STABILITY_PERIOD: u32 = 8;
+/// The feature level from which the nodes' [disk counters](crate::model::DiskCounter) outlast a leader.
+pub const DISK_COUNTERS: u32 = 8;
 
 /// The lowest feature level at which a daemon supports everything in a task's spec. An older daemon would silently
 /// ignore parts of the spec.

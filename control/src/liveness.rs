@@ -5,16 +5,18 @@
 
 mod clocks;
 mod congestion;
+mod disk_counters;
 
 pub use clocks::LeaderClock;
 
 use crate::ids::NodeId;
-use crate::model::{Node, NodeStatus, Observed, Role};
+use crate::model::{DiskCounter, Node, NodeStatus, Observed, Role};
 use crate::plan::{PlanBuilder, ReachableNodes, WaitReason, WaitSubject};
 use crate::state::{Change, State};
 use crate::time::{Timestamp, WallTime};
 use clocks::ManagerClocks;
 use congestion::Congestion;
+use disk_counters::DiskCounters;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,6 +73,7 @@ pub struct Heartbeats {
     nodes: BTreeMap<NodeId, LastHeartbeat>,
     clocks: ManagerClocks,
     congestion: Congestion,
+    disk_counters: DiskCounters,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -149,6 +152,16 @@ impl Heartbeats {
         self.congestion.record(at, late_range.is_some_and(|it| it.contains(&gap)).then_some(gap));
     }
 
+    /// Records the disk counter that a node has sent in its current session.
+    pub fn record_disk_counter(&mut self, counter: DiskCounter) {
+        self.disk_counters.record(counter);
+    }
+
+    /// Whether a node that opens a session with this counter has had a later disk.
+    pub fn is_disk_reverted(&self, state: &State, counter: DiskCounter) -> bool {
+        self.disk_counters.is_reverted(state, counter)
+    }
+
     /// Records the wall clock reading in a manager's heartbeat. Returns `true` if that manager had no recent reading,
     /// in which case scheduled jobs may be waiting for it.
     pub fn record_manager_clock(&mut self, node: NodeId, wall: WallTime, at: Timestamp) -> bool {
@@ -195,6 +208,7 @@ impl Heartbeats {
     pub fn retain_members(&mut self, state: &State) {
         if self.nodes.len() > state.node_map().len() {
             self.nodes.retain(|node, _| state.node(*node).is_some());
+            self.disk_counters.retain_members(state);
         }
     }
 
@@ -339,6 +353,9 @@ pub(crate) fn update_node_statuses(builder: &mut PlanBuilder, heartbeats: &Heart
             builder.propose(Change::SetNodeStatus { node: node.id, was: node.status, status, message });
         }
         orphan_fenced_tasks(builder, heartbeats, node.id);
+    }
+    if let Some(checkpoint) = heartbeats.disk_counters.checkpoint(builder.state()) {
+        builder.propose(checkpoint);
     }
 }
 

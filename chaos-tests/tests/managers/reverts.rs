@@ -95,7 +95,13 @@ fn the_volumes_of_a_reverted_worker_wait_for_a_decision() {
         eventually("the leader has seen a later disk", 20, || Ok(counter()? >= at_start + 2))?;
         cluster.wait_for_replicas("n1", "db", 1, 20)?;
 
-        restart(&|| copy(&["agent", "volumes"], &snapshot, &cluster.state("n2")))?;
+        restart(&|| {
+            // The leader forgets what it has only in memory.
+            cluster.wait_for_output("n1", "node ls --format {{.Hostname}}:{{.Status}}", "n2:Down")?;
+            cluster.lab.kill("n1")?;
+            cluster.lab.start("n1")?;
+            copy(&["agent", "volumes"], &snapshot, &cluster.state("n2"))
+        })?;
         cluster.wait_for_output(
             "n1",
             "status",

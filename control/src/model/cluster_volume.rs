@@ -215,6 +215,19 @@ declare! {
 }
 
 declare! {
+    /// A number on a node's disk that rises while the node has volumes. It falls if the disk is reverted.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub struct DiskCounter [level 8] [wire store::DiskCounter] {
+        /// The node.
+        pub node: NodeId,
+        /// A random number that identifies the run of the daemon that has reported the value.
+        pub instance: u64,
+        /// The number; 0 if the node has none.
+        pub value: u64,
+    }
+}
+
+declare! {
     /// One copy of a volume on a node.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct VolumeCopy [level 7] [wire VolumeCopy] {

@@ -68,8 +68,8 @@ pub use backup::{
 pub use certificate::{ACME_LABEL, Acme, CertificateOrder, ChallengeResponse, HostCertificate, OrderFailure};
 pub use cluster::{Cluster, JoinTokens, Rotation, SecretString, Settings};
 pub use cluster_volume::{
-    CopyLocation, MoveStage, StaleCopy, Volume, VolumeCopy, VolumeKind, VolumeMove, VolumeOrigin,
-    VolumeReport, VolumeScope, VolumeState,
+    CopyLocation, DiskCounter, MoveStage, StaleCopy, Volume, VolumeCopy, VolumeKind, VolumeMove,
+    VolumeOrigin, VolumeReport, VolumeScope, VolumeState,
 };
 pub use constraint::{Constraint, ConstraintKey, ConstraintOp, ParseConstraintError};
 pub use container::{
@@ -150,7 +150,7 @@ macro_rules! each_declared {
             Transition Ulimit UpdateConfig UpdateOrder UpdateState UpdateStatus Userns VolumeSpec
             OnConflict Upload PendingSpec ReleaseOutcome Rollout HttpSettings InternalCa Spelling
             ComposeProject CopyLocation MoveStage StaleCopy Volume VolumeCopy VolumeKind VolumeMove VolumeOrigin
-            VolumeReport VolumeScope VolumeState PendingReason TaskReason
+            DiskCounter VolumeReport VolumeScope VolumeState PendingReason TaskReason
             Canary CanaryConfig CanaryPhase RolloutStrategy SkewLimit SlotOrdering StableRevision UpdateOptions
             Schedule CronJob CronRun CronRunState CronSpec Overlap
             FieldFile GrpcProbe LifecycleHook ScratchMount TaskField

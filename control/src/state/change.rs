@@ -14,7 +14,9 @@ use crate::model::{
     Slot, Task,
 };
 use crate::model::{CronRun, CronRunState, CronSpec};
-use crate::model::{NodeCondition, Rebalance, Subnet, UpdateState, UpdateStatus, Volume, VolumeReport};
+use crate::model::{
+    DiskCounter, NodeCondition, Rebalance, Subnet, UpdateState, UpdateStatus, Volume, VolumeReport,
+};
 use crate::time::{Timestamp, WallTime};
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -69,6 +71,8 @@ declare! {
         NoteVolumes { node: NodeId, gained: Vec<String>, lost: Vec<String> } [level 6],
         /// Replaces the copies of volumes that a node has reported. Never stale: ignored if the node no longer exists.
         NoteVolumeCopies(report: Box<VolumeReport>) [level 7],
+        /// Records the disk counters of some nodes. Never stale: nodes that no longer exist are skipped.
+        NoteDiskCounters { counters: Vec<DiskCounter> } [level 8],
         /// Creates, updates or removes a volume's record; the version is 0 if there was none. With `restart`, tasks
         /// that are already assigned to a node are replaced.
         SetVolume { name: String, version: u64, volume: Option<Box<Volume>>, restart: bool } [level 7],

@@ -69,6 +69,7 @@ impl State {
             releases: self.releases().filter(|it| should_keep(&it.set.owner)).cloned().collect(),
             cluster_volumes: self.cluster_volumes().filter(|it| should_keep(&it.name)).cloned().collect(),
             volume_reports: self.volume_reports().map(report).collect(),
+            disk_counters: Vec::new(),
             cron_jobs: self.cron_jobs().filter(|it| should_keep(&it.name)).cloned().collect(),
             backup_policies: self.backup_policies().filter(|it| should_keep(&it.volume)).cloned().collect(),
             syncs: self.syncs().filter(|it| should_keep(&it.name)).cloned().collect(),

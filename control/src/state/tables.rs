@@ -29,6 +29,8 @@ macro_rules! each_table {
             cluster_volumes: String => Volume [record ClusterVolume] [key name],
             /// The copies of volumes that each node has reported.
             volume_reports: NodeId => VolumeReport [record VolumeReport] [key node],
+            /// A recent disk counter of each node that has one.
+            disk_counters: NodeId => DiskCounter [record DiskCounter] [key node],
             /// All Kubernetes objects, by namespace, kind and name.
             manifests: (String, String, String) => Manifest [record Manifest] [put put_manifest],
             /// All cron jobs, by name.

@@ -2,7 +2,7 @@
 
 use super::State;
 use crate::ids::NodeId;
-use crate::model::{CopyLocation, Volume, VolumeCopy, VolumeReport};
+use crate::model::{CopyLocation, DiskCounter, Volume, VolumeCopy, VolumeReport};
 use imbl::OrdMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,6 +16,11 @@ impl State {
     /// The named volumes of one node.
     pub fn volumes_on(&self, node: NodeId) -> Option<&BTreeSet<String>> {
         self.volumes.get(&node).map(AsRef::as_ref)
+    }
+
+    /// The disk counter that was last recorded for a node.
+    pub(crate) fn disk_counter(&self, node: NodeId) -> Option<&DiskCounter> {
+        self.disk_counters.get(&node).map(AsRef::as_ref)
     }
 
     /// Looks up a volume by name.

@@ -13,6 +13,7 @@ use super::threads;
 use rswarm_base::clock;
 use rswarm_control::ids::NodeId;
 use rswarm_control::liveness::{Heartbeats, SUSPECT_AFTER};
+use rswarm_control::model::DiskCounter;
 use rswarm_control::state::State;
 use rswarm_control::time::Timestamp;
 use rswarm_control::{ControlLoop, Plan};
@@ -79,6 +80,16 @@ impl HeartbeatMonitor {
             // Wake the control loop, because pending tasks may fit on the new node.
             self.wake();
         }
+    }
+
+    /// See [`Heartbeats::record_disk_counter`].
+    pub(crate) fn record_disk_counter(&self, counter: DiskCounter) {
+        self.heartbeats.lock().unwrap_or_else(PoisonError::into_inner).record_disk_counter(counter);
+    }
+
+    /// See [`Heartbeats::is_disk_reverted`].
+    pub(crate) fn is_disk_reverted(&self, state: &State, counter: DiskCounter) -> bool {
+        self.heartbeats.lock().unwrap_or_else(PoisonError::into_inner).is_disk_reverted(state, counter)
     }
 
     /// The interval at which nodes should send heartbeats.

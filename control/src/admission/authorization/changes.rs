@@ -147,6 +147,7 @@ fn authorize_change(guard: &Guard<'_>, action: Action, change: &mut Change) -> R
         | Change::NotePapers { .. }
         | Change::NoteVolumes { .. }
         | Change::NoteVolumeCopies(_)
+        | Change::NoteDiskCounters { .. }
         | Change::SetNamespace { .. }
         | Change::SetAccount { .. }
         | Change::ShareNetwork { .. }

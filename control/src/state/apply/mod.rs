@@ -111,6 +111,10 @@ impl Transaction {
                 self.record_volume_copies(report);
                 Ok(())
             }
+            Change::NoteDiskCounters { counters } => {
+                self.record_disk_counters(counters);
+                Ok(())
+            }
             Change::PutCronJob { version, spec, job, declaration } => {
                 self.put_cron_job(*version, spec, job, declaration.as_ref())
             }

@@ -112,6 +112,7 @@ impl Transaction {
         self.state.removed_nodes.insert(id, self.proposed_at);
         self.state.volumes.remove(&id);
         self.state.volume_reports.remove(&id);
+        self.state.disk_counters.remove(&id);
         self.state.remove_gateways(|node, _| node == id);
         self.record_event(Object::Node(id), EventKind::Removed);
         Ok(())

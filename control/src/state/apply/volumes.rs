@@ -1,7 +1,7 @@
 //! Changes to volumes and their copies.
 
 use super::Transaction;
-use crate::model::{Volume, VolumeReport};
+use crate::model::{DiskCounter, Volume, VolumeReport};
 use crate::state::{StaleProposal, stale_error};
 use std::sync::Arc;
 
@@ -35,6 +35,14 @@ impl Transaction {
             self.state.volume_reports.remove(&report.node);
         } else {
             self.state.volume_reports.insert(report.node, Arc::new(report.clone()));
+        }
+    }
+
+    pub(super) fn record_disk_counters(&mut self, counters: &[DiskCounter]) {
+        for counter in counters {
+            if self.state.node(counter.node).is_some() {
+                self.state.disk_counters.insert(counter.node, Arc::new(*counter));
+            }
         }
     }
 

@@ -1,4 +1,4 @@
-//! What the leader has seen of the machine behind each node's identity, to recognize a clone or a reverted disk.
+//! What the leader has seen of the machine behind each node's identity, to recognize a clone.
 
 use rswarm_control::ids::NodeId;
 use rswarm_proto::v1 as pb;
@@ -12,8 +12,6 @@ const OVERLAP_MIN: Duration = Duration::from_secs(1);
 /// A session without a heartbeat for this long gives way.
 const SILENCE_MAX: Duration = Duration::from_millis(1500);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How far the counter in a hello that the network has delayed can be behind the same daemon's heartbeats.
-const DELAYED_HELLO_TICKS: u64 = 12;
 
 /// The machines that have had a session with this leader.
 #[derive(Default)]
@@ -23,7 +21,6 @@ struct Machine {
     session: u64,
     instance: u64,
     addr: String,
-    disk_counter: u64,
     /// `None` once the session is closed.
     heartbeat_at: Option<Instant>,
 }
@@ -47,31 +44,22 @@ impl Machines {
         }
     }
 
-    /// Whether a node's disk is older than one that it has reported.
-    pub(super) fn is_reverted(&self, node: NodeId, hello: &pb::Hello) -> bool {
-        let is_behind = |machine: &Machine| {
-            let tolerance = if machine.instance == hello.instance { DELAYED_HELLO_TICKS } else { 0 };
-            machine.disk_counter.saturating_sub(hello.disk_counter) > tolerance
-        };
-        hello.disk_counter != 0 && self.lock().get(&node).is_some_and(is_behind)
-    }
-
     pub(super) fn record_session(&self, node: NodeId, session: u64, hello: &pb::Hello) {
         let machine = Machine {
             session,
             instance: hello.instance,
             addr: hello.addr.clone(),
-            disk_counter: hello.disk_counter,
             heartbeat_at: Some(Instant::now()),
         };
         self.lock().insert(node, machine);
     }
 
-    pub(super) fn record_heartbeat(&self, node: NodeId, session: u64, disk_counter: u64) {
-        if let Some(machine) = self.lock().get_mut(&node).filter(|machine| machine.session == session) {
-            machine.heartbeat_at = Some(Instant::now());
-            machine.disk_counter = disk_counter;
-        }
+    /// Returns the daemon's instance, unless the node has a newer session.
+    pub(super) fn record_heartbeat(&self, node: NodeId, session: u64) -> Option<u64> {
+        let mut machines = self.lock();
+        let machine = machines.get_mut(&node).filter(|machine| machine.session == session)?;
+        machine.heartbeat_at = Some(Instant::now());
+        Some(machine.instance)
     }
 
     pub(super) fn record_close(&self, node: NodeId, session: u64) {

@@ -5,6 +5,7 @@ use super::super::{Leadership, Manager};
 use super::{SessionSender, hold_reverted_volumes, open, rejection_message, replace_lost_member};
 use rswarm_base::clock;
 use rswarm_control::ids::NodeId;
+use rswarm_control::model::DiskCounter;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::from_node::What as Up;
 use rswarm_proto::v1::to_node::What as Down;
@@ -37,12 +38,15 @@ pub(super) async fn admit(
     }
     let permit = leadership.stop.run_until_cancelled(leadership.session_permits.acquire()).await;
     let _permit = permit.ok_or_else(|| Status::unavailable("this manager is no longer the leader"))?;
-    if hello.disk_reverted || leadership.machines.is_reverted(node, &hello) {
+    let disk_counter = DiskCounter { node, instance: hello.instance, value: hello.disk_counter };
+    if hello.disk_reverted || leadership.heartbeats.is_disk_reverted(&manager.cluster().state(), disk_counter)
+    {
         hold_reverted_volumes(&manager, node).await?;
     }
     let opened = open(&manager, node, &hello).await?;
     if let Ok((session, _)) = opened {
         leadership.machines.record_session(node, session, &hello);
+        leadership.heartbeats.record_disk_counter(disk_counter);
         replace_lost_member(&manager, node, &hello).await?;
         leadership
             .heartbeats

@@ -12,7 +12,7 @@ use super::{
 use futures_util::FutureExt as _;
 use futures_util::stream::FuturesUnordered;
 use rswarm_base::clock;
-use rswarm_control::model::{Node, NodeStatus, Payload, Role};
+use rswarm_control::model::{DiskCounter, Node, NodeStatus, Payload, Role};
 use rswarm_control::root_ca;
 use rswarm_control::state::Report;
 use rswarm_control::time::WallTime;
@@ -375,7 +375,11 @@ impl Session {
                     return text;
                 }
                 Some(Up::Heartbeat(heartbeat)) => {
-                    self.leadership.machines.record_heartbeat(self.node, self.epoch, heartbeat.disk_counter);
+                    if let Some(instance) = self.leadership.machines.record_heartbeat(self.node, self.epoch) {
+                        let counter =
+                            DiskCounter { node: self.node, instance, value: heartbeat.disk_counter };
+                        self.leadership.heartbeats.record_disk_counter(counter);
+                    }
                     heartbeats.push_back((heartbeat.sequence, received_at));
                     let confirmed_at = self.leadership.leader_lease.confirmed_at();
                     let is_confirmed = |(_, heartbeat_at): &&(u64, Instant)| {
