@@ -135,7 +135,7 @@ pub fn clock_skew_condition(offset_ms: i64) -> Option<NodeCondition> {
         Kind::Clock,
         format!("the cluster's time is {amount} {direction} this node's clock"),
         "synchronize the clocks of all nodes with `timedatectl set-ntp true`; the cluster's time then approaches the \
-         leader's clock gradually",
+         leader's clock, at once if it is days ahead",
     ))
 }
 

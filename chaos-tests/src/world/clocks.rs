@@ -70,9 +70,10 @@ impl World {
         let (cluster_time, clock) = (replica.state.cluster_time(), &mut machine.clock);
         let can_go_back = clock.is_synchronized && replica.state.feature_level() >= level::CLOCK_CORRECTION;
         let is_synchronized: &dyn Fn() -> bool = &|| can_go_back;
-        let just_started = (now - clock.up_since < BOOT_WINDOW_MS).then_some(is_synchronized);
+        let status =
+            monotonic::ClockStatus { just_started: now - clock.up_since < BOOT_WINDOW_MS, is_synchronized };
         let last = clock.last_reported.map(|(then, reported)| (Duration::from_millis(now - then), reported));
-        let time = monotonic::cluster_time_us(last, Timestamp(wall), cluster_time, just_started);
+        let time = monotonic::cluster_time_us(last, Timestamp(wall), cluster_time, status);
         clock.last_reported = Some((now, time));
         ClockReading::Monotonic(Timestamp(time / 1_000))
     }

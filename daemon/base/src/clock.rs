@@ -2,7 +2,7 @@
 
 use rswarm_containers::wall_clock;
 use rswarm_control::level;
-use rswarm_control::monotonic;
+use rswarm_control::monotonic::{self, ClockStatus};
 use rswarm_control::state::State;
 use rswarm_control::time::{Timestamp, WallTime};
 use rustix::time::{ClockId, clock_gettime};
@@ -24,13 +24,15 @@ pub fn now() -> Timestamp {
 /// - If a leader's clock jumps forward, cluster time slews toward it too slowly to affect any timer, so that nodes do
 ///   not appear unresponsive for the skipped time.
 /// - Shortly after boot, cluster time steps to the wall clock instead, because many machines have a wrong clock until
-///   they reach a time server. Only in this period can it go backward: once the clock is synchronized, and through
+///   they reach a time server.
+/// - It goes backward only in that period, or if it is over a day ahead: once the clock is synchronized, and through
 ///   [`Change::SetClockBack`](rswarm_control::Change::SetClockBack), which the leader proposes when it sees that
 ///   cluster time is ahead.
 pub fn cluster_time_after(last_seen: Timestamp) -> Timestamp {
     let is_synchronized: &dyn Fn() -> bool =
         &|| CAN_BE_SET_BACK.load(Ordering::Relaxed) && wall_clock::is_synchronized();
-    CLOCK.time_after(now(), Instant::now(), last_seen, (uptime() < BOOT_WINDOW).then_some(is_synchronized))
+    let status = ClockStatus { just_started: uptime() < BOOT_WINDOW, is_synchronized };
+    CLOCK.time_after(now(), Instant::now(), last_seen, status)
 }
 
 /// Updates the clock from a new cluster state, and resets it if cluster time has been set back from `before`.
@@ -90,18 +92,17 @@ const BOOT_WINDOW: Duration = Duration::from_secs(600);
 struct MonotonicClock(Mutex<Option<(Instant, u64)>>);
 
 impl MonotonicClock {
-    /// Advances the clock and returns the cluster time. `just_started` is `Some` only shortly after boot, and reports
-    /// whether the wall clock is known to be correct.
+    /// Advances the clock and returns the cluster time.
     fn time_after(
         &self,
         wall: Timestamp,
         at: Instant,
         last_seen: Timestamp,
-        just_started: Option<&dyn Fn() -> bool>,
+        status: ClockStatus<'_>,
     ) -> Timestamp {
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let before = last.map(|(then, time_us)| (at.saturating_duration_since(then), time_us));
-        let time = monotonic::cluster_time_us(before, wall, last_seen, just_started);
+        let time = monotonic::cluster_time_us(before, wall, last_seen, status);
         *last = Some((at, time));
         Timestamp(time / 1000)
     }
@@ -121,7 +122,8 @@ mod tests {
 
         fn after(&self, passed: u64, wall: u64, seen: u64) -> u64 {
             let at = self.1 + Duration::from_millis(passed);
-            self.0.time_after(Timestamp(wall), at, Timestamp(seen), None).0
+            let status = ClockStatus { just_started: false, is_synchronized: &|| true };
+            self.0.time_after(Timestamp(wall), at, Timestamp(seen), status).0
         }
     }
 
@@ -155,6 +157,14 @@ mod tests {
     }
 
     #[test]
+    fn a_time_that_is_days_ahead_returns_to_a_synchronized_clock_long_after_boot() {
+        let clock = TestClock::new();
+        let days_ahead = 48 * 3_600_000;
+        assert_eq!(clock.after(0, days_ahead, 0), days_ahead);
+        assert_eq!(clock.after(100, 1_000, days_ahead), 1_000);
+    }
+
+    #[test]
     fn a_clock_that_was_never_set_is_trusted_once_it_is() {
         let clock = TestClock::new();
         assert_eq!(clock.after(0, 5_000, 0), 5_000, "1970");
@@ -166,9 +176,11 @@ mod tests {
     fn a_clock_that_is_set_soon_after_the_machines_start_is_followed_at_once() {
         let (clock, began) = (MonotonicClock(Mutex::new(None)), Instant::now());
         let is_synchronized: &dyn Fn() -> bool = &|| false;
-        let after = |passed, wall, is_new: bool| {
+        let after = |passed, wall, just_started: bool| {
             let at = began + Duration::from_millis(passed);
-            clock.time_after(Timestamp(wall), at, Timestamp(0), is_new.then_some(is_synchronized)).0
+            clock
+                .time_after(Timestamp(wall), at, Timestamp(0), ClockStatus { just_started, is_synchronized })
+                .0
         };
         let day = 24 * 3_600_000;
         assert_eq!(after(0, 1_000, true), 1_000, "the time at which the machine was switched off");
@@ -182,7 +194,8 @@ mod tests {
         let (clock, began) = (MonotonicClock(Mutex::new(None)), Instant::now());
         let after = |passed, wall, seen, is_synchronized: bool| {
             let at = began + Duration::from_millis(passed);
-            clock.time_after(Timestamp(wall), at, Timestamp(seen), Some(&|| is_synchronized)).0
+            let status = ClockStatus { just_started: true, is_synchronized: &|| is_synchronized };
+            clock.time_after(Timestamp(wall), at, Timestamp(seen), status).0
         };
         let hour = 3_600_000;
         assert_eq!(after(0, 1_000 + hour, 0, false), 1_000 + hour, "the clock shows local time");
