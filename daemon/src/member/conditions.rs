@@ -23,6 +23,8 @@ const FAST_INTERVAL: Duration = Duration::from_secs(1);
 const SLOW_INTERVAL: Duration = Duration::from_secs(10);
 /// The interval of egress probes, which send a packet.
 const PROBE_INTERVAL: Duration = Duration::from_secs(60);
+/// An empty file in the state directory that exists during disk pressure, so that the hysteresis outlasts a restart.
+const DISK_PRESSURE_MARKER: &str = "agent/disk-pressure";
 
 /// The current conditions of this node.
 #[derive(Default)]
@@ -142,17 +144,22 @@ pub(super) async fn monitor_conditions(member: Arc<Member>) {
 
 async fn check_disks(member: &Member) {
     let config = &member.host_services().config;
-    // Also consult the cluster state, because after a daemon restart it is the only record that the node was under disk
-    // pressure.
-    let state = member.manager().map(|manager| manager.cluster().state());
-    let recorded = state.as_ref().and_then(|state| state.node(member.identity().node.parse().ok()?));
-    let was_full = recorded.is_some_and(|node| node.has_disk_pressure())
-        || member.conditions().iter().any(|condition| condition.kind() == Kind::Disk);
+    let marker = config.state_dir.join(DISK_PRESSURE_MARKER);
+    let is_marked = tokio::fs::metadata(&marker).await.is_ok();
+    let was_full = is_marked || member.conditions().iter().any(|condition| condition.kind() == Kind::Disk);
     let disks = disk::measure_disks(config).await;
-    let full = disks
+    let full: Vec<_> = disks
         .iter()
-        .filter_map(|(path, usage)| disk::pressure_condition(path, *usage, config.disk_thresholds, was_full));
-    publish(member, "disk", full.collect());
+        .filter_map(|(path, usage)| disk::pressure_condition(path, *usage, config.disk_thresholds, was_full))
+        .collect();
+
+    // After an error, as on a disk without inodes, the next check tries again.
+    if full.is_empty() && is_marked {
+        let _ = tokio::fs::remove_file(&marker).await;
+    } else if !full.is_empty() && !is_marked {
+        let _ = tokio::fs::write(&marker, b"").await;
+    }
+    publish(member, "disk", full);
 }
 
 async fn watch_daemon(member: &Member) {

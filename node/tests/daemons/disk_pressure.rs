@@ -73,6 +73,25 @@ fn a_filling_disk_loses_unused_images_and_then_receives_no_tasks() {
 }
 
 #[test]
+fn a_worker_stays_under_pressure_through_a_restart_until_enough_is_free() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let manager = sandbox.manager("n1");
+    let mut worker = join_with_small_disk(&manager, sandbox.machine("n2"));
+    let has_pressure = |node: &Node<'_>| node.rswarm(&["status"]).out.contains("receives no new tasks");
+    let filler = worker.state.join("filler");
+    fs::write(&filler, vec![1; 97 << 20]).expect("it fits");
+    worker.until("the disk is too full", has_pressure);
+
+    worker.stop();
+    fs::write(&filler, vec![1; 93 << 20]).expect("it fits");
+    worker.start();
+    worker.until("the disk is still too full", has_pressure);
+
+    fs::remove_file(filler).expect("the path exists");
+    worker.until("the pressure ends", |node| !has_pressure(node));
+}
+
+#[test]
 fn a_pull_that_runs_out_of_space_removes_old_revisions_or_is_reported() {
     let Some(sandbox) = Sandbox::open() else { return };
     let registry = sandbox.netns.run(Registry::start).expect("the namespace exists");
