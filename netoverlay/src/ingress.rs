@@ -22,6 +22,7 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::{
+    connection_limit::NodeConnections,
     port_socket::PortSocket,
     stream_header::{CONNECTED, NOT_PUBLISHED, Request, StreamHeader},
 };
@@ -33,6 +34,7 @@ use crate::{
     view::View,
 };
 
+mod connection_limit;
 mod listen;
 mod measure;
 mod port_socket;
@@ -56,8 +58,6 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const BIND_RETRY_MAX: Duration = Duration::from_secs(2);
 /// The first such delay, which doubles with each attempt.
 const BIND_RETRY_MIN: Duration = Duration::from_millis(50);
-/// The maximum number of concurrent connections through this node's published ports.
-const CONNECTIONS_MAX: usize = 16 << 10;
 /// The maximum bytes of queued datagrams on this node, across all published ports.
 const QUEUED_DATAGRAM_BYTES_MAX: usize = 32 << 20;
 
@@ -139,7 +139,7 @@ impl fmt::Debug for Ingress {
 
 /// The limits that all published ports of a node share.
 pub(crate) struct IngressLimits {
-    connections: Arc<Semaphore>,
+    connections: NodeConnections,
     datagram_bytes: Arc<Semaphore>,
     measurements: Semaphore,
 }
@@ -147,18 +147,11 @@ pub(crate) struct IngressLimits {
 impl Default for IngressLimits {
     fn default() -> Self {
         Self {
-            connections: Arc::new(Semaphore::new(connections_max())),
+            connections: NodeConnections::default(),
             datagram_bytes: Arc::new(Semaphore::new(QUEUED_DATAGRAM_BYTES_MAX)),
             measurements: Semaphore::new(measure::CONCURRENT_MAX),
         }
     }
-}
-
-/// The connection limit of this process. A connection needs two file descriptors, and a third of them must remain for
-/// the rest of the daemon.
-fn connections_max() -> usize {
-    let descriptors = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
-    descriptors.map_or(CONNECTIONS_MAX, |max| CONNECTIONS_MAX.min(max as usize / 3))
 }
 
 impl Ingress {

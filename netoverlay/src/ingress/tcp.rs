@@ -21,7 +21,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    CONNECT_TIMEOUT, Ingress, connections_max,
+    CONNECT_TIMEOUT, Ingress,
     relay::{relay, set_reset_on_close},
     stream_header::{CONNECTED, NOT_PUBLISHED, Request},
 };
@@ -125,6 +125,7 @@ impl Ingress {
         port: Binding,
         stop: CancellationToken,
     ) {
+        let connections = self.limit.connections.for_port();
         loop {
             let accepted = tokio::select! {
                 () = stop.cancelled() => return,
@@ -132,11 +133,10 @@ impl Ingress {
             };
             match accepted {
                 Ok((client, from)) => {
-                    let Ok(permit) = self.limit.connections.clone().try_acquire_owned() else {
+                    let Some(permit) = connections.try_acquire() else {
                         tracing::warn!(
                             port = port.port,
-                            "connection refused: this node has reached its limit of {} connections",
-                            connections_max()
+                            "connection refused: this node has reached its connection limit"
                         );
                         reset(&client);
                         continue;
