@@ -228,7 +228,7 @@ impl Session {
             false => session_state.changed_table(&latest, self.node).map(Down::Table),
         };
         // Release the permit early if sending has to wait for task stops, payloads or a large table.
-        let payloads = message
+        let mut payloads = message
             .as_ref()
             .map_or_else(Vec::new, |message| payloads::required_payloads(message, state, self.node));
         let permit =
@@ -237,6 +237,11 @@ impl Session {
         let sent = table.as_ref().map(|_| index);
         session_state.table_version = latest.sequence;
         drop(latest);
+        if let Some(route_files) = message.as_ref().and_then(route_files_of) {
+            // A gateway blocks a route whose passwords it lacks, so they precede the table.
+            self.send_payloads(&std::mem::take(&mut payloads)).await?;
+            self.send(route_files).await?;
+        }
         self.send_table(table, index, urgency).await?;
         if has_stops {
             // A task is told to stop once no node routes new connections to it. A new leader does not know yet
@@ -460,4 +465,15 @@ impl Session {
         }
         "the node closed the connection"
     }
+}
+
+/// The part of an assignment delta that changes the files of HTTP routes, if there is one. Repeating it has no effect.
+fn route_files_of(message: &Down) -> Option<Down> {
+    let Down::Difference(delta) = message else { return None };
+    Some(Down::Difference(pb::AssignmentDifference {
+        generation: delta.generation,
+        route_files: Some(delta.route_files.clone()?),
+        payloads: delta.payloads.clone(),
+        ..Default::default()
+    }))
 }

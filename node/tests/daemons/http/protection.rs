@@ -53,6 +53,27 @@ configs: {page: {content: Back at noon}}
 }
 
 #[test]
+fn a_route_that_gets_a_password_keeps_serving_those_who_know_it() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.manager("n1");
+    node.rswarm(&["secret", "create", "users", &write(&sandbox, "users", USERS)]).success();
+    node.rswarm(&["service", "create", "-q", "--name", "web", "--http", "a.test", "rswarm/demo"]).success();
+    node.until("the route is served", |_| status_line(&sandbox, "a.test") == OK);
+
+    std::thread::scope(|scope| {
+        let update = scope.spawn(|| {
+            node.rswarm(&["service", "update", "-q", "--http-add", "a.test,basic-auth=users", "web"])
+                .success();
+            node.until("a password is needed", |_| status_line(&sandbox, "a.test").contains("401"));
+        });
+        while !update.is_finished() {
+            let response = sandbox.exchange(80, "GET /", "a.test\r\nAuthorization: Basic YW5uOnNlY3JldA==");
+            assert!(response.starts_with(OK), "{response}");
+        }
+    });
+}
+
+#[test]
 fn container_labels_use_the_images_port_and_are_previewed_before_they_are_published() {
     let Some(sandbox) = Sandbox::open() else { return };
     let node = sandbox.manager("n1");
