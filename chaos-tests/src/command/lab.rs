@@ -246,7 +246,7 @@ impl Command {
             Action::Ui(ui) => ui.run()?,
             Action::Env(env) => env.run(out)?,
             Action::Ls { format } => list(format.format, out)?,
-            Action::Status { lab, format } => print_status(&lab.open()?.status()?, format.format, out)?,
+            Action::Status { lab, format } => print_status(&lab.open()?, format.format, out)?,
             Action::Exec { lab, node, command } => {
                 let mut command = lab.open()?.node(&node).command(&command)?;
                 // The command replaces this process, so that it has the terminal and gets all signals.
@@ -535,35 +535,36 @@ fn list(format: OutputFormat, out: &mut impl Write) -> Result<()> {
     Ok(())
 }
 
-fn print_status(lab: &Status, format: OutputFormat, out: &mut impl Write) -> Result<()> {
+fn print_status(lab: &Lab, format: OutputFormat, out: &mut impl Write) -> Result<()> {
+    let status = lab.status()?;
     if format == OutputFormat::Json {
-        return print_json(lab, out);
+        return print_json(&status, out);
     }
     writeln!(
         out,
         "{:<6} {:<16} {:<8} {:<7} {:<18} {:<10} BOOTS",
         "NODE", "ADDRESS", "ROLE", "POWER", "DAEMON", "PROCESSES"
     )?;
-    for node in &lab.nodes {
+    for node in &status.nodes {
         let address = node.address.map_or_else(|| "-".to_string(), |address| address.to_string());
-        let role = if node.manager { "manager" } else { "worker" };
+        let role = inspect::role(lab, node);
         writeln!(
             out,
             "{:<6} {address:<16} {role:<8} {:<7} {:<18} {:<10} {}",
             node.name, node.power, node.daemon, node.processes, node.boots
         )?;
     }
-    for node in &lab.nodes {
+    for node in &status.nodes {
         let blocked: Vec<&str> =
-            lab.cuts.iter().filter(|cut| cut.to == node.name).map(|cut| cut.from.as_str()).collect();
+            status.cuts.iter().filter(|cut| cut.to == node.name).map(|cut| cut.from.as_str()).collect();
         if !blocked.is_empty() {
             writeln!(out, "cut: {} receives no packets from {}", node.name, blocked.join(", "))?;
         }
     }
-    for node in lab.nodes.iter().filter(|node| node.clock_ms != 0) {
+    for node in status.nodes.iter().filter(|node| node.clock_ms != 0) {
         writeln!(out, "{}", machine::format_clock_offset(&node.name, node.clock_ms))?;
     }
-    for degraded in &lab.links {
+    for degraded in &status.links {
         writeln!(out, "link: {} to {}: {}", degraded.from, degraded.to, degraded.link)?;
     }
     Ok(())

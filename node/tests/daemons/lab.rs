@@ -107,8 +107,11 @@ fn a_node_never_uses_the_configuration_or_state_of_the_host() {
         );
         host.ok("rm /etc/rswarm/rswarm.toml; rswarm lab env >env");
 
+        host.ok("rswarm lab status | grep -E ' - +on '");
+
         // The daemon is still starting when `init` runs.
         host.ok("rswarm lab reset n1; rswarm lab exec n1 -- rswarm init");
+        host.ok("rswarm lab status | grep -E ' manager +on '");
 
         let lab = Lab::open(&host.sandbox.path("home/labs"), "lab").unwrap();
         lab.daemon_kill("n1").unwrap();

@@ -6,7 +6,7 @@ use std::io::Write;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::lab::{Lab, Power};
+use crate::lab::{Lab, NodeStatus, Power};
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
 
@@ -88,6 +88,20 @@ fn usage_by_node(lab: &Lab) -> Result<BTreeMap<String, (u64, u64)>> {
         );
     }
     Ok(usage_by_node)
+}
+
+/// A node's role for a table: `-` outside a cluster, and the planned one with a question mark if its daemon cannot tell.
+pub fn role(lab: &Lab, node: &NodeStatus) -> &'static str {
+    let ask = || query(lab, &node.name, &["status", "--format", "json"]).ok();
+    let output = (node.power == Power::On).then(ask).flatten().unwrap_or_default();
+    let status: Value = serde_json::from_str(&output).unwrap_or_default();
+    match status["State"].as_str() {
+        Some("inactive") => "-",
+        Some("active") if status["Role"] == "manager" => "manager",
+        Some("active") => "worker",
+        _ if node.manager => "manager?",
+        _ => "worker?",
+    }
 }
 
 /// Prints the leader, the tasks on each node, and any cut or degraded links.
