@@ -27,6 +27,8 @@ pub(super) struct Log {
     /// Proposals of the leader that are not committed yet.
     tail: VecDeque<Pending>,
     pub voters: BTreeMap<RaftId, MachineIndex>,
+    /// An earlier copy of each member's disk, to which it may be reverted.
+    pub disk_copies: BTreeMap<RaftId, Replica>,
     pub leader: Option<MachineIndex>,
     lease_from: u64,
     election_at: Option<u64>,
@@ -65,6 +67,7 @@ struct Pending {
 }
 
 /// A manager's copy.
+#[derive(Clone)]
 pub(super) struct Replica {
     pub state: State,
     pub applied: usize,

@@ -1,7 +1,8 @@
 //! Changes of the set of managers at the worst moments, reverted disks, and the check that no request ends the quorum.
 //!
-//! A reverted manager loses its log here. That it notices is tested with the real log, in `tests/consensus`.
+//! Chance decides here whether a manager notices its revert. The real check runs in `tests/consensus`.
 
+use super::log::Replica;
 use super::machine::Power;
 use super::rng::Rng;
 use super::user::MACHINES_MAX;
@@ -32,6 +33,7 @@ impl World {
         let mut rng = Rng::new(self.seed.rotate_left(32) ^ self.now);
         self.schedule(rng.between(500, 8_000), Event::Membership);
         self.report_lost_logs();
+        self.copy_new_disks();
         if self.faults_stopped {
             return;
         }
@@ -89,18 +91,44 @@ impl World {
         let voters: Vec<MachineIndex> = self.log.voters.values().copied().collect();
         let Some(victim) = rng.pick(&voters).filter(|m| self.machines[*m].power == Power::On) else { return };
         let is_healthy = voters.len() >= 3 && self.reachable_voters(victim).len() == voters.len();
+        let has_all_entries = |m: &MachineIndex| {
+            self.machines[*m]
+                .replica
+                .as_ref()
+                .is_some_and(|replica| replica.persisted == self.log.entries.len())
+        };
         let is_settled = self.log.is_idle()
+            && voters.iter().all(has_all_entries)
             && raft_membership(&self.log.committed_state).keys().eq(self.log.voters.keys());
         if is_healthy && rng.percent(60) {
             self.power_cut(victim);
-            if is_settled && rng.percent(40) {
-                self.note(|| format!("the disk of m{victim} is reverted"));
-                self.machines[victim].replica = None;
+            if is_settled && rng.percent(60) {
+                self.revert_disk(victim, rng);
             }
         }
         for _ in 0..rng.below(3) {
             self.change_managers(rng, &voters);
         }
+    }
+
+    fn copy_new_disks(&mut self) {
+        for (member_id, m) in &self.log.voters {
+            if let Some(replica) = &self.machines[*m].replica {
+                self.log.disk_copies.entry(*member_id).or_insert_with(|| replica.clone());
+            }
+        }
+    }
+
+    /// Returns a manager's log to its earlier copy. A manager that notices this discards it.
+    fn revert_disk(&mut self, victim: MachineIndex, rng: &mut Rng) {
+        let member = self.log.voters.iter().find(|(_, m)| **m == victim);
+        let Some(copy) = member.and_then(|(id, _)| self.log.disk_copies.remove(id)) else { return };
+        let is_noticed = copy.persisted < self.log.entries.len() && rng.percent(60);
+        let outcome = if is_noticed { "discards it" } else { "continues with it" };
+        self.note(|| {
+            format!("the disk of m{victim} is reverted to entry {}, and it {outcome}", copy.persisted)
+        });
+        self.machines[victim].replica = (!is_noticed).then_some(Replica { leader: None, ..copy });
     }
 
     fn change_managers(&mut self, rng: &mut Rng, voters: &[MachineIndex]) {
