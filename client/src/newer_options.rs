@@ -15,17 +15,16 @@ const DEFAULT_FEATURE_LEVEL: u32 = 5;
 /// # Errors
 /// If the daemon is too old.
 pub async fn check_daemon_support(channel: Connection, path: &str, body: &[u8]) -> Result<(), Status> {
-    let needed = request_level::required_level(path, body);
-    if needed <= DEFAULT_FEATURE_LEVEL {
-        return Ok(());
-    }
+    let needed = request_level::requirement(path, body).filter(|needed| needed.level > DEFAULT_FEATURE_LEVEL);
+    let Some(needed) = needed else { return Ok(()) };
     // If this request fails, the call itself will fail too and report the reason.
     match LocalClient::new(channel).status(pb::StatusRequest { brief: true, ..Default::default() }).await {
-        Ok(status) if status.get_ref().level_max.max(DEFAULT_FEATURE_LEVEL) < needed => {
-            Err(Status::failed_precondition(
-                "the daemon on this machine runs an earlier version of rswarm, which would ignore some of these options: \
-             upgrade all managers, and restart their daemons",
-            ))
+        Ok(status) if status.get_ref().level_max.max(DEFAULT_FEATURE_LEVEL) < needed.level => {
+            Err(Status::failed_precondition(format!(
+                "the daemon on this machine runs an earlier version of rswarm, which would ignore {}: \
+                 upgrade all managers, and restart their daemons",
+                needed.feature
+            )))
         }
         _ => Ok(()),
     }

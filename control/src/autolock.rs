@@ -38,7 +38,7 @@ pub(crate) fn admit(state: &State, action: &AutolockAction) -> Result<Vec<Change
         }
         (AutolockAction::Disable, true) => (None, String::new()),
     };
-    require_feature_level(state, LEVEL)?;
+    require_feature_level(state, LEVEL, "autolock")?;
     Ok(vec![Change::SetUnlockKey { version: cluster.meta.version, key, key_id }])
 }
 

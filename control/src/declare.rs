@@ -56,6 +56,10 @@ macro_rules! declare {
                 fields.into_iter().fold(0, u32::max)$(.max($later(self)))?
             }
 
+            fn field_needing(&self, level: u32) -> Option<&'static str> {
+                $crate::field::find_field(level, &[$((stringify!($field), [$($own,)? $level][0], &self.$field)),+])
+            }
+
             fn times(&mut self, visit: &dyn Fn(&mut $crate::time::Timestamp)) {
                 $(self.$field.times(visit);)+
             }

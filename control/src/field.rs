@@ -17,16 +17,27 @@ pub(crate) trait Field {
     /// the same as an absent field.
     fn needs(&self) -> u32;
 
+    /// The name of a field inside the value that needs `level`.
+    fn field_needing(&self, _level: u32) -> Option<&'static str> {
+        None
+    }
+
     /// Visits each timestamp in the value.
     fn times(&mut self, _visit: &dyn Fn(&mut Timestamp)) {}
 }
 
 /// The feature level that the value needs in a field introduced at `level`.
-pub(crate) fn level_if_set(level: u32, value: &impl Field) -> u32 {
+pub(crate) fn level_if_set(level: u32, value: &(impl Field + ?Sized)) -> u32 {
     match value.needs() {
         0 => 0,
         own => own.max(level),
     }
+}
+
+/// Implements [`Field::field_needing`] for a struct, given each field's name, level and value.
+pub(crate) fn find_field(level: u32, fields: &[(&'static str, u32, &dyn Field)]) -> Option<&'static str> {
+    let (name, own, value) = *fields.iter().find(|(_, own, value)| level_if_set(*own, *value) >= level)?;
+    Some(if own >= level { name } else { value.field_needing(level).unwrap_or(name) })
 }
 
 /// Implements [`Field`] for leaf types. Types marked `with default` count as unset when they equal their default.
@@ -69,6 +80,10 @@ impl<T: Field> Field for Option<T> {
         collection_level(self)
     }
 
+    fn field_needing(&self, level: u32) -> Option<&'static str> {
+        self.as_ref()?.field_needing(level)
+    }
+
     fn times(&mut self, visit: &dyn Fn(&mut Timestamp)) {
         self.iter_mut().for_each(|value| value.times(visit));
     }
@@ -77,6 +92,10 @@ impl<T: Field> Field for Option<T> {
 impl<T: Field> Field for Vec<T> {
     fn needs(&self) -> u32 {
         collection_level(self)
+    }
+
+    fn field_needing(&self, level: u32) -> Option<&'static str> {
+        self.iter().find_map(|value| value.field_needing(level))
     }
 
     fn times(&mut self, visit: &dyn Fn(&mut Timestamp)) {
@@ -116,6 +135,10 @@ impl<T: Field> Field for Box<T> {
         T::needs(self)
     }
 
+    fn field_needing(&self, level: u32) -> Option<&'static str> {
+        T::field_needing(self, level)
+    }
+
     fn times(&mut self, visit: &dyn Fn(&mut Timestamp)) {
         T::times(self, visit);
     }
@@ -124,6 +147,10 @@ impl<T: Field> Field for Box<T> {
 impl<T: Field + Clone + PartialEq> Field for Arc<T> {
     fn needs(&self) -> u32 {
         T::needs(self)
+    }
+
+    fn field_needing(&self, level: u32) -> Option<&'static str> {
+        T::field_needing(self, level)
     }
 
     /// Keeps sharing the `Arc` if the value does not change.

@@ -128,9 +128,27 @@ pub(crate) fn node_supports_name(node: &Node, service: &str) -> bool {
     reported_by_node(&node.description) >= QUALIFIED_NAMES || namespace_of(service) == DEFAULT_NAMESPACE
 }
 
-/// The lowest feature level at which managers can store the whole spec.
-pub fn required_by_service(spec: &ServiceSpec) -> u32 {
-    spec.needs().max(OLDEST)
+/// A feature level, and the part of a request that needs it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Requirement {
+    /// The lowest sufficient level.
+    pub level: u32,
+    /// What older versions do not support, for error messages.
+    pub feature: String,
+}
+
+impl Requirement {
+    /// Creates a requirement.
+    pub fn new(level: u32, feature: &str) -> Self {
+        Self { level, feature: feature.into() }
+    }
+}
+
+/// What managers need to store the whole spec; `None` if every version can.
+pub fn required_by_service(spec: &ServiceSpec) -> Option<Requirement> {
+    let level = Some(spec.needs()).filter(|level| *level > OLDEST)?;
+    let field = spec.field_needing(level).unwrap_or("spec");
+    Some(Requirement { level, feature: format!("`{field}` as set for service {}", spec.name) })
 }
 
 impl Description {

@@ -15,37 +15,31 @@ pub(crate) fn check_spec_supported(
     if !allow.is_empty() && before.is_none_or(|before| before.endpoint.allow != *allow) {
         check_network_policies(state)?;
         if allow.iter().any(|entry| entry.is_pattern()) {
-            require_feature_level(state, level::QUALIFIED_NAMES)?;
-            require_on_all_nodes(state, level::QUALIFIED_NAMES, "support patterns in allow lists")?;
+            require_everywhere(state, level::QUALIFIED_NAMES, "patterns in allow lists")?;
         }
     }
     let selects_tasks = !spec.endpoint.subsets.is_empty() || allow.iter().any(|entry| entry.tasks.is_some());
     if selects_tasks && before.is_none_or(|before| before.endpoint != spec.endpoint) {
-        require_feature_level(state, level::NAMED_ENDPOINTS)?;
-        require_on_all_nodes(state, level::NAMED_ENDPOINTS, "support rules for single tasks")?;
+        require_everywhere(state, level::NAMED_ENDPOINTS, "rules for single tasks")?;
     }
     let aliases = &spec.endpoint.aliases;
     if !aliases.is_empty() && before.is_none_or(|before| before.endpoint.aliases != *aliases) {
-        require_feature_level(state, level::SERVICE_ALIASES)?;
-        require_on_all_nodes(state, level::SERVICE_ALIASES, "support network aliases")?;
+        require_everywhere(state, level::SERVICE_ALIASES, "network aliases")?;
     }
     let named_endpoints = &spec.endpoint.named;
     if !named_endpoints.is_empty() && before.is_none_or(|before| before.endpoint.named != *named_endpoints) {
-        require_feature_level(state, level::NAMED_ENDPOINTS)?;
-        require_on_all_nodes(state, level::NAMED_ENDPOINTS, "support named endpoints")?;
+        require_everywhere(state, level::NAMED_ENDPOINTS, "named endpoints")?;
     }
     let http = &spec.endpoint.http;
     if !http.is_empty() && before.is_none_or(|before| before.endpoint.http != *http) {
-        require_feature_level(state, level::HTTP_ROUTES)?;
-        require_on_all_nodes(state, level::HTTP_ROUTES, "support HTTP routes")?;
+        require_everywhere(state, level::HTTP_ROUTES, "HTTP routes")?;
         if http.iter().any(|route| !route.options.is_empty()) {
             check_http_options(state)?;
         }
     }
     let is_new = |port: &PortSpec| before.is_none_or(|before| !before.endpoint.ports.contains(port));
     if spec.endpoint.ports.iter().any(|port| port.host_ip.is_some() && is_new(port)) {
-        require_feature_level(state, level::COMPOSE)?;
-        require_on_all_nodes(state, level::COMPOSE, "support publishing a port on a specific address")?;
+        require_everywhere(state, level::COMPOSE, "publishing a port on a specific address")?;
     }
     let mut containers = spec.task.containers.iter();
     if containers.any(|it| it.options.log.has_attributes()) && before.is_none_or(|it| it.task != spec.task) {
@@ -56,8 +50,7 @@ pub(crate) fn check_spec_supported(
 
 /// Checks that managers can store the options and settings of routes, and that all nodes apply them.
 pub fn check_http_options(state: &State) -> Result<(), Rejection> {
-    require_feature_level(state, level::HTTP_OPTIONS)?;
-    require_on_all_nodes(state, level::HTTP_OPTIONS, "support HTTP route options")
+    require_everywhere(state, level::HTTP_OPTIONS, "HTTP route options")
 }
 
 /// Whether all nodes can run containers as Docker Compose does.
@@ -67,19 +60,20 @@ pub(crate) fn supports_compose(state: &State) -> bool {
 
 /// Checks that the managers can store the whole spec. An older manager would drop the fields that it does not know.
 fn check_spec_storable(state: &State, spec: &ServiceSpec) -> Result<(), Rejection> {
-    require_feature_level(state, level::required_by_service(spec))
+    level::required_by_service(spec)
+        .map_or(Ok(()), |needed| require_feature_level(state, needed.level, &needed.feature))
 }
 
-/// Checks that all managers support the feature level `needed`.
+/// Checks that all managers support a `feature`, which has the level `needed`.
 ///
 /// # Errors
 /// If the cluster's feature level is lower.
-pub fn require_feature_level(state: &State, needed: u32) -> Result<(), Rejection> {
+pub fn require_feature_level(state: &State, needed: u32, feature: &str) -> Result<(), Rejection> {
     if needed <= state.feature_level() {
         return Ok(());
     }
     Err(Rejection::FailedPrecondition(format!(
-        "some managers run an rswarm version that does not support these options (feature level {}, required: \
+        "some managers run an rswarm version that does not support {feature} (feature level {}, required: \
          {needed}): upgrade all managers first; `rswarm node ls` shows their versions",
         state.feature_level()
     )))
@@ -87,7 +81,7 @@ pub fn require_feature_level(state: &State, needed: u32) -> Result<(), Rejection
 
 /// Checks that managers can store network policies, and that all nodes enforce them.
 pub(crate) fn check_network_policies(state: &State) -> Result<(), Rejection> {
-    require_feature_level(state, level::NETWORK_POLICY)?;
+    require_feature_level(state, level::NETWORK_POLICY, "network policies")?;
     require_on_all_nodes(state, level::NETWORK_POLICY, "enforce network policies")
 }
 
@@ -98,24 +92,28 @@ pub(crate) fn check_shared_networks(state: &State) -> Result<(), Rejection> {
 
 /// Checks that managers can store a rotation of the root certificate, and that all nodes follow it.
 pub(crate) fn check_ca_rotation(state: &State) -> Result<(), Rejection> {
-    require_feature_level(state, level::CA_ROTATION)?;
-    require_on_all_nodes(state, level::CA_ROTATION, "support CA rotation")
+    require_everywhere(state, level::CA_ROTATION, "CA rotation")
 }
 
 /// Checks that managers can store autoscaling policies, and that all nodes report load.
 pub(crate) fn check_autoscaling(state: &State) -> Result<(), Rejection> {
-    require_feature_level(state, level::AUTOSCALING)?;
-    require_on_all_nodes(state, level::AUTOSCALING, "support autoscaling")
+    require_everywhere(state, level::AUTOSCALING, "autoscaling")
 }
 
 /// Checks that managers can store secrets, configs and credentials.
 pub(crate) fn check_secrets_and_configs(state: &State) -> Result<(), Rejection> {
-    require_feature_level(state, level::SECRETS_AND_CONFIGS)
+    require_feature_level(state, level::SECRETS_AND_CONFIGS, "secrets, configs and credentials")
 }
 
 /// Checks that managers can store which stack an object belongs to.
 pub(crate) fn check_stacks(state: &State) -> Result<(), Rejection> {
-    require_feature_level(state, level::STACK_RELEASES)
+    require_feature_level(state, level::STACK_RELEASES, "stacks")
+}
+
+/// Checks that managers can store a feature, and that all nodes support it.
+fn require_everywhere(state: &State, needed: u32, feature: &str) -> Result<(), Rejection> {
+    require_feature_level(state, needed, feature)?;
+    require_on_all_nodes(state, needed, &format!("support {feature}"))
 }
 
 pub(crate) fn require_on_all_nodes(state: &State, needed: u32, what: &str) -> Result<(), Rejection> {
@@ -216,6 +214,18 @@ mod tests {
         ));
         testbed.upgrade();
         assert_eq!(check_spec_storable(&testbed.state, &waiting), Ok(()));
+    }
+
+    #[test]
+    fn the_error_names_the_option_that_needs_an_upgrade() {
+        use crate::testing::{spec, with_task};
+        let named = with_task(spec("web", 1), |task| task.containers[0].options.domainname = "a.test".into());
+        let mut routed = spec("web", 1);
+        routed.endpoint.http.push("a.test".parse().expect("a route"));
+        for (spec, expected) in [(named, "`domainname` as set for service web"), (routed, "HTTP routes")] {
+            let error = check_spec_supported(&Testbed::new().state, &spec, None).expect_err(expected);
+            assert!(error.to_string().contains(expected), "{error}");
+        }
     }
 
     #[test]

@@ -24,6 +24,7 @@ use rswarm_base::supervisor;
 use rswarm_control::admission;
 use rswarm_control::ids::{ClusterId, NodeId};
 use rswarm_control::level;
+use rswarm_control::level::Requirement;
 use rswarm_control::model::Role;
 use rswarm_manager::cluster::rejection_status;
 use rswarm_manager::{self as manager, Manager, leader_hint, leader_seen_within};
@@ -412,15 +413,18 @@ impl FindLeader for Member {
             .is_some_and(|manager| manager.cluster().state().feature_level() >= level::REQUEST_DEDUPLICATION)
     }
 
-    fn check_feature_level(&self, level: u32) -> BoxFuture<'_, Result<(), Status>> {
+    fn check_feature_level(&self, needed: Requirement) -> BoxFuture<'_, Result<(), Status>> {
         Box::pin(async move {
             let Some(manager) = self.manager() else { return Ok(()) };
-            if admission::require_feature_level(&manager.cluster().state(), level).is_ok() {
+            if admission::require_feature_level(&manager.cluster().state(), needed.level, &needed.feature)
+                .is_ok()
+            {
                 return Ok(());
             }
             // Read linearizably: the local state might not show yet that all managers have been upgraded.
             let state = manager.cluster().read_linearizable().await?;
-            admission::require_feature_level(&state, level).map_err(|rejected| rejection_status(&rejected))
+            admission::require_feature_level(&state, needed.level, &needed.feature)
+                .map_err(|rejected| rejection_status(&rejected))
         })
     }
 

@@ -11,6 +11,7 @@ use rswarm_base::rpc::access::Roles;
 use rswarm_base::rpc::forward::{FindLeader, Leader};
 use rswarm_containers::wall_clock;
 use rswarm_control::ids::NodeId;
+use rswarm_control::level::Requirement;
 use rswarm_control::model::SecretString;
 use rswarm_proto::errors;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -243,8 +244,8 @@ impl FindLeader for Daemon {
         self.member().is_ok_and(|member| member.deduplicates_requests())
     }
 
-    fn check_feature_level(&self, level: u32) -> BoxFuture<'_, Result<(), Status>> {
-        Box::pin(async move { self.member()?.check_feature_level(level).await })
+    fn check_feature_level(&self, needed: Requirement) -> BoxFuture<'_, Result<(), Status>> {
+        Box::pin(async move { self.member()?.check_feature_level(needed).await })
     }
 
     fn leader_search_timeout(&self) -> Duration {

@@ -4,7 +4,7 @@
 use crate::v1 as pb;
 use crate::v1::planned_request::What;
 use prost::Message as _;
-use rswarm_control::level;
+use rswarm_control::level::{self, Requirement};
 use rswarm_control::model::ServiceSpec;
 
 /// The length of the gRPC message prefix: the compression flag and the message length.
@@ -20,13 +20,13 @@ pub fn is_plan(path: &str) -> bool {
 
 /// The feature level required by the call with this path and body. An invalid request requires no level, so that it
 /// reaches the leader and gets a proper error.
-pub fn required_level(path: &str, body: &[u8]) -> u32 {
+pub fn requirement(path: &str, body: &[u8]) -> Option<Requirement> {
     let is_uncompressed = body.first() == Some(&0);
     let message = body.get(GRPC_PREFIX_LEN..).filter(|_| is_uncompressed).unwrap_or_default();
-    message_level(path, message).unwrap_or(level::OLDEST)
+    message_requirement(path, message)
 }
 
-fn message_level(path: &str, message: &[u8]) -> Option<u32> {
+fn message_requirement(path: &str, message: &[u8]) -> Option<Requirement> {
     let what = match path {
         "/rswarm.v1.Control/CreateService" => {
             What::CreateService(pb::CreateServiceRequest::decode(message).ok()?)
@@ -36,13 +36,15 @@ fn message_level(path: &str, message: &[u8]) -> Option<u32> {
         }
         "/rswarm.v1.Control/RemoveService" => {
             let request = pb::RemoveServiceRequest::decode(message).ok()?;
-            return request.stop_grace_ns.map(|_| level::STOP_GRACE_REDUCTION);
+            return request
+                .stop_grace_ns
+                .map(|_| Requirement::new(level::STOP_GRACE_REDUCTION, "a grace period for a removal"));
         }
         "/rswarm.v1.Control/RemoveNode" => {
             return pb::RemoveNodeRequest::decode(message)
                 .ok()?
                 .keep_volumes
-                .then_some(level::VOLUME_OBJECTS);
+                .then(|| Requirement::new(level::VOLUME_OBJECTS, "--keep-volumes"));
         }
         "/rswarm.v1.Control/ApplySet" => What::ApplySet(pb::DeclaredSet::decode(message).ok()?),
         "/rswarm.v1.Control/UpdateCluster" => {
@@ -51,12 +53,15 @@ fn message_level(path: &str, message: &[u8]) -> Option<u32> {
                 request.http.is_some() || request.acme.is_some_and(|acme| !acme.eab_kid.is_empty());
             return request
                 .address_pools
-                .map(|_| level::ADDRESS_POOLS)
-                .max(has_http.then_some(level::HTTP_OPTIONS));
+                .map(|_| Requirement::new(level::ADDRESS_POOLS, "changing the address pools"))
+                .max(has_http.then(|| {
+                    Requirement::new(level::HTTP_OPTIONS, "gateway options and external account binding")
+                }));
         }
         "/rswarm.v1.Control/UpdateNetwork" => {
             let request = pb::UpdateNetworkRequest::decode(message).ok()?;
-            return (!request.subnet.is_empty()).then_some(level::ADDRESS_POOLS);
+            return (!request.subnet.is_empty())
+                .then(|| Requirement::new(level::ADDRESS_POOLS, "moving the default network"));
         }
         "/rswarm.v1.Insight/Rehearse" => pb::PlannedRequest::decode(message).ok()?.what?,
         "/rswarm.v1.Insight/ApplyPlan" => {
@@ -68,32 +73,34 @@ fn message_level(path: &str, message: &[u8]) -> Option<u32> {
     let spec = match what {
         What::CreateService(create) => create.spec?,
         What::UpdateService(update) => update.spec?,
-        What::ApplySet(set) => {
-            let has_addresses =
-                set.services.iter().flat_map(|it| &it.networks).any(|it| !it.address.is_empty());
-            let specs =
-                set.services.into_iter().filter_map(|service| ServiceSpec::try_from(service.spec?).ok());
-            let renews = set.compose.is_some_and(|project| project.anonymous_generation != 0);
-            let has_options = renews
-                || has_addresses
-                || !set.cron_jobs.is_empty()
-                || !set.autoscale.is_empty()
-                || !set.backups.is_empty()
-                || !set.recreates.is_empty()
-                || set.ignores_dependencies
-                || set.edited_release.is_some()
-                || set.prune && !set.keep.is_empty()
-                || set.networks.iter().any(|network| !network.ip_range.is_empty());
-            let needed = specs
-                .map(|spec| level::required_by_service(&spec))
-                .chain(has_options.then_some(level::COMPOSE));
-            return needed.max().filter(|needed| *needed > level::STACK_RELEASES);
-        }
+        What::ApplySet(set) => return set_requirement(set),
         // Other requests need no feature level check, because a daemon that does not support them rejects them.
         _ => return None,
     };
     // Ignore the `spelling` field: it has no effect on tasks, so an older leader may safely drop it.
-    Some(level::required_by_service(&ServiceSpec::try_from(pb::ServiceSpec { spelling: None, ..spec }).ok()?))
+    level::required_by_service(&ServiceSpec::try_from(pb::ServiceSpec { spelling: None, ..spec }).ok()?)
+}
+
+fn set_requirement(set: pb::DeclaredSet) -> Option<Requirement> {
+    let mut attachments = set.services.iter().flat_map(|service| &service.networks);
+    let options = [
+        (attachments.any(|attachment| !attachment.address.is_empty()), "static addresses"),
+        (set.compose.is_some_and(|project| project.anonymous_generation != 0), "renewing anonymous volumes"),
+        (!set.cron_jobs.is_empty(), "cron jobs"),
+        (!set.autoscale.is_empty(), "autoscaling"),
+        (!set.backups.is_empty(), "backup policies"),
+        (!set.recreates.is_empty(), "recreating services"),
+        (set.ignores_dependencies, "ignoring dependencies"),
+        (set.edited_release.is_some(), "editing a stack"),
+        (set.prune && !set.keep.is_empty(), "pruning a stack that is deployed in part"),
+        (set.networks.iter().any(|network| !network.ip_range.is_empty()), "the IP range of a network"),
+    ];
+    let option = options.into_iter().find(|(is_set, _)| *is_set);
+    let of_option = option.map(|(_, feature)| Requirement::new(level::COMPOSE, feature));
+
+    let specs = set.services.into_iter().filter_map(|service| ServiceSpec::try_from(service.spec?).ok());
+    let highest = specs.filter_map(|spec| level::required_by_service(&spec)).chain(of_option).max();
+    highest.filter(|needed| needed.level > level::STACK_RELEASES)
 }
 
 #[cfg(test)]
@@ -109,6 +116,10 @@ mod tests {
         };
         let request = pb::CreateServiceRequest { spec: Some((&spec).into()), ..Default::default() };
         assert_eq!(required_level("/rswarm.v1.Control/CreateService", &body(&request)), level::OLDEST);
+    }
+
+    fn required_level(path: &str, body: &[u8]) -> u32 {
+        requirement(path, body).map_or(level::OLDEST, |needed| needed.level)
     }
 
     fn body(message: &impl prost::Message) -> Vec<u8> {

@@ -20,7 +20,7 @@ pub(super) async fn update_settings(client: &mut Client, request: pb::UpdateClus
 
 /// The error for a setting that nodes running an older version would ignore.
 pub(super) fn upgrade_required_error() -> Failure {
-    Failure::general("some nodes run an older version that does not support these options")
+    Failure::general("some nodes run an older version that does not support the gateway options of `http enable` and `http update`")
         .with_help("upgrade all nodes first")
 }
 

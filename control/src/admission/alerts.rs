@@ -80,7 +80,7 @@ pub fn find_receiver(state: &State, name: &str) -> Result<Arc<AlertReceiver>, Re
 }
 
 pub(super) fn apply_action(state: &State, action: &AlertAction, now: Timestamp) -> AdmissionResult {
-    require_feature_level(state, level::ALERTS)?;
+    require_feature_level(state, level::ALERTS, "alerts")?;
     let changes = match action {
         AlertAction::Add { name, id, spec, replace } => {
             Vec::from_iter(add(state, name, *id, spec, *replace)?.into_change(state))

@@ -61,7 +61,7 @@ pub(super) fn apply_action(
 ) -> AdmissionResult {
     use BackupAction::*;
     let volume = QualifiedName::normalize(volume);
-    support::require_feature_level(state, level::VOLUME_OBJECTS)?;
+    support::require_feature_level(state, level::VOLUME_OBJECTS, "backup policies")?;
     let mut policy = match (action, find(state, volume)) {
         (Set(spec), _) => policy_with_spec(state, volume, spec, None, now)?,
         (
@@ -137,7 +137,7 @@ pub(super) fn set(
     spec: &BackupSpec,
     declaration: Option<&Declaration>,
 ) -> AdmissionResult {
-    support::require_feature_level(state, level::VOLUME_OBJECTS)?;
+    support::require_feature_level(state, level::VOLUME_OBJECTS, "backup policies")?;
     store(state, policy_with_spec(state, volume, spec, declaration, WallTime(state.cluster_time().0))?)
 }
 

@@ -121,7 +121,7 @@ pub(super) fn put(
     networks: &[String],
     declaration: Option<Declaration>,
 ) -> AdmissionResult {
-    require_feature_level(state, level::CRON_JOBS)?;
+    require_feature_level(state, level::CRON_JOBS, "cron jobs")?;
     let mut job = ServiceSpec { name: QualifiedName::normalize(&job.name).to_owned(), ..job.clone() };
     if !job.mode.is_job() {
         apply_cron_defaults(&mut job);

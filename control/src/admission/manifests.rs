@@ -15,7 +15,7 @@ pub(super) fn write(
     upserts: &[Manifest],
     remove: &[Manifest],
 ) -> AdmissionResult {
-    require_feature_level(state, level::NAMESPACES)?;
+    require_feature_level(state, level::NAMESPACES, "Kubernetes objects")?;
     if !namespace.is_empty() {
         namespaces::find_namespace(state, namespace)?;
     }

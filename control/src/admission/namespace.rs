@@ -30,7 +30,7 @@ pub(super) fn apply_action(
     action: &NamespaceAction,
     now: Timestamp,
 ) -> AdmissionResult {
-    require_feature_level(state, level::NAMESPACES)?;
+    require_feature_level(state, level::NAMESPACES, "namespaces")?;
     let changes = match action {
         NamespaceAction::Create(settings) => {
             check_new_name(state, name)?;

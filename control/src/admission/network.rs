@@ -32,7 +32,7 @@ pub(super) fn allocate(state: &State, spec: &NetworkSpec, now: Timestamp) -> Adm
         support::check_network_policies(state)?;
     }
     if spec.ip_range.is_some() {
-        support::require_feature_level(state, level::COMPOSE)?;
+        support::require_feature_level(state, level::COMPOSE, "the IP range of a network")?;
     }
     if let Some(other) = state.network_by_name(&spec.name) {
         let (name, id) = (&spec.name, other.id);
@@ -157,7 +157,7 @@ pub(super) fn replace_default(
             "only the default network's subnet can be changed; for {name}, {hint}"
         ));
     }
-    support::require_feature_level(state, level::ADDRESS_POOLS)?;
+    support::require_feature_level(state, level::ADDRESS_POOLS, "moving the default network")?;
     let subnet = match subnet {
         Some(subnet) => check_subnet(state, subnet, name)?,
         None => free_default_subnet(OccupiedRanges::from_state(state), &cluster.settings, &network)?,
@@ -195,7 +195,7 @@ pub(super) fn move_default_into_pools(
     {
         return Ok(None);
     }
-    support::require_feature_level(state, level::ADDRESS_POOLS)?;
+    support::require_feature_level(state, level::ADDRESS_POOLS, "moving the default network")?;
     let subnet = free_default_subnet(OccupiedRanges::from_state(state), settings, network)?;
     Ok(Some(Change::ReplaceDefaultNetwork(Box::new(replacement_network(state, network, subnet, now)?))))
 }

@@ -53,7 +53,7 @@ pub(super) fn apply_action(
     action: &VolumeAction,
     now: Timestamp,
 ) -> AdmissionResult {
-    support::require_feature_level(state, level::VOLUME_OBJECTS)?;
+    support::require_feature_level(state, level::VOLUME_OBJECTS, "cluster volumes")?;
     let name = QualifiedName::normalize(name);
     let listing = find(state, name)?;
     let volume = listing.volume.as_deref().cloned().unwrap_or_else(|| Volume::new(name, VolumeKind::Named));

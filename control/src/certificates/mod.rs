@@ -386,7 +386,7 @@ pub(crate) fn check_acme_settings(state: &State, acme: &Acme) -> Result<(), Reje
         return Err(Rejection::Invalid("external account binding needs a key id and a secret".into()));
     }
     if !acme.eab_kid.is_empty() {
-        crate::support::require_feature_level(state, level::HTTP_OPTIONS)?;
+        crate::support::require_feature_level(state, level::HTTP_OPTIONS, "external account binding")?;
         let missing = || Rejection::NotFound(format!("no such secret: {}", acme.eab_secret));
         state.content_by_name(ContentKind::Secret, &acme.eab_secret).ok_or_else(missing)?;
     }

@@ -51,7 +51,7 @@ pub fn hosts_to_renew(
 /// # Errors
 /// If that would exceed a rate limit.
 pub fn request_renewal(state: &State, host: &str, now: Timestamp) -> Result<Change, Rejection> {
-    support::require_feature_level(state, level::HTTP_OPTIONS)?;
+    support::require_feature_level(state, level::HTTP_OPTIONS, "renewing certificates on request")?;
     let record =
         state.certificate(host).map_or_else(|| HostCertificate::new(host), |it| HostCertificate::clone(it));
     let limit = record.failure.as_ref().filter(|failure| failure.is_rate_limit);

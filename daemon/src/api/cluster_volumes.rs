@@ -17,7 +17,7 @@ use std::time::Duration;
 use tonic::{Request, Status};
 
 pub(super) fn list(state: &State) -> Result<pb::ListClusterVolumesResponse, Status> {
-    require_feature_level(state, level::VOLUME_OBJECTS).map_err(rejected)?;
+    require_feature_level(state, level::VOLUME_OBJECTS, "cluster volumes").map_err(rejected)?;
     let volumes = volumes::list_volumes(state).into_iter().map(|listing| {
         let copies = listing.copies.iter().map(|(node, copy)| Copy {
             node: node.to_string(),
@@ -87,7 +87,7 @@ impl Control {
         request: pb::ExportVolumeRequest,
     ) -> Result<Stream<pb::ExportVolumeChunk>, Status> {
         let state = self.read_linearizable().await?;
-        require_feature_level(&state, level::VOLUME_OBJECTS).map_err(rejected)?;
+        require_feature_level(&state, level::VOLUME_OBJECTS, "cluster volumes").map_err(rejected)?;
         self.authorize_object(WriteVolume, &request.name)?;
         host_access::check_volume_use(&*self.unrestricted_state()?, self.caller(), &request.name)
             .map_err(rejected)?;

@@ -87,7 +87,7 @@ pub(super) async fn replicate_and_check(
     request: &Request,
 ) -> Result<(), Status> {
     for (volume, upload) in introduced_uploads(state, request) {
-        require_feature_level(state, level::VOLUME_OBJECTS)
+        require_feature_level(state, level::VOLUME_OBJECTS, "relative bind mounts")
             .map_err(|error| Status::failed_precondition(error.to_string()))?;
         let path = upload.path.escape_debug().to_string();
         let stored = replicate_to_quorum(member, state, &upload.digest).await;

@@ -51,8 +51,13 @@ pub(super) fn apply(state: &State, set: &DeclaredSet, policy: DataPolicy, now: T
     validate_set(state, &set)?;
     source::admit(state, &mut set)?;
     let has_rollouts = state.feature_level() >= level::ROLLOUTS;
-    if !set.recreates.is_empty() || set.ignores_dependencies || set.prune && !set.keep.is_empty() {
-        support::require_feature_level(state, level::ROLLOUTS)?;
+    let rollout_options = [
+        (!set.recreates.is_empty(), "recreating services"),
+        (set.ignores_dependencies, "ignoring dependencies"),
+        (set.prune && !set.keep.is_empty(), "pruning a stack that is deployed in part"),
+    ];
+    if let Some((_, feature)) = rollout_options.into_iter().find(|(is_set, _)| *is_set) {
+        support::require_feature_level(state, level::ROLLOUTS, feature)?;
     }
     // Until all managers are upgraded, ignore the Compose settings, as older managers would.
     set.compose.take_if(|_| state.feature_level() < level::VOLUME_OBJECTS);

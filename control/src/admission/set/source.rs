@@ -10,7 +10,7 @@ use crate::{level, support};
 /// them.
 pub(super) fn admit(state: &State, set: &mut DeclaredSet) -> Result<(), Rejection> {
     if let Some(edited) = set.edited_release {
-        support::require_feature_level(state, level::COMPOSE)?;
+        support::require_feature_level(state, level::COMPOSE, "editing a stack")?;
         let last = state.releases_of(&set.owner).pop().map_or(0, |release| release.number);
         if last != edited {
             let owner = &set.owner;

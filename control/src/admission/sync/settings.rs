@@ -17,7 +17,7 @@ const FILE_BYTES_MAX: usize = 64 << 10;
 const DURATION_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
 pub(super) fn new_sync(state: &State, name: &str) -> Result<GitSync, Rejection> {
-    require_feature_level(state, level::SYNCS)?;
+    require_feature_level(state, level::SYNCS, "syncs")?;
     validate::name("sync", local_name(name))?;
     let name = references::stored_name(state, name)?;
     if state.sync(&name).is_some() {

@@ -15,6 +15,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::{Frame, SizeHint};
 use retry::{Idempotency, RetryWindow};
 use rswarm_control::access::Caller;
+use rswarm_control::level::Requirement;
 use rswarm_control::model::IdentityKind;
 use rswarm_proto::errors::Reason;
 use rswarm_proto::headers::{MASKED, REQUEST_ID, STALE, is_open_to_workers, is_read, request_id};
@@ -86,7 +87,7 @@ pub trait FindLeader: Send + Sync + 'static {
     fn deduplicates_requests(&self) -> bool;
 
     /// Checks that all managers support this feature level.
-    fn check_feature_level(&self, level: u32) -> BoxFuture<'_, Result<(), Status>>;
+    fn check_feature_level(&self, needed: Requirement) -> BoxFuture<'_, Result<(), Status>>;
 
     /// The latest Raft term that this node knows of.
     fn term(&self) -> u64;

@@ -35,7 +35,8 @@ impl pb::backups_server::Backups for Control {
     ) -> Reply<pb::ChangeBackupPolicyResponse> {
         // Check the feature level before waiting for the managers' wall time, because older managers do not report
         // their clocks.
-        require_feature_level(&self.cluster()?.state(), level::VOLUME_OBJECTS).map_err(rejected)?;
+        require_feature_level(&self.cluster()?.state(), level::VOLUME_OBJECTS, "backup policies")
+            .map_err(rejected)?;
         policies::change(self, request).await.map(Response::new)
     }
 

@@ -56,7 +56,7 @@ pub(super) struct SnapshotSource {
 impl SnapshotSource {
     pub(super) async fn open(control: &Control, source: Option<pb::BackupSource>) -> Result<Self, Status> {
         let state = control.read_linearizable().await?;
-        require_feature_level(&state, level::VOLUME_OBJECTS).map_err(rejected)?;
+        require_feature_level(&state, level::VOLUME_OBJECTS, "backup policies").map_err(rejected)?;
         let access = control.backup_access()?;
         let (unrestricted, caller) = (control.cluster()?.unrestricted().state(), control.caller().clone());
         Ok(Self { state, unrestricted, caller, requested: source.unwrap_or_default(), access })

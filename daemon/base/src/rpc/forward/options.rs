@@ -3,7 +3,7 @@
 
 use super::{FindLeader, RetryableRequest};
 use rswarm_control::access::Caller;
-use rswarm_control::level;
+use rswarm_control::level::{self, Requirement};
 use rswarm_control::model::{DEFAULT_NAMESPACE, IdentityKind};
 use rswarm_proto::request_level;
 use std::sync::Arc;
@@ -17,13 +17,16 @@ const OLDER_SERVICES: [&str; 4] =
 pub(super) async fn check_supported(finder: &dyn FindLeader, call: &RetryableRequest) -> Result<(), Status> {
     let path = call.head.uri.path();
     let is_restricted = call.head.extensions.get::<Arc<Caller>>().is_some_and(|it| needs_identity(it, path));
-    if is_restricted || !OLDER_SERVICES.iter().any(|service| path.starts_with(service)) {
-        finder.check_feature_level(level::NAMESPACES).await?;
+    if is_restricted {
+        finder.check_feature_level(Requirement::new(level::NAMESPACES, "roles and namespaces")).await?;
+    }
+    if !OLDER_SERVICES.iter().any(|service| path.starts_with(service)) {
+        finder.check_feature_level(Requirement::new(level::NAMESPACES, "this command")).await?;
     }
     let body = call.buffered.as_deref().unwrap_or_default();
-    match request_level::required_level(path, body) {
-        level::OLDEST => Ok(()),
-        needed => finder.check_feature_level(needed).await,
+    match request_level::requirement(path, body) {
+        None => Ok(()),
+        Some(needed) => finder.check_feature_level(needed).await,
     }
 }
 

@@ -47,7 +47,8 @@ impl Control {
         Box::pin(async move {
             write.authorize(self.caller()).map_err(rejected)?;
             let state = self.cluster()?.unrestricted().read_linearizable().await?;
-            admission::require_feature_level(&state, rswarm_control::level::NAMESPACES).map_err(rejected)?;
+            admission::require_feature_level(&state, rswarm_control::level::NAMESPACES, "Kubernetes objects")
+                .map_err(rejected)?;
             let stripe = |name| {
                 BuildHasherDefault::<DefaultHasher>::default().hash_one(name) as usize % NAMESPACE_LOCKS.len()
             };
