@@ -37,27 +37,6 @@ pub const CALLER_HEADER: &str = "rswarm-caller";
 /// The largest message that is buffered, in bytes: more than any server accepts.
 const BUFFERED_BYTES_MAX: usize = 5 << 20;
 
-/// Services that only the leader can handle.
-const LEADER_SERVICES: &[&str] = &[
-    "/rswarm.v1.Accounts/",
-    "/rswarm.v1.Alerts/",
-    "/rswarm.v1.Audit/",
-    "/rswarm.v1.Autolock/",
-    "/rswarm.v1.Autoscaling/",
-    "/rswarm.v1.Backups/",
-    "/rswarm.v1.Canaries/",
-    "/rswarm.v1.Control/",
-    "/rswarm.v1.CronJobs/",
-    "/rswarm.v1.Insight/",
-    "/rswarm.v1.Join/",
-    "/rswarm.v1.Kubernetes/",
-    "/rswarm.v1.Login/",
-    "/rswarm.v1.Namespaces/",
-    "/rswarm.v1.NetworkShares/",
-    "/rswarm.v1.Syncs/",
-    "/rswarm.v1.Tasks/",
-];
-
 /// The leader, as seen from this manager.
 #[derive(Clone)]
 #[allow(missing_docs, reason = "the names and types are self-explanatory")]
@@ -145,7 +124,7 @@ where
         let may_be_masked = request.headers().contains_key(MASKED)
             && is_open_to_workers(request.uri().path())
             && caller.is_some_and(|caller| caller.is_cluster_admin());
-        if !LEADER_SERVICES.iter().any(|service| request.uri().path().starts_with(service)) {
+        if !retry::needs_leader(request.uri().path()) {
             if may_be_masked && !self.finder.can_serve_reads() {
                 let finder = self.finder.clone();
                 return Box::pin(async move {

@@ -1,27 +1,31 @@
-//! Which calls are sent again when the leader changes under them, and for how long.
+//! Which calls go to the leader, which are sent again when it changes under them, and for how long.
 
 use std::time::{Duration, Instant};
 
-/// Services and methods that the cluster executes only once for each request ID. Each request is a single message.
-const DEDUPLICATED: &[&str] = &[
-    "/rswarm.v1.Accounts/",
-    "/rswarm.v1.Alerts/",
-    "/rswarm.v1.Autolock/",
-    "/rswarm.v1.Autoscaling/",
-    "/rswarm.v1.Backups/ChangeBackupPolicy",
-    "/rswarm.v1.Canaries/",
-    "/rswarm.v1.Control/",
-    "/rswarm.v1.CronJobs/",
-    "/rswarm.v1.Insight/ApplyPlan",
-    "/rswarm.v1.Join/",
-    "/rswarm.v1.Kubernetes/",
-    "/rswarm.v1.Login/",
-    "/rswarm.v1.Namespaces/",
-    "/rswarm.v1.NetworkShares/",
-    "/rswarm.v1.Syncs/",
+/// The services and methods that only the leader can handle; the first match counts. The request of an idempotent one is
+/// a single message.
+const LEADER_CALLS: &[(&str, Option<Idempotency>)] = &[
+    ("/rswarm.v1.Accounts/", Some(Idempotency::RequestId)),
+    ("/rswarm.v1.Alerts/", Some(Idempotency::RequestId)),
+    ("/rswarm.v1.Audit/", None),
+    ("/rswarm.v1.Autolock/", Some(Idempotency::RequestId)),
+    ("/rswarm.v1.Autoscaling/", Some(Idempotency::RequestId)),
+    ("/rswarm.v1.Backups/ChangeBackupPolicy", Some(Idempotency::RequestId)),
+    ("/rswarm.v1.Backups/ListBackupSnapshots", Some(Idempotency::ReadOnly)),
+    ("/rswarm.v1.Backups/", None),
+    ("/rswarm.v1.Canaries/", Some(Idempotency::RequestId)),
+    ("/rswarm.v1.Control/", Some(Idempotency::RequestId)),
+    ("/rswarm.v1.CronJobs/", Some(Idempotency::RequestId)),
+    ("/rswarm.v1.Insight/ApplyPlan", Some(Idempotency::RequestId)),
+    ("/rswarm.v1.Insight/", Some(Idempotency::ReadOnly)),
+    ("/rswarm.v1.Join/", Some(Idempotency::RequestId)),
+    ("/rswarm.v1.Kubernetes/", Some(Idempotency::RequestId)),
+    ("/rswarm.v1.Login/", Some(Idempotency::RequestId)),
+    ("/rswarm.v1.Namespaces/", Some(Idempotency::RequestId)),
+    ("/rswarm.v1.NetworkShares/", Some(Idempotency::RequestId)),
+    ("/rswarm.v1.Syncs/", Some(Idempotency::RequestId)),
+    ("/rswarm.v1.Tasks/", None),
 ];
-/// Other services and methods with single-message requests, which change nothing.
-const READ_ONLY: &[&str] = &["/rswarm.v1.Backups/ListBackupSnapshots", "/rswarm.v1.Insight/"];
 /// The number of elections that one call outlasts.
 const ELECTIONS_MAX: u32 = 3;
 
@@ -29,14 +33,18 @@ const ELECTIONS_MAX: u32 = 3;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Idempotency {
     ReadOnly,
+    /// The cluster executes it only once for each request ID.
     RequestId,
 }
 
 impl Idempotency {
     pub(super) fn of(path: &str) -> Option<Self> {
-        let is_in = |prefixes: &[&str]| prefixes.iter().any(|prefix| path.starts_with(prefix));
-        if is_in(DEDUPLICATED) { Some(Self::RequestId) } else { is_in(READ_ONLY).then_some(Self::ReadOnly) }
+        LEADER_CALLS.iter().find(|(prefix, _)| path.starts_with(prefix))?.1
     }
+}
+
+pub(super) fn needs_leader(path: &str) -> bool {
+    LEADER_CALLS.iter().any(|(prefix, _)| path.starts_with(prefix))
 }
 
 /// The time in which a call is retried. It starts again with each election, however long the call has run by then.
