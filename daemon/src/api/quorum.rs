@@ -57,7 +57,8 @@ pub fn no_leader_advice(voters: &[Voter], leaderless: Duration) -> Advice {
     let remedies = vec![
         format!(
             "bring back {wanted}: start the machine or its daemon (`systemctl start rswarm`), or repair the network; \
-            the cluster then recovers automatically"
+            the cluster then recovers automatically; a manager that runs may be locked or have lost its log, which \
+            `rswarm status` shows there"
         ),
         ADDRESS_CHANGE_FIX.into(),
         "only if they are permanently lost: run `rswarm init --force-new-cluster` on this node to make it the only \
@@ -166,7 +167,7 @@ mod tests {
                 - manager n2 (10.0.0.2:2377) has been unreachable for 12 s
                 - manager n3 (10.0.0.3:2377) has been unreachable for 5 min
                 - running containers keep their networks and published ports; without a leader nothing is restarted, moved or changed, and no node can join
-                =- bring back 1 of n2, n3: start the machine or its daemon (`systemctl start rswarm`), or repair the network; the cluster then recovers automatically
+                =- bring back 1 of n2, n3: start the machine or its daemon (`systemctl start rswarm`), or repair the network; the cluster then recovers automatically; a manager that runs may be locked or have lost its log, which `rswarm status` shows there
                 - if the managers' addresses have changed: run `rswarm rejoin ADDRESS` on this node, with the current address of one of them
                 - only if they are permanently lost: run `rswarm init --force-new-cluster` on this node to make it the only manager, with its current state; run `rswarm rejoin` on any manager that comes back later
             "#]],

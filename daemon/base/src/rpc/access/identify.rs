@@ -109,7 +109,12 @@ impl Claims {
         if let Some(value) = &self.identity {
             // Reject a forwarded identity unless the node is still a manager. Falling through would give the client of
             // a just-demoted manager a worker's permissions instead of its own.
-            return Ok(decode_identity(value).filter(|_| roles.is_manager(node)));
+            if !roles.is_manager(node) {
+                return Err(Status::permission_denied(format!(
+                    "node {node} is not a manager, or has just been demoted; run the command on a manager"
+                )));
+            }
+            return Ok(decode_identity(value));
         }
         let state = roles.cluster_state();
         let hostname = state.as_ref().and_then(|state| Some(state.node(node)?.hostname.clone()));
