@@ -17,7 +17,7 @@ const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// A dial is abandoned after this long, because QUIC's own retransmissions back off exponentially.
 const DIAL_TIMEOUT: Duration = Duration::from_millis(1500);
-/// The maximum number of connections kept for a peer that redials without closing its earlier connections.
+/// The maximum number of connections to one peer, including this node's dial.
 const PEER_CONNECTIONS_MAX: usize = 4;
 
 /// An event of a peer or of one of its connections. `C` is the connection ID type.
@@ -36,6 +36,8 @@ pub enum Input<C> {
         /// Whether the packet acknowledges one of our packets, which proves that the path works in both directions.
         acknowledges: bool,
     },
+    /// A connection has no streams. If this node has dialed a newer one, it is no longer needed.
+    Unused(C),
     /// A connection or handshake has ended.
     Closed(C, Fault),
     /// All connections are obsolete: the peer has moved or left, or the transport has restarted.
@@ -86,7 +88,7 @@ impl fmt::Display for Fault {
 pub struct PeerState<C> {
     is_dialer: bool,
     liveness: Liveness,
-    /// The established connections, oldest first. The newest carries traffic.
+    /// The established connections, oldest first. The newest carries packets and new streams.
     established: Vec<C>,
     /// The handshake in progress, and its deadline.
     dialing: Option<(C, Instant)>,
@@ -118,8 +120,9 @@ impl<C: Copy + Eq> PeerState<C> {
             Input::Dialed(Ok(connection)) => self.dialing = Some((connection, now + DIAL_TIMEOUT)),
             Input::Dialed(Err(fault)) => self.fault = Some(fault),
             Input::Connected(connection) if self.take_dial(connection) => {
-                // Only the dialer closes older connections, so both ends agree on which connection remains.
-                actions.extend(self.established.drain(..).map(Action::Close));
+                // An older connection may still work, and carry clients' streams. A peer that has lost it answers the
+                // ping with a stateless reset.
+                actions.extend(self.established.iter().copied().map(Action::Ping));
                 self.adopt_connection(connection, now, &mut actions);
             }
             // The dial was abandoned while this event was queued.
@@ -128,11 +131,17 @@ impl<C: Copy + Eq> PeerState<C> {
             Input::Received { on, acknowledges } if self.established.contains(&on) => {
                 if let Some(change) = self.liveness.record_packet(now, acknowledges) {
                     actions.push(Action::Report(change));
-                    // Cancel our own dial: once complete, it would replace this connection and reset all its streams.
+                    // The dial was only needed in case the peer had lost this connection.
                     actions.extend(self.dialing.take().map(|(dial, _)| Action::Close(dial)));
                 }
             }
             Input::Received { .. } => {}
+            // Only the dialer closes older connections, so both ends agree on which connection remains.
+            Input::Unused(connection) if self.is_dialer && self.current_connection() != Some(connection) => {
+                actions
+                    .extend(self.established.extract_if(.., |other| *other == connection).map(Action::Close));
+            }
+            Input::Unused(_) => {}
             Input::Closed(connection, fault) => self.remove(connection, fault, now),
             Input::Reset => {
                 actions.extend(self.connections().map(Action::Close));
@@ -193,7 +202,8 @@ impl<C: Copy + Eq> PeerState<C> {
     }
 
     fn adopt_connection(&mut self, connection: C, now: Instant, actions: &mut Vec<Action<C>>) {
-        if self.established.len() == PEER_CONNECTIONS_MAX {
+        let room_for_dial = usize::from(self.is_dialer);
+        if self.established.len() + room_for_dial == PEER_CONNECTIONS_MAX {
             actions.push(Action::Close(self.established.remove(0)));
         }
         self.established.push(connection);

@@ -97,7 +97,8 @@ impl Transport {
                 self.feed(Input::Accepted(id));
             }
             8 if random.below(8) == 0 => self.feed(Input::Reset),
-            9 => {
+            9 => self.feed(Input::Unused(id)),
+            10 => {
                 let pause = ms(random.below(3000));
                 self.now += pause;
                 self.feed(Input::Paused(pause));
@@ -120,6 +121,23 @@ fn a_dial_that_completes_after_it_was_abandoned_does_not_replace_the_connection(
     transport.feed(ack(1));
     transport.feed(Input::Connected(2));
     assert_eq!(transport.peer.usable_connection(), Some(1));
+}
+
+#[test]
+fn a_dial_that_is_faster_than_the_old_connection_leaves_it_open_for_its_streams() {
+    let mut transport = Transport::new(true);
+    transport.run(ms(10), true);
+    transport.now += ms(503);
+    transport.feed(Input::Tick);
+    transport.feed(Input::Connected(2));
+    transport.feed(ack(2));
+    transport.run(ms(1000), true);
+    assert_eq!(transport.peer.usable_connection(), Some(2));
+    assert_eq!(transport.open, [1, 2].into());
+
+    transport.feed(Input::Unused(2));
+    transport.feed(Input::Unused(1));
+    assert_eq!(transport.open, [2].into());
 }
 
 #[test]

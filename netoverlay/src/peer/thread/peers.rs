@@ -238,6 +238,16 @@ impl Driver {
         self.peers.iter().position(|peer| peer.state.connections().any(|connection| connection == handle))
     }
 
+    /// Tells the peer in `slot` which of its connections have no streams, not even finished ones with unacknowledged data.
+    fn report_unused(&mut self, slot: usize, now: Instant) {
+        for handle in self.peers[slot].state.established().to_vec() {
+            let Some(link) = self.links.get_mut(&handle) else { continue };
+            if link.streams.is_empty() && link.connection.streams().send_streams() == 0 {
+                self.handle_input(slot, Input::Unused(handle), now);
+            }
+        }
+    }
+
     /// Authenticates the peer of a connection whose handshake is complete.
     fn authenticate_peer(&mut self, handle: ConnectionHandle, now: Instant) {
         let Some(link) = self.links.get(&handle) else { return };
@@ -254,7 +264,8 @@ impl Driver {
                 format!("its certificate names {node}, but {} was expected there", self.peers[dialed].id)
             }
             (Some(_), Some(slot), _) if link.connection.side().is_client() => {
-                return self.handle_input(slot, Input::Connected(handle), now);
+                self.handle_input(slot, Input::Connected(handle), now);
+                return self.report_unused(slot, now);
             }
             (Some(node), ..) if node > self.config.node => {
                 format!("{node} initiated the connection, but only the node with the lower ID may do that")
