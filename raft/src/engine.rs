@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, RaftError};
 use tokio::sync::{Semaphore, watch};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::disk::{DiskFull, DiskStatus};
 use crate::peer_context::PeerContext;
@@ -97,16 +97,21 @@ impl Core {
                 Err(_) => return Err(ProposeError::Unavailable),
             },
         };
-        // openraft rejects writes as soon as the followers are one election timeout late, as on a busy machine.
+        // openraft rejects writes before the followers first respond, and as soon as they are one election timeout late.
         let give_up_at = deadline.min(Instant::now() + self.quorum_timeout());
         loop {
-            let attempted_at = Instant::now();
             match self.write(Command(command.clone()), deadline).await {
-                Err(ProposeError::Unavailable) if attempted_at < give_up_at && !self.quorum_is_lost() => {}
+                Err(ProposeError::Unavailable) if Instant::now() < give_up_at && !self.quorum_is_lost() => {}
                 result => return result,
             }
-            sleep_until(attempted_at + self.heartbeat_interval() / 4).await;
+            // The metrics may still show the lease that openraft has just found expired.
+            sleep(Duration::from_millis(1)).await;
+            self.wait_for_acks(|metrics| self.has_recent_quorum(metrics) || !metrics.state.is_leader()).await;
         }
+    }
+
+    fn has_recent_quorum(&self, metrics: &Metrics) -> bool {
+        metrics.last_quorum_acked.is_some_and(|at| at.real_elapsed() < self.election_timeout())
     }
 
     async fn write(&self, command: Command, deadline: Instant) -> Result<ProposalResult, ProposeError> {
