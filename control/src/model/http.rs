@@ -176,10 +176,14 @@ impl FromStr for HttpRoute {
     type Err = ParseHttpRouteError;
 
     fn from_str(text: &str) -> Result<Self, ParseHttpRouteError> {
-        let (target, options) = split_options(text).map_err(ParseHttpRouteError)?;
+        let (target, options) = match text.match_indices(',').find(|(at, _)| is_option_list(&text[at + 1..]))
+        {
+            Some((at, _)) => (&text[..at], csv::split_fields(&text[at + 1..]).map_err(ParseHttpRouteError)?),
+            None => (text, Vec::new()),
+        };
         // Treat only a trailing `=NUMBER` as the port, because the path itself may contain `=`.
         let (address, port) = match target.rsplit_once('=').filter(|(_, port)| is_number(port)) {
-            None => (target.as_str(), Self::DEFAULT_PORT),
+            None => (target, Self::DEFAULT_PORT),
             Some((address, port)) => match port.parse() {
                 Ok(port) if port != 0 => (address, port),
                 _ => {
@@ -193,22 +197,6 @@ impl FromStr for HttpRoute {
         let rule = route.route_without_options()?.rule;
         Ok(Self { address: format!("{}{rule}", route.scheme()), ..route })
     }
-}
-
-/// Splits a route into its address with the port, and its options. An address in double quotes may contain any commas.
-fn split_options(text: &str) -> Result<(String, Vec<String>), String> {
-    if text.starts_with('"') {
-        let mut fields = csv::split_fields(text)?.into_iter();
-        return Ok((fields.next().unwrap_or_default(), fields.collect()));
-    }
-    match comma_before_options(text) {
-        Some(at) => Ok((text[..at].to_owned(), csv::split_fields(&text[at + 1..])?)),
-        None => Ok((text.to_owned(), Vec::new())),
-    }
-}
-
-fn comma_before_options(text: &str) -> Option<usize> {
-    text.match_indices(',').map(|(at, _)| at).find(|at| is_option_list(&text[at + 1..]))
 }
 
 /// Whether the text after a comma is a list of options rather than the rest of a path such as `/a,b=8080`. A misspelled
@@ -229,15 +217,11 @@ fn is_number(text: &str) -> bool {
 
 impl fmt::Display for HttpRoute {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut target = self.address.clone();
+        f.write_str(&self.address)?;
         // Write the port explicitly, or the end of a path such as `/x=1` would be parsed as the port.
         if self.port != Self::DEFAULT_PORT || self.address.contains('=') {
-            target = format!("{target}={}", self.port);
+            write!(f, "={}", self.port)?;
         }
-        if comma_before_options(&target).is_some() {
-            target = csv::quote(&target);
-        }
-        f.write_str(&target)?;
         self.options.iter().try_for_each(|option| write!(f, ",{}", csv::quote(option)))
     }
 }
@@ -254,7 +238,6 @@ mod tests {
             ("a.test/x=y", "a.test/x=y", 80, "a.test/x=y=80"),
             ("a.test/x=1=80", "a.test/x=1", 80, "a.test/x=1=80"),
             ("a.test/a,b=81", "a.test/a,b", 81, "a.test/a,b=81"),
-            (r#""a.test/a,b=c",compress"#, "a.test/a,b=c", 80, r#""a.test/a,b=c=80",compress"#),
             ("*.a.test=80", "*.a.test", 80, "*.a.test"),
             ("https://A.test/api=81", "https://a.test/api", 81, "https://a.test/api=81"),
             ("grpc://a.test", "grpc://a.test", 80, "grpc://a.test"),
@@ -278,6 +261,13 @@ mod tests {
         {
             let error = text.parse::<HttpRoute>().expect_err(text);
             assert!(error.to_string().contains("unknown option"), "{error}");
+        }
+    }
+
+    #[test]
+    fn quotes_around_a_route_do_not_make_its_options_part_of_the_path() {
+        for text in [r#""a.test/admin,allow=10.0.0.1""#, r#""https://a.test/admin,basic-auth=admins""#] {
+            text.parse::<HttpRoute>().expect_err(text);
         }
     }
 
