@@ -134,7 +134,7 @@ impl World {
         self.depose_stale_leaders();
     }
 
-    fn leads_current_term(&self, m: MachineIndex) -> bool {
+    pub(super) fn leads_current_term(&self, m: MachineIndex) -> bool {
         self.machines[m].leadership.as_ref().is_some_and(|leadership| leadership.term == self.log.term)
     }
 

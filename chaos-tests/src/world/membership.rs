@@ -70,8 +70,10 @@ impl World {
             }
         }
 
+        // A deposed leader accepts nothing: its proposals never commit, and its member IDs may be those of others by now.
         let mut after = before.clone();
-        if after.apply(before.applied_index() + 1, proposal).is_ok()
+        if self.leads_current_term(leader)
+            && after.apply(before.applied_index() + 1, proposal).is_ok()
             && self.managers_have_quorum(leader, &before)
             && !self.managers_have_quorum(leader, &after)
         {
