@@ -31,6 +31,11 @@ impl World {
         bad.map(|service| service.id).collect()
     }
 
+    /// An update without a deadline may wait forever for capacity, and so may the updates after it.
+    pub(super) fn is_update_stuck(&self, service: &Service) -> bool {
+        is_updating(service) && !has_deadline(service) && has_waiting_task(&self.log.committed_state, service)
+    }
+
     /// Why the cluster has not converged yet, if it has not.
     fn divergence(&self) -> Option<(&'static Invariant, String)> {
         let (actual_containers, failing_services) = (self.actual_containers(), self.failing_services());
@@ -94,14 +99,10 @@ impl World {
         if let Some(task) = starting {
             return Some((invariants::CONVERGES_IN_TIME, format!("{} is {}", task.name(), task.observed)));
         }
-        // An update without a deadline may wait forever for capacity, and so may the updates after it.
-        let is_stuck = |service: &Service| {
-            is_updating(service)
-                && !has_deadline(service)
-                && has_waiting_task(&self.log.committed_state, service)
-        };
         let balances = |service: &&Arc<Service>| {
-            service.rebalance.is_some() && !is_stuck(service) && !failing_services.contains(&service.id)
+            service.rebalance.is_some()
+                && !self.is_update_stuck(service)
+                && !failing_services.contains(&service.id)
         };
         if let Some(service) = self.log.committed_state.services().find(balances) {
             let description = format!("{} is being rebalanced: {:?}", service.spec.name, service.rebalance);
@@ -118,7 +119,7 @@ impl World {
             return Some((invariants::CONVERGES_IN_TIME, message));
         }
         let moves = |service: &&Arc<Service>| {
-            is_updating(service) && !is_stuck(service) && !failing_services.contains(&service.id)
+            is_updating(service) && !self.is_update_stuck(service) && !failing_services.contains(&service.id)
         };
         if let Some(service) = self.log.committed_state.services().find(moves) {
             let tasks = self.log.committed_state.tasks_of(service.id).filter(|task| task.is_live());

@@ -72,6 +72,12 @@ impl World {
         let state = &self.log.committed_state;
         let sync = state.sync(STACK)?;
         let stack = sync.stacks.get(STACK)?;
+        // The sync waits for its canary, which gets no evidence while no node can run it.
+        if stack.state == SyncState::Deploying
+            && state.service_by_name(WEB).is_some_and(|web| self.is_update_stuck(web))
+        {
+            return None;
+        }
         let is_busy =
             sync.paused || stack.state == SyncState::Deploying || stack.commit != self.delivery.head.id;
         (is_busy || !stack.drift.is_empty()).then(|| format!("the sync has not finished: {stack:?}"))
