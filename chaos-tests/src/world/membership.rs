@@ -93,14 +93,7 @@ impl World {
         let voters: Vec<MachineIndex> = self.log.voters.values().copied().collect();
         let Some(victim) = rng.pick(&voters).filter(|m| self.machines[*m].power == Power::On) else { return };
         let is_healthy = voters.len() >= 3 && self.reachable_voters(victim).len() == voters.len();
-        let has_all_entries = |m: &MachineIndex| {
-            self.machines[*m]
-                .replica
-                .as_ref()
-                .is_some_and(|replica| replica.persisted == self.log.entries.len())
-        };
         let is_settled = self.log.is_idle()
-            && voters.iter().all(has_all_entries)
             && raft_membership(&self.log.committed_state).keys().eq(self.log.voters.keys());
         if is_healthy && rng.percent(60) {
             self.power_cut(victim);
@@ -125,7 +118,15 @@ impl World {
     fn revert_disk(&mut self, victim: MachineIndex, rng: &mut Rng) {
         let member = self.log.voters.iter().find(|(_, m)| **m == victim);
         let Some(copy) = member.and_then(|(id, _)| self.log.disk_copies.remove(id)) else { return };
-        let is_noticed = copy.persisted < self.log.entries.len() && rng.percent(60);
+        let has_all_entries = |m: &MachineIndex| {
+            self.machines[*m]
+                .replica
+                .as_ref()
+                .is_some_and(|replica| replica.persisted == self.log.entries.len())
+        };
+        // An unnoticed revert beside a lagging voter needs the rule for votes after a start, which this model lacks.
+        let may_go_unnoticed = self.log.voters.values().all(has_all_entries);
+        let is_noticed = copy.persisted < self.log.entries.len() && (rng.percent(60) || !may_go_unnoticed);
         let outcome = if is_noticed { "discards it" } else { "continues with it" };
         self.note(|| {
             format!("the disk of m{victim} is reverted to entry {}, and it {outcome}", copy.persisted)
