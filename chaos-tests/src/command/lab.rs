@@ -547,7 +547,7 @@ fn print_status(lab: &Lab, format: OutputFormat, out: &mut impl Write) -> Result
     )?;
     for node in &status.nodes {
         let address = node.address.map_or_else(|| "-".to_string(), |address| address.to_string());
-        let role = inspect::role(lab, node);
+        let role = inspect::role_name(inspect::role(lab, node));
         writeln!(
             out,
             "{:<6} {address:<16} {role:<8} {:<7} {:<18} {:<10} {}",

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::lab::{Lab, NodeStatus, Power};
 use anyhow::{Context, Result, bail};
+use rswarm_control::model::Role;
 use serde_json::Value;
 
 use crate::process::usage;
@@ -90,17 +91,26 @@ fn usage_by_node(lab: &Lab) -> Result<BTreeMap<String, (u64, u64)>> {
     Ok(usage_by_node)
 }
 
-/// A node's role for a table: `-` outside a cluster, and the planned one with a question mark if its daemon cannot tell.
-pub fn role(lab: &Lab, node: &NodeStatus) -> &'static str {
+/// A node's role: `None` outside a cluster, and the planned one if its daemon cannot tell.
+pub fn role(lab: &Lab, node: &NodeStatus) -> Option<Role> {
     let ask = || query(lab, &node.name, &["status", "--format", "json"]).ok();
     let output = (node.power == Power::On).then(ask).flatten().unwrap_or_default();
     let status: Value = serde_json::from_str(&output).unwrap_or_default();
     match status["State"].as_str() {
-        Some("inactive") => "-",
-        Some("active") if status["Role"] == "manager" => "manager",
-        Some("active") => "worker",
-        _ if node.manager => "manager?",
-        _ => "worker?",
+        Some("inactive") => None,
+        Some("active") if status["Role"] == "manager" => Some(Role::Manager),
+        Some("active") => Some(Role::Worker),
+        _ if node.manager => Some(Role::Manager),
+        _ => Some(Role::Worker),
+    }
+}
+
+/// A role as tables show it.
+pub fn role_name(role: Option<Role>) -> &'static str {
+    match role {
+        Some(Role::Manager) => "manager",
+        Some(Role::Worker) => "worker",
+        None => "-",
     }
 }
 
@@ -108,7 +118,9 @@ pub fn role(lab: &Lab, node: &NodeStatus) -> &'static str {
 pub fn graph(lab: &Lab, out: &mut impl Write) -> Result<()> {
     let status = lab.status()?;
     let on = || status.nodes.iter().filter(|node| node.power == Power::On).map(|node| node.name.as_str());
-    let managers = || status.nodes.iter().filter(|node| node.manager).map(|node| node.name.as_str());
+    let roles: BTreeMap<&str, Option<Role>> =
+        status.nodes.iter().map(|node| (node.name.as_str(), role(lab, node))).collect();
+    let managers = || roles.iter().filter(|(_, role)| **role == Some(Role::Manager)).map(|(name, _)| *name);
     let mut leader = None;
     let mut running_tasks: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for node in on().filter(|node| managers().any(|manager| manager == *node)) {
@@ -138,11 +150,8 @@ pub fn graph(lab: &Lab, out: &mut impl Write) -> Result<()> {
         writeln!(out, "no running manager reports a leader")?;
     }
     for node in &status.nodes {
-        let role_name = match () {
-            () if leader.as_deref() == Some(node.name.as_str()) => "leader",
-            () if node.manager => "manager",
-            () => "worker",
-        };
+        let is_leader = leader.as_ref() == Some(&node.name);
+        let role_name = if is_leader { "leader" } else { role_name(roles[node.name.as_str()]) };
         let power = if node.power == Power::On { String::new() } else { format!(", {}", node.power) };
         let running_tasks = running_tasks.get(&node.name).map(|tasks| tasks.join("  ")).unwrap_or_default();
         let role = format!("{role_name}{power}");
