@@ -56,6 +56,8 @@ struct ServerState {
     authorization_requests: usize,
     /// If set, orders are rejected with a `Retry-After` of this many seconds.
     retry_after_secs: Option<u64>,
+    /// Whether requests for a validation are rejected as repeated ones.
+    are_validations_repeated: bool,
 }
 
 struct Order {
@@ -145,6 +147,11 @@ impl AcmeServer {
     /// Rejects new orders, and tells clients to retry after `seconds`.
     pub fn rate_limit_orders(&self, seconds: u64) {
         self.state().retry_after_secs = Some(seconds);
+    }
+
+    /// Acts as if another client had asked for each validation a moment earlier. Pebble rejects the second request.
+    pub fn treat_validations_as_repeated(&self) {
+        self.state().are_validations_repeated = true;
     }
 
     fn state(&self) -> MutexGuard<'_, ServerState> {

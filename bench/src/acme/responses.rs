@@ -24,7 +24,13 @@ impl AcmeServer {
                 return Some((201, headers, json!({ "status": "valid" }).to_string()));
             }
             "new-order" => return self.create_order(payload),
-            "authorization" => authorization(&self.state().orders.get(number)?.host, number),
+            "authorization" => authorization(self.state().orders.get(number)?, number),
+            "challenge" | "handshake" | "record" if self.state().are_validations_repeated => {
+                let problem = json!({
+                    "type": "urn:ietf:params:acme:error:malformed", "detail": "the challenge is not pending",
+                });
+                return Some((400, vec![], problem.to_string()));
+            }
             "challenge" => challenge("http-01", "processing", kind, number).to_string(),
             "handshake" => challenge("tls-alpn-01", "processing", kind, number).to_string(),
             "record" => challenge("dns-01", "processing", kind, number).to_string(),
@@ -69,7 +75,9 @@ impl AcmeServer {
 }
 
 /// The challenges for an order's host. Wildcard domains get only DNS-01.
-fn authorization(host: &str, number: usize) -> String {
+fn authorization(order: &Order, number: usize) -> String {
+    let host = order.host.as_str();
+    let status = if matches!(order.status, "ready" | "valid") { "valid" } else { "pending" };
     let domain = host.strip_prefix("*.");
     let mut challenges = vec![challenge("dns-01", "pending", "record", number)];
     if domain.is_none() {
@@ -79,7 +87,7 @@ fn authorization(host: &str, number: usize) -> String {
     let authorization = json!({
         "identifier": { "type": "dns", "value": domain.unwrap_or(host) },
         "wildcard": domain.is_some(),
-        "status": "pending",
+        "status": status,
         "challenges": challenges,
     });
     authorization.to_string()

@@ -50,6 +50,20 @@ fn a_routed_host_gets_a_certificate_with_one_order() {
 }
 
 #[test]
+fn an_order_continues_if_its_validation_was_already_requested() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let acme_server = AcmeServer::start(&sandbox);
+    acme_server.treat_validations_as_repeated();
+    let node = acme_manager(&sandbox);
+    serve(&node, "a.test");
+    node.until("the host has a certificate", |_| {
+        https_status(&sandbox, &acme_server, "a.test") == "HTTP/1.1 200 OK"
+    });
+    let log = node.log();
+    assert!(!log.contains("cannot obtain a certificate"), "{log}");
+}
+
+#[test]
 fn each_node_has_the_certificate_of_a_labeled_service() {
     let Some(sandbox) = Sandbox::open() else { return };
     let acme_server = AcmeServer::start(&sandbox);

@@ -3,7 +3,7 @@
 use super::dns::{ChallengeRecords, RECORD_CHANGE_TIMEOUT};
 use super::{ORDER_TIMEOUT, OrderManager};
 use anyhow::{Context as _, Result, anyhow, bail};
-use instant_acme::{AuthorizationStatus, ChallengeType, Order, OrderStatus, RetryPolicy};
+use instant_acme::{AuthorizationStatus, ChallengeStatus, ChallengeType, Order, OrderStatus, RetryPolicy};
 use rswarm_control::certificates::{self, ChallengeMethod};
 use rswarm_control::model::ChallengeResponse;
 use std::time::Duration;
@@ -116,17 +116,41 @@ async fn solve_via_gateways(
 
 /// Asks the CA to validate the challenges, and waits for the result.
 async fn request_validation(order: &mut Order, kind: &ChallengeType) -> Result<()> {
+    let mut first_error = None;
     let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {
         let mut authorization = authorization?;
         if authorization.status != AuthorizationStatus::Valid
             && let Some(mut challenge) = authorization.challenge(kind.clone())
+            && let Err(error) = challenge.set_ready().await
         {
-            challenge.set_ready().await.context("cannot ask the CA to validate the challenge")?;
+            first_error.get_or_insert(error);
         }
+    }
+    // A CA may reject the request because the previous leader has already made it.
+    if let Some(error) = first_error
+        && has_pending_challenge(order, kind).await.unwrap_or(true)
+    {
+        return Err(error).context("cannot ask the CA to validate the challenge");
     }
     order.poll_ready(&retry_policy()).await.context("validation failed")?;
     ensure_not_invalid(order).await
+}
+
+/// Whether the CA still waits for a request to validate one of the challenges.
+async fn has_pending_challenge(order: &mut Order, kind: &ChallengeType) -> Result<bool> {
+    let mut authorizations = order.authorizations();
+    while let Some(authorization) = authorizations.next().await {
+        let mut authorization = authorization?;
+        let state = authorization.refresh().await?;
+        let mut challenges = state.challenges.iter().filter(|challenge| challenge.r#type == *kind);
+        if state.status == AuthorizationStatus::Pending
+            && challenges.any(|challenge| challenge.status == ChallengeStatus::Pending)
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 async fn ensure_not_invalid(order: &mut Order) -> Result<()> {
