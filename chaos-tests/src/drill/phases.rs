@@ -266,6 +266,14 @@ impl DrillContext<'_> {
         self.start_writes_and_reads()
     }
 
+    /// Sends the requests to the virtual IP from the probe's current container, since a fault may have replaced it.
+    pub fn follow_probe(&self) -> Result<()> {
+        if !self.streams.contains_key("virtual IP") {
+            return Ok(());
+        }
+        self.cluster.wait_until("the probe runs", RECOVERY_TIMEOUT, || self.find_probe())
+    }
+
     /// Finds the network namespace of the probe container on an unaffected node.
     fn find_probe(&self) -> Result<()> {
         let (cluster, node) = (self.cluster, &self.unaffected[0]);
@@ -381,9 +389,7 @@ impl DrillContext<'_> {
         let tasks = tasks.context("after the repair")?;
         let now = self.containers_of(&tasks)?;
         let before = std::mem::replace(&mut self.before, now);
-        if self.streams.contains_key("virtual IP") {
-            self.find_probe()?;
-        }
+        self.follow_probe()?;
         self.measure("whole_again", started_at.elapsed().as_secs_f64() * 1e3, "ms", None, None);
         self.note("the cluster is healthy again");
         self.wait_for_load("after the repair")?;

@@ -111,7 +111,8 @@ fn kill(ctx: &mut DrillContext<'_>, node: &str, victim: Victim) -> Result<()> {
     }
     sleep(Duration::from_secs(4 * ctx.random_below(2) as u64));
     ctx.cluster.repair()?;
-    ctx.cluster.wait_until_healthy(TIMEOUT)
+    ctx.cluster.wait_until_healthy(TIMEOUT)?;
+    ctx.follow_probe()
 }
 
 /// Appends rows through each node in turn. Returns those that were acknowledged.
