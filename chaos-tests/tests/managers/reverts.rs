@@ -71,7 +71,20 @@ fn a_reverted_manager_gets_a_new_vote_and_its_clone_is_refused() {
 
 #[test]
 fn the_volumes_of_a_reverted_worker_wait_for_a_decision() {
-    scenario("old-data", 2, 1, |cluster| {
+    check_reverted_worker("old-data", |_| Ok(()));
+}
+
+#[test]
+fn a_restarted_leader_also_notices_a_reverted_worker() {
+    check_reverted_worker("old-unseen", |cluster| {
+        cluster.wait_for_output("n1", "node ls --format {{.Hostname}}:{{.Status}}", "n2:Down")?;
+        cluster.lab.kill("n1")?;
+        cluster.lab.start("n1")
+    });
+}
+
+fn check_reverted_worker(lab_name: &str, while_worker_is_off: fn(&Cluster) -> Result<()>) {
+    scenario(lab_name, 2, 1, |cluster| {
         cluster.create(
             "n1",
             "db",
@@ -96,10 +109,7 @@ fn the_volumes_of_a_reverted_worker_wait_for_a_decision() {
         cluster.wait_for_replicas("n1", "db", 1, 20)?;
 
         restart(&|| {
-            // The leader forgets what it has only in memory.
-            cluster.wait_for_output("n1", "node ls --format {{.Hostname}}:{{.Status}}", "n2:Down")?;
-            cluster.lab.kill("n1")?;
-            cluster.lab.start("n1")?;
+            while_worker_is_off(cluster)?;
             copy(&["agent", "volumes"], &snapshot, &cluster.state("n2"))
         })?;
         cluster.wait_for_output(
