@@ -45,6 +45,11 @@ pub(crate) fn reconcile(builder: &mut PlanBuilder, id: ServiceId) {
         }
         let should_continue = match service.effective_mode() {
             Mode::Replicated { replicas } => {
+                // Scaling down removes failed tasks first, and with them the evidence against an update.
+                let scales_down = builder.slots(id).len() > replicas as usize;
+                if scales_down && update::stop_if_tasks_failed(builder, &service) {
+                    continue;
+                }
                 match service.ordering() {
                     Some(ordering) => ordered::scale(builder, &service, ordering, replicas),
                     None => replicated::scale(builder, &service, replicas),

@@ -233,7 +233,10 @@ pub(super) fn start_prepared_tasks(builder: &mut PlanBuilder, id: ServiceId) {
         let state = builder.state();
         let collides = |task: &Task| {
             let next = |new: &Arc<Task>| new.slot == task.slot && new.id != task.id;
-            prepared_tasks.iter().any(|new| next(new) && data::has_write_conflict(state, task, &new.spec))
+            // The tasks' own specs decide: the service may have moved on to one without fencing.
+            let are_fenced = |new: &Task| task.spec.is_fenced() && new.spec.is_fenced();
+            let excludes = |new: &Task| are_fenced(new) || data::has_write_conflict(state, task, &new.spec);
+            prepared_tasks.iter().any(|new| next(new) && excludes(new))
         };
         let occupies_slot =
             |task: &&Arc<Task>| !update::needs_replacement(state, &service, task) || collides(task);

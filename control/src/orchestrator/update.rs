@@ -21,7 +21,7 @@ use crate::model::{
 use crate::plan::{OccupiedSlots, PlanBuilder, StartSchedule, WaitReason, WaitSubject};
 use crate::state::{Change, State};
 use crate::{level, stability, volume_use};
-use outcome::{complete_update, detect_failure, pause_or_roll_back};
+use outcome::{complete_update, detect_failure, pause_or_roll_back, task_failure};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -130,6 +130,16 @@ pub(super) fn advance_update(builder: &mut PlanBuilder, id: ServiceId) -> bool {
         }
     }
     false
+}
+
+/// Pauses or rolls back a rolling update if too many of its tasks have failed. Returns whether it did.
+pub(super) fn stop_if_tasks_failed(builder: &mut PlanBuilder, service: &Service) -> bool {
+    let is_rolling = is_updating(service) && service.traffic_split().is_none();
+    let Some(status) = service.update_status.as_ref().filter(|_| is_rolling) else { return false };
+    let slots = builder.slots(service.id);
+    let Some(failure) = task_failure(builder.state(), service, status, &slots) else { return false };
+    pause_or_roll_back(builder, service, status.clone(), failure);
+    true
 }
 
 /// Updates running tasks in place if only their limits, or files that need no restart, have changed. All such tasks are

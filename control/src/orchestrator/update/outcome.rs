@@ -35,10 +35,8 @@ pub(super) fn detect_failure(
     slots: &Slots,
     stalled: &BTreeSet<Slot>,
 ) -> Option<UpdateFailure> {
-    if let Some(failed) = too_many_failures(builder.state(), service, status, slots) {
-        let (name, reason) = (failed.name(), exit_reason(failed));
-        let reason = format!("due to failure or early termination of task {name} ({}): {reason}", failed.id);
-        return Some(UpdateFailure { reason, failed_task: Some(failed.id), timed_out: false });
+    if let Some(failure) = task_failure(builder.state(), service, status, slots) {
+        return Some(failure);
     }
     let due = progress_deadline(builder.state(), service, status, slots)?;
     let outdated = |task: &Arc<Task>| {
@@ -67,6 +65,18 @@ pub(super) fn detect_failure(
         waiting.map_or(String::new(), |task| format!("; task {} waits: {}", task.name(), task.status_text()));
     let reason = format!("because no task started within {}{waiting_note}", format_seconds(deadline));
     Some(UpdateFailure { reason, failed_task: waiting.map(|task| task.id), timed_out: true })
+}
+
+pub(super) fn task_failure(
+    state: &State,
+    service: &Service,
+    status: &UpdateStatus,
+    slots: &Slots,
+) -> Option<UpdateFailure> {
+    let failed = too_many_failures(state, service, status, slots)?;
+    let (name, reason) = (failed.name(), exit_reason(failed));
+    let reason = format!("due to failure or early termination of task {name} ({}): {reason}", failed.id);
+    Some(UpdateFailure { reason, failed_task: Some(failed.id), timed_out: false })
 }
 
 /// When the update fails unless a task starts first; `None` without a progress deadline.
