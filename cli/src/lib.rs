@@ -79,9 +79,10 @@ pub mod for_ui {
     pub use crate::service::results::format_result as result_line;
     pub use crate::service::update::build_request as update_request;
     pub use crate::stack::project::validate_name as checked_project_name;
-    pub use crate::stack::request::{DeployMode, ResolveImage, request};
+    pub use crate::stack::request::{ResolveImage, request};
     pub use crate::stack::stored::StoredSource;
     pub use crate::why::view as why_view;
+    pub use rswarm_formats::files::set::DeployMode;
 }
 
 pub use node::ls::LISTING as NODES;

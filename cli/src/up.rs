@@ -4,10 +4,10 @@ use crate::Context;
 use crate::stack::build::BuildPolicy;
 use crate::stack::deploy::{DeployOptions, deploy};
 use crate::stack::project_options::ProjectOptions;
-use crate::stack::request::DeployMode;
 use anyhow::Result;
 use rswarm_control::model::ComposeProject;
 use rswarm_formats::compose::service_name;
+use rswarm_formats::files::set::DeployMode;
 use std::time::Duration;
 
 /// Deploy the Compose project in this directory and wait until it is running

@@ -95,6 +95,7 @@ pub mod schedule;
 mod scheduler;
 pub mod scrape;
 mod service_warnings;
+mod set_report;
 pub mod shutdown;
 pub mod spelling;
 mod stability;
@@ -120,6 +121,7 @@ pub use ids::{ClusterId, ContentId, NetworkId, NodeId, PayloadId, RaftId, Servic
 pub use liveness::Heartbeats;
 pub use plan::Plan;
 pub use service_warnings::{canary_only_warning, cron_job_warnings, service_warnings, warnings_by_service};
+pub use set_report::SetReport;
 pub use state::events;
 pub use state::{
     ApplyResult, Change, NewTask, Proposal, Report, RequestCache, RequestId, Rollback, Snapshot,

@@ -186,11 +186,7 @@ async fn roll_back(client: &mut Client, before: &Service, version: u64) -> Resul
     }
     let request = pb::RollbackServiceRequest {
         service: before.id.to_string(),
-        to: before
-            .previous
-            .last()
-            .filter(|_| before.canary().is_none())
-            .map_or(0, |revision| revision.number),
+        to: before.previous_revision_number().unwrap_or_default(),
         author: AUTHOR.to_owned(),
         abandon_data: false,
     };

@@ -1,136 +1,31 @@
-//! `kubectl scale` and `rollout restart` for callers who may not rewrite a workload. These writes are translated into
-//! rswarm's own scale and restart requests, which need only the operator role and leave the stored manifest unchanged.
+//! Sends a write that only scales or restarts a workload as rswarm's own request.
 
 use crate::call::Call;
 use crate::error::Result;
-use rswarm_control::access::{Action, Caller};
-use rswarm_control::host_access;
-use rswarm_control::model::{Manifest, Service, qualify};
-use rswarm_control::state::State;
-use rswarm_kubernetes::json::{Json as _, object_mut, remove};
-use rswarm_kubernetes::object::Object;
-use rswarm_kubernetes::translate::service_name;
+use rswarm_kubernetes::operation::{Change, Operation};
 use rswarm_proto::v1 as pb;
-use std::sync::Arc;
 
-const RESTART_ANNOTATION: &str = "kubectl.kubernetes.io/restartedAt";
-
-pub(crate) struct Operation<'a> {
-    manifest: &'a Manifest,
-    service: &'a Service,
-    change: Change,
-}
-
-#[derive(Debug, PartialEq)]
-enum Change {
-    Scale(u32),
-    Restart,
-}
-
-impl<'a> Operation<'a> {
-    /// Returns the scale or restart operation that is equivalent to a write. Returns `None` if there is none, or if the
-    /// caller may write the object itself.
-    pub(crate) fn find(
-        caller: &Caller,
-        view: &'a State,
-        current: Option<&Object>,
-        new: &Object,
-    ) -> Option<Self> {
-        let namespace = new.namespace();
-        let manifest =
-            view.manifest(namespace, new.kind(), new.name()).filter(|it| !it.revisions.is_empty())?;
-        let service = view.service_by_name(&qualify(namespace, &service_name(new.name())))?;
-        if service.spec.mode.is_job()
-            || caller.can(Action::WriteStack, namespace)
-                && host_access::check_spec(view, caller, &service.spec).is_ok()
-        {
-            return None;
-        }
-        Some(Self { manifest, service, change: classify(current?, new)? })
+pub(crate) async fn run(operation: Operation<'_>, call: &mut Call) -> Result<()> {
+    operation.authorize(&call.caller)?;
+    if call.is_dry_run() {
+        return Ok(());
     }
-
-    pub(crate) async fn run(self, call: &mut Call) -> Result<()> {
-        let action =
-            if self.change == Change::Restart { Action::RestartService } else { Action::ScaleService };
-        call.caller.require(action, &self.manifest.namespace)?;
-        if call.is_dry_run() {
-            return Ok(());
+    let service = operation.service.id.to_string();
+    let author = call.caller.identity.name.clone();
+    let response = match operation.change {
+        Change::Scale(replicas) => {
+            call.client
+                .autoscaling
+                .scale_service(pb::ScaleServiceRequest { service, replicas, author })
+                .await?
         }
-        let (service, author) = (self.service.id.to_string(), call.caller.identity.name.clone());
-        let response = match self.change {
-            Change::Scale(replicas) => {
-                call.client
-                    .autoscaling
-                    .scale_service(pb::ScaleServiceRequest { service, replicas, author })
-                    .await?
-            }
-            Change::Restart => {
-                let mut spec = self.service.spec.clone();
-                Arc::make_mut(&mut spec.task).force = self.service.spec.task.force.wrapping_add(1);
-                let (spec, version) = (Some((&spec).into()), self.service.meta.version);
-                call.client
-                    .control
-                    .update_service(pb::UpdateServiceRequest {
-                        service,
-                        version,
-                        spec,
-                        author,
-                        ..Default::default()
-                    })
-                    .await?
-            }
-        };
-        call.warnings.extend(response.into_inner().warnings);
-        Ok(())
-    }
-}
-
-/// Classifies an update as only a scale or only a restart. Returns `None` for any other change.
-fn classify(current: &Object, new: &Object) -> Option<Change> {
-    let [(old, old_count, old_restart), (new, count, restart)] = [current, new].map(|object| {
-        let mut stripped = object.0.clone();
-        remove(&mut stripped, "status");
-        let metadata = object_mut(&mut stripped, "metadata");
-        for key in ["uid", "resourceVersion", "managedFields"] {
-            remove(metadata, key);
+        Change::Restart => {
+            let spec = Some((&operation.restarted_spec()).into());
+            let version = operation.service.meta.version;
+            let request = pb::UpdateServiceRequest { service, version, spec, author, ..Default::default() };
+            call.client.control.update_service(request).await?
         }
-        let count = remove(object_mut(&mut stripped, "spec"), "replicas");
-        let annotations =
-            ["spec", "template", "metadata", "annotations"].into_iter().fold(&mut stripped, object_mut);
-        let restart = remove(annotations, RESTART_ANNOTATION);
-        (stripped, count, restart)
-    });
-    if old != new {
-        None
-    } else if restart == old_restart {
-        old_count.and(count)?.integer().map(Change::Scale)
-    } else {
-        (count == old_count && restart.is_some()).then_some(Change::Restart)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::json;
-
-    #[test]
-    fn only_a_new_count_or_a_restart_alone_is_an_operation() {
-        let web = |replicas: i64, restarts: bool, image: &str| {
-            let metadata = restarts.then(|| json!({"annotations": {RESTART_ANNOTATION: "now"}}));
-            let template = json!({"metadata": metadata, "spec": {"containers": [{"image": image}]}});
-            Object(json!({"spec": {"replicas": replicas, "template": template}}))
-        };
-        for (new, expected) in [
-            (web(0, false, "app"), Some(Change::Scale(0))),
-            (web(2, false, "app"), Some(Change::Scale(2))),
-            (web(2, true, "app"), Some(Change::Restart)),
-            (web(-1, false, "app"), None),
-            (web(3, true, "app"), None),
-            (web(3, false, "new"), None),
-            (web(2, true, "new"), None),
-        ] {
-            assert_eq!(classify(&web(2, false, "app"), &new), expected, "{}", new.0);
-        }
-    }
+    };
+    call.warnings.extend(response.into_inner().warnings);
+    Ok(())
 }

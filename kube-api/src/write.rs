@@ -10,6 +10,7 @@ use http::{Method, StatusCode};
 use rswarm_control::state::State;
 use rswarm_kubernetes::json::{Json as _, object_mut};
 use rswarm_kubernetes::object::Object;
+use rswarm_kubernetes::operation::Operation;
 use rswarm_kubernetes::resource::Resource;
 use rswarm_kubernetes::status;
 use rswarm_kubernetes::write::dry_run_result;
@@ -109,9 +110,9 @@ pub(crate) async fn modify(
         if let Some(current) = &current {
             check_preconditions(resource, current, version, &object.0["metadata"])?;
         }
-        let operation = crate::operate::Operation::find(&call.caller, &view, current.as_ref(), &object);
+        let operation = Operation::find(&call.caller, &view, current.as_ref(), &object);
         let result = match operation.filter(|_| !call.is_apply()) {
-            Some(operation) => operation.run(call).await.map(|()| object),
+            Some(operation) => crate::operate::run(operation, call).await.map(|()| object),
             None => store::put(call, &object, version).await,
         };
         let prepared = match result {

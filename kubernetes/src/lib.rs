@@ -12,6 +12,7 @@ pub mod kustomize;
 pub mod manifest;
 mod names;
 pub mod object;
+pub mod operation;
 pub mod ownership;
 pub mod patch;
 mod pod_security;

@@ -1,7 +1,6 @@
 //! `rswarm stack config -c compose.yaml`
 
 use super::project::validate_name;
-use super::request::{self, DeployMode};
 use super::source::{FileOptions, ProjectSource};
 use crate::Context;
 use crate::output::table;
@@ -10,6 +9,7 @@ use rswarm_control::admission::{ContentSpec, EmptyCluster};
 use rswarm_control::model::{ComposeProject, ContentKind, Mount};
 use rswarm_formats::compose::load;
 use rswarm_formats::draft::ContentDraft;
+use rswarm_formats::files::set::{DeployMode, to_declared_set};
 use rswarm_formats::files::{Declared, ExistingObjects};
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -99,7 +99,7 @@ pub(super) fn validate(name: &str, mut declared: Declared) -> Result<()> {
         }
     }
     let check = |compose| {
-        let mut set = request::to_declared_set(
+        let mut set = to_declared_set(
             name,
             String::new(),
             declared.clone(),

@@ -4,7 +4,6 @@
 use super::build::BuildPolicy;
 use super::deploy::{DeployOptions, deploy_or_prepare};
 use super::discovery::{find_stacks, open_stack};
-use super::request::DeployMode;
 use crate::failure::format_error;
 use crate::output::terminal::Output;
 use crate::remote::Target;
@@ -12,6 +11,7 @@ use crate::{Context, Failure, pb};
 use anyhow::{Context as _, Result};
 use rswarm_client::Connection;
 use rswarm_formats::files::repository::{ErrorKind, Layout, PrepareOptions, SourceError, StackSource};
+use rswarm_formats::files::set::DeployMode;
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::os::unix::net::UnixStream;

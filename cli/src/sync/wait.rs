@@ -3,9 +3,8 @@
 use crate::waiting::{RetryTimer, Waiting};
 use crate::{Client, Context, ExitStatus, Failure, pb};
 use anyhow::Result;
-use rswarm_control::model::{
-    GitSync, Service, SyncState, SyncedStack, UpdateStatus, local_name, short_commit,
-};
+use rswarm_control::model::{GitSync, Service, SyncState, UpdateStatus, local_name, short_commit};
+use rswarm_control::sync::{has_succeeded, is_busy, is_rolled_back};
 use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::time::Duration;
@@ -63,10 +62,7 @@ async fn wait_for_deployment(
             }
         }
         cx.out.flush()?;
-        let is_deploying =
-            |it: &SyncedStack| !it.paused && it.state == SyncState::Deploying && !needs_decision(it);
-        let is_busy = sync.stacks.values().any(is_deploying) || sync.replaced_stack().is_some();
-        if sync.paused || !is_busy {
+        if !is_busy(&sync) {
             let rollbacks = rollback_statuses(client, &sync).await;
             if let Some((name, status)) = rollbacks.iter().find(|(_, it)| it.state.is_paused()) {
                 let reason = sync_failure(&sync).map(|it| format!("{it}\n")).unwrap_or_default();
@@ -98,17 +94,12 @@ async fn rollback_statuses(client: &mut Client, sync: &GitSync) -> Vec<(String, 
         .collect()
 }
 
-fn is_rolled_back(stack: &SyncedStack) -> bool {
-    !stack.paused && stack.state == SyncState::Failed && stack.release != 0 && stack.message == stack.failure
-}
-
-fn needs_decision(stack: &SyncedStack) -> bool {
-    stack.deadline.is_some_and(|it| it.needs_decision)
-}
-
 /// The error that explains why the newest commit is not deployed, if any. Stacks that a user has held or paused are
 /// ignored.
 fn sync_failure(sync: &GitSync) -> Option<Failure> {
+    if has_succeeded(sync) {
+        return None;
+    }
     let name = &sync.name;
     if sync.paused {
         return Some(Failure::new(ExitStatus::Paused, format!("sync {name} was paused")));
@@ -135,5 +126,5 @@ fn sync_failure(sync: &GitSync) -> Option<Failure> {
         None if sync.rejected.is_empty() => (ExitStatus::NotConverged, "the sync keeps trying".into()),
         _ => (ExitStatus::Failed, retry),
     };
-    (!lines.is_empty()).then(|| Failure::new(status, lines.join("\n")).with_help(help))
+    Some(Failure::new(status, lines.join("\n")).with_help(help))
 }

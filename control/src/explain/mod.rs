@@ -118,14 +118,16 @@ pub fn route_facts(
         .collect()
 }
 
-/// Like [`explain`], for a node. It names only the objects in `view`, but its totals are those of the whole `state`.
-pub fn explain_node_in_view(
+/// Like [`explain`], for a caller who sees `view`. The explanation of a node names only the objects in `view`, but its
+/// totals are those of the whole `state`.
+pub fn explain_in_view(
     state: &State,
     view: &State,
     heartbeats: &Heartbeats,
     now: Timestamp,
-    node: NodeId,
+    object: ObjectRef,
 ) -> Option<Explanation> {
+    let ObjectRef::Node(node) = object else { return explain(state, heartbeats, now, object) };
     let pending_waits = control_loop::pending_waits(state, heartbeats, now);
     Some(Explainer { state: view, heartbeats, now, pending_waits }.explain_node(view.node(node)?, state))
 }

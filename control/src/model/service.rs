@@ -80,6 +80,11 @@ declare! {
 }
 
 impl Service {
+    /// The revision that a rollback through Docker's API or a plan names. With a canary, admission chooses.
+    pub fn previous_revision_number(&self) -> Option<u64> {
+        self.previous.last().filter(|_| self.canary().is_none()).map(|revision| revision.number)
+    }
+
     /// Whether this is a cron job's run that is only kept for its logs.
     pub fn is_finished_run(&self) -> bool {
         self.run_of.is_some() && self.expired_at.is_some()

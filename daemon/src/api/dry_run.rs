@@ -170,11 +170,7 @@ impl Control {
                 let before = find_service(&state, &rollback.service).map_err(rejected)?;
                 rollback.service = before.id.to_string();
                 if rollback.to == 0 {
-                    rollback.to = before
-                        .previous
-                        .last()
-                        .filter(|_| before.canary().is_none())
-                        .map_or(0, |previous| previous.number);
+                    rollback.to = before.previous_revision_number().unwrap_or_default();
                 }
                 Ok(Vec::new())
             }

@@ -5,7 +5,7 @@ use super::control::{Control, rejected, request_id};
 use rswarm_base::clock;
 use rswarm_base::rpc::Reply;
 use rswarm_control::admission::{find_any, find_cron_job};
-use rswarm_control::explain::{ObjectRef, explain, explain_cron_job, explain_node_in_view, route_facts};
+use rswarm_control::explain::{ObjectRef, explain_cron_job, explain_in_view, route_facts};
 use rswarm_control::liveness::Heartbeats;
 use rswarm_control::state::State;
 use rswarm_control::time::Timestamp;
@@ -69,15 +69,13 @@ impl pb::insight_server::Insight for Control {
         // Use a blocking thread, because in a large cluster the explanation takes milliseconds and would delay other
         // calls.
         let response = rswarm_base::background::DIAGNOSTICS
-            .run(move || match object {
-                ObjectRef::Node(node) => explain_node_in_view(&state, &view, &heartbeats, now, node),
-                ObjectRef::Task(_) => explain(&state, &heartbeats, now, object),
-                ObjectRef::Service(service) => {
-                    let mut explanation = explain(&state, &heartbeats, now, object)?;
+            .run(move || {
+                let mut explanation = explain_in_view(&state, &view, &heartbeats, now, object)?;
+                if let ObjectRef::Service(service) = object {
                     let (certificates, _) = rswarm_base::host_certificates::load_all(&state);
                     explanation.facts.extend(route_facts(&state, &certificates, clock::now(), service));
-                    Some(explanation)
                 }
+                Some(explanation)
             })
             .await;
         let response = response.map_err(failed)?;

@@ -8,12 +8,12 @@ use prost::Message;
 use rswarm_control::access::Action;
 use rswarm_control::admission::{
     DeclaredSet, OwnedObjects, Request as AdmissionRequest, check_older_client, find_release,
-    object_outcomes, objects_by_owner, rollback_warnings, stack_warnings,
+    objects_by_owner, rollback_warnings, stack_warnings,
 };
 use rswarm_control::model::{ContentKind, CronJob, DeclaredService, Release, namespace_of, qualify};
 use rswarm_control::rollout::RequestCommit;
 use rswarm_control::state::State;
-use rswarm_control::{cron_job_warnings, volumes, warnings_by_service};
+use rswarm_control::{SetReport, volumes};
 use rswarm_proto::v1 as pb;
 use tonic::{Request, Status};
 
@@ -166,36 +166,22 @@ pub(super) fn apply_set_response(
     commit: RequestCommit,
     set: &DeclaredSet,
 ) -> pb::ApplySetResponse {
-    let release = after.releases_of(&set.owner).into_iter().find(|release| commit.created_release(release));
-    // Omit the services and cron jobs of the release that a rollback left unchanged.
-    let is_unchanged = |name: &String| release.is_some_and(|release| release.unnamed.contains(name));
-    let outcomes = object_outcomes(before, after, set)
-        .into_iter()
-        .filter(|it| !matches!(it.kind, "service" | "cron job") || !is_unchanged(&it.name));
-    let (owner, release) = (set.owner.clone(), release.map_or(0, |release| release.number));
-    let mut response = pb::ApplySetResponse { owner, release, ..Default::default() };
-    response.warnings.extend(rswarm_control::sync::pause_notice(after, &set.owner));
-    let outcomes = Vec::from_iter(outcomes);
-    let services = outcomes
-        .iter()
-        .filter(|it| it.kind == "service")
-        .filter_map(|it| Some(after.service_by_name(&it.name)?.id));
-    let mut warnings = warnings_by_service(after, &Vec::from_iter(services));
-    for outcome in outcomes {
-        let mut object = pb::apply_set_response::Object::from(&outcome);
+    let report = SetReport::new(before, after, commit, set);
+    let objects = report.objects.iter().map(|outcome| {
+        let mut object = pb::apply_set_response::Object::from(outcome);
         if let Some(service) = after.service_by_name(&outcome.name).filter(|_| outcome.kind == "service") {
-            (object.version, object.revision) = (commit.version(service), service.revision);
-            response.warnings.extend(warnings.remove(&service.id).unwrap_or_default());
-            response.warnings.extend(volumes::switch_warnings(before, Some(set), service.desired_spec()));
+            object.version = commit.version(service);
+            object.revision = service.revision;
         }
-        if outcome.kind == "cron job" {
-            response.warnings.extend(cron_job_warnings(after, &outcome.name));
-            let job = after.cron_job(&outcome.name).into_iter();
-            response.warnings.extend(job.flat_map(|it| volumes::switch_warnings(before, Some(set), &it.job)));
-        }
-        response.objects.push(object);
+        object
+    });
+    pb::ApplySetResponse {
+        owner: set.owner.clone(),
+        release: report.release.unwrap_or_default(),
+        objects: objects.collect(),
+        warnings: report.warnings,
+        ..Default::default()
     }
-    response
 }
 
 /// Lists the apply sets of the given owners (all owners if `owners` is empty), with their latest releases.

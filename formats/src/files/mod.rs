@@ -3,6 +3,7 @@
 
 pub mod build;
 pub mod repository;
+pub mod set;
 
 use crate::draft::{ContentDraft, ServiceDraft};
 use crate::note::FieldPath;

@@ -29,13 +29,15 @@ use crate::stored::{self, key_of};
 use rswarm_control::PayloadId;
 use rswarm_control::access::{Action, Caller};
 use rswarm_control::admission::{BatchStep, Done, Rejection, Request, RequestResult, admit_as};
-use rswarm_control::model::{ALL_NAMESPACES, Manifest, RedactedBytes};
+use rswarm_control::model::{ALL_NAMESPACES, Manifest, RedactedBytes, namespace_of};
 use rswarm_control::state::State;
 use rswarm_control::time::{Timestamp, WallTime};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 const OBJECTS_MAX: usize = 2_000;
+/// Payloads are batched into one Raft log entry until it reaches this size.
+const PAYLOAD_BATCH_BYTES: usize = 1 << 20;
 
 /// Objects to store and to delete.
 #[derive(Clone, Default)]
@@ -96,7 +98,32 @@ pub struct Plan {
     pub saved_objects: Vec<Object>,
 }
 
+impl Plan {
+    /// Removes as many uploads as fit into one log entry, and returns the request that stores them.
+    pub fn take_upload_batch(&mut self) -> Option<Request> {
+        let mut steps = Vec::new();
+        let mut size = 0;
+        while size < PAYLOAD_BATCH_BYTES
+            && let Some(bytes) = self.uploads.pop_first()
+        {
+            size += bytes.len().max(1024);
+            steps.push(Request::AddPayload(RedactedBytes(bytes.into())).into());
+        }
+        (!steps.is_empty()).then_some(Request::Batch(steps))
+    }
+}
+
 impl Write {
+    /// The write that propagates a stack's rollback or removal to the rest of its namespace, if it changed manifests.
+    pub fn after_stack_change(before: &Arc<State>, after: &State, owner: &str) -> Option<Self> {
+        let has_changed = before.manifests_of(owner).ne(after.manifests_of(owner));
+        has_changed.then(|| Self {
+            namespace: namespace_of(owner).into(),
+            baseline: Some(before.clone()),
+            ..Self::default()
+        })
+    }
+
     /// Fills in the namespace of each object, and checks that the caller may write to it.
     pub fn authorize(&mut self, caller: &Caller) -> Result<(), Rejection> {
         if self.objects.len() + self.deletions.len() > OBJECTS_MAX {

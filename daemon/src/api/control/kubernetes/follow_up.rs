@@ -28,14 +28,7 @@ impl Control {
         owner: &str,
     ) -> Result<(), Status> {
         let after = self.unrestricted_state()?;
-        if before.manifests_of(owner).eq(after.manifests_of(owner)) {
-            return Ok(());
-        }
-        let write = Write {
-            namespace: namespace_of(owner).into(),
-            baseline: Some(before.clone()),
-            ..Write::default()
-        };
+        let Some(write) = Write::after_stack_change(before, &after, owner) else { return Ok(()) };
         self.write_locally(write, Mode::Commit(None)).await.map(drop).map_err(|error| {
             Status::failed_precondition(format!(
                 "stack {owner} has changed, but the rest of its namespace could not be updated: {}",

@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use rswarm_control::access::Caller;
 use rswarm_control::admission::{self, BatchStep, Rejection, Request, preview_batch};
 use rswarm_control::dry_run::{DryRunOutcome, simulate_as};
-use rswarm_control::model::{ContentKind, DeclaredSet, RedactedBytes};
+use rswarm_control::model::{ContentKind, DeclaredSet};
 use rswarm_control::state::{RequestId, State};
 use rswarm_control::time::Timestamp;
 use rswarm_kubernetes::write::{Plan, Write, plan};
@@ -23,8 +23,6 @@ use tonic::Status;
 /// Striped locks that serialize writes to each namespace, because translating Kubernetes objects reads all objects of
 /// their namespace.
 static NAMESPACE_LOCKS: [Mutex<()>; 256] = [const { Mutex::const_new(()) }; 256];
-/// Payloads are batched into one Raft log entry until it reaches this size.
-const PAYLOAD_BATCH_BYTES: usize = 1 << 20;
 /// The maximum number of planning attempts. Several may be needed, because an uploaded payload can expire before the
 /// next one.
 const ATTEMPTS_MAX: usize = 4;
@@ -142,15 +140,8 @@ impl Control {
             if plan.diagnostics.has_errors() || plan.uploads.is_empty() {
                 return Ok(plan);
             }
-            while !plan.uploads.is_empty() {
-                let (mut steps, mut size) = (Vec::new(), 0);
-                while size < PAYLOAD_BATCH_BYTES
-                    && let Some(bytes) = plan.uploads.pop_first()
-                {
-                    size += bytes.len().max(1024);
-                    steps.push(Request::AddPayload(RedactedBytes(bytes.into())).into());
-                }
-                self.admit(None, Request::Batch(steps)).await?;
+            while let Some(batch) = plan.take_upload_batch() {
+                self.admit(None, batch).await?;
             }
         }
         Err(Status::aborted("the uploaded values have expired; try again"))

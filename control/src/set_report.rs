@@ -1,0 +1,49 @@
+//! What a client is told after a set was applied, rolled back or removed.
+
+use crate::admission::{ObjectOutcome, object_outcomes};
+use crate::model::DeclaredSet;
+use crate::rollout::RequestCommit;
+use crate::service_warnings::{cron_job_warnings, warnings_by_service};
+use crate::state::State;
+use crate::{sync, volumes};
+
+/// The result of a request about a set.
+#[derive(Clone, Debug)]
+pub struct SetReport {
+    /// The number of the release that the request created, if any.
+    pub release: Option<u64>,
+    /// What happened to each object.
+    pub objects: Vec<ObjectOutcome>,
+    /// Warnings, such as those about volumes that several services write to.
+    pub warnings: Vec<String>,
+}
+
+impl SetReport {
+    /// Compares the states before and after the request.
+    pub fn new(before: &State, after: &State, commit: RequestCommit, set: &DeclaredSet) -> Self {
+        let release =
+            after.releases_of(&set.owner).into_iter().find(|release| commit.created_release(release));
+        // Omit the services and cron jobs of the release that a rollback left unchanged.
+        let is_unchanged = |name: &String| release.is_some_and(|release| release.unnamed.contains(name));
+        let mut objects = object_outcomes(before, after, set);
+        objects
+            .retain(|object| !matches!(object.kind, "service" | "cron job") || !is_unchanged(&object.name));
+
+        let service_of =
+            |object: &ObjectOutcome| after.service_by_name(&object.name).filter(|_| object.kind == "service");
+        let services: Vec<_> = objects.iter().filter_map(service_of).map(|service| service.id).collect();
+        let mut by_service = warnings_by_service(after, &services);
+        let mut warnings = Vec::from_iter(sync::pause_notice(after, &set.owner));
+        for object in &objects {
+            if let Some(service) = service_of(object) {
+                warnings.extend(by_service.remove(&service.id).unwrap_or_default());
+                warnings.extend(volumes::switch_warnings(before, Some(set), service.desired_spec()));
+            }
+            if let Some(cron_job) = after.cron_job(&object.name).filter(|_| object.kind == "cron job") {
+                warnings.extend(cron_job_warnings(after, &object.name));
+                warnings.extend(volumes::switch_warnings(before, Some(set), &cron_job.job));
+            }
+        }
+        Self { release: release.map(|release| release.number), objects, warnings }
+    }
+}
