@@ -145,3 +145,14 @@ pub(super) fn targets(autoscaler: &Value, _: Timestamp) -> String {
         }
     }))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ages_are_rounded_as_by_kubectl() {
+        let ages = [119, 120, 330, 630, 11_000, 100_000, 200_000, 900_000].map(Duration::from_secs);
+        assert_eq!(ages.map(format_age), ["119s", "2m", "5m30s", "10m", "3h3m", "27h", "2d7h", "10d"]);
+    }
+}

@@ -16,8 +16,6 @@ mod pods;
 mod policies;
 mod revisions;
 mod table;
-#[cfg(test)]
-mod tests;
 mod workload;
 
 pub(crate) use claims::stateful_set_claims;

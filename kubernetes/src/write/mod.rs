@@ -12,8 +12,6 @@ mod node_ports;
 mod policies;
 mod response;
 mod secrets;
-#[cfg(test)]
-mod tests;
 
 pub use crate::stored::stored_object;
 pub use due::{FollowUp, due_follow_ups, has_follow_ups};

@@ -1,4 +1,4 @@
-//! Every front end keeps an editor away from the host. `control/tests/suite/host_access/` has the full table.
+//! Every front end keeps an editor away from the host. `model-tests/tests/control/host_access/` has the full table.
 
 use crate::sandbox::{CommandOutput, Node, Sandbox, cluster};
 use crate::teams::{docker_as, enable_api, rswarm_as, token};

@@ -1,0 +1,257 @@
+//! Claims: their bindings, and their deletion alone or with their namespace.
+
+use super::*;
+use rswarm_control::model::{Mount, VolumeCopy};
+use rswarm_control::volumes::{list_volumes, record_reported_copies};
+
+const CLAIM: &str = "PersistentVolumeClaim";
+const VOLUME: &str = "PersistentVolume";
+
+const REQUEST: &str = "accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}";
+const WRITER: &str = "containers: [{name: app, image: app, volumeMounts: [{name: data, mountPath: /data}]}]";
+
+fn claim(fields: &str) -> String {
+    object("v1", CLAIM, "data", &format!("spec: {{{REQUEST}, {fields}}}"))
+}
+
+fn volume(name: &str, size: &str) -> String {
+    let spec = format!(
+        "accessModes: [ReadWriteOnce], capacity: {{storage: {size}}}, hostPath: {{path: /srv/{name}}}"
+    );
+    object("v1", VOLUME, name, &format!("spec: {{{spec}}}"))
+}
+
+fn database() -> String {
+    deployment(
+        "db",
+        &format!("{WRITER}, volumes: [{{name: data, persistentVolumeClaim: {{claimName: data}}}}]"),
+    )
+}
+
+fn stateful_set() -> String {
+    let templates = format!(
+        "volumeClaimTemplates: [{{metadata: {{name: data, labels: {{tier: x}}}}, spec: {{{REQUEST}}}}}]"
+    );
+    deployment("db", WRITER)
+        .replace("Deployment", "StatefulSet")
+        .replace("replicas: 2", &format!("replicas: 1, serviceName: db, {templates}"))
+}
+
+fn in_team(yaml: &str) -> Write {
+    Write { namespace: "team".into(), ..api(&(object("v1", "Namespace", "team", "spec: {}") + yaml)) }
+}
+
+fn deletion(kind: &str, name: &str) -> Write {
+    let key = ObjectKey { kind: kind.into(), name: name.into(), ..ObjectKey::default() };
+    Write {
+        deletions: vec![(key, None)],
+        deletes_volumes: true,
+        namespace: "default".into(),
+        ..Write::default()
+    }
+}
+
+impl Cluster {
+    fn with_data(write: Write, volumes: &[&str]) -> Self {
+        let mut cluster = Self::new();
+        cluster.write(write);
+        cluster.report_copies(volumes);
+        cluster
+    }
+
+    fn report_copies(&mut self, names: &[&str]) {
+        let copies =
+            names.iter().map(|it| VolumeCopy { name: (*it).into(), generation: 1, ..VolumeCopy::default() });
+        let node = self.state.nodes().next().unwrap().id;
+        self.commit(Vec::from_iter(record_reported_copies(&self.state, node, copies.collect())));
+    }
+
+    /// The names of the claims, and of the volumes that are not deleted.
+    fn storage(&self) -> [String; 2] {
+        let kept = list_volumes(&self.state).into_iter().filter(|it| !it.is_deleted());
+        [self.column(CLAIM, "metadata.name"), Vec::from_iter(kept.map(|it| it.name)).join(" ")]
+    }
+
+    fn mount_source(&self) -> String {
+        match &self.service("db").spec.task.containers[0].mounts[0] {
+            Mount::Bind { source, .. } | Mount::Volume { source, .. } => source.clone(),
+            Mount::Tmpfs { .. } => String::new(),
+        }
+    }
+}
+
+#[test]
+fn a_claim_and_its_workload_are_deleted_in_either_order() {
+    for order in [[(CLAIM, "data"), ("Deployment", "db")], [("Deployment", "db"), (CLAIM, "data")]] {
+        let mut cluster = Cluster::with_data(api(&(claim("") + &database())), &["data"]);
+        for ((kind, name), left) in order.into_iter().zip(["data", ""]) {
+            cluster.write_as(&user(AccessRole::Editor), deletion(kind, name)).unwrap();
+            cluster.follow_up(1);
+            assert_eq!(cluster.storage(), [left; 2]);
+        }
+    }
+}
+
+#[test]
+fn a_pending_deletion_is_visible_and_ends_with_a_write_or_a_timeout() {
+    for rewrites in [false, true] {
+        let mut cluster = Cluster::with_data(api(&(claim("") + &database())), &["data"]);
+        cluster.write(deletion(CLAIM, "data"));
+        assert_ne!(cluster.column(CLAIM, "metadata.deletionTimestamp"), "null");
+        let problems = rswarm_control::problems::collect_problems(&cluster.state, NOW);
+        assert!(problems.iter().any(|it| it.message.contains("is deleted as soon as")));
+        if rewrites {
+            cluster.write(api(&claim("")));
+        } else {
+            cluster.follow_up(300);
+        }
+        cluster.write(deletion("Deployment", "db"));
+        assert!(!has_follow_ups(&cluster.state));
+        assert_eq!(cluster.storage(), ["data"; 2]);
+    }
+}
+
+#[test]
+fn a_stack_keeps_the_data_of_its_claims_and_a_new_claim_is_warned() {
+    let mut cluster = Cluster::with_data(stack(&claim("")), &["data"]);
+    cluster.write(Write { prune: true, ..stack(&config_map("one")) });
+    assert_eq!(cluster.storage(), ["", "data"]);
+    let mut write = stack(&claim(""));
+    write.authorize(&Caller::root()).unwrap();
+    let warnings =
+        plan(&cluster.state, &Caller::root(), &write, NOW, WallTime(NOW.0)).unwrap().diagnostics.to_string();
+    assert!(
+        warnings.contains("existing data of volume data") && warnings.contains("nor enforced"),
+        "{warnings}"
+    );
+}
+
+#[test]
+fn slot_claims_outlive_their_pods_and_their_stateful_set() {
+    let mut cluster = Cluster::with_data(api(&stateful_set()), &["data-db-0", "data-db-1"]);
+    assert_eq!(cluster.storage(), ["data-db-0 data-db-1"; 2]);
+    cluster.write(deletion(CLAIM, "data-db-1"));
+    cluster.write(deletion("StatefulSet", "db"));
+    assert_eq!(cluster.storage(), ["data-db-0"; 2]);
+    assert_eq!(
+        ["app", "tier"].map(|it| cluster.column(CLAIM, &format!("metadata.labels.{it}"))),
+        ["db", "x"]
+    );
+    cluster.write(api(&stateful_set()));
+    for (kind, name, left) in [(CLAIM, "data-db-0", "data-db-0"), ("StatefulSet", "db", "")] {
+        cluster.write(deletion(kind, name));
+        cluster.follow_up(1);
+        assert_eq!(cluster.storage(), [left; 2]);
+    }
+}
+
+#[test]
+fn a_namespace_is_deleted_only_after_its_claims_and_stays_until_the_nodes_have_erased_them() {
+    let volumes = ["team/data", "team/data-db-0", "team/native"];
+    let mut cluster =
+        Cluster::with_data(in_team(&(claim("") + &stateful_set() + &config_map("one"))), &volumes);
+    cluster.assert_rejects(&Caller::root(), deletion("Namespace", "team"), "has volume team/native, which");
+    cluster.report_copies(&volumes[..2]);
+    for (claim, kept) in [("data-db-0", "with data: data, data-db-0;"), ("data", "with data: data;")] {
+        cluster.assert_rejects(&Caller::root(), deletion("Namespace", "team"), kept);
+        cluster.write(Write { namespace: "team".into(), ..deletion(CLAIM, claim) });
+    }
+    assert!(cluster.diagnostics(deletion("Namespace", "team")).contains("can no longer be recovered"));
+    cluster.write(deletion("Namespace", "team"));
+    cluster.assert_rejects(
+        &Caller::root(),
+        Write { namespace: "team".into(), ..api(&claim("")) },
+        "being deleted",
+    );
+    cluster.assert_rejects(
+        &Caller::root(),
+        Write { namespace: "team".into(), ..api(&secret("new", "one")) },
+        "being deleted",
+    );
+    for (seconds, left) in [(1, "team/data-db-0"), (5, ""), (900, "")] {
+        cluster.follow_up(seconds);
+        assert_eq!(cluster.storage()[1], left);
+        assert!(cluster.column("Namespace", "status.phase").ends_with("Terminating"));
+    }
+    assert!(
+        !cluster.write(Write { is_follow_up: true, ..deletion("Namespace", "team") }),
+        "waiting writes nothing"
+    );
+    cluster.report_copies(&[]);
+    cluster.commit(rswarm_control::tick(&cluster.state, &Heartbeats::new(NOW), NOW).changes);
+    cluster.follow_up(900);
+    assert!(!cluster.state.has_namespace("team") && !has_follow_ups(&cluster.state));
+}
+
+#[test]
+fn claims_without_data_do_not_keep_their_namespace() {
+    let mut cluster = Cluster::with_data(in_team(&claim("")), &[]);
+    cluster.write(deletion("Namespace", "team"));
+    (0..2).for_each(|_| cluster.follow_up(5));
+    assert!(!cluster.state.has_namespace("team"));
+}
+
+#[test]
+fn a_claim_keeps_the_smallest_volume_that_satisfied_it() {
+    for (sizes, expected) in
+        [(["1Mi", "2Mi"], "data"), (["5Gi", "2Gi"], "/srv/b"), (["2Gi", "2Gi"], "/srv/a")]
+    {
+        let write = stack(&[database(), claim(""), volume("a", sizes[0]), volume("b", sizes[1])].concat());
+        let mut cluster = Cluster::with_data(write.clone(), &[]);
+        cluster.write(api(&volume("later", "1Gi")));
+        assert!(!cluster.write(write));
+        assert_eq!(cluster.mount_source(), expected);
+        cluster.assert_rejects(&Caller::root(), api(&claim("volumeName: later")), "cannot change its volume");
+    }
+}
+
+#[test]
+fn a_persistent_volume_has_one_claim_until_an_admin_frees_it() {
+    let (named, editor) = (claim("volumeName: a"), user(AccessRole::Editor));
+    let mut cluster = Cluster::with_data(api(&volume("a", "1Gi")), &[]);
+    let phases = |cluster: &Cluster| [VOLUME, CLAIM].map(|kind| cluster.column(kind, "status.phase"));
+    cluster.write_as(&editor, api(&named)).unwrap();
+    cluster.write(in_team(&(named + &database())));
+    assert_eq!(phases(&cluster), ["Bound", "Bound Pending"]);
+    cluster.write_as(&editor, deletion(CLAIM, "data")).unwrap();
+    cluster.write(in_team(""));
+    assert_eq!(phases(&cluster), ["Released", "Pending"]);
+    assert_eq!(cluster.state.services().count(), 0);
+    cluster.write(api(&volume("a", "1Gi")));
+    assert_eq!(phases(&cluster), ["Bound", "Bound"]);
+    assert_eq!(cluster.state.services().count(), 1);
+}
+
+#[test]
+fn a_persistent_volume_is_deleted_only_after_its_claim() {
+    let mut cluster = Cluster::with_data(api(&[volume("a", "1Gi"), claim(""), database()].concat()), &[]);
+    cluster.assert_rejects(
+        &Caller::root(),
+        Write { deletes_volumes: false, ..deletion(VOLUME, "a") },
+        "is bound",
+    );
+    for (kind, name) in [(VOLUME, "a"), (CLAIM, "data"), ("Deployment", "db")] {
+        assert_eq!(cluster.mount_source(), "/srv/a");
+        cluster.write(deletion(kind, name));
+        cluster.follow_up(1);
+    }
+    cluster.follow_up(1);
+    assert_eq!([VOLUME, CLAIM].map(|kind| cluster.column(kind, "kind")), ["", ""]);
+}
+
+#[test]
+fn deleting_a_claim_keeps_the_data_of_a_stopped_native_service() {
+    use rswarm_control::model::{ContainerSpec, ServiceSpec};
+    let mut cluster = Cluster::with_data(api(&(claim("") + &database())), &["data"]);
+    cluster.write(deletion(CLAIM, "data"));
+    let mounts = cluster.service("db").spec.task.containers[0].mounts.clone();
+    let spec = ServiceSpec::new("native", 0, ContainerSpec { mounts, ..ContainerSpec::new("app") });
+    cluster.submit(&Request::CreateService { spec, networks: Vec::new() });
+    cluster.write(deletion("Deployment", "db"));
+    cluster.follow_up(1);
+    cluster.assert_rejects(&Caller::root(), deletion(CLAIM, "data"), "holds the data of native");
+    assert_eq!(cluster.storage(), ["data"; 2]);
+    cluster.submit(&Request::RemoveService { service: "native".into() });
+    cluster.write(deletion(CLAIM, "data"));
+    assert_eq!(cluster.storage(), [""; 2]);
+}

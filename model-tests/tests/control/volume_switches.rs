@@ -1,0 +1,75 @@
+//! The warning that a service gets another volume in place of the one with its data.
+
+use rswarm_control::admission::{Request, admit};
+use rswarm_control::dry_run::request_warnings;
+use rswarm_control::model::{ComposeProject, DeclaredService, DeclaredSet, Mount, Role};
+use rswarm_model_tests::world::{World, capacity, spec};
+use std::sync::Arc;
+
+/// A Compose project with services of the form `NAME:VOLUME:TARGET`.
+fn project(services: &str) -> DeclaredSet {
+    let declare = |text: &str| {
+        let parts = Vec::from_iter(text.split(':'));
+        let (mut spec, mut mount) = (spec(parts[0], 1, "app"), Mount::anonymous(parts[2]));
+        if let Mount::Volume { source, .. } = &mut mount {
+            *source = parts[1].into();
+        }
+        Arc::make_mut(&mut spec.task).containers[0].mounts.push(mount);
+        DeclaredService { spec, fields: ["mounts".to_owned()].into(), networks: Vec::new() }
+    };
+    let (services, compose) = (services.split(' ').map(declare).collect(), Some(ComposeProject::default()));
+    DeclaredSet { owner: "shop".into(), services, compose, ..Default::default() }
+}
+
+fn warnings(deployed: &[DeclaredSet], request: Request) -> String {
+    let mut world = World::new();
+    world.join("n1", Role::Worker, capacity(8)).expect("a valid token");
+    for set in deployed {
+        world.submit(&Request::ApplySet(set.clone())).expect("a valid set");
+        world.settle();
+    }
+    admit(&world.state, &request, world.now).expect("a valid request");
+    request_warnings(&world.state, &request, world.now)
+        .into_iter()
+        .filter(|it| it.contains("now mounts"))
+        .collect()
+}
+
+#[test]
+fn a_plan_warns_of_data_that_is_left_behind() {
+    for (before, after, expected) in [
+        ("db:old:/d", "db:new:/d/", "`name: old`"),
+        ("db::/d", "db:new:/d", "remain in an anonymous volume"),
+        ("db:old:/d", "db::/d", "remain in volume old"),
+        ("db:old:/d", "pg:new:/d", "files that db wrote there earlier remain in volume old"),
+        ("db::/d", "pg::/d", "files that db wrote"),
+        ("db::/d", "db::/d", ""),
+        ("db:old:/d", "db:old:/d/", ""),
+        ("db:old:/d", "pg:new:/other", ""),
+        ("db:old:/d", "db:old:/d pg:new:/d", ""),
+        ("db:old:/d", "pg:old:/d cache:new:/d", ""),
+    ] {
+        let text = warnings(&[project(before)], Request::ApplySet(project(after)));
+        assert!(
+            text.contains(expected) && text.is_empty() == expected.is_empty(),
+            "{before}, {after}: {text}"
+        );
+    }
+}
+
+#[test]
+fn kept_services_and_temporary_volumes_leave_nothing_behind() {
+    let partial = DeclaredSet { keep: ["db".to_owned()].into(), ..project("pg:new:/d") };
+    assert_eq!(warnings(&[project("db:old:/d")], Request::ApplySet(partial)), "");
+    let stack = |services| DeclaredSet { compose: None, ..project(services) };
+    assert_eq!(warnings(&[stack("db::/d")], Request::ApplySet(stack("db:new:/d"))), "");
+}
+
+#[test]
+fn the_plan_of_a_service_rollback_warns_too() {
+    let rollback = Request::RollbackService { service: "db".into(), to: None };
+    assert_eq!(
+        warnings(&["db:old:/d", "db:new:/d"].map(project), rollback),
+        "db now mounts volume old at /d; files that it wrote there earlier remain in volume new"
+    );
+}
