@@ -110,6 +110,8 @@ pub const NAMED_ENDPOINTS: u32 = 7;
 pub const STABILITY_PERIOD: u32 = 8;
 /// The feature level from which the nodes' [disk counters](crate::model::DiskCounter) outlast a leader.
 pub const DISK_COUNTERS: u32 = 8;
+/// The feature level from which all releases that one log entry has created for a stack get an outcome.
+pub const BATCHED_RELEASES: u32 = 8;
 
 /// The lowest feature level at which a daemon supports everything in a task's spec. An older daemon would silently
 /// ignore parts of the spec.

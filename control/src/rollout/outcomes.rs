@@ -31,6 +31,10 @@ pub(crate) fn record_outcomes(builder: &mut PlanBuilder) {
         _ => false,
     };
     for release in state.releases().filter(is_open).cloned().collect::<Vec<_>>() {
+        let next = builder.state().release_to_judge(&release.set.owner, release.index);
+        if next.is_none_or(|next| next.number != release.number) {
+            continue;
+        }
         match assess_release(builder.state(), &release, builder.now) {
             ReleaseAssessment::InProgress(next) => next.into_iter().for_each(|at| builder.wake_at(at)),
             ReleaseAssessment::Finished(outcome, mut reason) => {

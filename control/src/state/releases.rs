@@ -1,11 +1,23 @@
 //! State accessors for the release history of stacks and other apply sets.
 
 use super::State;
-use crate::model::Release;
+use crate::model::{Release, ReleaseOutcome};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl State {
+    /// The release that the next outcome for this log index goes to. A batch can create several releases of a stack,
+    /// which get their outcomes in order.
+    pub(crate) fn release_to_judge(&self, owner: &str, index: u64) -> Option<&Arc<Release>> {
+        let mut created = self.releases_of(owner);
+        created.retain(|release| release.index == index);
+        if self.feature_level() < crate::level::BATCHED_RELEASES {
+            created.truncate(1);
+        }
+        let open = created.iter().find(|release| release.outcome == Some(ReleaseOutcome::InProgress));
+        open.or(created.last()).copied()
+    }
+
     /// The retained releases of the stack (apply set) named `owner`, oldest first.
     pub fn releases_of(&self, owner: &str) -> Vec<&Arc<Release>> {
         let range = (owner.to_owned(), u64::MIN)..=(owner.to_owned(), u64::MAX);

@@ -26,8 +26,7 @@ impl Transaction {
     }
 
     pub(super) fn set_outcome(&mut self, owner: &str, index: u64, outcome: ReleaseOutcome, reason: &str) {
-        let found = self.state.releases_of(owner).into_iter().find(|release| release.index == index);
-        if let Some(release) = found {
+        if let Some(release) = self.state.release_to_judge(owner, index) {
             let release =
                 Release { outcome: Some(outcome), reason: reason.to_owned(), ..Release::clone(release) };
             self.state.releases.insert((owner.to_owned(), release.number), Arc::new(release));
