@@ -121,9 +121,9 @@ pub(super) fn advance_update(builder: &mut PlanBuilder, id: ServiceId) -> bool {
                 fallback.filter(|it| !replaces_outdated(&service) && it.applies_to_slot(state, tasks));
             let revision = stable.as_ref().or(paused.map(|it| &it.stable)).unwrap_or(&service);
             let blocks_other_slots = replace(builder, revision, &slot, tasks, concurrent_fallback);
-            // If the previous release never became healthy, try the new release in this slot before any other slot.
-            let has_run = tasks.iter().any(|task| task.status.running_at.is_some());
-            let is_trial = has_run && slot.tasks.iter().any(|task| task.observed == Observed::Starting);
+            // A slot that the previous release has taken down counts, or each quick update would take down one more.
+            let has_predecessor = tasks.len() > slot.tasks.len();
+            let is_trial = has_predecessor && slot.tasks.iter().any(|task| task.node.is_some());
             budget = budget.saturating_sub(usize::from(blocks_other_slots && (uses_budget || is_trial)));
         } else {
             builder.record_wait(WaitSubject::Slot(id, slot.slot), WaitReason::ParallelismLimit);
