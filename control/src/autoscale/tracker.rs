@@ -114,7 +114,9 @@ impl Tracker {
         // Do not scale to zero during a restart delay: waking creates a new slot, which would let a crashing task skip
         // the delay.
         let is_restarting = tasks.iter().any(|it| it.start_at > now);
-        if policy.min == 0 && !is_rolling_out && !is_restarting && self.has_become_idle(inputs) {
+        // Nor without a ready task: a service that cannot start would then count as converged.
+        let is_working = ready > 0 && !is_restarting;
+        if policy.min == 0 && !is_rolling_out && is_working && self.has_become_idle(inputs) {
             return Recommendation {
                 replicas: 0,
                 reason: format!("no requests for {}", format_seconds(policy.idle_timeout)),
