@@ -8,6 +8,8 @@ use std::time::Duration;
 pub const PRIVATE_VALUE: &str = "private-value";
 /// What each value of a secret begins with; its number follows.
 pub const SECRET_PREFIX: &str = "secret-value-";
+/// The same for a config.
+pub const CONFIG_PREFIX: &str = "config-value-";
 
 words! {
     /// An image's repository.
@@ -52,6 +54,10 @@ pub struct Image {
 impl Image {
     pub fn is_good(self) -> bool {
         matches!(self.version.behavior, Behavior::Good | Behavior::Slow)
+    }
+
+    pub fn fails_at_once(self) -> bool {
+        matches!(self.version.behavior, Behavior::Crash | Behavior::Unhealthy)
     }
 
     pub fn is_server(self) -> bool {
@@ -99,7 +105,7 @@ impl fmt::Display for Image {
     }
 }
 
-/// The number of a secret's value.
-pub fn secret_number(value: &[u8]) -> Option<u32> {
-    str::from_utf8(value).ok()?.strip_prefix(SECRET_PREFIX)?.parse().ok()
+/// The number of a secret's or config's value.
+pub fn value_number(prefix: &str, value: &[u8]) -> Option<u32> {
+    str::from_utf8(value).ok()?.strip_prefix(prefix)?.parse().ok()
 }

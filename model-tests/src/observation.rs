@@ -1,8 +1,20 @@
 //! What can be seen of a cluster from outside: its containers and disks, and what its clients print.
 
+use crate::history::Step;
 use crate::image::Image;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+
+/// A cluster on which histories run.
+pub trait Cluster {
+    /// Sends a step's request. A cluster that cannot take the command apart also waits for it.
+    fn submit(&mut self, step: &Step) -> Reply;
+    /// Waits as the accepted command does.
+    fn finish(&mut self, step: &Step) -> Reply;
+    /// What has happened since the last call, each with the time since the history began.
+    fn take_events(&mut self) -> Vec<(Duration, Event)>;
+    fn snapshot(&mut self) -> Snapshot;
+}
 
 /// A running container.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -11,7 +23,15 @@ pub struct Container {
     pub image: Image,
     /// The number of the secret's value that it has mounted.
     pub secret: Option<u32>,
+    pub config: Option<u32>,
     pub node: String,
+}
+
+impl Container {
+    /// The cron job whose run this is.
+    pub fn cron_job(&self) -> Option<&str> {
+        self.service.split_once('-').map(|(job, _time)| job)
+    }
 }
 
 /// Why a container has ended.
@@ -43,20 +63,37 @@ pub enum Event {
         volume: String,
         is_reported: bool,
     },
+    /// A container has started with rows that a user had deleted.
+    DeletedRows {
+        volume: String,
+    },
+    /// The deletion of a claim has finished.
+    VolumeDeleted {
+        volume: String,
+    },
+    /// A dry run says that these services get new tasks.
+    Planned {
+        restarted: BTreeSet<String>,
+    },
     BackupStored {
+        destination: String,
         volume: String,
     },
 }
 
-/// What `service inspect` shows.
+/// What `service inspect` or `cron inspect` shows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Spec {
     pub image: Image,
     /// The number of replicas; `None` for a global service.
     pub replicas: Option<u32>,
     pub starts_first: bool,
-    pub has_volume: bool,
+    pub volume: Option<String>,
+    pub ports: Vec<u16>,
+    pub has_route: bool,
+    pub has_secret: bool,
     pub is_autoscaled: bool,
+    pub runs_at_most_once: bool,
     pub has_canary: bool,
     pub stack: Option<String>,
     /// Changes whenever the spec does.
@@ -121,4 +158,14 @@ impl Reply {
     pub fn is_accepted(&self) -> bool {
         matches!(self.exit, Exit::Ok | Exit::Failed)
     }
+}
+
+/// The keys whose values differ, with their new values.
+pub fn differences<T: Clone + PartialEq>(
+    old: &BTreeMap<String, T>,
+    new: &BTreeMap<String, T>,
+) -> Vec<(String, Option<T>)> {
+    let removed = old.keys().filter(|key| !new.contains_key(*key));
+    let changed = new.keys().filter(|key| old.get(*key) != new.get(*key));
+    changed.chain(removed).map(|key| (key.clone(), new.get(key).cloned())).collect()
 }

@@ -102,7 +102,14 @@ impl World {
                 }
                 Action::Stop { task, .. } | Action::Evict { task, .. } => (task, exited(STOPPED)),
                 Action::Remove(task) => (task, Observation::Gone),
-                Action::UpdateInPlace { .. } => continue,
+                Action::UpdateInPlace { task, .. } => {
+                    if self.update_process(id, &task) {
+                        let effects =
+                            self.machine(id).worker.handle_observation(task.id, Observation::UpdatedInPlace);
+                        self.carry_out(id, effects);
+                    }
+                    continue;
+                }
             };
             self.see(id, task, seen);
         }

@@ -21,7 +21,7 @@ use rswarm_control::admission::{
 use rswarm_control::model::*;
 use rswarm_control::worker::{Observation, Worker};
 use rswarm_control::*;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use volumes::{Contents, Mounted};
 
@@ -47,6 +47,8 @@ pub struct World {
     pub is_fast: bool,
     /// Whether entries leave gaps between their indexes, as they do when others propose too.
     pub skips_indexes: bool,
+    /// The [kinds](crate::request_kinds) of requests that have changed something.
+    pub accepted: BTreeSet<&'static str>,
     environment: Environment,
     clock_error_ms: i64,
     addresses: usize,
@@ -450,7 +452,6 @@ impl World {
         if self.is_fast {
             if !plan.changes.is_empty() {
                 self.commit(plan.changes).expect("a plan can be applied to the state it was drawn from");
-                self.looked_at = self.index;
             }
             return;
         }

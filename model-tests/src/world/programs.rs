@@ -2,7 +2,7 @@
 
 use super::World;
 use super::executor::{STOPPED, exited};
-use crate::image::{Behavior, Image, PRIVATE_VALUE, Program, secret_number};
+use crate::image::{Behavior, CONFIG_PREFIX, Image, PRIVATE_VALUE, Program, SECRET_PREFIX, value_number};
 use crate::observation::{Container, End, Event};
 use rswarm_control::assignment::AssignedTask;
 use rswarm_control::model::{HealthTest, TaskSpec};
@@ -46,14 +46,36 @@ type Script = (Observation, Vec<(Duration, Observation)>);
 impl World {
     pub(super) fn create_process(&mut self, id: NodeId, task: &AssignedTask) {
         let Ok(image) = task.spec.containers[0].image.parse() else { return };
-        let secret =
-            task.spec.payload_ids().find_map(|payload| secret_number(&self.state.payload(payload)?.bytes.0));
+        let (secret, config) = self.mounted_values(task);
         let machine = self.machine(id);
-        let container =
-            Container { service: task.service_name.clone(), image, secret, node: machine.hostname.clone() };
+        let container = Container {
+            service: task.service_name.clone(),
+            image,
+            secret,
+            config,
+            node: machine.hostname.clone(),
+        };
         machine
             .processes
             .insert(task.id, Process { container, is_listening: false, spec: task.spec.clone() });
+    }
+
+    /// Gives a running container its new files. Returns whether it is a [`Process`].
+    pub(super) fn update_process(&mut self, id: NodeId, task: &AssignedTask) -> bool {
+        let (secret, config) = self.mounted_values(task);
+        let Some(process) = self.machine(id).processes.get_mut(&task.id) else { return false };
+        process.container.secret = secret;
+        process.container.config = config;
+        true
+    }
+
+    fn mounted_values(&self, task: &AssignedTask) -> (Option<u32>, Option<u32>) {
+        let find = |prefix| {
+            task.spec
+                .payload_ids()
+                .find_map(|payload| value_number(prefix, &self.state.payload(payload)?.bytes.0))
+        };
+        (find(SECRET_PREFIX), find(CONFIG_PREFIX))
     }
 
     pub(super) fn launch(&mut self, id: NodeId, task: TaskId) {

@@ -13,6 +13,7 @@ impl World {
         let (mut changes, response) = admit_as(&self.state, caller, None, request, self.now)?;
         changes.extend(record_write(&self.state, caller, request, &changes));
         if !changes.is_empty() {
+            crate::request_kinds::record(request, &mut self.accepted);
             self.commit(changes).expect("what was just admitted can be applied");
         }
         Ok(response)

@@ -3,6 +3,7 @@
 
 use super::disk::Rows;
 use super::{Machine, World};
+use crate::observation::Event;
 use rswarm_control::model::{Mount, Slot};
 use rswarm_control::volume_copies::MountAccess;
 use rswarm_control::worker::Observation;
@@ -13,6 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Contents {
     /// The rows that a task should find in each volume.
     pub acknowledged: BTreeMap<String, Rows>,
+    /// The rows that a user has deleted, and that no task should find.
+    pub deleted: Rows,
     pub losses: Vec<Loss>,
     last_row: u64,
 }
@@ -104,6 +107,9 @@ impl World {
     pub fn check_rows(&mut self, id: NodeId, task: TaskId) {
         for mount in self.machine(id).mounts.get(&task).cloned().unwrap_or_default() {
             let found = self.machines[&id].disk.rows(&mount.name).cloned().expect("it was opened");
+            if !found.is_disjoint(&self.contents.deleted) {
+                self.events.push((self.now, Event::DeletedRows { volume: mount.name.clone() }));
+            }
             let expected = self.contents.acknowledged.entry(mount.name.clone()).or_default();
             let rows = expected.difference(&found).count();
             if mount.writes {

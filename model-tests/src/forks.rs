@@ -1,0 +1,62 @@
+//! The laws that compare two futures of one world.
+
+use crate::history::{Key, Step};
+use crate::law::{Cause, Law};
+use crate::observation::{Cluster, Exit, Reply};
+use crate::oracle::Oracle;
+use crate::simulated::Simulated;
+use crate::verb::Verb;
+use std::collections::BTreeSet;
+
+/// The updates that the manual rules out, by a part of their error, with the page that says so.
+const DOCUMENTED_REJECTIONS: &[(&str, &str)] = &[
+    ("canary", "canary.md#limits"),
+    ("cannot become", "services.md"),
+    // A mount, a replica count or a policy that was set by hand stays.
+    ("conflicts with its autoscaling policy", "stacks.md#deploying"),
+    ("has no single current copy", "stacks.md#deploying"),
+    ("remove it from that service first", "stacks.md#deploying"),
+];
+
+/// Compares a world that keeps its leader with one that has got another.
+pub fn check_failover(oracle: &mut Oracle, kept: Simulated, changed: Simulated) {
+    let [expected, actual] = [kept, changed].map(|mut cluster| {
+        play(&mut cluster, &Step::new(Verb::Wait, 100));
+        let servers = cluster
+            .snapshot()
+            .containers
+            .into_iter()
+            .filter(|container| container.image.is_server() && container.image.is_good());
+        BTreeSet::from_iter(servers.map(|container| format!("{} {}", container.service, container.image)))
+    });
+    oracle.check(Law::Failover, "", Cause::Command(Verb::NewLeader), expected == actual, || {
+        format!("{actual:?} run instead of {expected:?}")
+    });
+}
+
+/// Tries a rejected file again without the stack's earlier release.
+pub fn check_whole_stack(oracle: &mut Oracle, cluster: &Simulated, step: &Step, reply: &Reply) {
+    let replaces_all = matches!(step.verb, Verb::Up | Verb::StackDeploy) && step.has(Key::Prune);
+    let is_documented = DOCUMENTED_REJECTIONS.iter().any(|(part, _)| reply.text.contains(part));
+    if !replaces_all || reply.exit != Exit::Rejected || is_documented {
+        return;
+    }
+    let is_accepted = |removes_stack: bool| {
+        let mut fork = cluster.clone();
+        if removes_stack {
+            play(&mut fork, &Step::new(Verb::StackRm, &step.target));
+        }
+        play(&mut fork, &Step::new(Verb::Wait, 5));
+        fork.submit(step).is_accepted()
+    };
+    let has_other_cause = !is_accepted(true) || is_accepted(false);
+    oracle.check(Law::WholeStack, &step.target, Cause::Command(step.verb), has_other_cause, || {
+        reply.text.clone()
+    });
+}
+
+fn play(cluster: &mut Simulated, step: &Step) {
+    if cluster.submit(step).is_accepted() {
+        cluster.finish(step);
+    }
+}

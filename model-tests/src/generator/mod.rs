@@ -1,0 +1,253 @@
+//! Chooses the steps of a history. Each history enables only a few features (swarm testing, Groce et al., ISSTA 2012),
+//! and most steps act on the object that was last touched, often while it rolls out.
+
+mod options;
+
+use crate::history::{Key, SECRET, SYNC, Step, TEAM, WORKERS};
+use crate::image::Behavior;
+use crate::meetings::pairs_of;
+use crate::observation::Spec;
+use crate::verb::{Effect, Feature, Role, Target, Verb};
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+use rswarm_control::model::{DEFAULT_NAMESPACE, local_name, qualify};
+use std::collections::{BTreeMap, BTreeSet};
+
+const FRONT_ENDS: [Feature; 5] =
+    [Feature::Native, Feature::Docker, Feature::Compose, Feature::Sync, Feature::Kubernetes];
+const THEMES: [&[Feature]; 10] = {
+    use Feature::*;
+    [
+        &[],
+        &[],
+        &[],
+        &[Canary, Rollback, Native],
+        &[Canary, Rollback, Secret],
+        &[Migration, Cron, Ports],
+        &[Kubernetes, Native, Volume],
+        &[Kubernetes, Config, Ports, Roles],
+        &[Backup, Restore, Cron],
+        &[Compose, Rollback, Secret, Volume],
+    ]
+};
+const USERS: [Role; 4] = [Role::Viewer, Role::Operator, Role::Editor, Role::Admin];
+const DEFECTS: [Behavior; 5] =
+    [Behavior::Crash, Behavior::Crash, Behavior::Unhealthy, Behavior::Errors, Behavior::Late];
+const NETWORKS: [&str; 5] = ["net", "net", "net", "host", "shop_default"];
+
+pub struct Generator {
+    random: StdRng,
+    features: BTreeSet<Feature>,
+    verbs: Vec<Verb>,
+    /// The verbs that this history uses much more often than others do.
+    favorites: Vec<Verb>,
+    /// The way in which most broken servers of this history fail.
+    defect: Behavior,
+    /// The namespace of the sync, and of most objects.
+    namespace: &'static str,
+    /// The options that each target was last deployed with.
+    files: BTreeMap<String, BTreeMap<Key, String>>,
+    /// Whether stacks declare their secrets, instead of using an external one.
+    owns_secrets: bool,
+    last_number: u32,
+    /// The service that was last touched.
+    focus: String,
+    previous: Option<Step>,
+}
+
+impl Generator {
+    /// A generator that uses only the verbs for which `is_supported` holds.
+    pub fn new(seed: u64, is_supported: fn(Verb) -> bool) -> Self {
+        let mut random = StdRng::seed_from_u64(seed);
+        let features = choose_features(seed, &mut random);
+        let is_enabled = |verb: &Verb| {
+            is_supported(*verb) && verb.facts().features.iter().all(|feature| features.contains(feature))
+        };
+        let verbs: Vec<_> = Verb::ALL.iter().copied().filter(is_enabled).collect();
+        Self {
+            favorites: verbs.sample(&mut random, verbs.len().div_ceil(6)).copied().collect(),
+            verbs,
+            defect: *DEFECTS.choose(&mut random).expect("there are some"),
+            namespace: if features.contains(&Feature::Namespace) && random.random_bool(0.6) {
+                TEAM
+            } else {
+                DEFAULT_NAMESPACE
+            },
+            owns_secrets: random.random_bool(0.4),
+            random,
+            features,
+            files: BTreeMap::new(),
+            last_number: 0,
+            focus: String::new(),
+            previous: None,
+        }
+    }
+
+    /// The next step for a cluster that has these services.
+    pub fn next(&mut self, services: &[(&String, &Spec)]) -> Step {
+        let step = match self.previous.clone() {
+            Some(previous) if previous.is_declarative() && self.chance(0.1) => previous,
+            previous => {
+                let follow_up =
+                    previous.as_ref().and_then(follow_up).filter(|verb| self.verbs.contains(verb));
+                let needs_sync = previous.is_none_or(|step| step.verb == Verb::SyncRm)
+                    && self.verbs.contains(&Verb::SyncAdd);
+                let verb = match follow_up {
+                    _ if needs_sync => Verb::SyncAdd,
+                    Some(verb) if self.chance(0.4) => verb,
+                    _ => self.verb(services),
+                };
+                let mut step = Step::new(verb, self.target(verb, services));
+                self.add_options(&mut step);
+                step
+            }
+        };
+        if let Some((service, _)) = step.requested_images().into_iter().next() {
+            self.focus = service;
+        }
+        self.previous = Some(step.clone());
+        step
+    }
+
+    fn verb(&mut self, services: &[(&String, &Spec)]) -> Verb {
+        let has_canary = services.iter().any(|(_, spec)| spec.has_canary);
+        let has_volume = services.iter().any(|(_, spec)| spec.volume.is_some());
+        let weight = |verb: &Verb| {
+            let facts = verb.facts();
+            let is_promising = match facts.target {
+                _ if matches!(verb, Verb::NetworkCreate | Verb::ClusterBackup) && services.is_empty() => {
+                    return facts.weight * 100;
+                }
+                Target::Cluster | Target::Network => true,
+                _ if services.is_empty() => creates(*verb),
+                Target::Volume => has_volume,
+                _ => *verb != Verb::ServicePromote || has_canary,
+            };
+            let bonus = if self.favorites.contains(verb) { 10 } else { 0 };
+            (facts.weight + bonus) * if is_promising { 20 } else { 1 }
+        };
+        *self.verbs.choose_weighted(&mut self.random, weight).expect("a front end is enabled")
+    }
+
+    fn target(&mut self, verb: Verb, services: &[(&String, &Spec)]) -> String {
+        let facts = verb.facts();
+        let may_stray =
+            self.features.contains(&Feature::Namespace) && !facts.features.contains(&Feature::Sync);
+        let namespace = if may_stray && self.chance(0.3) {
+            self.pick(&[DEFAULT_NAMESPACE, TEAM])
+        } else {
+            self.namespace
+        };
+        let name = match facts.target {
+            Target::Service | Target::Workload => return self.service(verb, namespace, services),
+            Target::Volume => {
+                let volumes: Vec<_> = services.iter().filter_map(|(_, spec)| spec.volume.clone()).collect();
+                return volumes.choose(&mut self.random).cloned().unwrap_or_else(|| "shop_data".into());
+            }
+            Target::User => return self.pick(&USERS).to_string(),
+            Target::Node => return self.pick(&[WORKERS[0], WORKERS[0], WORKERS[1], WORKERS[2]]).into(),
+            Target::Cluster => return self.argument(verb).into(),
+            Target::Stack if self.chance(0.9) => "shop",
+            Target::Stack => "blog",
+            Target::Sync => SYNC,
+            Target::Secret if self.owns_secrets && self.chance(0.8) => "shop_password",
+            Target::Secret => SECRET,
+            Target::CronJob => "shop_report",
+            Target::Network => self.pick(&NETWORKS),
+        };
+        qualify(namespace, name)
+    }
+
+    fn service(&mut self, verb: Verb, namespace: &str, services: &[(&String, &Spec)]) -> String {
+        let is_workload = verb.facts().target == Target::Workload;
+        let is_valid = |name: &str| !is_workload || !local_name(name).contains('_');
+        let servers = services.iter().filter(|(name, spec)| spec.image.is_server() && is_valid(name));
+        let existing: Vec<_> = servers.map(|(name, _)| *name).collect();
+        let wants_new =
+            matches!(verb, Verb::ServiceCreate | Verb::DockerCreate) || is_workload && self.chance(0.15);
+        if existing.is_empty() || wants_new {
+            let names: Vec<_> =
+                ["web", "web", "api", "shop_web"].into_iter().filter(|name| is_valid(name)).collect();
+            return qualify(namespace, self.pick(&names));
+        }
+        if existing.contains(&&self.focus) && self.chance(0.7) {
+            self.focus.clone()
+        } else {
+            self.pick(&existing).clone()
+        }
+    }
+
+    fn argument(&mut self, verb: Verb) -> &'static str {
+        self.pick(match verb {
+            Verb::Wait => &["1", "1", "3", "3", "10", "10", "30", "70", "130", "660"],
+            Verb::Clock => &["-3600", "-150", "0", "0", "150", "3600"],
+            Verb::Load => &["0", "0", "1", "5", "20"],
+            Verb::Quota => &["2", "5", "20"],
+            Verb::HistoryLimit => &["1", "5"],
+            _ => &["now"],
+        })
+    }
+
+    fn chance(&mut self, probability: f64) -> bool {
+        self.random.random_bool(probability)
+    }
+
+    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        *choices.choose(&mut self.random).expect("there is a choice")
+    }
+}
+
+/// Seeds take turns with the pairs of features. The others are random, or make those usable.
+fn choose_features(seed: u64, random: &mut StdRng) -> BTreeSet<Feature> {
+    let pairs = pairs_of(Feature::ALL);
+    let (one, other) = pairs[(seed % pairs.len() as u64) as usize];
+    let mut features = BTreeSet::from([one, other]);
+    // Features with many rules in common are often enabled together.
+    features.extend(THEMES.choose(random).into_iter().copied().flatten());
+    let count = random.random_range(0..=2);
+    features.extend(Feature::ALL.sample(random, count));
+    if random.random_bool(0.3) || !FRONT_ENDS.iter().any(|front_end| features.contains(front_end)) {
+        features.extend(FRONT_ENDS.choose(random));
+    }
+    features.extend(random.random_bool(0.4).then_some(Feature::Rollback));
+
+    let stacks = [Feature::Compose, Feature::Sync];
+    let needs: [(Feature, &[Feature]); 6] = [
+        (Feature::Migration, &stacks),
+        (Feature::Cron, &stacks),
+        (Feature::Config, &[Feature::Compose, Feature::Sync, Feature::Kubernetes]),
+        (Feature::Canary, &[Feature::Compose, Feature::Sync, Feature::Native]),
+        (Feature::Autoscale, &[Feature::Compose, Feature::Sync, Feature::Native]),
+        (Feature::Backup, &[Feature::Volume]),
+    ];
+    for (feature, any_of) in needs {
+        if features.contains(&feature) && !any_of.iter().any(|needed| features.contains(needed)) {
+            features.extend(any_of.choose(random));
+        }
+    }
+    features
+}
+
+/// A verb that is accepted only soon after such a step.
+fn follow_up(step: &Step) -> Option<Verb> {
+    match step.verb {
+        Verb::ServiceRestart if step.has(Key::Detach) => Some(Verb::ServicePause),
+        Verb::VolumeMove if step.has(Key::Detach) => Some(Verb::VolumeCancelMove),
+        Verb::ServicePause => Some(Verb::ServiceResume),
+        Verb::PushRemoval => Some(Verb::SyncConfirm),
+        Verb::SyncPause => Some(Verb::SyncResume),
+        Verb::KubectlBind => Some(Verb::KubectlUnbind),
+        Verb::SecretRm => Some(Verb::SecretCreate),
+        Verb::CronSuspend => Some(Verb::CronResume),
+        Verb::BackupSuspend => Some(Verb::BackupResume),
+        Verb::NodeActivate => Some(Verb::ServiceRebalance),
+        _ => None,
+    }
+}
+
+/// Whether a verb describes its services as a whole, and so can create them.
+fn creates(verb: Verb) -> bool {
+    let is_patch = matches!(verb, Verb::ServiceUpdate | Verb::DockerUpdate | Verb::KubectlSetImage);
+    verb.facts().effect == Effect::Deploy && !is_patch
+}

@@ -1,0 +1,253 @@
+//! The language of histories. A line is a verb, its target and options: `up shop web=2-crash replicas=2 detach`.
+//!
+//! A line means the same whatever precedes it, so any line or option can be deleted. One that deploys describes its
+//! whole file.
+
+use crate::image::{Image, Program, Version};
+use crate::verb::{Effect, Feature, Role, Target, Verb};
+use rswarm_control::model::{local_name, namespace_of, qualify};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+/// The `--timeout` of all commands.
+pub const TIMEOUT: Duration = Duration::from_secs(90);
+/// The name of the only sync.
+pub const SYNC: &str = "ops";
+/// The secret that the option `secret` mounts. It exists from the start, in each namespace.
+pub const SECRET: &str = "password";
+/// The secret with the credentials for backups.
+pub const BACKUP_KEYS: &str = "keys";
+/// The second namespace, in which only root and `admin` have a role.
+pub const TEAM: &str = "team";
+/// The nodes that run tasks.
+pub const WORKERS: [&str; 3] = ["n1", "n2", "n3"];
+
+words! {
+    /// An option. In a stack, those about a service apply to `web`.
+    Key {
+        /// The version of a single service, or the one that a rollback names.
+        Image = "image",
+        /// The version of a stack's main service.
+        Web = "web",
+        /// The version of its second service.
+        Api = "api",
+        /// The version of a migration, which `web` and `report` depend on.
+        Migrate = "migrate",
+        /// The version of a cron job that runs every two minutes.
+        Report = "report",
+        Replicas = "replicas",
+        Global = "global",
+        StartFirst = "start-first",
+        /// A failed update is rolled back.
+        AutoRollback = "auto-rollback",
+        /// A [`Canary`].
+        Canary = "canary",
+        Http = "http",
+        Port = "port",
+        ApiPort = "api-port",
+        /// Mounts [`SECRET`], or with a number a secret of the stack that has that value.
+        Secret = "secret",
+        /// The number of a mounted config's value.
+        Config = "config",
+        /// Mounts a volume; in a stack, a value is its key.
+        Volume = "volume",
+        /// Where backups go: `s3`, or a node.
+        Backup = "backup",
+        /// The greatest number of replicas.
+        Autoscale = "autoscale",
+        /// An existing network to join.
+        Network = "network",
+        ServiceLinks = "service-links",
+        /// `api` depends on `web`.
+        ApiAfterWeb = "api-after-web",
+        /// An autoscaled service scales to zero.
+        Idle = "idle",
+        AtMostOnce = "at-most-once",
+        /// `up migrate`
+        OnlyMigrate = "only-migrate",
+        Prune = "prune",
+        /// A sync's deadline, in seconds.
+        Deadline = "deadline",
+        /// The number of a secret's value.
+        Value = "value",
+        /// The node that a volume moves to.
+        To = "to",
+        Role = "role",
+        /// A restore finds none of the old machines.
+        Lost = "lost",
+        /// The command makes a dry run first.
+        DryRun = "dry-run",
+        Detach = "detach",
+        /// The user who runs the command; root by default.
+        As = "as",
+    }
+}
+
+words! {
+    Canary {
+        /// Half of the traffic, for ten seconds.
+        Timed = "timed",
+        /// Half of the traffic, until someone decides.
+        Manual = "manual",
+        BlueGreen = "blue-green",
+    }
+}
+
+impl Key {
+    /// The options that declare the services of a stack.
+    pub const SERVICES: [Self; 4] = [Self::Web, Self::Api, Self::Migrate, Self::Report];
+
+    pub fn feature(self) -> Option<Feature> {
+        Some(match self {
+            Self::Migrate | Self::OnlyMigrate => Feature::Migration,
+            Self::Report | Self::AtMostOnce => Feature::Cron,
+            Self::Global => Feature::Global,
+            Self::AutoRollback => Feature::Rollback,
+            Self::Canary => Feature::Canary,
+            Self::Port | Self::ApiPort => Feature::Ports,
+            Self::Secret => Feature::Secret,
+            Self::Config => Feature::Config,
+            Self::Volume => Feature::Volume,
+            Self::Backup => Feature::Backup,
+            Self::Autoscale | Self::Idle => Feature::Autoscale,
+            Self::Network => Feature::Networks,
+            Self::As => Feature::Roles,
+            _ => return None,
+        })
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Step {
+    pub verb: Verb,
+    pub target: String,
+    /// A flag has an empty value.
+    pub options: BTreeMap<Key, String>,
+}
+
+impl Step {
+    pub fn new(verb: Verb, target: impl ToString) -> Self {
+        Self { verb, target: target.to_string(), options: BTreeMap::new() }
+    }
+
+    pub fn has(&self, key: Key) -> bool {
+        self.options.contains_key(&key)
+    }
+
+    pub fn get<T: FromStr>(&self, key: Key) -> Option<T> {
+        self.options
+            .get(&key)
+            .map(|text| text.parse().unwrap_or_else(|_| panic!("`{self}` has an invalid {key}")))
+    }
+
+    /// The value of the secret that the stack itself declares.
+    pub fn own_secret(&self) -> Option<u32> {
+        self.options.get(&Key::Secret)?.parse().ok()
+    }
+
+    /// The argument of a verb without a target.
+    pub fn argument<T: FromStr>(&self) -> T {
+        self.target.parse().unwrap_or_else(|_| panic!("`{self}` has an invalid argument"))
+    }
+
+    pub fn user(&self) -> Role {
+        self.get(Key::As).unwrap_or(Role::Root)
+    }
+
+    pub fn namespace(&self) -> &str {
+        namespace_of(&self.target)
+    }
+
+    pub fn local_name(&self) -> &str {
+        local_name(&self.target)
+    }
+
+    /// The image that an option names.
+    pub fn image(&self, key: Key) -> Option<Image> {
+        let program = match key {
+            // Only a service that another one awaits is a migration.
+            Key::Migrate if !self.has(Key::Web) => return None,
+            Key::Migrate => Program::Migrate,
+            Key::Report => Program::Report,
+            _ => Program::App,
+        };
+        self.get::<Version>(key).map(|version| Image { program, version })
+    }
+
+    /// The service that an option declares.
+    pub fn service(&self, key: Key) -> String {
+        match (self.verb, key) {
+            (_, Key::Image) | (Verb::CronCreate | Verb::CronUpdate, _) => self.target.clone(),
+            (Verb::Apply, _) => qualify(self.namespace(), key.word()),
+            _ => format!("{}_{key}", self.target),
+        }
+    }
+
+    /// The images that the step asks for by name, with their services.
+    pub fn requested_images(&self) -> Vec<(String, Image)> {
+        let is_selected = |key: &Key| *key == Key::Migrate || !self.has(Key::OnlyMigrate);
+        let keys = [Key::Image].into_iter().chain(Key::SERVICES).filter(is_selected);
+        keys.filter_map(|key| Some((self.service(key), self.image(key)?))).collect()
+    }
+
+    /// Whether the step acts on the sync, and so may affect all its stacks.
+    pub fn uses_sync(&self) -> bool {
+        self.verb.facts().features.contains(&Feature::Sync)
+    }
+
+    pub fn uses_kubectl(&self) -> bool {
+        self.verb.facts().target == Target::Workload
+    }
+
+    /// Whether the step declares a whole file, so that repeating it must change nothing.
+    pub fn is_declarative(&self) -> bool {
+        let facts = self.verb.facts();
+        facts.effect == Effect::Deploy && matches!(facts.target, Target::Stack | Target::Workload)
+    }
+
+    /// The step without the options that only affect the command.
+    pub fn declaration(&self) -> Self {
+        let mut step = self.clone();
+        step.options.retain(|key, _| !matches!(key, Key::DryRun | Key::Detach | Key::As));
+        step
+    }
+}
+
+impl FromStr for Step {
+    type Err = String;
+
+    fn from_str(line: &str) -> Result<Self, String> {
+        let mut words = line.split_whitespace();
+        let verb = words.next().unwrap_or_default().parse()?;
+        let mut step = Self::new(verb, words.next().ok_or("the verb needs a target")?);
+        for word in words {
+            let (key, value) = word.split_once('=').unwrap_or((word, ""));
+            step.options.insert(key.parse()?, value.to_owned());
+        }
+        Ok(step)
+    }
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.verb, self.target)?;
+        for (key, value) in &self.options {
+            let separator = if value.is_empty() { "" } else { "=" };
+            write!(f, " {key}{separator}{value}")?;
+        }
+        Ok(())
+    }
+}
+
+/// Reads a history. Lines that begin with `#` are comments.
+pub fn parse(text: &str) -> Result<Vec<Step>, String> {
+    let lines = (1..).zip(text.lines().map(str::trim));
+    let steps = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
+    steps.map(|(number, line)| line.parse().map_err(|error| format!("line {number}: {error}"))).collect()
+}
+
+pub fn format(steps: &[Step]) -> String {
+    steps.iter().map(|step| format!("{step}\n")).collect()
+}

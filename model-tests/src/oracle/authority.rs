@@ -1,0 +1,87 @@
+//! Authority: roles decide who changes and reads what, and changes are audited.
+
+use super::Oracle;
+use crate::history::{Key, Step, TEAM};
+use crate::image::{PRIVATE_VALUE, SECRET_PREFIX};
+use crate::law::{Cause, Law};
+use crate::observation::{Exit, Reply, Snapshot};
+use crate::verb::{Role, Verb};
+
+impl Oracle {
+    pub(super) fn record_roles(&mut self, step: &Step) {
+        let role = step.get(Key::Role).unwrap_or(Role::Viewer);
+        let user = || step.argument();
+        match step.verb {
+            Verb::RoleGrant => drop(self.ledger.grants.insert(user(), role)),
+            Verb::RoleRevoke => drop(self.ledger.grants.insert(user(), Role::Nobody)),
+            Verb::KubectlBind => drop(self.ledger.bindings.insert(user(), role)),
+            Verb::KubectlUnbind => drop(self.ledger.bindings.insert(user(), Role::Nobody)),
+            _ => {}
+        }
+    }
+
+    pub(super) fn check_role(&mut self, step: &Step, reply: &Reply) {
+        let user = step.user();
+        let role = self.role(step);
+        let is_repeated_binding = step.verb == Verb::KubectlBind
+            && self.ledger.bindings.get(&step.argument())
+                == Some(&step.get(Key::Role).unwrap_or(Role::Viewer));
+        let needed = if is_repeated_binding { Role::Editor } else { step.verb.facts().role };
+        let has_binding = self.ledger.bindings.contains_key(&user);
+        let cause = Cause::Command(if has_binding { Verb::KubectlBind } else { step.verb });
+        let message = || {
+            format!(
+                "the user {user}, with the role {role}, got `{}` for {}: {}",
+                reply.exit, step.verb, reply.text
+            )
+        };
+        if role < needed {
+            self.check(Law::NeedsRole, &step.target, cause, !reply.is_accepted(), message);
+        } else {
+            // The network `host` may be the host's, which needs more (host-access.md).
+            let is_host_access = reply.text.contains("`network=host`");
+            self.check(
+                Law::RoleSuffices,
+                &step.target,
+                cause,
+                reply.exit != Exit::Denied || is_host_access,
+                message,
+            );
+        }
+    }
+
+    pub(super) fn check_masking(&mut self, step: &Step, reply: &Reply) {
+        let other_namespace = format!("{TEAM}/");
+        let forbidden = [
+            Some(SECRET_PREFIX),
+            (self.role(step) < Role::Operator && step.user() < Role::Admin).then_some(PRIVATE_VALUE),
+            (step.user() < Role::Admin && step.namespace() != TEAM).then_some(&other_namespace),
+        ];
+        for line in reply.text.lines() {
+            let leak = forbidden.into_iter().flatten().find(|text| line.contains(text));
+            self.check(Law::Masked, &step.target, Cause::Command(step.verb), leak.is_none(), || {
+                let source = line.split(':').next().unwrap_or_default();
+                format!("`{source}` shows {} to the user {}", leak.unwrap_or_default(), step.user())
+            });
+        }
+    }
+
+    pub(super) fn check_audit(&mut self, step: &Step, snapshot: &Snapshot) {
+        if !self.command.changed.is_disjoint(&self.command.named) {
+            let holds = snapshot.audited.contains(&step.target);
+            self.check(Law::Audited, &step.target, Cause::Command(step.verb), holds, || {
+                format!("no audit record names {}", step.target)
+            });
+        }
+    }
+
+    /// The role of a step's user where the step acts. Bindings only add to what was granted.
+    fn role(&self, step: &Step) -> Role {
+        let user = step.user();
+        if user != Role::Root && step.namespace() == TEAM {
+            return if user == Role::Admin { user } else { Role::Nobody };
+        }
+        let granted = self.ledger.grants.get(&user).copied().unwrap_or(user);
+        self.ledger.bindings.get(&user).map_or(granted, |bound| granted.max(*bound))
+    }
+}

@@ -1,0 +1,103 @@
+//! Availability: what served keeps serving, within its update policy, until its replacement does.
+
+use super::Oracle;
+use super::ledger::Served;
+use crate::history::{Key, Step};
+use crate::image::{Behavior, Image};
+use crate::law::{Cause, Law};
+use crate::meetings::object_of;
+use crate::observation::Spec;
+use crate::verb::Verb;
+
+/// Whether a service's policy lets its last container stop before another one answers.
+pub(super) fn allows_gap(spec: &Spec) -> bool {
+    let has_spare = spec.starts_first || spec.replicas.is_none_or(|replicas| replicas > 1);
+    !has_spare
+        || spec.volume.is_some()
+        || spec.replicas == Some(0)
+        || spec.image.version.behavior == Behavior::Late
+}
+
+impl Oracle {
+    pub(super) fn record_allowed_gaps(&mut self, step: &Step) {
+        let has_fault = self.has_fault();
+        for (name, record) in &mut self.ledger.services {
+            let is_named = self.command.named.iter().any(|named| object_of(named) == object_of(name))
+                && step.verb != Verb::Read;
+            if is_named || matches!(step.verb, Verb::PowerOn | Verb::NodeActivate) {
+                // It gets time to start its containers.
+                record.silent_since = self.now;
+            }
+            let can_move =
+                record.spec.as_ref().is_some_and(|spec| spec.starts_first && spec.replicas.is_some());
+            record.may_have_gap |= has_fault
+                || match step.verb {
+                    Verb::NodeDrain | Verb::NodePause => !can_move,
+                    // Resuming a failed update gives it another slot.
+                    Verb::KubectlDeletePod | Verb::ServiceResume => *name == step.target,
+                    _ => false,
+                };
+        }
+    }
+
+    pub(super) fn record_policy(&mut self, service: &str, old: Option<&Spec>, new: &Spec) {
+        let now = self.now;
+        let record = self.record(service);
+        record.has_old_replica_set &=
+            new.image.fails_at_once() && new.replicas != Some(0) && new.volume.is_none();
+        // Containers that are only being added are no spares, and a change of mode recreates the service.
+        let has_spares = old.is_some_and(|old| {
+            (new.starts_first
+                || old.replicas >= new.replicas && (!old.starts_first || record.answers.len() > 1))
+                && old.replicas.is_some() == new.replicas.is_some()
+        });
+        record.may_have_gap |= allows_gap(new) || !has_spares;
+        record.silent_since = now;
+    }
+
+    /// Judges a service that has not answered for a long time.
+    pub(super) fn check_recovery(&mut self, service: &str, spec: &Spec) {
+        let has_machines =
+            self.machines.off.is_empty() && self.now > self.machines.recovered_at && self.has_all_nodes();
+        let has_data = self.has_data(spec);
+        let record = self.record(service);
+        // Kubernetes keeps the old ReplicaSet of a rollout that does not progress.
+        let keeps_old = spec.volume.is_none() && spec.replicas.is_some() && record.has_old_replica_set;
+        let has_served = record.version(spec.image).served > Served::No;
+        let has_version = spec.image.is_good() && has_served || spec.image.fails_at_once() && keeps_old;
+        self.check_service(Law::Recovers, service, !(has_machines && has_data && has_version), || {
+            format!("stays down with {}", spec.image)
+        });
+    }
+
+    /// Judges a removal that no command has asked for.
+    pub(super) fn check_removal(&mut self, service: &str, old: &Spec) {
+        let file = old.stack.as_ref().and_then(|stack| self.repository.get(stack));
+        let Some(file) = file.cloned().filter(|_| old.image.is_server()) else { return };
+        let is_declared = file.requested_images().iter().any(|(name, _)| name == service);
+        let web = self.record(&file.service(Key::Web));
+        let is_failing =
+            file.image(Key::Web).is_some_and(|image| image.fails_at_once() && web.image() == Some(image));
+        // A port or a volume that the commit needs is given up at once (git.md).
+        let is_early = is_failing && !web.answers.is_empty() && old.ports.is_empty() && old.volume.is_none();
+        let holds = if is_declared { !self.record(service).is_handmade } else { !is_early };
+        self.check(Law::RemovesLast, service, Cause::Sync, holds, || format!("{service} is removed"));
+    }
+
+    pub(super) fn check_keeps_answering(&mut self, service: &str, images: Vec<Image>) {
+        let now = self.now;
+        let record = self.record(service);
+        record.has_answered |= !images.is_empty();
+        let before = std::mem::replace(&mut record.answers, images);
+        if before.is_empty() {
+            return;
+        }
+        record.silent_since = now;
+        if record.spec.is_some() && !record.may_have_gap {
+            let holds = !record.answers.is_empty();
+            self.check_service(Law::KeepsAnswering, service, holds, || {
+                format!("has stopped answering with {}", before[0])
+            });
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Data: containers find their rows, and backups stay worth having.
+
+use super::Oracle;
+use crate::history::Step;
+use crate::law::{Cause, Law};
+use crate::observation::{Container, Reply, Snapshot, Spec};
+use crate::verb::Verb;
+use std::collections::BTreeSet;
+
+#[derive(Default)]
+pub(super) struct Volumes {
+    /// The volumes that have a backup outside the cluster.
+    pub off_site: BTreeSet<String>,
+    mounted: BTreeSet<String>,
+    /// The volumes that have had several tasks, and so may have a copy on each node (storage.md).
+    pub per_node: BTreeSet<String>,
+    /// Whether the cluster was restored, and no user has asked for backups since.
+    pub are_backups_held: bool,
+}
+
+impl Volumes {
+    pub(super) fn record_request(&mut self, step: &Step) {
+        match step.verb {
+            Verb::Restore => self.are_backups_held = true,
+            Verb::BackupSet | Verb::BackupResume | Verb::Up | Verb::StackDeploy | Verb::StackRollback => {
+                self.are_backups_held = false
+            }
+            _ => {}
+        }
+    }
+}
+
+impl Oracle {
+    pub(super) fn record_mount(
+        &mut self,
+        request: Option<&Step>,
+        service: &str,
+        old: Option<&Spec>,
+        new: &Spec,
+    ) {
+        let Some(volume) = &new.volume else { return };
+        // Under Compose's and Kubernetes' rules, replicas share one copy.
+        let words = self.meetings.words_of(service);
+        let follows_swarm = [Verb::StackDeploy, Verb::Push, Verb::ServiceCreate, Verb::DockerCreate]
+            .iter()
+            .any(|verb| words.contains(verb.word()));
+        if new.replicas.is_none() || follows_swarm && (new.replicas > Some(1) || new.is_autoscaled) {
+            self.volumes.per_node.insert(volume.clone());
+        }
+        let left = old
+            .and_then(|old| old.volume.clone())
+            .filter(|left| left != volume && self.volumes.mounted.contains(left));
+        self.command.left_volumes.extend(left.filter(|_| request.is_some() && !self.machines.is_restored));
+    }
+
+    pub(super) fn check_volume_switches(&mut self, step: &Step, reply: &Reply) {
+        for volume in std::mem::take(&mut self.command.left_volumes) {
+            let holds = reply.text.contains(&volume);
+            self.check(Law::AnnouncesSwitch, &volume, Cause::Command(step.verb), holds, || {
+                format!("{volume} is left behind without a warning")
+            });
+        }
+    }
+
+    pub(super) fn check_deletion(&mut self, volume: &str) {
+        let is_unused = self.services().all(|(_, spec)| spec.volume.as_deref() != Some(volume));
+        self.check(Law::FindsRows, volume, Cause::Command(Verb::KubectlDeleteClaim), is_unused, || {
+            format!("{volume} is deleted, although a service mounts it")
+        });
+    }
+
+    pub(super) fn check_deleted_rows(&mut self, volume: &str) {
+        // A backup from before the deletion does not know of it.
+        let holds = self.machines.is_restored;
+        self.check(Law::StaysDeleted, volume, Cause::Command(Verb::KubectlDeleteClaim), holds, || {
+            format!("{volume} has its rows again")
+        });
+    }
+
+    /// Whether a service can start without a user choosing among copies of its volume.
+    pub(super) fn has_data(&self, spec: &Spec) -> bool {
+        spec.volume
+            .as_ref()
+            .is_none_or(|volume| !self.machines.is_restored && !self.volumes.per_node.contains(volume))
+    }
+
+    pub(super) fn count_mount(&mut self, container: &Container) {
+        if let Some(volume) = self.record(&container.service).spec.clone().and_then(|spec| spec.volume)
+            && !self.volumes.per_node.contains(&volume)
+        {
+            *self.verdicts.applied.entry(Law::FindsRows).or_default() += 1;
+            if self.has_met(&volume, Verb::KubectlDeleteClaim) {
+                *self.verdicts.applied.entry(Law::StaysDeleted).or_default() += 1;
+            }
+            self.volumes.mounted.insert(volume);
+        }
+    }
+
+    pub(super) fn check_missing_rows(&mut self, volume: &str, is_reported: bool) {
+        if self.volumes.per_node.contains(volume) {
+            return;
+        }
+        // If the disks are gone and no backup has the volume, nothing can know that it had rows.
+        let is_forgotten = self.machines.has_lost_disks && !self.volumes.off_site.contains(volume);
+        let cause = if self.machines.is_restored { Cause::Command(Verb::Restore) } else { Cause::Unknown };
+        let note = if self.machines.has_lost_disks { ", whose disk is lost" } else { "" };
+        self.check(Law::FindsRows, volume, cause, is_reported || is_forgotten, || {
+            format!("a container has started without rows of {volume}{note}")
+        });
+    }
+
+    pub(super) fn check_stored_backup(&mut self, volume: String, destination: &str) {
+        if self.machines.is_restored {
+            let holds = !self.volumes.are_backups_held;
+            self.check(Law::HoldsBackups, &volume, Cause::Command(Verb::Restore), holds, || {
+                format!("{volume} was backed up to {destination}")
+            });
+        }
+        if destination.starts_with("s3:") {
+            self.volumes.off_site.insert(volume);
+        }
+    }
+
+    pub(super) fn check_backup_places(&mut self, step: &Step, reply: &Reply, snapshot: &Snapshot) {
+        if self.volumes.are_backups_held && !snapshot.backup_destinations.is_empty() {
+            *self.verdicts.applied.entry(Law::HoldsBackups).or_default() += 1;
+        }
+        for (volume, destination) in &snapshot.backup_destinations {
+            let Some((node, homes)) = destination.strip_prefix("node:").zip(snapshot.volumes.get(volume))
+            else {
+                continue;
+            };
+            let is_beside_backups = homes.iter().all(|home| home == node);
+            if is_beside_backups && self.ledger.warned_volumes.insert(volume.clone()) {
+                let mut lines = reply.text.lines().chain(snapshot.problems.iter().map(String::as_str));
+                let is_told = lines.any(|line| line.contains(volume) && line.contains("backup"));
+                self.check(Law::BackupElsewhere, volume, Cause::Command(step.verb), is_told, || {
+                    format!("{volume} and its backups are on {node}")
+                });
+            }
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! Jobs: a one-shot service that has started finishes, and one that has completed runs again only on request.
+
+use super::Oracle;
+use crate::history::{Key, Step};
+use crate::law::Law;
+use crate::observation::{Container, End};
+use crate::verb::Verb;
+
+impl Oracle {
+    /// A file that describes a migration differently asks for another run.
+    pub(super) fn record_requested_runs(&mut self, step: &Step) {
+        if step.verb == Verb::CronRun {
+            // A manual run is named after the clock, which may repeat.
+            self.unique_runs.clear();
+        }
+        let Some(image) = step.image(Key::Migrate) else { return };
+        let service = step.service(Key::Migrate);
+        let definition =
+            |step: &Step| (step.verb, step.image(Key::Migrate), step.options.get(&Key::Secret).cloned());
+        let record = self.record(&service);
+        let is_same = record.declaration.as_ref().map(definition) == Some(definition(step));
+        let has_secret = record.spec.as_ref().is_some_and(|spec| spec.has_secret);
+        if !is_same || step.has(Key::OnlyMigrate) || has_secret != step.has(Key::Secret) {
+            record.may_rerun = Some(image);
+        }
+    }
+
+    pub(super) fn check_runs_once(&mut self, container: &Container) {
+        let Container { service, image, .. } = container;
+        if let Some(job) = container.cron_job()
+            && self.record(job).spec.as_ref().is_some_and(|spec| spec.runs_at_most_once)
+        {
+            let is_first = self.unique_runs.insert(service.clone());
+            self.check_service(Law::AtMostOnce, job, is_first, || format!("has started {service} again"));
+        }
+        if !image.is_server() {
+            let has_completed = self.ledger.completed.remove(&(service.clone(), *image));
+            let is_requested =
+                self.record(service).may_rerun.take_if(|requested| requested == image).is_some();
+            self.check_service(Law::RunsOnce, service, !has_completed || is_requested, || {
+                format!("runs {image} again")
+            });
+        }
+    }
+
+    pub(super) fn check_finishes(&mut self, container: &Container, end: End) {
+        let Container { service, image, node, .. } = container;
+        let is_removed = self.record(service).spec.is_none();
+        if image.is_server() || is_removed {
+            return;
+        }
+        if end == End::Completed {
+            self.ever_completed.insert((service.clone(), *image));
+            self.ledger.completed.insert((service.clone(), *image));
+        }
+        if !self.ledger.drained.contains(node) && !self.has_fault() {
+            self.check_service(Law::Finishes, service, end != End::Stopped, || {
+                format!("was stopped while it ran {image}")
+            });
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! What users have asked for and were told, and what has been seen since.
+
+use crate::history::Step;
+use crate::image::Image;
+use crate::law::Cause;
+use crate::observation::Spec;
+use crate::verb::Role;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The part of the oracle's knowledge that a restore takes back.
+#[derive(Clone, Default)]
+pub(super) struct Ledger {
+    pub services: BTreeMap<String, Record>,
+    /// The one-shot programs that have completed, with their services.
+    pub completed: BTreeSet<(String, Image)>,
+    /// The nodes that are drained.
+    pub drained: BTreeSet<String>,
+    pub paused: BTreeSet<String>,
+    /// The roles that `role grant` and `role revoke` have given to users.
+    pub grants: BTreeMap<Role, Role>,
+    /// The roles that RoleBindings add.
+    pub bindings: BTreeMap<Role, Role>,
+    /// The volumes whose users were warned that their backups stay on the same node.
+    pub warned_volumes: BTreeSet<String>,
+}
+
+/// What is known about one service.
+#[derive(Clone, Default)]
+pub(super) struct Record {
+    pub spec: Option<Spec>,
+    pub cause: Cause,
+    pub versions: BTreeMap<Image, VersionRecord>,
+    /// The image that a command has asked for, and that is not deployed yet.
+    pub requested: Option<Image>,
+    /// The step that last declared the service.
+    pub declaration: Option<Step>,
+    /// The images that the repository has declared, and that have not been withdrawn since.
+    pub pushed: BTreeSet<Image>,
+    /// The one-shot image that someone has asked to run, even if it has completed.
+    pub may_rerun: Option<Image>,
+    /// Whether clients are known to disagree about its image.
+    pub is_disputed: bool,
+    pub answers: Vec<Image>,
+    pub has_answered: bool,
+    /// Since when nothing answers.
+    pub silent_since: Duration,
+    /// Whether anything since the last complete rollout allows a gap in the answers.
+    pub may_have_gap: bool,
+    /// Whether the last command has succeeded, and nothing has happened since.
+    pub is_at_rest: bool,
+    /// The secret's value that all containers had at the end of a command.
+    pub secret: Option<u32>,
+    /// The values that `secret update` has replaced.
+    pub rotated_secrets: BTreeSet<u32>,
+    /// The value that came with a canary that was rolled back.
+    pub rejected_secret: Option<u32>,
+    /// The image from before a canary that nobody has decided on.
+    pub stable: Option<Image>,
+    /// Whether a command about the service alone has created it.
+    pub is_handmade: bool,
+    /// Whether kubectl has rolled out a working version, and only broken ones have followed.
+    pub has_old_replica_set: bool,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct VersionRecord {
+    /// Orders the versions by when they were last deployed.
+    pub order: u64,
+    pub served: Served,
+    pub is_withdrawn: bool,
+    /// Whether it was still a canary when another version replaced it.
+    pub is_aborted_canary: bool,
+    /// The secret's value that was introduced together with it.
+    pub new_secret: Option<u32>,
+    /// Whether a release of the stack has deployed it, and no command about the service alone.
+    pub is_from_stack: bool,
+    /// The migration that has to complete first.
+    pub migration: Option<(String, Image)>,
+}
+
+/// Whether a version has served. The middle case is left to the product.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Served {
+    #[default]
+    No,
+    /// For a moment at least, no other version answered.
+    Perhaps,
+    /// The command that deployed it has exited with 0.
+    Yes,
+}
+
+impl Record {
+    pub fn image(&self) -> Option<Image> {
+        self.spec.as_ref().map(|spec| spec.image)
+    }
+
+    pub fn version(&mut self, image: Image) -> &mut VersionRecord {
+        self.versions.entry(image).or_default()
+    }
+}

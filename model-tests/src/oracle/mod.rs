@@ -1,0 +1,291 @@
+//! Judges a history by the [laws](crate::law). It sees only commands, replies and [observations](crate::observation),
+//! and predicts neither placements nor timing, so it works on the world and on a lab alike.
+
+mod authority;
+mod availability;
+mod data;
+mod jobs;
+mod ledger;
+mod recovery;
+mod releases;
+mod scope;
+mod truth;
+
+use crate::history::{Key, SECRET, Step};
+use crate::image::Image;
+use crate::law::{Cause, Law, Verdicts, Violation};
+use crate::meetings::Meetings;
+use crate::observation::{Event, Exit, Reply, Snapshot, Spec};
+use crate::verb::{Target, Verb};
+use ledger::{Ledger, Record};
+use rswarm_control::model::namespace_of;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// How long a cluster may take to recover once its machines are back.
+const RECOVERY_TIME: Duration = Duration::from_secs(30);
+
+#[derive(Default)]
+pub struct Oracle {
+    pub verdicts: Verdicts,
+    pub meetings: Meetings,
+    ledger: Ledger,
+    backup: Option<Ledger>,
+    /// The step that last wrote each stack's directory in the repository.
+    repository: BTreeMap<String, Step>,
+    /// All stacks that the repository has ever had.
+    synced_stacks: BTreeSet<String>,
+    /// The values of the secrets that stacks declare.
+    own_secrets: BTreeSet<u32>,
+    /// The one-shot programs that have completed, whatever was removed or restored since.
+    ever_completed: BTreeSet<(String, Image)>,
+    /// The scheduled runs that must not start again.
+    unique_runs: BTreeSet<String>,
+    machines: recovery::Machines,
+    volumes: data::Volumes,
+    command: Command,
+    /// The previous step, if it has waited and succeeded.
+    succeeded: Option<Step>,
+    steps: usize,
+    deployments: u64,
+    now: Duration,
+}
+
+/// What has been seen during the current step.
+#[derive(Default)]
+struct Command {
+    /// The services that it names.
+    named: BTreeSet<String>,
+    /// The services whose specs the request itself has changed.
+    changed: BTreeSet<String>,
+    /// The services whose specs have changed at any time.
+    touched: BTreeSet<String>,
+    started: BTreeSet<String>,
+    planned: Option<BTreeSet<String>>,
+    /// The services that were at rest when it began.
+    resting: BTreeSet<String>,
+    /// The volumes that it has taken away from services, in exchange for others.
+    left_volumes: BTreeSet<String>,
+    /// The services that had a waiting update when it began.
+    pending: BTreeSet<String>,
+    created: BTreeSet<String>,
+    /// Whether a machine was off, or had only just returned, when it began.
+    has_fault: bool,
+    /// Whether a service has had an image that does not work.
+    has_broken_image: bool,
+}
+
+impl Oracle {
+    /// The services that exist.
+    pub fn services(&self) -> impl Iterator<Item = (&String, &Spec)> {
+        self.ledger.services.iter().filter_map(|(name, record)| Some((name, record.spec.as_ref()?)))
+    }
+
+    /// Takes the reply to a step's request, and the events that came with it.
+    pub fn on_request(&mut self, step: &Step, reply: &Reply, events: Vec<(Duration, Event)>) {
+        self.steps += 1;
+        if step.verb == Verb::Push {
+            self.synced_stacks.insert(step.target.clone());
+        }
+        let resting = self.ledger.services.iter().filter(|(_, record)| record.is_at_rest);
+        self.command = Command {
+            named: self.named_services(step, &events),
+            resting: resting.map(|(name, _)| name.clone()).collect(),
+            pending: self
+                .services()
+                .filter(|(_, spec)| spec.pending.is_some())
+                .map(|(name, _)| name.clone())
+                .collect(),
+            has_fault: self.has_fault(),
+            ..Command::default()
+        };
+        self.check_role(step, reply);
+        if reply.is_accepted() {
+            self.record_request(step);
+        }
+        if step.verb == Verb::Restore && reply.is_accepted() {
+            return self.restore(step, events);
+        }
+        self.on_events(Some(step), events);
+        self.check_only_named(step, reply);
+        self.check_volume_switches(step, reply);
+        self.check_scaling(step, reply);
+    }
+
+    /// Takes a step's result, the events during its wait, and the cluster afterward.
+    pub fn on_result(
+        &mut self,
+        step: &Step,
+        reply: &Reply,
+        events: Vec<(Duration, Event)>,
+        snapshot: &Snapshot,
+    ) {
+        self.on_events(None, events);
+        self.now = snapshot.at;
+        self.check_masking(step, reply);
+        self.check_audit(step, snapshot);
+        self.check_repeat(step, reply);
+        self.check_result(step, reply, snapshot);
+        self.check_views(snapshot);
+        self.check_backup_places(step, reply, snapshot);
+        self.succeeded = (reply.exit == Exit::Ok && !step.has(Key::Detach)).then(|| step.declaration());
+    }
+
+    /// Records that a law applies to an object, and whether it holds.
+    pub fn check(
+        &mut self,
+        law: Law,
+        object: &str,
+        cause: Cause,
+        holds: bool,
+        message: impl FnOnce() -> String,
+    ) {
+        *self.verdicts.applied.entry(law).or_default() += 1;
+        if !holds {
+            let words = self.meetings.words_of(object);
+            let step = self.steps.saturating_sub(1);
+            self.verdicts.violations.push(Violation { law, cause, words, step, message: message() });
+        }
+    }
+
+    /// Like [`Self::check`], with what last acted on the service as the cause.
+    fn check_service(&mut self, law: Law, service: &str, holds: bool, message: impl FnOnce() -> String) {
+        let cause = self.record(service).cause;
+        self.check(law, service, cause, holds, || format!("{service} {}", message()));
+    }
+
+    fn record(&mut self, service: &str) -> &mut Record {
+        self.ledger.services.entry(service.to_owned()).or_default()
+    }
+
+    fn has_fault(&self) -> bool {
+        !self.machines.off.is_empty() || self.now < self.machines.recovered_at
+    }
+
+    /// Whether a verb has ever acted on an object, or on its stack.
+    fn has_met(&self, object: &str, verb: Verb) -> bool {
+        self.meetings.words_of(object).contains(verb.word())
+    }
+
+    fn has_all_nodes(&self) -> bool {
+        self.ledger.drained.is_empty() && self.ledger.paused.is_empty()
+    }
+
+    fn record_request(&mut self, step: &Step) {
+        let existing: Vec<_> = self.services().map(|(name, _)| name.clone()).collect();
+        self.meetings.record(step, &self.command.named, &existing);
+        for service in self.command.named.clone() {
+            self.record(&service).is_at_rest &= !step.has(Key::Detach);
+            // Another front end can change the rules for a volume without changing the spec.
+            if let Some(spec) = self.record(&service).spec.clone() {
+                self.record_mount(None, &service, None, &spec);
+            }
+        }
+        self.record_requested_runs(step);
+        self.record_requested_versions(step);
+        if step.verb == Verb::SecretUpdate && step.local_name() != SECRET {
+            self.own_secrets.extend(step.get::<u32>(Key::Value));
+        }
+        self.record_roles(step);
+        self.record_machines(step);
+        self.record_allowed_gaps(step);
+        self.volumes.record_request(step);
+    }
+
+    /// With `request`, the first change of each service is that request's doing.
+    fn on_events(&mut self, request: Option<&Step>, events: Vec<(Duration, Event)>) {
+        for (at, event) in events {
+            self.now = at;
+            match event {
+                Event::Changed { service, spec } => self.on_change(request, &service, spec),
+                Event::Started(container) => {
+                    self.command.started.insert(container.service.clone());
+                    self.record(&container.service).is_at_rest = false;
+                    self.check_started_version(&container);
+                    self.check_runs_once(&container);
+                    self.count_mount(&container);
+                }
+                Event::Ended(container, end) => {
+                    self.record(&container.service).is_at_rest = false;
+                    self.check_finishes(&container, end);
+                }
+                Event::Answers { service, images } => {
+                    self.check_keeps_answering(&service, images);
+                    self.record_serving(&service);
+                }
+                Event::MissingRows { volume, is_reported } => self.check_missing_rows(&volume, is_reported),
+                Event::BackupStored { volume, destination } => self.check_stored_backup(volume, &destination),
+                Event::DeletedRows { volume } => self.check_deleted_rows(&volume),
+                Event::VolumeDeleted { volume } => self.check_deletion(&volume),
+                Event::Planned { restarted } => self.command.planned = Some(restarted),
+            }
+        }
+    }
+
+    fn on_change(&mut self, request: Option<&Step>, service: &str, new: Option<Spec>) {
+        let old = std::mem::replace(&mut self.record(service).spec, new.clone());
+        // A waiting update is canceled when what it waits for changes (stacks.md).
+        let has_pending = new.as_ref().is_some_and(|spec| spec.pending.is_some());
+        let identity = |spec: &Spec| (spec.revision, spec.pending.filter(|_| has_pending));
+        let is_new_spec = old.as_ref().map(identity) != new.as_ref().map(identity);
+        let request = request.filter(|_| is_new_spec && self.command.changed.insert(service.to_owned()));
+        if is_new_spec {
+            self.command.touched.insert(service.to_owned());
+        }
+        if let Some(step) = request {
+            self.record(service).cause = Cause::Command(step.verb);
+        } else if is_new_spec && self.synced_stacks.iter().any(|stack| service.starts_with(stack)) {
+            self.record(service).cause = Cause::Sync;
+        }
+        self.record(service).is_at_rest = false;
+        match new {
+            Some(new) => {
+                self.command.has_broken_image |= !new.image.is_good();
+                if old.is_none() {
+                    self.command.created.insert(service.to_owned());
+                }
+                self.record_mount(request, service, old.as_ref(), &new);
+                self.record_policy(service, old.as_ref(), &new);
+                self.check_version_change(request, service, old.as_ref(), &new);
+                self.record_serving(service);
+            }
+            None => {
+                if let Some(old) = old.filter(|_| request.is_none()) {
+                    self.check_removal(service, &old);
+                }
+                self.forget(service);
+            }
+        }
+    }
+
+    /// Forgets a removed service, except what the repository says about it.
+    fn forget(&mut self, service: &str) {
+        let record = self.record(service);
+        *record =
+            Record { pushed: std::mem::take(&mut record.pushed), cause: record.cause, ..Record::default() };
+        self.unique_runs.retain(|run| !run.starts_with(&format!("{service}-")));
+        self.ledger.completed.retain(|(name, _)| name != service);
+    }
+
+    /// The services that a step names, before or after its request.
+    fn named_services(&self, step: &Step, events: &[(Duration, Event)]) -> BTreeSet<String> {
+        let changed = events.iter().filter_map(|(_, event)| match event {
+            Event::Changed { service, spec } => Some((service, spec.as_ref()?)),
+            _ => None,
+        });
+        let is_in = |stack: &String, name: &str, spec: &Spec| {
+            spec.stack.as_ref() == Some(stack) || name.starts_with(&format!("{stack}_"))
+        };
+        let is_named = |(name, spec): &(&String, &Spec)| match step.verb.facts().target {
+            _ if step.uses_sync() => self.synced_stacks.iter().any(|stack| is_in(stack, name, spec)),
+            Target::Stack => is_in(&step.target, name, spec),
+            Target::Service | Target::Workload => **name == step.target,
+            Target::Secret => spec.has_secret && namespace_of(name) == step.namespace(),
+            Target::CronJob => name.starts_with(&step.target),
+            Target::Volume => spec.volume.as_ref() == Some(&step.target),
+            Target::Sync | Target::Network | Target::User | Target::Node | Target::Cluster => false,
+        };
+        let named = self.services().chain(changed).filter(is_named).map(|(name, _)| name.clone());
+        named.chain(step.requested_images().into_iter().map(|(name, _)| name)).collect()
+    }
+}

@@ -1,0 +1,258 @@
+//! Releases: a rollback returns to what last served, and what was rolled back returns only on request.
+
+use super::Oracle;
+use super::ledger::Served;
+use crate::history::{Key, Step};
+use crate::image::{Behavior, Image};
+use crate::law::{Cause, Law};
+use crate::observation::{Container, Spec};
+use crate::verb::{Effect, Target, Verb};
+
+impl Oracle {
+    pub(super) fn record_requested_versions(&mut self, step: &Step) {
+        match step.verb {
+            Verb::Push => {
+                let old = self.repository.insert(step.target.clone(), step.declaration());
+                if old != Some(step.declaration()) {
+                    self.record_declaration(step);
+                }
+            }
+            Verb::PushRemoval => drop(self.repository.remove(&step.target)),
+            Verb::SyncAdd | Verb::SyncUpdate | Verb::SyncRetry | Verb::SyncResume => self.record_repository(),
+            Verb::ServicePromote | Verb::KubectlUndo => self.record(&step.target).stable = None,
+            _ => self.record_declaration(step),
+        }
+    }
+
+    /// Records that everything in the repository is asked for again.
+    pub(super) fn record_repository(&mut self) {
+        for step in self.repository.clone().values() {
+            self.record_requested_runs(step);
+            self.record_declaration(step);
+        }
+    }
+
+    fn record_declaration(&mut self, step: &Step) {
+        let migration = step.image(Key::Migrate).map(|image| (step.service(Key::Migrate), image));
+        // After a rollback, the same file differs from the current release, and so sets its value again.
+        if let Some(value) = step.own_secret()
+            && [Verb::StackRollback, Verb::SyncRollback].iter().any(|verb| self.has_met(&step.target, *verb))
+        {
+            self.ledger
+                .services
+                .values_mut()
+                .for_each(|record| record.rotated_secrets.retain(|rotated| *rotated != value));
+        }
+        let new_secret = step.own_secret().filter(|value| self.own_secrets.insert(*value));
+        for (service, image) in step.requested_images() {
+            let record = self.record(&service);
+            // An image that is declared in several ways may start in any of them.
+            let migration = migration.clone().filter(|_| service == step.service(Key::Web));
+            let is_consistent =
+                record.versions.get(&image).is_none_or(|version| version.migration == migration);
+            record.version(image).migration = migration.filter(|_| is_consistent);
+            record.version(image).new_secret = new_secret;
+            record
+                .rejected_secret
+                .take_if(|value| step.own_secret() == Some(*value) || step.verb == Verb::ServiceRollback);
+            record.declaration = Some(step.declaration());
+            if step.verb == Verb::Push {
+                record.pushed.insert(image);
+            } else {
+                record.requested = Some(image).filter(|image| Some(*image) != record.image());
+            }
+            if step.is_declarative() && !step.has(Key::Canary) {
+                record.stable = None;
+            }
+        }
+    }
+
+    pub(super) fn check_version_change(
+        &mut self,
+        request: Option<&Step>,
+        service: &str,
+        old: Option<&Spec>,
+        new: &Spec,
+    ) {
+        let image = new.image;
+        let Some(old) = old else {
+            self.record(service).is_handmade =
+                request.is_some_and(|step| step.verb.facts().target == Target::Service);
+            return self.record_deployment(service, image);
+        };
+        if let Some(step) = request.filter(|_| old.ports != new.ports) {
+            self.check_ports(step, service);
+        }
+        self.check_canary(service, old, new);
+        let effect = request.map(|step| step.verb.facts().effect);
+        let is_requested = self.record(service).requested == Some(image);
+        if effect == Some(Effect::Adjust) && !is_requested {
+            let holds = old.image == image;
+            self.check_service(Law::KeepsVersion, service, holds, || {
+                format!("has changed from {} to {image}", old.image)
+            });
+        }
+        if old.image == image {
+            if effect == Some(Effect::Rollback) {
+                // The rotation itself may be what is undone.
+                self.record(service).rotated_secrets.clear();
+            }
+            return;
+        }
+
+        let is_in_repository = self
+            .repository
+            .values()
+            .flat_map(Step::requested_images)
+            .any(|declared| declared == (service.to_owned(), image));
+        let record = self.record(service);
+        if is_requested || effect.is_some_and(|effect| effect != Effect::Rollback) {
+            self.record_deployment(service, image);
+        } else if effect == Some(Effect::Rollback) {
+            self.check_rollback(service, old.image, image);
+        } else if is_in_repository || old.pending == Some(image) {
+            record.cause = Cause::Sync;
+            let holds = record.pushed.contains(&image)
+                || old.pending == Some(image)
+                || !record.version(image).is_withdrawn;
+            if image.is_server() {
+                self.check_service(Law::StaysWithdrawn, service, holds, || {
+                    format!("has returned to {image}")
+                });
+            }
+            self.record_deployment(service, image);
+        } else {
+            record.cause = Cause::AutomaticRollback;
+            self.check_rollback(service, old.image, image);
+        }
+    }
+
+    fn record_deployment(&mut self, service: &str, image: Image) {
+        self.deployments += 1;
+        let order = self.deployments;
+        self.ledger.completed.remove(&(service.to_owned(), image));
+        let record = self.record(service);
+        record.requested = record.requested.filter(|requested| *requested != image);
+        let is_from_stack =
+            record.declaration.as_ref().is_some_and(|step| step.verb.facts().target == Target::Stack);
+        let version = record.version(image);
+        version.order = order;
+        version.is_withdrawn = false;
+        version.is_from_stack = is_from_stack;
+        version.served = version.served.min(Served::Perhaps);
+    }
+
+    fn check_rollback(&mut self, service: &str, from: Image, to: Image) {
+        let record = self.record(service);
+        let source = record.version(from).clone();
+        let target = record.version(to).clone();
+        // Swarm and Kubernetes toggle between the last two revisions, and kubectl names its target.
+        let is_undo = record.cause == Cause::Command(Verb::KubectlUndo);
+        let is_of_service =
+            matches!(record.cause, Cause::Command(Verb::ServiceRollback | Verb::DockerRollback));
+        let is_toggle = is_of_service && target.served > Served::No;
+
+        let candidates = record.versions.iter().filter(|(image, version)| {
+            let is_in_history = is_of_service || version.is_from_stack;
+            **image != from && version.served == Served::Yes && !version.is_withdrawn && is_in_history
+        });
+        let best = candidates
+            .max_by_key(|(_, version)| version.order)
+            .map(|(image, version)| (*image, version.order));
+        for (image, version) in &mut record.versions {
+            if *image == from || (target.order + 1..source.order).contains(&version.order) {
+                version.is_withdrawn = true;
+                record.pushed.remove(image);
+            }
+        }
+        record.rejected_secret = source.new_secret.filter(|_| source.is_aborted_canary);
+        record.version(to).is_withdrawn = false;
+        record.version(to).migration = None;
+
+        if !to.is_server() || is_undo {
+            return;
+        }
+        let kind = if target.is_aborted_canary { "the aborted canary" } else { "the version" };
+        let may_return = !target.is_withdrawn || is_toggle;
+        self.check_service(Law::StaysWithdrawn, service, may_return, || {
+            format!("has returned to {kind} {to}")
+        });
+        if let Some((best, order)) = best.filter(|_| !target.is_withdrawn) {
+            // A stack also undoes its last release if the service was changed by hand afterward.
+            let may_skip = !source.is_from_stack && !is_of_service;
+            let holds = target.served > Served::No && (target.order >= order || may_skip);
+            self.check_service(Law::LastServed, service, holds, || {
+                format!("has returned to {kind} {to} instead of {best}")
+            });
+        }
+    }
+
+    fn check_canary(&mut self, service: &str, old: &Spec, new: &Spec) {
+        let record = self.record(service);
+        let was_undecided = record.stable.is_some_and(|stable| stable != old.image);
+        if new.has_canary != old.has_canary {
+            record.stable = new.has_canary.then_some(old.image);
+        }
+        record.version(old.image).is_aborted_canary = old.has_canary && new.image != old.image;
+        let has_errors = old.image.version.behavior == Behavior::Errors && old.has_route;
+        if was_undecided && !new.has_canary && (old.image.fails_at_once() || has_errors) {
+            self.check_service(Law::CanaryProtects, service, new.image != old.image, || {
+                format!("has promoted {}", old.image)
+            });
+        }
+    }
+
+    fn check_ports(&mut self, step: &Step, service: &str) {
+        if let Some(migration) = step.image(Key::Migrate).filter(|_| service == step.service(Key::Web))
+            && !self.record(service).answers.is_empty()
+        {
+            let holds = self.ledger.completed.contains(&(step.service(Key::Migrate), migration));
+            self.check_service(Law::MigrationFirst, service, holds, || {
+                format!("has changed its ports before {migration} completed")
+            });
+        }
+    }
+
+    pub(super) fn record_serving(&mut self, service: &str) {
+        let record = self.record(service);
+        let Some(spec) = record.spec.clone() else { return };
+        let is_alone = !spec.has_canary && record.answers.iter().all(|image| *image == spec.image);
+        if is_alone && (!record.answers.is_empty() || spec.replicas == Some(0)) {
+            let version = record.version(spec.image);
+            version.served = version.served.max(Served::Perhaps);
+        }
+    }
+
+    pub(super) fn check_started_version(&mut self, container: &Container) {
+        let Container { service, image, .. } = container;
+        let record = self.record(service);
+        if let Some((migrate, migration)) = record.version(*image).migration.take() {
+            // A new service has no update that could be canceled, and waits for whichever migration is current.
+            let is_new = !record.has_answered;
+            let holds = self
+                .ever_completed
+                .iter()
+                .any(|(name, done)| *name == migrate && (*done == migration || is_new));
+            self.check_service(Law::MigrationFirst, service, holds, || {
+                format!("has started {image} before {migration} completed")
+            });
+        }
+        if let Some(job) = container.cron_job() {
+            let holds = !self.record(job).version(*image).is_withdrawn;
+            self.check_service(Law::StaysWithdrawn, job, holds, || format!("has started a run of {image}"));
+        }
+        if let Some(value) = container.secret.filter(|_| image.is_server()) {
+            let record = self.record(service);
+            let is_rotated = record.rotated_secrets.remove(&value);
+            let is_rejected =
+                record.rejected_secret == Some(value) && record.version(*image).new_secret != Some(value);
+            let kind = if self.own_secrets.contains(&value) { "stack's" } else { "external" };
+            self.check_service(Law::KeepsRotation, service, !is_rotated, || {
+                format!("has the {kind} secret's old value {value} again")
+            });
+            self.check_service(Law::StaysWithdrawn, service, !is_rejected, || {
+                format!("has the secret's value {value} of a failed canary")
+            });
+        }
+    }
+}

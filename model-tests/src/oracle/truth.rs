@@ -1,0 +1,245 @@
+//! Truth: exit codes, `status`, dry runs and clients say what the containers do.
+
+use super::Oracle;
+use super::availability::allows_gap;
+use super::ledger::Served;
+use crate::history::{Key, Step};
+use crate::image::{Behavior, Image, Program};
+use crate::law::{Cause, Law};
+use crate::meetings::object_of;
+use crate::observation::{Exit, Reply, Snapshot, Spec};
+use crate::verb::{Effect, Verb};
+use std::time::Duration;
+
+/// How long a service may not answer before `status` has to name it.
+const OUTAGE_GRACE: Duration = Duration::from_secs(120);
+/// What users are told about a workload that refers to a missing object.
+const MISSING_OBJECT: &str = "does not exist";
+
+impl Oracle {
+    pub(super) fn check_result(&mut self, step: &Step, reply: &Reply, snapshot: &Snapshot) {
+        if step.has(Key::Detach) || !step.verb.waits() {
+            return;
+        }
+        match reply.exit {
+            Exit::Ok => self.check_success(step, reply, snapshot),
+            Exit::Failed => self.check_failure(step, reply),
+            Exit::Denied | Exit::Rejected => {}
+        }
+    }
+
+    pub(super) fn check_scaling(&mut self, step: &Step, reply: &Reply) {
+        let is_scaled = matches!(step.verb, Verb::ServiceScale | Verb::KubectlScale) && reply.is_accepted();
+        let spec = self.ledger.services.get(&step.target).and_then(|record| record.spec.as_ref());
+        if let Some(spec) = spec.filter(|spec| is_scaled && !spec.is_autoscaled) {
+            let holds = spec.replicas == step.get(Key::Replicas);
+            self.check(Law::SuccessIsReal, &step.target, Cause::Command(step.verb), holds, || {
+                "the count is ignored".into()
+            });
+        }
+    }
+
+    /// The services whose rollout a command reports on, each with the image that has to run.
+    fn awaited(&self, step: &Step, reply: &Reply) -> Vec<(String, Image)> {
+        if step.uses_sync() && step.verb != Verb::SyncRollback {
+            let synced = self
+                .repository
+                .values()
+                .filter(|stack| reply.text.contains(&format!("{}: synced", stack.local_name())));
+            return synced.flat_map(Step::requested_images).collect();
+        }
+        if step.verb.facts().effect == Effect::Deploy {
+            return step.requested_images();
+        }
+        let is_awaited = |name: &String| {
+            self.command.named.contains(name) && (self.command.changed.contains(name) || *name == step.target)
+        };
+        self.services()
+            .filter(|(name, spec)| {
+                is_awaited(name) && !self.command.pending.contains(*name) && spec.image.is_server()
+            })
+            .map(|(name, spec)| (name.clone(), spec.image))
+            .collect()
+    }
+
+    fn check_success(&mut self, step: &Step, reply: &Reply, snapshot: &Snapshot) {
+        let awaited = self.awaited(step, reply);
+        // The command returns when a canary awaits a decision, and a lost machine may not have been noticed yet.
+        let has_canary = self.services().any(|(name, spec)| {
+            spec.has_canary && self.command.named.iter().any(|named| object_of(named) == object_of(name))
+        });
+        if has_canary || self.command.has_fault {
+            return;
+        }
+        for (service, image) in awaited {
+            // A service that has converged may crash while the command waits for others.
+            let has_converged = self.command.touched.contains(&service)
+                && self.record(&service).version(image).served > Served::No;
+            if image.version.behavior == Behavior::Late && has_converged {
+                continue;
+            }
+            let problem = self.find_discrepancy(step, &service, image, snapshot);
+            let holds = problem.is_none();
+            let warning =
+                if reply.text.contains("paused nodes") { ", with a warning about paused nodes" } else { "" };
+            let note = if self.command.touched.contains(&service) { "" } else { "was not deployed, and " };
+            self.check(Law::SuccessIsReal, &service, Cause::Command(step.verb), holds, || {
+                format!("{service} {note}{}{warning}", problem.unwrap_or_default())
+            });
+            if holds {
+                self.check_plan(step, &service);
+                self.record_success(step, &service, snapshot);
+            }
+        }
+    }
+
+    fn find_discrepancy(
+        &self,
+        step: &Step,
+        service: &str,
+        image: Image,
+        snapshot: &Snapshot,
+    ) -> Option<String> {
+        let record = self.ledger.services.get(service);
+        let Some((record, spec)) = record.and_then(|record| Some((record, record.spec.as_ref()?))) else {
+            return Some("does not exist".into());
+        };
+        if !image.is_server() {
+            let is_done = image.program == Program::Report
+                || self.ledger.completed.contains(&(service.to_owned(), image));
+            return (!is_done).then(|| format!("has not completed {image}"));
+        }
+        if let Some(other) = record.answers.iter().find(|other| **other != image) {
+            return Some(format!("answers with {other} instead of {image}"));
+        }
+        let is_main = service == step.target || service == step.service(Key::Web);
+        let requested = step.get(Key::Replicas).filter(|_| is_main);
+        let replicas = spec.replicas.map(|shown| requested.unwrap_or(shown)).filter(|_| !spec.is_autoscaled);
+        if let Some(replicas) = replicas.filter(|replicas| record.answers.len() < *replicas as usize) {
+            return Some(format!(
+                "answers with {} of {replicas} containers of {image}",
+                record.answers.len()
+            ));
+        }
+        if image.fails_at_once()
+            && spec.is_autoscaled
+            && step.has(Key::Idle)
+            && !self.has_met(service, Verb::ServiceScale)
+        {
+            return Some(format!("has never run {image}"));
+        }
+        if let Some(config) = step.get(Key::Config).filter(|_| is_main) {
+            let current = snapshot
+                .containers
+                .iter()
+                .filter(|container| container.service == service && container.config == Some(config));
+            if current.count() < record.answers.len() {
+                return Some(format!("answers without the config's value {config}"));
+            }
+        }
+        let port = step.get::<u16>(Key::Port).filter(|_| is_main && !record.answers.is_empty())?;
+        let is_reachable = snapshot.ports.get(&port).is_some_and(|images| images.iter().eq([&image]));
+        (!is_reachable).then(|| format!("does not answer on port {port}"))
+    }
+
+    fn record_success(&mut self, step: &Step, service: &str, snapshot: &Snapshot) {
+        let has_all_nodes = self.has_all_nodes();
+        let was_resting = self.command.resting.contains(service);
+        let record = self.record(service);
+        let Some(spec) = record.spec.clone() else { return };
+        let containers = || snapshot.containers.iter().filter(|container| container.service == service);
+        record.is_at_rest =
+            spec.replicas != Some(0) && spec.pending.is_none() && !spec.is_autoscaled && spec.image.is_good();
+        record.may_have_gap =
+            allows_gap(&spec) || !has_all_nodes && (!spec.starts_first || spec.replicas.is_none());
+        record.has_old_replica_set =
+            step.uses_kubectl() && spec.image.is_good() && !record.answers.is_empty();
+        let secret = containers().map(|container| container.secret).max().flatten();
+        let replaced = std::mem::replace(&mut record.secret, secret);
+        let is_rotation =
+            step.verb == Verb::SecretUpdate && secret.is_some() && secret == step.get(Key::Value);
+        record.rotated_secrets.extend(replaced.filter(|_| is_rotation && was_resting && replaced != secret));
+        // kubectl does not wait for the monitor period.
+        if step.verb.facts().effect == Effect::Deploy && !step.uses_kubectl() && !record.answers.is_empty() {
+            record.version(spec.image).served = Served::Yes;
+        }
+    }
+
+    fn check_plan(&mut self, step: &Step, service: &str) {
+        let Some(planned) = self.command.planned.as_ref().filter(|_| self.command.resting.contains(service))
+        else {
+            return;
+        };
+        let is_planned = planned.contains(service);
+        let holds = is_planned == self.command.started.contains(service);
+        self.check(Law::DryRun, service, Cause::Command(step.verb), holds, || {
+            format!(
+                "{service} got {} tasks, unlike in the dry run",
+                if is_planned { "no new" } else { "new" }
+            )
+        });
+    }
+
+    fn check_failure(&mut self, step: &Step, reply: &Reply) {
+        let has_all_nodes = self.has_all_nodes();
+        let is_sound = |(name, spec): (&String, &Spec)| {
+            let has_data = self.has_data(spec);
+            let is_known = self.command.resting.contains(name) || self.command.created.contains(name);
+            // Only rswarm's own commands return when a canary awaits a decision.
+            let awaits_decision = spec.has_canary && step.uses_kubectl();
+            spec.image.is_good()
+                && !awaits_decision
+                && !self.has_met(name, Verb::KubectlDeleteConfig)
+                && !self.has_met(name, Verb::ServicePause)
+                && has_data
+                && is_known
+        };
+        let all_sound = self.services().filter(|(name, _)| self.command.named.contains(*name)).all(is_sound);
+        let is_removed = self.ledger.services.get(&step.target).is_some_and(|record| record.spec.is_none());
+        // A sync also fails for what it has rejected, or waits with.
+        let is_commit = step.uses_sync() && step.verb != Verb::SyncRollback;
+        let is_excused = self.command.has_fault
+            || self.command.has_broken_image
+            || !has_all_nodes
+            || !all_sound
+            || is_removed
+            || is_commit
+            || reply.text.contains(MISSING_OBJECT);
+        let object = self.command.changed.last().unwrap_or(&step.target).clone();
+        self.check(Law::FailureIsReal, &object, Cause::Command(step.verb), is_excused, || reply.text.clone());
+    }
+
+    pub(super) fn check_views(&mut self, snapshot: &Snapshot) {
+        let servers: Vec<_> = self
+            .services()
+            .filter(|(_, spec)| spec.image.is_server())
+            .map(|(name, spec)| (name.clone(), spec.clone()))
+            .collect();
+        for (service, spec) in servers {
+            let record = self.record(&service);
+            let is_down = record.answers.is_empty() && snapshot.at > record.silent_since + OUTAGE_GRACE;
+            let should_run = spec.replicas.map_or(self.has_all_nodes(), |replicas| replicas > 0);
+            if is_down && should_run {
+                self.check_recovery(&service, &spec);
+                let is_named = |problem: &String| {
+                    spec.volume.iter().chain(&spec.stack).chain([&service]).any(|name| problem.contains(name))
+                };
+                let holds = snapshot.problems.iter().any(is_named)
+                    || self.has_fault() && !snapshot.problems.is_empty();
+                self.check_service(Law::StatusShowsOutage, &service, holds, || {
+                    format!("does not answer, and status has {:?}", snapshot.problems)
+                });
+            }
+            if let Some(shown) = snapshot.workloads.get(&service) {
+                // A workload whose ConfigMap or claim is missing keeps its old template, which `status` reports.
+                let is_blocked = self.has_met(&service, Verb::KubectlDeleteConfig)
+                    || snapshot.problems.iter().any(|problem| problem.contains(MISSING_OBJECT));
+                let holds = *shown == spec.image || Some(*shown) == spec.pending || is_blocked;
+                let was_reported = std::mem::replace(&mut self.record(&service).is_disputed, !holds);
+                self.check_service(Law::ClientsAgree, &service, holds || was_reported, || {
+                    format!("has {}, but kubectl shows {shown}", spec.image)
+                });
+            }
+        }
+    }
+}

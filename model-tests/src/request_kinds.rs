@@ -1,0 +1,158 @@
+//! Each kind of request is either generated or exempt. A new one does not compile until it is listed here, and a search
+//! fails if a generated kind was never accepted.
+
+use rswarm_control::accounts::AccountOperation;
+use rswarm_control::admission::{BackupAction, CronAction, Request, SyncAction, VolumeAction};
+use rswarm_control::namespaces::NamespaceAction;
+use std::collections::BTreeSet;
+
+/// The names of all generated kinds.
+pub fn generated() -> impl Iterator<Item = &'static str> {
+    REQUESTS.iter().chain(ACCOUNT_OPERATIONS).copied()
+}
+
+/// Adds the kinds of a request, and of those inside it.
+pub fn record(request: &Request, kinds: &mut BTreeSet<&'static str>) {
+    kinds.extend(request_kind(request));
+    match request {
+        Request::By { request, .. } | Request::WithData { request, .. } => record(request, kinds),
+        Request::Batch(steps) => steps.iter().for_each(|step| record(&step.request, kinds)),
+        Request::ChangeAccounts(action) => kinds.extend(account_operation_kind(&action.operation)),
+        _ => {}
+    }
+}
+
+macro_rules! kinds {
+    ($list:ident, $function:ident($type:ty), generated { $($generated:pat,)+ } $(exempt $reason:literal { $($exempt:pat,)+ })+) => {
+        const $list: &[&str] = &[$(stringify!($generated),)+];
+
+        fn $function(value: &$type) -> Option<&'static str> {
+            match value {
+                $($generated => Some(stringify!($generated)),)+
+                $($($exempt => None,)+)+
+            }
+        }
+    };
+}
+
+kinds! {
+    REQUESTS, request_kind(Request),
+    generated {
+        Request::CreateService { .. },
+        Request::UpdateService { .. },
+        Request::ScaleService { .. },
+        Request::SetAutoscale { .. },
+        Request::RollbackService { .. },
+        Request::PauseUpdate { .. },
+        Request::PromoteCanary { .. },
+        Request::Rebalance { .. },
+        Request::EvictTask { .. },
+        Request::RemoveService { .. },
+        Request::ApplySet(..),
+        Request::RollbackSet { .. },
+        Request::RemoveSet { .. },
+        Request::WriteManifests { .. },
+        Request::Batch(..),
+        Request::By { .. },
+        Request::WithData { .. },
+        Request::CreateNetwork(..),
+        Request::UpdateNetwork { .. },
+        Request::RemoveNetwork { .. },
+        Request::ShareNetwork { .. },
+        Request::AddPayload(..),
+        Request::CreateContent(..),
+        Request::UpdateContent { .. },
+        Request::RemoveContent { .. },
+        Request::UpdateNode(..),
+        Request::RemoveNode { .. },
+        Request::RotateToken { .. },
+        Request::UpdateSettings { .. },
+        Request::ChangeVolume { action: VolumeAction::Move { .. }, .. },
+        Request::ChangeVolume { action: VolumeAction::CancelMove, .. },
+        Request::ChangeBackup { action: BackupAction::Set(..), .. },
+        Request::ChangeBackup { action: BackupAction::Remove, .. },
+        Request::ChangeBackup { action: BackupAction::Suspend, .. },
+        Request::ChangeBackup { action: BackupAction::Resume, .. },
+        Request::ChangeBackup { action: BackupAction::Run, .. },
+        Request::ChangeBackup { action: BackupAction::Finish(..), .. },
+        Request::ChangeSync { action: SyncAction::Add { .. }, .. },
+        Request::ChangeSync { action: SyncAction::Update { .. }, .. },
+        Request::ChangeSync { action: SyncAction::Pause(..), .. },
+        Request::ChangeSync { action: SyncAction::Resume, .. },
+        Request::ChangeSync { action: SyncAction::Retry, .. },
+        Request::ChangeSync { action: SyncAction::Confirm, .. },
+        Request::ChangeSync { action: SyncAction::Rollback { .. }, .. },
+        Request::ChangeSync { action: SyncAction::Remove { .. }, .. },
+        Request::ChangeCronJob { action: CronAction::Create { .. }, .. },
+        Request::ChangeCronJob { action: CronAction::Update { .. }, .. },
+        Request::ChangeCronJob { action: CronAction::Suspend, .. },
+        Request::ChangeCronJob { action: CronAction::Resume, .. },
+        Request::ChangeCronJob { action: CronAction::Run, .. },
+        Request::ChangeCronJob { action: CronAction::Remove, .. },
+        Request::ChangeNamespace { action: NamespaceAction::Create(..), .. },
+        Request::ChangeNamespace { action: NamespaceAction::Update(..), .. },
+        Request::ChangeAccounts(..),
+    }
+    exempt "chooses or discards copies; see volume_histories.rs and volume_deletion.rs" {
+        Request::ChangeVolume { action: VolumeAction::Adopt { .. }, .. },
+        Request::ChangeVolume { action: VolumeAction::Reset, .. },
+        Request::ChangeVolume { action: VolumeAction::Dismiss, .. },
+        Request::ChangeVolume { action: VolumeAction::RemoveStale, .. },
+        Request::ChangeVolume { action: VolumeAction::Delete { .. }, .. },
+    }
+    exempt "simulated backups take no time, and their repositories do not fail" {
+        Request::ChangeBackup { action: BackupAction::Cancel, .. },
+        Request::ChangeBackup { action: BackupAction::StopWriters { .. }, .. },
+        Request::ChangeBackup { action: BackupAction::RecordVerification(..), .. },
+        Request::ChangeBackup { action: BackupAction::RecordDamage(..), .. },
+        Request::ChangeBackup { action: BackupAction::RecordLoss(..), .. },
+    }
+    exempt "only the sync itself sends it" {
+        Request::ChangeSync { action: SyncAction::RevertDrift { .. }, .. },
+        Request::ChangeSync { action: SyncAction::Restore { .. }, .. },
+        Request::ChangeSync { action: SyncAction::Prune { .. }, .. },
+    }
+    exempt "needs an object that nothing uses, so it meets no other feature" {
+        Request::ChangeNamespace { action: NamespaceAction::Remove, .. },
+        Request::ReplaceDefaultNetwork { .. },
+    }
+    exempt "simulated containers stop at once" {
+        Request::RemoveServiceWithin { .. },
+    }
+    exempt "affects no container, disk or request" {
+        Request::ChangeAlerts(..),
+        Request::ChangeAutolock(..),
+    }
+    exempt "the simulator has the certificates" {
+        Request::RotateRoot(..),
+        Request::EndRotation,
+        Request::RenewCertificates { .. },
+    }
+    exempt "nodes send it, and the simulator has the membership" {
+        Request::Join(..),
+        Request::OpenSession(..),
+        Request::Reseat { .. },
+        Request::Leave { .. },
+    }
+}
+
+kinds! {
+    ACCOUNT_OPERATIONS, account_operation_kind(AccountOperation),
+    generated {
+        AccountOperation::AddUser { .. },
+        AccountOperation::LogIn(..),
+        AccountOperation::Grant { .. },
+        AccountOperation::Revoke { .. },
+    }
+    exempt "concerns authentication, which the daemon does; see accounts.rs" {
+        AccountOperation::ResetUser { .. },
+        AccountOperation::SetDisabled { .. },
+        AccountOperation::RemoveUser { .. },
+        AccountOperation::CreateToken { .. },
+        AccountOperation::RemoveToken { .. },
+        AccountOperation::LogInBrowser(..),
+        AccountOperation::CreateLink { .. },
+        AccountOperation::LogOut,
+        AccountOperation::UpdateSettings(..),
+    }
+}

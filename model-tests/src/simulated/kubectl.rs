@@ -1,0 +1,225 @@
+//! kubectl and Helm, which send one object at a time. Each change is followed by `kubectl rollout status`.
+
+use super::waits::Wait;
+use super::{Outcome, Simulated, invalid, required};
+use crate::files::{cluster_ip_service, manifests};
+use crate::history::{Key, Step};
+use crate::observation::Reply;
+use crate::verb::Verb;
+use rswarm_control::State;
+use rswarm_control::admission::{Rejection, Request, find_service};
+use rswarm_control::model::{local_name, namespace_of};
+use rswarm_kubernetes::json::{Json as _, remove};
+use rswarm_kubernetes::object::{Object, ObjectKey};
+use rswarm_kubernetes::operation::{Change, Operation};
+use rswarm_kubernetes::ownership::FieldManager;
+use rswarm_kubernetes::resource::Resource;
+use rswarm_kubernetes::status;
+use rswarm_kubernetes::write::Write;
+use serde_json::Value;
+
+impl Simulated {
+    pub(super) fn kubectl(&mut self, step: &Step) -> Outcome {
+        let view = self.view(step);
+        let current = || get_workload(&view, &step.target).ok_or_else(|| invalid("no such workload"));
+        if step.verb.waits() {
+            self.waits.push(Wait::Rollout { workload: step.target.clone(), checked_index: 0 });
+        }
+        match step.verb {
+            Verb::KubectlApply | Verb::HelmUpgrade => self.apply_objects(step),
+            Verb::KubectlExpose => {
+                let service =
+                    cluster_ip_service(&format!("{}-internal", step.local_name()), step.local_name());
+                self.apply_object(step, Object(service))
+            }
+            Verb::KubectlDelete => self.delete_object(step, current()?.key()),
+            Verb::KubectlDeleteConfig => {
+                self.delete_object(step, existing_key(&view, "ConfigMap", &step.target)?)
+            }
+            Verb::KubectlDeleteClaim => {
+                let volume = format!("{}-data", step.target);
+                let claim = existing_key(&view, "PersistentVolumeClaim", &volume)?;
+                self.delete_object(step, current()?.key())?;
+                self.waits.push(Wait::Deletion(claim.clone()));
+                self.delete_object(step, claim)
+            }
+            Verb::KubectlDeletePod => {
+                let service = find_service(&view, &step.target)?;
+                let task = view
+                    .tasks_of(service.id)
+                    .find(|task| task.is_live())
+                    .ok_or_else(|| invalid("no such pod"))?;
+                self.send(
+                    step,
+                    Request::EvictTask {
+                        service: step.target.clone(),
+                        task: task.id,
+                        respects_budget: false,
+                    },
+                )?;
+                Ok(Vec::new())
+            }
+            _ => self.patch(step, &view, &current()?),
+        }
+    }
+
+    fn apply_objects(&mut self, step: &Step) -> Outcome {
+        required(step.image(Key::Image), Key::Image)?;
+        let objects: Vec<_> = manifests(step).into_iter().map(Object).collect();
+        let keys: Vec<_> = objects.iter().map(Object::key).collect();
+        let mut warnings = Vec::new();
+        for object in objects {
+            warnings.extend(self.apply_object(step, object)?);
+        }
+        if step.verb == Verb::HelmUpgrade {
+            let old_keys = self.charts.insert(step.target.clone(), keys.clone()).unwrap_or_default();
+            // Charts keep their claims.
+            let dropped =
+                old_keys.into_iter().filter(|key| !keys.contains(key) && key.kind != "PersistentVolumeClaim");
+            for key in dropped {
+                warnings.extend(self.delete_object(step, key)?);
+            }
+        }
+        Ok(warnings)
+    }
+
+    /// A server-side apply that overrides conflicts.
+    pub(super) fn apply_object(&mut self, step: &Step, object: Object) -> Outcome {
+        let name = if step.verb == Verb::HelmUpgrade { "helm" } else { "kubectl" };
+        self.put(
+            step,
+            object,
+            FieldManager { name: name.into(), applies: true, forces: true, subresource: String::new() },
+        )
+    }
+
+    pub(super) fn delete_object(&mut self, step: &Step, key: ObjectKey) -> Outcome {
+        self.write(
+            step,
+            Write {
+                deletions: vec![(key, None)],
+                deletes_volumes: true,
+                may_defer: true,
+                ..Write::default()
+            },
+        )
+    }
+
+    fn patch(&mut self, step: &Step, view: &State, current: &Object) -> Outcome {
+        let mut new = current.clone();
+        let spec = &mut new.0["spec"];
+        match step.verb {
+            Verb::KubectlSetImage => {
+                spec["template"]["spec"]["containers"][0]["image"] =
+                    required(step.image(Key::Image), Key::Image)?.to_string().into();
+            }
+            Verb::KubectlScale if current.kind() == "DaemonSet" => {
+                return Err(invalid("a DaemonSet has no scale"));
+            }
+            Verb::KubectlScale => {
+                spec["replicas"] = required(step.get::<u32>(Key::Replicas), Key::Replicas)?.into()
+            }
+            Verb::KubectlRestart => {
+                let time = view.applied_index().to_string();
+                spec["template"]["metadata"]["annotations"]["kubectl.kubernetes.io/restartedAt"] =
+                    time.into();
+            }
+            Verb::KubectlUndo => {
+                spec["template"] =
+                    previous_template(view, current).ok_or_else(|| invalid("no rollout history found"))?
+            }
+            other => unreachable!("{other} is no patch"),
+        }
+
+        let caller = self.caller(step);
+        let Some(operation) = Operation::find(&caller, view, Some(current), &new) else {
+            let manager = FieldManager {
+                name: step.verb.to_string(),
+                applies: false,
+                forces: false,
+                subresource: String::new(),
+            };
+            return self.put(step, new, manager);
+        };
+        operation.authorize(&caller)?;
+        let service = step.target.clone();
+        let request = match operation.change {
+            Change::Scale(replicas) => Request::ScaleService { service, replicas },
+            Change::Restart => Request::UpdateService {
+                service,
+                version: None,
+                spec: operation.restarted_spec(),
+                networks: Vec::new(),
+            },
+        };
+        self.send(step, request)?;
+        Ok(Vec::new())
+    }
+
+    fn put(&mut self, step: &Step, object: Object, manager: FieldManager) -> Outcome {
+        self.write(
+            step,
+            Write {
+                objects: vec![(object, None)],
+                field_manager: Some(manager),
+                may_defer: true,
+                ..Write::default()
+            },
+        )
+    }
+
+    pub(super) fn write(&mut self, step: &Step, write: Write) -> Outcome {
+        let write = Write { namespace: step.namespace().into(), ..write };
+        let plan = self.world.plan_write(&self.caller(step), write)?;
+        self.send(step, Request::Batch(plan.steps))?;
+        Ok(plan.diagnostics.to_string().lines().map(str::to_owned).collect())
+    }
+}
+
+fn existing_key(state: &State, kind: &str, name: &str) -> Result<ObjectKey, Rejection> {
+    let key =
+        ObjectKey { namespace: namespace_of(name).into(), kind: kind.into(), name: local_name(name).into() };
+    state
+        .manifest(&key.namespace, kind, &key.name)
+        .map(|_| key)
+        .ok_or_else(|| invalid(format!("no such {kind}")))
+}
+
+pub(super) fn get_workload(state: &State, name: &str) -> Option<Object> {
+    let get = |kind| status::get(state, Resource::for_kind(kind)?, namespace_of(name), local_name(name));
+    ["Deployment", "DaemonSet"].into_iter().find_map(get)
+}
+
+/// How `kubectl rollout status` ends, if it does.
+pub(super) fn rollout_status(workload: &Object) -> Option<Reply> {
+    let status = &workload.0["status"];
+    let count = |key: &str| status[key].as_u64().unwrap_or(0);
+    if count("observedGeneration") < workload.0["metadata"]["generation"].as_u64().unwrap_or(0) {
+        return None;
+    }
+    if status["conditions"].items().iter().any(|condition| condition["reason"] == "ProgressDeadlineExceeded")
+    {
+        return Some(Reply::failed("the deployment exceeded its progress deadline"));
+    }
+    let is_done = match workload.0["spec"]["replicas"].as_u64() {
+        Some(replicas) => {
+            (replicas.max(count("replicas"))..=count("availableReplicas")).contains(&count("updatedReplicas"))
+        }
+        None => {
+            count("updatedNumberScheduled").min(count("numberAvailable")) >= count("desiredNumberScheduled")
+        }
+    };
+    is_done.then(|| Reply::ok(""))
+}
+
+/// The template that `kubectl rollout undo` chooses: that of the second newest ReplicaSet.
+fn previous_template(view: &State, deployment: &Object) -> Option<Value> {
+    let mut sets = status::list(view, Resource::for_kind("ReplicaSet")?, Some(deployment.namespace()));
+    sets.retain(|set| set.0["metadata"]["ownerReferences"][0]["name"] == deployment.name());
+    sets.sort_by_key(|set| {
+        set.annotation("deployment.kubernetes.io/revision").and_then(|number| number.parse::<u64>().ok())
+    });
+    let mut template = sets.iter().nth_back(1)?.0["spec"]["template"].clone();
+    remove(&mut template["metadata"]["labels"], "pod-template-hash");
+    Some(template)
+}

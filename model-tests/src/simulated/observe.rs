@@ -1,0 +1,169 @@
+//! Looks at the world as a user could: at containers and disks, with requests, and through clients.
+
+use super::kubectl::get_workload;
+use super::{START, Simulated};
+use crate::image::Image;
+use crate::observation::{Event, Snapshot, Spec, differences};
+use crate::world::BOOTSTRAP_NODE;
+use rswarm_control::Timestamp;
+use rswarm_control::endpoints::{Backend, remove_standby, routable_tasks, table_for_node};
+use rswarm_control::model::{Service, ServiceSpec, Task, UpdateOrder, local_name};
+use rswarm_control::problems::collect_problems;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+
+/// What was last seen.
+#[derive(Clone, Default)]
+pub(super) struct Observer {
+    pub(super) events: Vec<(Timestamp, Event)>,
+    index: u64,
+    specs: BTreeMap<String, Spec>,
+    answers: BTreeMap<String, Vec<Image>>,
+    audit_sequence: u64,
+}
+
+impl Simulated {
+    /// Turns what has changed into events.
+    pub(super) fn observe(&mut self) {
+        let state = &self.world.state;
+        if self.observer.index == state.applied_index() && self.world.events.is_empty() {
+            return;
+        }
+        let mut specs = BTreeMap::new();
+        let mut answers = BTreeMap::new();
+        for service in state.services() {
+            specs.extend(inspect(service).map(|spec| (service.spec.name.clone(), spec)));
+            let mut images: Vec<_> = self.answering(service).into_iter().map(|(_, image)| image).collect();
+            images.sort();
+            answers.insert(service.spec.name.clone(), images);
+        }
+        for job in state.cron_jobs() {
+            let spec = inspect(&job.placeholder_service());
+            specs.extend(spec.map(|spec| {
+                (
+                    job.name.clone(),
+                    Spec {
+                        revision: spec.image.version.number.into(),
+                        runs_at_most_once: job.spec.at_most_once,
+                        ..spec
+                    },
+                )
+            }));
+        }
+
+        let mut events: Vec<_> = differences(&self.observer.specs, &specs)
+            .into_iter()
+            .map(|(service, spec)| Event::Changed { service, spec })
+            .collect();
+        events.extend(self.world.events.drain(..).map(|(_, event)| event));
+        let losses = self.world.contents.losses.drain(..);
+        events.extend(
+            losses.map(|loss| Event::MissingRows { volume: loss.volume, is_reported: loss.is_reported }),
+        );
+        for (service, images) in differences(&self.observer.answers, &answers) {
+            events.push(Event::Answers { service, images: images.unwrap_or_default() });
+        }
+        self.observer.events.extend(events.into_iter().map(|event| (self.world.now, event)));
+        self.observer.index = state.applied_index();
+        self.observer.specs = specs;
+        self.observer.answers = answers;
+    }
+
+    /// The spec version and the image of each container that gets a service's requests and answers them.
+    pub(super) fn answering(&self, service: &Service) -> Vec<(u64, Image)> {
+        let from = self.world.node_named(BOOTSTRAP_NODE);
+        let mut tasks = routable_tasks(&self.world.state, service, from);
+        let backend = |task: &Task| Backend {
+            slot: task.slot,
+            node: from,
+            address: Ipv4Addr::UNSPECIFIED,
+            spec_version: task.spec_version,
+        };
+        let mut backends = tasks.iter().map(|task| backend(task)).collect();
+        remove_standby(&mut backends, service.traffic_split());
+        tasks.retain(|task| backends.contains(&backend(task)));
+        tasks.into_iter().filter_map(|task| Some((task.spec_version, self.listener(task)?))).collect()
+    }
+
+    pub(super) fn take_snapshot(&mut self) -> Snapshot {
+        let state = &self.world.state;
+        let mut snapshot =
+            Snapshot { at: self.world.now.since(START), ports: self.probe_ports(), ..Snapshot::default() };
+        for machine in self.world.machines.values() {
+            let running = machine.processes.iter().filter(|(task, _)| machine.runs(**task));
+            snapshot.containers.extend(running.map(|(_, process)| process.container.clone()));
+            for volume in machine.disk.names() {
+                snapshot.volumes.entry(volume.to_owned()).or_default().insert(machine.hostname.clone());
+            }
+        }
+        let problems = collect_problems(state, self.world.now);
+        snapshot.problems = problems
+            .iter()
+            .map(|problem| format!("{}: {}", problem.subject.name(), problem.message))
+            .collect();
+        for name in self
+            .observer
+            .specs
+            .keys()
+            .filter(|name| state.manifests().any(|manifest| manifest.name == local_name(name)))
+        {
+            let image = get_workload(state, name).and_then(|workload| {
+                workload.0["spec"]["template"]["spec"]["containers"][0]["image"].as_str()?.parse().ok()
+            });
+            snapshot.workloads.extend(image.map(|image: Image| (name.clone(), image)));
+        }
+        let policies = state.backup_policies();
+        snapshot.backup_destinations =
+            policies.map(|policy| (policy.volume.clone(), policy.spec.destinations[0].clone())).collect();
+        let records = state.audit_records_after(self.observer.audit_sequence);
+        snapshot.audited = records.iter().map(|record| record.object.clone()).collect();
+        self.observer.audit_sequence =
+            state.audit_records_after(0).last().map_or(0, |record| record.sequence);
+        snapshot
+    }
+
+    /// Connects to each published port, through the table that a node gets.
+    fn probe_ports(&self) -> BTreeMap<u16, BTreeSet<Image>> {
+        let state = &self.world.state;
+        let mut answers = BTreeMap::new();
+        for mut port in table_for_node(state, self.world.node_named(BOOTSTRAP_NODE)).ports {
+            remove_standby(&mut port.backends, port.split);
+            let is_backend = |task: &Task| {
+                task.addresses
+                    .iter()
+                    .any(|(_, address)| port.backends.iter().any(|backend| backend.address == *address))
+            };
+            let images = state.tasks().filter(|task| is_backend(task)).filter_map(|task| self.listener(task));
+            answers.insert(port.published_port, images.collect());
+        }
+        answers
+    }
+
+    fn listener(&self, task: &Task) -> Option<Image> {
+        let process = self.world.machines.get(&task.node?)?.processes.get(&task.id)?;
+        process.is_listening.then_some(process.container.image)
+    }
+}
+
+/// `None` for a service that Kubernetes objects need internally.
+fn inspect(service: &Service) -> Option<Spec> {
+    let image = |spec: &ServiceSpec| spec.task.containers[0].image.parse().ok();
+    let spec = &service.spec;
+    Some(Spec {
+        image: image(spec)?,
+        replicas: service.effective_mode().replicas(),
+        starts_first: spec.update.order == UpdateOrder::StartFirst,
+        volume: spec.task.volumes().next().map(str::to_owned),
+        ports: service.endpoint.ports.iter().map(|port| port.published).collect(),
+        has_route: !spec.endpoint.http.is_empty(),
+        has_secret: [spec, service.desired_spec()]
+            .iter()
+            .any(|spec| !spec.task.containers[0].options.secrets.is_empty()),
+        is_autoscaled: service.autoscale.is_some(),
+        runs_at_most_once: false,
+        has_canary: service.active_canary().is_some(),
+        stack: service.declaration.as_ref().map(|declaration| declaration.owner.clone()),
+        revision: service.revision,
+        pending: service.pending.as_ref().and_then(|pending| image(&pending.spec)),
+    })
+}

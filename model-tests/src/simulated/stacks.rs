@@ -1,0 +1,135 @@
+//! `rswarm up`, `stack` and `apply`.
+
+use super::waits::Wait;
+use super::{Outcome, Simulated, invalid, required};
+use crate::files::{COMPOSE_FILE, manifests, project};
+use crate::history::{Key, Step};
+use crate::verb::Verb;
+use rswarm_control::access::Caller;
+use rswarm_control::admission::{Done, Rejection, Request, find_release, rollback_warnings, stack_warnings};
+use rswarm_control::model::{DeclaredSet, qualify};
+use rswarm_control::rollout::{AwaitedChange, RequestCommit};
+use rswarm_control::{SetReport, State};
+use rswarm_formats::compose;
+use rswarm_formats::files::set::{DeployMode, to_declared_set};
+use rswarm_formats::files::{Files, ReadResult};
+use rswarm_kubernetes::object::Object;
+use rswarm_kubernetes::write::Write;
+use std::sync::Arc;
+
+impl Simulated {
+    pub(super) fn stack_command(&mut self, step: &Step) -> Outcome {
+        let before = Arc::new(self.world.state.clone());
+        let owner = step.target.clone();
+        let prune = step.has(Key::Prune);
+        match step.verb {
+            Verb::Up | Verb::StackDeploy => {
+                let compose_project = (step.verb == Verb::Up).then(Default::default);
+                let mode = DeployMode { prune, compose_project, ..DeployMode::default() };
+                let set = self.read_stack(&self.caller(step), step, mode)?;
+                let before = self.world.state.clone();
+                self.send(step, Request::ApplySet(set.clone()))?;
+                Ok([self.report(&before, &set), stack_warnings(&self.world.state, &set)].concat())
+            }
+            Verb::Apply => {
+                let objects = manifests(step).into_iter().map(|object| (Object(object), None)).collect();
+                let write = Write {
+                    objects,
+                    stack: step.local_name().into(),
+                    origin: "app.yaml".into(),
+                    prune,
+                    ..Write::default()
+                };
+                let mut warnings = self.write(step, write)?;
+                let after = self.world.state.clone();
+                let releases = after.releases_of(&owner);
+                // One write can create several releases.
+                for release in releases
+                    .iter()
+                    .filter(|release| releases.last().is_some_and(|last| last.index == release.index))
+                {
+                    warnings.extend(self.report(&before, &release.set));
+                }
+                Ok(warnings)
+            }
+            Verb::StackRollback => {
+                let target = find_release(&self.view(step), &owner, None)?.clone();
+                self.send(step, Request::RollbackSet { owner, to: Some(target.number) })?;
+                let warnings = [
+                    self.report(&before, &target.set),
+                    rollback_warnings(&before, &self.world.state, &target.set),
+                ];
+                self.propagate(step, &before)?;
+                Ok(warnings.concat())
+            }
+            Verb::StackRm => {
+                self.send(step, Request::RemoveSet { owner })?;
+                self.propagate(step, &before)
+            }
+            other => unreachable!("{other} is not about a stack"),
+        }
+    }
+
+    /// Converts a step's Compose file, and uploads its configs.
+    pub(super) fn read_stack(
+        &mut self,
+        caller: &Caller,
+        step: &Step,
+        mode: DeployMode,
+    ) -> Result<DeclaredSet, Rejection> {
+        let files = Files { contents: project(step), ..Files::default() };
+        let options = compose::Options {
+            files: vec![COMPOSE_FILE.into()],
+            name: Some(step.local_name().into()),
+            ..Default::default()
+        };
+        let ReadResult::Done(mut declared) = compose::read(&files, &options) else {
+            panic!("`{step}` needs no other files")
+        };
+        if !declared.is_valid() {
+            let lines: Vec<_> = declared.diagnostics.iter().map(ToString::to_string).collect();
+            return Err(invalid(lines.join("\n")));
+        }
+        if step.has(Key::OnlyMigrate) {
+            required(step.image(Key::Migrate), Key::Migrate)?;
+            declared.select(&[compose::service_name(step.local_name(), Key::Migrate.word())].into(), true);
+        }
+        let contents = self.world.upload(caller, std::mem::take(&mut declared.contents))?;
+        let mut set =
+            DeclaredSet { contents, ..to_declared_set(&step.target, COMPOSE_FILE.into(), declared, mode) };
+        for service in &mut set.services {
+            service.spec.name = qualify(step.namespace(), &service.spec.name);
+        }
+        Ok(set)
+    }
+
+    /// Returns the warnings about a set that was just applied, and waits for its services and its release.
+    pub(super) fn report(&mut self, before: &State, set: &DeclaredSet) -> Vec<String> {
+        let after = &self.world.state;
+        let has_changed = after.applied_index() > before.applied_index();
+        let commit = RequestCommit::Index(after.applied_index() + u64::from(!has_changed));
+        let report = SetReport::new(before, after, commit, set);
+        for object in report.objects.iter().filter(|object| object.kind == "service") {
+            let Some(service) = after.service_by_name(&object.name) else { continue };
+            let revision = if object.change == Done::Created { 0 } else { service.revision };
+            let change = AwaitedChange {
+                version: commit.version(service),
+                revision,
+                started_at: self.world.now,
+                ignores_pending: false,
+            };
+            self.waits.push(Wait::Service(service.id, change));
+        }
+        self.waits.extend(report.release.map(|number| Wait::Release(set.owner.clone(), number)));
+        report.warnings
+    }
+
+    fn propagate(&mut self, step: &Step, before: &Arc<State>) -> Outcome {
+        let mut step = step.clone();
+        step.options.remove(&Key::DryRun);
+        match Write::after_stack_change(before, &self.world.state, &step.target) {
+            Some(write) => self.write(&step, write),
+            None => Ok(Vec::new()),
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! A git repository, and `rswarm sync`. Each push is followed by `sync now`.
+
+use super::waits::Wait;
+use super::{Outcome, Simulated};
+use crate::history::{Key, SYNC, Step};
+use crate::verb::Verb;
+use rswarm_control::admission::{Request, SyncAction, find_sync, qualified_set};
+use rswarm_control::model::{GitSync, SyncSecrets, SyncSpec, qualify};
+use rswarm_control::sync::{self, Blocker, Commit, StackSource};
+use rswarm_formats::files::set::DeployMode;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// More proposals than a sync of two stacks can need at one time.
+const PROPOSALS_MAX: usize = 50;
+
+#[derive(Clone, Default)]
+pub(super) struct Repository {
+    commits: u32,
+    /// The step that last wrote each stack's directory.
+    stacks: BTreeMap<String, Step>,
+}
+
+impl Repository {
+    fn head(&self) -> String {
+        format!("{:07}", self.commits)
+    }
+}
+
+impl Simulated {
+    pub(super) fn sync_command(&mut self, step: &Step) -> Outcome {
+        let before = self.world.state.clone();
+        match self.sync_action(step) {
+            Some(action) => {
+                self.send(step, Request::ChangeSync { name: qualify(step.namespace(), SYNC), action })?
+            }
+            None => {
+                find_sync(&self.world.state, &qualify(step.namespace(), SYNC))?;
+                self.push(step);
+            }
+        }
+        if step.verb == Verb::SyncRollback {
+            let after = self.world.state.clone();
+            let releases = after.releases().filter(|release| release.index > before.applied_index());
+            return Ok(releases.flat_map(|release| self.report(&before, &release.set)).collect());
+        }
+        if step.verb.waits() {
+            self.waits.push(Wait::Sync);
+        }
+        self.leader.next_poll = self.world.now;
+        Ok(Vec::new())
+    }
+
+    fn sync_action(&self, step: &Step) -> Option<SyncAction> {
+        let mut spec = Box::new(SyncSpec::new("https://git.test/ops.git"));
+        spec.deadline = step.get(Key::Deadline).map_or(spec.deadline, Duration::from_secs);
+        spec.drift_grace = Duration::from_secs(600);
+        let secrets = SyncSecrets::default();
+        Some(match step.verb {
+            Verb::SyncAdd => SyncAction::Add { spec, secrets, confirmed_commit: self.repository.head() },
+            Verb::SyncUpdate => SyncAction::Update { spec, secrets },
+            Verb::SyncRetry => SyncAction::Retry,
+            Verb::SyncConfirm => SyncAction::Confirm,
+            Verb::SyncRollback => SyncAction::Rollback { to: String::new() },
+            Verb::SyncPause => SyncAction::Pause(None),
+            Verb::SyncResume => SyncAction::Resume,
+            Verb::SyncRm => SyncAction::Remove { with_stacks: false },
+            _ => return None,
+        })
+    }
+
+    fn push(&mut self, step: &Step) {
+        match step.verb {
+            Verb::Push => drop(self.repository.stacks.insert(step.target.clone(), step.clone())),
+            Verb::PushRemoval => drop(self.repository.stacks.remove(&step.target)),
+            Verb::PushReadme => {}
+            _ => return,
+        }
+        self.repository.commits += 1;
+    }
+
+    /// Does what the leader's poller and evaluation do.
+    pub(super) fn run_sync(&mut self) {
+        let Some(sync) = self.world.state.syncs().next().cloned() else { return };
+        let mut commit = None;
+        if self.leader.next_poll <= self.world.now {
+            self.leader.next_poll = self.world.now.after(sync.spec.interval);
+            // An empty repository is an error, and removes nothing.
+            if sync::needs_commit(&sync, &self.repository.head()) && !self.repository.stacks.is_empty() {
+                commit = Some(self.read_commit(&sync));
+            }
+        }
+        for _ in 0..PROPOSALS_MAX {
+            let mut changes = sync::evaluate(&self.world.state, &sync.name, self.world.now);
+            if let Some(commit) = commit.as_ref().filter(|_| changes.is_empty()) {
+                changes = sync::deploy(&self.world.state, &sync.name, commit, self.world.now);
+            }
+            if changes.is_empty() {
+                return;
+            }
+            self.world.commit(changes).expect("nobody else writes");
+            self.observe();
+        }
+        panic!("the sync keeps writing");
+    }
+
+    fn read_commit(&mut self, sync: &GitSync) -> Commit {
+        let mut commit = Commit { id: self.repository.head(), ..Commit::default() };
+        for (name, step) in self.repository.stacks.clone() {
+            let is_compose = self
+                .world
+                .state
+                .releases_of(&name)
+                .last()
+                .is_some_and(|release| release.set.compose.is_some());
+            let mode = DeployMode {
+                prune: true,
+                compose_project: is_compose.then(Default::default),
+                ..DeployMode::default()
+            };
+            let set = self.read_stack(&sync::caller(sync), &step, mode);
+            let set = set.and_then(|set| qualified_set(&self.world.state, &set));
+            let blocker = set.as_ref().err().map(|error| Blocker::Invalid(error.to_string()));
+            commit.stacks.push(StackSource { path: name.clone(), name, set: set.ok(), blocker });
+        }
+        commit
+    }
+}

@@ -1,0 +1,86 @@
+//! Generated and saved histories keep the guarantees.
+
+use rswarm_model_tests::history::{self, Step};
+use rswarm_model_tests::known::KNOWN_FAILURES;
+use rswarm_model_tests::run::{Run, STEPS};
+use rswarm_model_tests::search::{Group, Search};
+use rswarm_model_tests::shrink::shrink;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
+
+/// About a minute of CPU time without optimization, and enough for each pair of features to be enabled once.
+const SEEDS: u64 = 400;
+
+/// The histories in a directory, by name.
+fn saved(directory: &str) -> BTreeMap<String, Vec<Step>> {
+    let files =
+        fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("histories").join(directory)).unwrap();
+    let read = |path: &Path| {
+        let steps = history::parse(&fs::read_to_string(path).unwrap()).unwrap();
+        (path.file_stem().unwrap().to_string_lossy().into_owned(), steps)
+    };
+    files.map(|file| read(&file.unwrap().path())).collect()
+}
+
+#[test]
+fn generated_histories_break_no_law_and_exercise_all() {
+    let mut search = Search::default();
+    search.run(0..SEEDS);
+    let failures: Vec<_> = search
+        .new_findings()
+        .map(|(group, finding)| format!("# seed {}\n{}", finding.seed, finding.shrink(*group)))
+        .collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    assert_eq!(search.gaps(), [""; 0]);
+}
+
+#[test]
+fn each_known_failure_still_occurs() {
+    let histories = saved("known");
+    let listed = BTreeSet::from_iter(KNOWN_FAILURES.iter().map(|known| known.id));
+    assert_eq!(listed, histories.keys().map(String::as_str).collect());
+    for id in listed {
+        let violation = Group::Known(id).find_in(&histories[id]);
+        assert!(
+            violation.is_some(),
+            "{id} is fixed: delete its line in known-failures.txt, and move its history to fixed/"
+        );
+    }
+}
+
+#[test]
+fn fixed_bugs_stay_fixed() {
+    for (name, steps) in saved("fixed") {
+        let run = Run::replay(&steps, true);
+        let is_known = |violation| matches!(Group::of(violation), Group::Known(_));
+        assert!(run.oracle.verdicts.violations.iter().all(is_known), "{name}:\n{}", run.transcript.unwrap());
+    }
+}
+
+#[test]
+fn the_text_of_a_history_replays_it_exactly() {
+    for seed in 0..5 {
+        let generated = Run::generate(seed, STEPS, |_| true);
+        let replayed = Run::replay(&history::parse(&history::format(&generated.steps)).unwrap(), false);
+        assert!(generated.cluster.world.state == replayed.cluster.world.state, "seed {seed}");
+    }
+}
+
+#[test]
+fn shrinking_keeps_only_what_a_failure_needs() {
+    let steps = history::parse(
+        "up shop web=4 secret\nwait 30\nup team/blog web=7-crash replicas=2 http\nnew-leader now",
+    )
+    .unwrap();
+    let has_failed = |steps: &[Step]| {
+        let run = Run::replay(steps, false);
+        run.results.iter().any(|(reply, _)| reply.text.contains("exited with code 1"))
+    };
+    assert_eq!(history::format(&shrink(steps, has_failed)), "up blog web=1-crash\n");
+}
+
+#[test]
+fn an_error_in_a_history_names_its_line() {
+    assert_eq!(history::parse("# a comment\nup shop wbe=1").unwrap_err(), "line 2: no such key: `wbe`");
+}
