@@ -164,8 +164,8 @@ fn the_after_hook_follows_a_timeout_a_cancellation_and_a_crash() {
     wait_for_hooks(home);
 
     start();
+    // Nothing may delay the restart: once the node counts as down, the leader ends the run for that reason.
     kill(home);
-    assert!(counter(&restore(manager, manager, "earlier").join("z")) > 0);
     home.start();
     wait_for_hooks(home);
     manager.until("the failure is reported", |node| {
@@ -175,6 +175,9 @@ fn the_after_hook_follows_a_timeout_a_cancellation_and_a_crash() {
 
     run(manager, "service scale db=0").success();
     run(manager, "volume backup run data").rejected(1, &["running container"]);
+
+    kill(home);
+    assert!(counter(&restore(manager, manager, "earlier").join("z")) > 0);
 }
 
 #[test]
