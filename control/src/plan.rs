@@ -98,10 +98,9 @@ impl PlanBuilder {
         self.transaction
             .apply(&change)
             .expect("a planned change must apply to the state that it was derived from");
-        // An update may follow another change of its service. The plan must then apply at any index, or each
+        // A change may follow another change of its object. The plan must then apply at any index, or each
         // concurrent write would make it stale.
-        let is_update = matches!(change, Change::UpdateService { .. });
-        let has_placeholder = is_update && self.state().feature_level() >= crate::level::NAMESPACES;
+        let has_placeholder = self.state().feature_level() >= crate::level::NAMESPACES;
         let assumed_index = self.state().applied_index() + 1;
         let relative =
             change.with_expected_version(assumed_index, Change::THIS_ENTRY).filter(|_| has_placeholder);
