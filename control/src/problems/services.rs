@@ -1,9 +1,9 @@
 //! Problems of services: too few tasks, or tasks that keep failing, with the reasons.
 
-use super::slots::{SlotInspector, SlotProblem};
+use super::slots::{SLOW_START_THRESHOLD, SlotInspector, SlotProblem};
 use super::{Kind, Problem, Severity, Subject};
 use crate::convergence;
-use crate::model::{Service, UpdateConfig};
+use crate::model::{Availability, Mode, Service, UpdateConfig, matching};
 use crate::orchestrator::open_slots;
 use crate::rollout;
 use crate::state::State;
@@ -38,9 +38,10 @@ fn service_problems(inspector: &SlotInspector<'_>, service: &Service) -> Vec<Pro
     let missing = desired.saturating_sub(slots.len());
     let without_tasks = match service.held {
         true => dependency_problem(inspector, service, missing),
+        false if desired == 0 => unavailable_nodes_problem(inspector.state, service),
         false => missing_tasks_problem(inspector, service, missing),
     };
-    down += usize::from(service.held);
+    down += usize::from(service.held || desired == 0);
     if let Some(problem) = without_tasks {
         by_kind.entry(problem.kind).or_default().push(problem);
     }
@@ -62,7 +63,7 @@ fn service_problems(inspector: &SlotInspector<'_>, service: &Service) -> Vec<Pro
             suffix => format!("; {suffix} more tasks have the same problem"),
         };
         let count = match (is_job, desired) {
-            (true, _) => String::new(),
+            (true, _) | (false, 0) => String::new(),
             (false, 1) => format!("{running} of 1 task running; "),
             (false, desired) => format!("{running} of {desired} tasks running; "),
         };
@@ -93,8 +94,25 @@ fn missing_tasks_problem(
     Some(SlotProblem { kind: Kind::Slow, since: Some(since), message: text, is_down: true })
 }
 
-/// Reports a service whose dependencies have failed or are overdue. If the service has no progress deadline, the
-/// default deadline is used.
+/// Reports a global service that runs nowhere because of maintenance. One that matches no node at all is not expected
+/// to run.
+fn unavailable_nodes_problem(state: &State, service: &Service) -> Option<SlotProblem> {
+    let mut unavailable = state.nodes().filter(|node| node.availability != Availability::Active);
+    let placement = &service.spec.task.placement;
+    let is_displaced = service.spec.mode == Mode::Global
+        && unavailable.any(|node| {
+            matching::may_stay_on_node(placement, node) && matching::supports_node_platform(placement, node)
+        });
+    is_displaced.then(|| SlotProblem {
+        kind: Kind::NoPlace,
+        since: None,
+        message: "no task runs, because the nodes that it can run on are drained, paused or down".into(),
+        is_down: true,
+    })
+}
+
+/// Reports a service whose dependencies have failed or are overdue. A server that waits is reported like any slow
+/// start. A job may wait until its progress deadline, or the default one if it has none.
 fn dependency_problem(
     inspector: &SlotInspector<'_>,
     service: &Service,
@@ -104,7 +122,11 @@ fn dependency_problem(
         return None;
     }
     let default_deadline = service.spec_since.after(UpdateConfig::default().progress_deadline);
-    let is_long = rollout::deadline(service).is_none() && default_deadline <= inspector.now;
+    let is_long = if service.spec.mode.is_job() {
+        rollout::deadline(service).is_none() && default_deadline <= inspector.now
+    } else {
+        service.spec_since.after(SLOW_START_THRESHOLD) <= inspector.now
+    };
     let text = rollout::dependency_failure(inspector.state, service, inspector.now)
         .or_else(|| convergence::blocked_reason(inspector.state, service).filter(|_| is_long))?;
     Some(SlotProblem { kind: Kind::Slow, since: Some(service.spec_since), message: text, is_down: true })

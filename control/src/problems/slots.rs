@@ -20,7 +20,7 @@ const STABLE_UPTIME: Duration = Duration::from_secs(300);
 /// A crash loop is this many consecutive exits, the last of them within this period, even if each task ran for a while.
 const CRASH_LOOP_THRESHOLD: (usize, Duration) = (3, Duration::from_secs(600));
 /// Startup time after which a task is reported as slow.
-const SLOW_START_THRESHOLD: Duration = Duration::from_secs(60);
+pub(super) const SLOW_START_THRESHOLD: Duration = Duration::from_secs(60);
 
 /// Whether a service has a task or container that was restarted after a failure and has not yet run long enough to
 /// count as recovered. This covers the first few exits of a slow crash loop, between which no problem is reported.

@@ -143,8 +143,10 @@ fn a_service_with_a_failing_dependency_is_reported_as_failed_but_can_still_start
     let (wait, until) = (&why.waits[0], began.after(Duration::from_secs(600)));
     assert_eq!((wait.subject.as_str(), wait.condition.as_str()), ("web", "db to be healthy"));
     assert_eq!((wait.since, wait.next), (Some(began), Some(until)));
-    pass(&mut testbed, 599);
+    pass(&mut testbed, 59);
     assert_eq!(output(&testbed), (None, String::new()));
+    pass(&mut testbed, 540);
+    assert_eq!(output(&testbed), (None, "0 of 1 task running; waits for db to be healthy".into()));
 
     pass(&mut testbed, 1);
     let late = "dependency failed to start: after 10 min the service still waits for db to be healthy";
