@@ -29,6 +29,20 @@ impl From<Request> for BatchStep {
 }
 
 impl BatchStep {
+    /// The set that the step applies, if it applies one.
+    pub fn declared_set(&mut self) -> Option<&mut crate::model::DeclaredSet> {
+        let mut request = &mut self.request;
+        loop {
+            match request {
+                Request::By { request: inner, .. } | Request::WithData { request: inner, .. } => {
+                    request = inner
+                }
+                Request::ApplySet(set) => return Some(set),
+                _ => return None,
+            }
+        }
+    }
+
     /// Returns `caller` with the permissions that apply to this step of the batch.
     pub fn caller(&self, caller: &Caller) -> Caller {
         let editor = self.as_editor_of.as_ref().filter(|_| caller.is_cluster_admin());

@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use rswarm_control::access::Caller;
 use rswarm_control::admission::{self, BatchStep, Rejection, Request, preview_batch};
 use rswarm_control::dry_run::{DryRunOutcome, simulate_as};
-use rswarm_control::model::{ContentKind, DeclaredSet};
+use rswarm_control::model::ContentKind;
 use rswarm_control::state::{RequestId, State};
 use rswarm_control::time::Timestamp;
 use rswarm_kubernetes::write::{Plan, Write, plan};
@@ -119,7 +119,7 @@ impl Control {
         }
         let (_, _, commit) = self.commit(id, batch).await?;
         let after = self.unrestricted_state()?;
-        let sets = plan.steps.iter_mut().filter_map(|it| declared_set(&mut it.request));
+        let sets = plan.steps.iter_mut().filter_map(BatchStep::declared_set);
         let mut sets = Vec::from_iter(sets.map(|set| apply_set_response(&before, &after, commit, set)));
         sets.iter_mut().for_each(|it| warnings.append(&mut it.warnings));
         Ok(pb::WriteObjectsResponse {
@@ -152,7 +152,7 @@ impl Control {
         let (state, mut warnings) = (self.unrestricted_state()?, Vec::new());
         for step in &mut plan.steps {
             let control = Self { caller: Arc::new(step.caller(self.caller())), ..self.clone() };
-            let Some(set) = declared_set(&mut step.request) else { continue };
+            let Some(set) = step.declared_set() else { continue };
             let refreshed: Vec<_> =
                 set.services.extract_if(.., |it| plan.refreshed.contains(&it.spec.name)).collect();
             keep_existing_digests(&state, set, ResolveImage::Changed);
@@ -196,13 +196,5 @@ impl Control {
         result
             .map_err(|error| Status::internal(format!("cannot translate the objects: {error}")))?
             .map_err(rejected)
-    }
-}
-
-fn declared_set(request: &mut Request) -> Option<&mut DeclaredSet> {
-    match request {
-        Request::By { request, .. } | Request::WithData { request, .. } => declared_set(request),
-        Request::ApplySet(set) => Some(set),
-        _ => None,
     }
 }
