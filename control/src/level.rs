@@ -112,6 +112,8 @@ pub const STABILITY_PERIOD: u32 = 8;
 pub const DISK_COUNTERS: u32 = 8;
 /// The feature level from which all releases that one log entry has created for a stack get an outcome.
 pub const BATCHED_RELEASES: u32 = 8;
+/// The feature level from which nodes set the copies of a deleted volume aside at once.
+pub const DELETED_COPIES: u32 = 8;
 
 /// The lowest feature level at which a daemon supports everything in a task's spec. An older daemon would silently
 /// ignore parts of the spec.

@@ -30,6 +30,14 @@ pub struct AssignedVolume {
     pub active_move: Option<AssignedMove>,
 }
 
+impl AssignedVolume {
+    /// Whether the node's active copy is from before the volume's deletion. Otherwise a node is away only from a volume
+    /// that is stored.
+    fn has_deleted_copy(&self) -> bool {
+        self.role == VolumeRole::Away && self.origin == VolumeOrigin::Empty
+    }
+}
+
 /// A node's relation to the current copy of a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VolumeRole {
@@ -155,6 +163,7 @@ pub fn mount_access(
     };
     match (assigned.map(|volume| (volume, volume.role)), active) {
         (_, Some(copy)) if copy.has_options => MountAccess::Granted(0),
+        (Some((volume, _)), _) if volume.has_deleted_copy() => MountAccess::Wait,
         (Some((_, VolumeRole::Away | VolumeRole::Unknown)), _) if needs_current => {
             denied("does not have its current copy on this node")
         }
@@ -220,6 +229,10 @@ fn next_step_for_active(volume: &AssignedVolume, copies: &[VolumeCopy]) -> Optio
     let is_aborted = copy.sealed_for != 0 && copy.sealed_for <= volume.aborted_generation;
     match volume.role {
         _ if copy.has_options => None,
+        _ if volume.has_deleted_copy() => {
+            let is_kept = !volume.discarded_generations.contains(&copy.generation);
+            (is_kept && copy.generation < volume.generation).then_some(CopyStep::Displace)
+        }
         VolumeRole::Away => (1..volume.generation).contains(&copy.generation).then_some(CopyStep::Displace),
         VolumeRole::Home | VolumeRole::Independent if is_aborted && !is_moved => {
             Some(CopyStep::Stamp(copy.generation))

@@ -206,12 +206,17 @@ fn remove_stale(
             "{host} runs an older rswarm; run `rswarm volume rm {name}` there"
         )));
     }
-    volume.stale = stale.into_iter().map(|copy| stale_copy(copy, true)).collect();
+    let discarded = stale.into_iter().map(|reported| {
+        let (node, copy) = reported;
+        let must_set_aside = copy.location == CopyLocation::Active && volume.has_deleted_copy_on(*node);
+        StaleCopy { must_set_aside, ..stale_copy(reported, true) }
+    });
+    volume.stale = discarded.collect();
     Ok(vec![volume.into_change(false)])
 }
 
 fn stale_copy((node, copy): &(NodeId, VolumeCopy), discard: bool) -> StaleCopy {
-    StaleCopy { node: *node, generation: copy.generation, expires_at: None, discard }
+    StaleCopy { discard, ..StaleCopy::new(*node, copy.generation) }
 }
 
 /// Checks that all users of the volume can share one current copy.

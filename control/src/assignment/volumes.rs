@@ -1,9 +1,7 @@
 //! The part of a node's assignment that concerns volumes.
 
 use crate::ids::{NodeId, PayloadId};
-use crate::model::{
-    CopyLocation, Mount, Service, Task, Volume, VolumeKind, VolumeOrigin, VolumeScope, VolumeState,
-};
+use crate::model::{Mount, Service, Task, Volume, VolumeKind, VolumeOrigin, VolumeScope, VolumeState};
 use crate::state::State;
 use crate::volume_copies::{AssignedMove, AssignedVolume, MoveImage, VolumeRole};
 use crate::volume_use::{self, VolumeIndex};
@@ -92,11 +90,12 @@ pub(super) fn assigned_volumes(
     };
     let assigned = |volume: &Arc<Volume>| {
         let is_settled = volume.origin == VolumeOrigin::Stored;
+        let has_deleted_copy = volume.has_deleted_copy_on(node);
         let role = match (volume.scope, volume.state) {
+            _ if has_deleted_copy => VolumeRole::Away,
             (VolumeScope::Single, VolumeState::Placed) if volume.home == Some(node) => VolumeRole::Home,
             (VolumeScope::Single, VolumeState::Placed) if is_settled => VolumeRole::Away,
             (VolumeScope::Single, _) => VolumeRole::Unknown,
-            _ if has_deleted_copy(state, volume, node) => VolumeRole::Away,
             _ => VolumeRole::Independent,
         };
         let local_stale_copies = || volume.stale.iter().filter(|copy| copy.node == node);
@@ -124,7 +123,7 @@ pub(super) fn assigned_volumes(
                 name,
                 role,
                 generation,
-                origin,
+                origin: if has_deleted_copy { VolumeOrigin::Empty } else { origin },
                 source_generation,
                 aborted_generation: aborted,
                 discarded_generations: discard,
@@ -152,17 +151,4 @@ fn images(
             registry_credential: credential(&volume.name, &container.image),
         });
     images.collect::<BTreeSet<_>>().into_iter().collect()
-}
-
-/// Whether the node's active copy is one that a user has deleted. It has to be set aside before a task mounts the
-/// volume, even if that now has a copy on each node.
-fn has_deleted_copy(state: &State, volume: &Volume, node: NodeId) -> bool {
-    let is_deleted = |generation| {
-        let mut expiring = volume.stale.iter().filter(|stale| stale.discard || stale.expires_at.is_some());
-        expiring.any(|stale| stale.node == node && stale.generation == generation)
-    };
-    let copies = state.reported_copies(node).iter().filter(|copy| copy.name == volume.name);
-    // A copy without a generation cannot be told from a new one.
-    let mut stamped = copies.filter(|copy| copy.location == CopyLocation::Active && copy.generation != 0);
-    volume.origin == VolumeOrigin::Empty && stamped.any(|copy| is_deleted(copy.generation))
 }

@@ -175,7 +175,7 @@ fn discard_if_orphaned(state: &State, name: &str) -> Option<Change> {
         .into_iter()
         .filter(|(_, it)| it.location != CopyLocation::Removed);
     let stale: Vec<_> = copies
-        .map(|(node, copy)| StaleCopy { node, generation: copy.generation, expires_at: None, discard: true })
+        .map(|(node, copy)| StaleCopy { discard: true, ..StaleCopy::new(node, copy.generation) })
         .collect();
     match state.volume(name) {
         record if stale.is_empty() => record.map(|volume| volume.removal_change()),

@@ -52,6 +52,11 @@ declare! {
 }
 
 impl Volume {
+    /// Whether a node's active copy is from before the volume's deletion.
+    pub(crate) fn has_deleted_copy_on(&self, node: NodeId) -> bool {
+        self.stale.iter().any(|copy| copy.node == node && copy.must_set_aside)
+    }
+
     /// A new, unplaced volume.
     pub fn new(name: &str, kind: VolumeKind) -> Self {
         Self {
@@ -200,6 +205,16 @@ declare! {
         pub expires_at: Option<Timestamp> [wire expires_at_ms],
         /// Whether the node should delete the volume copy now.
         pub discard: bool,
+        /// Whether the volume was deleted, and the node has yet to set this copy aside. Until it has, nothing there
+        /// mounts the volume.
+        pub must_set_aside: bool [level 8],
+    }
+}
+
+impl StaleCopy {
+    /// A copy that is kept.
+    pub(crate) fn new(node: NodeId, generation: u64) -> Self {
+        Self { node, generation, expires_at: None, discard: false, must_set_aside: false }
     }
 }
 

@@ -1,6 +1,8 @@
 //! Deletes a volume on all nodes: its copies become stale and expire.
 
 use super::VolumeListing;
+use crate::ids::NodeId;
+use crate::level;
 use crate::model::{
     CopyLocation, Service, StaleCopy, Volume, VolumeKind, VolumeOrigin, VolumeScope, VolumeState,
     namespace_of,
@@ -8,7 +10,7 @@ use crate::model::{
 use crate::rejection::Rejection;
 use crate::state::{Change, State};
 use crate::time::Timestamp;
-use crate::volume_use::{VolumeIndex, list, task_volume_uses};
+use crate::volume_use::{NodeCopies, VolumeIndex, list, task_volume_uses};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -94,9 +96,42 @@ pub(crate) fn delete(
             generation: copy.generation,
             expires_at: (!discard).then_some(expires_at),
             discard,
+            must_set_aside: copy.location == CopyLocation::Active
+                && !copy.has_options
+                && can_set_aside(state, *node),
         }
     });
     let (stale, generation) = (stale.collect(), volume.next_generation(&listing.copies, now));
     let (kind, scope, notice) = (VolumeKind::Named, VolumeScope::Single, String::new());
     Ok(Volume { kind, scope, generation, notice, stale, ..volume.into_abandoned(state) }.into_change(true))
+}
+
+fn can_set_aside(state: &State, node: NodeId) -> bool {
+    let node_level =
+        state.node(node).map_or(level::OLDEST, |node| level::reported_by_node(&node.description));
+    node_level.min(state.feature_level()) >= level::DELETED_COPIES
+}
+
+/// Notes which deleted copies the nodes have set aside. A node numbers a copy without a generation when it does so,
+/// and the expiry follows that number unless another copy could be meant.
+pub(super) fn record_copies_set_aside(volume: &mut Volume, copies: &NodeCopies) {
+    let known: BTreeSet<_> = volume.stale.iter().map(|stale| (stale.node, stale.generation)).collect();
+    for stale in volume.stale.iter_mut().filter(|stale| stale.must_set_aside) {
+        let local = || copies.iter().filter(|(node, _)| *node == stale.node).map(|(_, copy)| copy);
+        if local().any(|copy| copy.location == CopyLocation::Active && copy.generation == stale.generation) {
+            continue;
+        }
+        let unknown: Vec<_> = local()
+            .filter(|copy| {
+                copy.location == CopyLocation::Stale && !known.contains(&(stale.node, copy.generation))
+            })
+            .collect();
+        stale.must_set_aside = false;
+        if let [renumbered] = unknown[..]
+            && stale.generation == 0
+            && !stale.discard
+        {
+            stale.generation = renumbered.generation;
+        }
+    }
 }

@@ -1,6 +1,6 @@
 //! Decides which node has a volume's current copy. If that is ambiguous, no node is chosen and tasks wait.
 
-use super::moves;
+use super::{deletion, moves};
 use crate::ids::NodeId;
 use crate::level;
 use crate::model::{
@@ -43,6 +43,7 @@ pub(super) fn reconcile(builder: &mut PlanBuilder, index: &VolumeIndex, name: &s
         return;
     };
     volume.kind = written().unwrap_or(volume.kind);
+    deletion::record_copies_set_aside(&mut volume, context.copies);
     let mut restart = false;
     for _ in 0..TRANSITIONS_MAX {
         let Some((next, restarts)) = context.next_transition(&volume).filter(|(next, _)| *next != volume)
@@ -71,7 +72,7 @@ impl Volume {
         let (state, origin, failure) = (VolumeState::Unplaced, VolumeOrigin::Empty, String::new());
         // Cancel the expiry of copies left behind by a move, because they may now be the best ones available.
         let mut stale = self.stale.clone();
-        stale.retain(|copy| copy.expires_at.is_none());
+        stale.retain(|copy| copy.expires_at.is_none() || copy.must_set_aside);
         Self { state, origin, home: None, former_home, failure, stale, ..moves::abort_move(self) }
     }
 

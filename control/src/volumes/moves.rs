@@ -284,7 +284,7 @@ fn move_failure_reason(
 fn commit_move(mut volume: Volume, transfer: &VolumeMove, now: Timestamp) -> Volume {
     let expires_at = Some(now.after(SOURCE_RETENTION));
     let stale_copy =
-        volume.home.map(|node| StaleCopy { node, generation: volume.generation, expires_at, discard: false });
+        volume.home.map(|node| StaleCopy { expires_at, ..StaleCopy::new(node, volume.generation) });
     volume.stale.extend(stale_copy);
     let generation = transfer.generation;
     let volume = volume.with_restored_home(transfer.target, now);

@@ -3,6 +3,7 @@
 use crate::scenarios::submit;
 use crate::volume_scripts::stack;
 use rswarm_control::admission::{Request, VolumeAction};
+use rswarm_control::level;
 use rswarm_control::model::{DeclaredSet, Manifest, Role};
 use rswarm_control::volumes::list_volumes;
 use rswarm_model_tests::world::{World, capacity};
@@ -80,4 +81,41 @@ fn only_its_own_workload_moves_a_claim() {
     deploy(&mut world, "db volume=data constraint:node.hostname==n2").unwrap();
     assert_eq!(world.state.volume("data").unwrap().home, Some(world.node_named("n2")));
     deploy(&mut world, "debug volume=data volume=other").unwrap();
+}
+
+#[test]
+fn deleted_copies_without_a_generation_are_set_aside_and_expire() {
+    let mut world = cluster();
+    let other = world.node_named("n2");
+    world.machine(other).disk.create("data", [1_000].into());
+    world.settle();
+    world.power_off(other);
+    submit(&mut world, Request::RemoveService { service: "db".into() }).unwrap();
+    change(&mut world, DELETE).unwrap();
+    world.run(RETENTION / 3);
+
+    world.power_on(other);
+    world.run(RETENTION / 3);
+    assert_eq!(world.machine(other).disk.rows("data"), None);
+    assert!(matches!(&list_volumes(&world.state)[..], [only] if only.is_deleted() && only.copies.len() == 2));
+    world.run(RETENTION);
+    assert_eq!(list_volumes(&world.state), []);
+}
+
+#[test]
+fn a_copy_that_an_earlier_version_has_deleted_and_then_reused_stays_in_use() {
+    let mut world = World::of_level(level::DELETED_COPIES - 1);
+    let node = world.join("n1", Role::Worker, capacity(8)).unwrap();
+    world.run(Duration::from_secs(1));
+    deploy(&mut world, "db volume=data").unwrap();
+    submit(&mut world, Request::RemoveService { service: "db".into() }).unwrap();
+    change(&mut world, DELETE).unwrap();
+    deploy(&mut world, "db global volume=data").unwrap();
+    world.run(RETENTION * 2);
+    let rows = world.machine(node).disk.rows("data").unwrap().clone();
+
+    world.upgrade(level::LATEST);
+    deploy(&mut world, "db global volume=data image=v2").unwrap();
+    assert_eq!(world.state.feature_level(), level::LATEST);
+    assert!(world.machine(node).disk.rows("data").unwrap().is_superset(&rows));
 }
