@@ -33,6 +33,14 @@ impl<'a> Planner<'a> {
         objects.iter().filter(|it| it.namespace() == namespace).filter_map(restore).collect()
     }
 
+    /// Whether a workload is blocked and has no service. Its Services and routes then need placeholders.
+    pub(super) fn awaits_first_deployment(&self, object: &Object) -> bool {
+        let key = object.key();
+        self.manifests.get(&key).is_some_and(|manifest| !manifest.blocked.is_empty())
+            && object.pod_template().is_some()
+            && self.deployed_spec(&key).is_none()
+    }
+
     /// The deployed spec of a workload, if the workload is blocked on a missing dependency.
     pub(super) fn blocked_spec(&self, key: &ObjectKey) -> Option<&'a ServiceSpec> {
         self.manifests.get(key).filter(|it| !it.blocked.is_empty() && !it.revisions.is_empty())?;

@@ -1,7 +1,7 @@
 //! Plans the steps that make a namespace's services, secrets and configs match its translated Kubernetes objects.
 
 use super::blocked::keep_template;
-use super::{Planner, key_of, stored};
+use super::{Planner, stored};
 use crate::json::Json;
 use crate::translate::{Content, Workload};
 use rswarm_control::admission::{BatchStep, CronAction, OwnedObjects, Rejection, Request};
@@ -26,6 +26,7 @@ impl Planner<'_> {
         namespace: &str,
         mut workloads: Vec<Workload<'_>>,
         contents: &[Content<'_>],
+        may_defer: bool,
     ) -> Result<Vec<BatchStep>, Rejection> {
         for workload in &mut workloads {
             workload.service.spec.name = qualify(namespace, &workload.service.spec.name);
@@ -35,8 +36,8 @@ impl Planner<'_> {
         // they must change together.
         let deployed =
             self.state.services().map(|it| &it.spec).filter(|it| namespace_of(&it.name) == namespace);
-        let may_defer = self.write.may_defer
-            && frontends(deployed) == frontends(workloads.iter().map(|it| &it.service.spec));
+        let may_defer =
+            may_defer && frontends(deployed) == frontends(workloads.iter().map(|it| &it.service.spec));
         let is_deferring = self.defer_values(namespace, may_defer);
         let (mut sets, mut last) = (ApplySets::new(), Vec::new());
         for workload in workloads {
@@ -89,21 +90,6 @@ impl Planner<'_> {
         services.chain(jobs.map(|it| self.cron_step(&it.name, CronAction::Remove))).collect()
     }
 
-    /// Marks changed ConfigMaps and Secrets as deferred, which delays their rollout, and returns whether any are. Helm
-    /// writes them before the workloads, which would otherwise roll out twice.
-    fn defer_values(&mut self, namespace: &str, may_defer: bool) -> bool {
-        for old in self.state.manifests_in(namespace) {
-            let Some(new) = self.manifests.get_mut(&key_of(old)) else { continue };
-            let is_changed = new.values != old.values && !super::secrets::is_helm_record(&stored::parse(new));
-            let since = old.deferred_at.or(is_changed.then_some(self.now)).filter(|_| may_defer);
-            if since != new.deferred_at {
-                Arc::make_mut(new).deferred_at = since;
-            }
-            self.plan.deferred.extend(since.map(|_| namespace.to_owned()));
-        }
-        self.plan.deferred.contains(namespace)
-    }
-
     fn declare_workload(
         &mut self,
         workload: Workload<'_>,
@@ -126,7 +112,7 @@ impl Planner<'_> {
         // Always create a missing placeholder (which has no template), because it can become necessary without any
         // change to its Service.
         let is_affected = if exists {
-            fingerprint != manifest.fingerprint && !is_deferring
+            fingerprint != manifest.fingerprint && (!is_deferring || template.is_null())
         } else {
             fingerprint != manifest.fingerprint || template.is_null()
         };

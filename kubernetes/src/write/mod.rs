@@ -3,6 +3,7 @@
 
 mod bindings;
 mod blocked;
+mod deferral;
 mod deletion;
 mod deploy;
 mod due;

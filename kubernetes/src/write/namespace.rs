@@ -45,9 +45,14 @@ impl Planner<'_> {
                 continue;
             }
             self.check_quotas(&context)?;
+            let may_defer =
+                self.write.may_defer && !self.ends_deferral(name, objects, &translation.workloads);
             let deployed = self.deployed_objects(name, objects);
-            if !deployed.is_empty() {
-                let context = Context::new(name, self.state, objects.iter().chain(&deployed));
+            let is_absent =
+                |object: &Object| object.namespace() == name && self.awaits_first_deployment(object);
+            let present = Vec::from_iter(objects.iter().filter(|object| !is_absent(object)));
+            if !deployed.is_empty() || present.len() < objects.len() {
+                let context = Context::new(name, self.state, present.into_iter().chain(&deployed));
                 translation.workloads = translate(&context, &mut Diagnostics::default()).workloads;
             }
             let steps = self.settings_steps(&prepared, baseline, name, &settings);
@@ -63,7 +68,7 @@ impl Planner<'_> {
                 self.prepare(&mut prepared, requests.into_iter().map(BatchStep::from).collect())?;
             }
             unrestricted.append(&mut restricted);
-            deployments.extend(self.deploy(name, unrestricted, &translation.contents)?);
+            deployments.extend(self.deploy(name, unrestricted, &translation.contents, may_defer)?);
         }
         let steps = self.manifest_steps();
         self.plan.steps.extend(steps.into_iter().chain(deployments));
