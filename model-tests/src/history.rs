@@ -21,6 +21,8 @@ pub const SECRET: &str = "password";
 pub const BACKUP_KEYS: &str = "keys";
 /// The second namespace, in which only root and `admin` have a role.
 pub const TEAM: &str = "team";
+/// A namespace that kubectl creates and deletes, in which only root has a role.
+pub const TRIAL: &str = "trial";
 /// The nodes that run tasks.
 pub const WORKERS: [&str; 3] = ["n1", "n2", "n3"];
 
@@ -60,6 +62,15 @@ words! {
         /// An existing network to join.
         Network = "network",
         ServiceLinks = "service-links",
+        /// Adds the namespace's Service `front` and its Ingresses. It selects the workload, or with a value all of them.
+        Route = "route",
+        /// Adds a NetworkPolicy that lets nobody connect to the workload.
+        Isolated = "isolated",
+        /// The workload mounts a ConfigMap that its file does not have.
+        OtherConfig = "other-config",
+        Privileged = "privileged",
+        /// The migration is a `replicated-job`.
+        Job = "job",
         /// `api` depends on `web`.
         ApiAfterWeb = "api-after-web",
         /// An autoscaled service scales to zero.
@@ -101,19 +112,19 @@ impl Key {
 
     pub fn feature(self) -> Option<Feature> {
         Some(match self {
-            Self::Migrate | Self::OnlyMigrate => Feature::Migration,
+            Self::Migrate | Self::OnlyMigrate | Self::Job => Feature::Migration,
             Self::Report | Self::AtMostOnce => Feature::Cron,
             Self::Global => Feature::Global,
             Self::AutoRollback => Feature::Rollback,
             Self::Canary => Feature::Canary,
-            Self::Port | Self::ApiPort => Feature::Ports,
+            Self::Port | Self::ApiPort | Self::Route => Feature::Ports,
             Self::Secret => Feature::Secret,
-            Self::Config => Feature::Config,
+            Self::Config | Self::OtherConfig => Feature::Config,
             Self::Volume => Feature::Volume,
             Self::Backup => Feature::Backup,
             Self::Autoscale | Self::Idle => Feature::Autoscale,
-            Self::Network => Feature::Networks,
-            Self::As => Feature::Roles,
+            Self::Network | Self::Isolated => Feature::Networks,
+            Self::As | Self::Privileged => Feature::Roles,
             _ => return None,
         })
     }

@@ -10,6 +10,12 @@ words! {
         OnlyNamed = "scope.only-named",
         /// A request that names no version deploys none.
         KeepsVersion = "scope.keeps-version",
+        /// A command that sets one thing, such as the image, keeps a service's ports, networks and volume.
+        KeepsSettings = "scope.keeps-settings",
+        /// A server-side apply keeps the keys that another client has added.
+        KeepsFields = "scope.keeps-fields",
+        /// A Service keeps its cluster IP and its node port.
+        KeepsAddresses = "scope.keeps-addresses",
         /// Repeating a declaration that has succeeded changes and starts nothing.
         Repeat = "scope.repeat",
         /// A stack is not rejected for a conflict with its own earlier release.
@@ -38,6 +44,8 @@ words! {
         BackupElsewhere = "data.backup-elsewhere",
         /// A service that answered keeps answering, unless its update policy or a fault allows a gap.
         KeepsAnswering = "availability.keeps-answering",
+        /// A Service's node port and its Ingress lead to the containers of its workloads that answer, and to no others.
+        Routes = "availability.routes",
         /// A service that has a working version and working machines answers again.
         Recovers = "availability.recovers",
         /// A sync removes a service only after the commit without it has succeeded, or if a failed one created it.
@@ -48,7 +56,7 @@ words! {
         FailureIsReal = "truth.failure-is-real",
         /// If a service has not answered for a while, `status` names it, its stack or its volume.
         StatusShowsOutage = "truth.status-shows-outage",
-        /// A dry run names the services that get new tasks.
+        /// A dry run names the services that get new tasks, and `kubectl diff` shows the objects that result.
         DryRun = "truth.dry-run",
         /// kubectl and `service inspect` show the same image.
         ClientsAgree = "truth.clients-agree",
@@ -56,6 +64,12 @@ words! {
         NeedsRole = "authority.needs-role",
         /// With that role, it is not denied.
         RoleSuffices = "authority.role-suffices",
+        /// A service is privileged only if a cluster admin has asked for that, and for its image.
+        HostAccess = "authority.host-access",
+        /// No container of a workload accepts connections that a NetworkPolicy denies.
+        Isolated = "authority.isolated",
+        /// A path with an allow list serves no other client.
+        AllowList = "authority.allow-list",
         /// No output has a value or a name that its reader may not see.
         Masked = "authority.masked",
         /// A change of a service has an audit record that names what the command named.

@@ -1,8 +1,10 @@
 //! Which features have met on one object. An object is a stack with all its parts, or a service outside a stack with its
 //! volume. Only accepted steps count, and one about the whole cluster acts on the objects that exist.
 
-use crate::history::{Step, TEAM};
+use crate::files::FRONT;
+use crate::history::Step;
 use crate::verb::{Feature, Target};
+use rswarm_control::model::{DEFAULT_NAMESPACE, qualify};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub type Pair = (Feature, Feature);
@@ -19,7 +21,7 @@ impl Meetings {
         let facts = step.verb.facts();
         let mut features: BTreeSet<_> = step.options.keys().filter_map(|key| key.feature()).collect();
         features.extend(facts.features);
-        features.extend((step.namespace() == TEAM).then_some(Feature::Namespace));
+        features.extend((step.namespace() != DEFAULT_NAMESPACE).then_some(Feature::Namespace));
 
         let objects: Vec<&String> = match facts.target {
             Target::Node | Target::Cluster if step.verb.is_disruptive() => existing.iter().collect(),
@@ -29,12 +31,23 @@ impl Meetings {
             }
             _ => named.iter().collect(),
         };
+        let front = qualify(step.namespace(), FRONT);
+        // A stack's manifests can have it without any workload.
+        if facts.target == Target::Stack {
+            let words = step.options.keys().map(|key| key.word()).chain([step.verb.word()]);
+            self.words.entry(front).or_default().extend(words);
+        }
         for name in objects {
             let object = object_of(name).to_owned();
             let words = step.options.keys().map(|key| key.word()).chain([step.verb.word()]);
             self.words.entry(object.clone()).or_default().extend(words);
             self.features.entry(object).or_default().extend(&features);
         }
+    }
+
+    /// Adds a word for something else that has happened to an object.
+    pub fn mark(&mut self, name: &str, word: &'static str) {
+        self.words.entry(object_of(name).to_owned()).or_default().insert(word);
     }
 
     /// The verbs and options that have acted on an object.

@@ -2,6 +2,9 @@
 
 use crate::history::Step;
 use crate::image::Image;
+use rswarm_control::model::qualify;
+use rswarm_kubernetes::json::Json as _;
+use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -75,6 +78,10 @@ pub enum Event {
     Planned {
         restarted: BTreeSet<String>,
     },
+    /// A dry run has returned an object, which was then written and read.
+    Previewed {
+        difference: Option<String>,
+    },
     BackupStored {
         destination: String,
         volume: String,
@@ -90,6 +97,8 @@ pub struct Spec {
     pub starts_first: bool,
     pub volume: Option<String>,
     pub ports: Vec<u16>,
+    pub networks: Vec<String>,
+    pub is_privileged: bool,
     pub has_route: bool,
     pub has_secret: bool,
     pub is_autoscaled: bool,
@@ -98,6 +107,8 @@ pub struct Spec {
     pub stack: Option<String>,
     /// Changes whenever the spec does.
     pub revision: u64,
+    /// Changes whenever the spec of its tasks does.
+    pub template: u64,
     /// The image of an update that waits for a dependency.
     pub pending: Option<Image>,
 }
@@ -113,12 +124,46 @@ pub struct Snapshot {
     pub problems: Vec<String>,
     /// The image that `kubectl get` shows for each workload.
     pub workloads: BTreeMap<String, Image>,
+    /// The workloads for which it shows that no pod is wanted.
+    pub idle_workloads: BTreeSet<String>,
     /// The nodes whose disks hold each volume's active copy.
     pub volumes: BTreeMap<String, BTreeSet<String>>,
     /// The destination of each volume's backup policy.
     pub backup_destinations: BTreeMap<String, String>,
     /// The objects of the audit records that were added since the last snapshot.
     pub audited: BTreeSet<String>,
+    /// The Services that workloads share.
+    pub fronts: BTreeMap<String, Front>,
+    /// For each Ingress with an allow list, whether a client that is not on it gets through.
+    pub guarded_paths: BTreeMap<String, bool>,
+    /// For each workload with a NetworkPolicy, whether a client can connect to any of its containers.
+    pub isolated_workloads: BTreeMap<String, bool>,
+    /// The keys of each ConfigMap.
+    pub config_keys: BTreeMap<String, BTreeSet<String>>,
+}
+
+impl Snapshot {
+    /// Records a workload as `kubectl get` shows it.
+    pub fn add_workload(&mut self, workload: &Value) {
+        let name = qualify(workload["metadata"]["namespace"].text(), workload["metadata"]["name"].text());
+        if workload["spec"]["replicas"] == 0 {
+            self.idle_workloads.insert(name.clone());
+        }
+        if let Ok(image) = workload["spec"]["template"]["spec"]["containers"][0]["image"].text().parse() {
+            self.workloads.insert(name, image);
+        }
+    }
+}
+
+/// A Service as kubectl shows it, and where it leads.
+#[derive(Clone, Debug)]
+pub struct Front {
+    /// Its cluster IP and its node port.
+    pub addresses: String,
+    /// The workloads that it selects.
+    pub workloads: Vec<String>,
+    /// The images that answer on the node port, and through the Ingress if there is one.
+    pub answers: Vec<BTreeSet<Image>>,
 }
 
 words! {

@@ -48,6 +48,7 @@ kinds! {
         Request::Rebalance { .. },
         Request::EvictTask { .. },
         Request::RemoveService { .. },
+        Request::ChangeNamespace { action: NamespaceAction::Remove, .. },
         Request::ApplySet(..),
         Request::RollbackSet { .. },
         Request::RemoveSet { .. },
@@ -113,7 +114,6 @@ kinds! {
         Request::ChangeSync { action: SyncAction::Prune { .. }, .. },
     }
     exempt "needs an object that nothing uses, so it meets no other feature" {
-        Request::ChangeNamespace { action: NamespaceAction::Remove, .. },
         Request::ReplaceDefaultNetwork { .. },
     }
     exempt "simulated containers stop at once" {

@@ -56,6 +56,7 @@ pub enum Target {
     CronJob,
     Volume,
     Network,
+    Namespace,
     User,
     Node,
     /// No object; the word is the verb's argument, if it has one.
@@ -148,6 +149,13 @@ verbs! {
     KubectlDelete "kubectl-delete": Workload, Editor, Remove, 1, [Kubernetes];
     KubectlDeleteConfig "kubectl-delete-config": Workload, Editor, Other, 3, [Kubernetes, Config];
     KubectlDeleteClaim "kubectl-delete-claim": Workload, Editor, Remove, 2, [Kubernetes, Volume];
+    KubectlAddKey "kubectl-add-key": Workload, Editor, Other, 5, [Kubernetes, Config];
+    KubectlAddVolume "kubectl-add-volume": Cluster, Root, Other, 1, [Kubernetes, Volume];
+    KubectlRoute "kubectl-route": Workload, Editor, Other, 5, [Kubernetes, Ports];
+    KubectlIsolate "kubectl-isolate": Workload, Editor, Other, 4, [Kubernetes, Networks];
+    KubectlUnisolate "kubectl-unisolate": Workload, Editor, Other, 2, [Kubernetes, Networks];
+    KubectlCreateNamespace "kubectl-create-namespace": Namespace, Root, Other, 1, [Kubernetes, Namespace];
+    KubectlDeleteNamespace "kubectl-delete-namespace": Namespace, Root, Remove, 3, [Kubernetes, Namespace];
     KubectlBind "kubectl-bind": User, Admin, Other, 3, [Kubernetes, Roles];
     KubectlUnbind "kubectl-unbind": User, Admin, Other, 2, [Kubernetes, Roles];
     SecretUpdate "secret-update": Secret, Editor, Adjust, 8, [Secret];
@@ -167,6 +175,7 @@ verbs! {
     BackupResume "backup-resume": Volume, Editor, Other, 1, [Backup];
     BackupRm "backup-rm": Volume, Editor, Other, 1, [Backup];
     NetworkCreate "network-create": Network, Editor, Other, 3, [Networks];
+    NetworkCrowd "network-crowd": Network, Editor, Other, 2, [Networks];
     NetworkIsolate "network-isolate": Network, Editor, Other, 1, [Networks];
     NetworkShare "network-share": Network, Admin, Other, 1, [Networks];
     NetworkRm "network-rm": Network, Editor, Other, 2, [Networks];

@@ -77,6 +77,9 @@ fn service(step: &Step, key: Key) -> Value {
         Key::Report => {
             service["x-cron"] = json!({"schedule": SCHEDULE, "at_most_once": step.has(Key::AtMostOnce)})
         }
+        _ if step.has(Key::Job) => {
+            service["deploy"] = json!({"mode": "replicated-job", "restart_policy": {"condition": "on-failure", "max_attempts": 2}})
+        }
         _ => service["restart"] = "on-failure:2".into(),
     }
     service
@@ -117,6 +120,9 @@ fn add_options(step: &Step, web: &mut Value) {
     }
     if step.has(Key::Http) || step.has(Key::Autoscale) {
         web["x-http"] = json!([format!("{}={PORT}", host(&step.service(Key::Web)))]);
+    }
+    if step.has(Key::Privileged) {
+        web["privileged"] = true.into();
     }
     if step.has(Key::Config) {
         web["configs"] = json!(["settings"]);

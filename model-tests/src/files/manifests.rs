@@ -1,14 +1,37 @@
 //! Kubernetes manifests.
 
-use super::{CHECK, PORT, environment};
+use super::{CHECK, PORT, environment, host};
 use crate::history::{Key, Step};
 use crate::image::CONFIG_PREFIX;
-use crate::verb::Role;
-use rswarm_control::model::local_name;
+use crate::verb::{Role, Verb};
+use rswarm_control::model::{local_name, qualify};
 use serde_json::{Value, json};
 
-/// The objects of a step's workloads, in the order in which they are applied.
+/// The name of the Service that workloads share, and of its Ingress.
+pub const FRONT: &str = "front";
+/// The name and path of an Ingress with an allow list, on the host of [`FRONT`].
+pub const GUARDED: &str = "admin";
+/// The key that a second client adds to a ConfigMap.
+pub const EXTRA_KEY: &str = "extra";
+
+/// The objects that a step applies or deletes, in order.
 pub fn manifests(step: &Step) -> Vec<Value> {
+    let name = step.local_name();
+    match step.verb {
+        Verb::KubectlBind | Verb::KubectlUnbind => vec![role_binding(step)],
+        Verb::KubectlExpose => vec![cluster_ip_service(&format!("{name}-internal"), name)],
+        Verb::KubectlAddKey => vec![object("v1", "ConfigMap", name, json!({"data": {EXTRA_KEY: "added"}}))],
+        Verb::KubectlAddVolume => vec![persistent_volume(name)],
+        Verb::KubectlRoute => front(step, name),
+        Verb::KubectlIsolate | Verb::KubectlUnisolate => vec![network_policy(name)],
+        Verb::KubectlCreateNamespace | Verb::KubectlDeleteNamespace => {
+            vec![object("v1", "Namespace", name, json!({}))]
+        }
+        _ => workloads(step),
+    }
+}
+
+fn workloads(step: &Step) -> Vec<Value> {
     let mut objects = Vec::new();
     for key in [Key::Image, Key::Web, Key::Api].into_iter().filter(|key| step.has(*key)) {
         let mut workload = deployment(step, key);
@@ -20,11 +43,45 @@ pub fn manifests(step: &Step) -> Vec<Value> {
     objects
 }
 
-pub fn cluster_ip_service(name: &str, app: &str) -> Value {
+fn cluster_ip_service(name: &str, app: &str) -> Value {
     object("v1", "Service", name, json!({"spec": {"selector": {"app": app}, "ports": [{"port": PORT}]}}))
 }
 
-pub fn role_binding(step: &Step) -> Value {
+/// The guarded path leads to the Service of `kubectl-expose`, which need not exist.
+fn front(step: &Step, app: &str) -> Vec<Value> {
+    let mut service = cluster_ip_service(FRONT, app);
+    service["spec"]["type"] = "NodePort".into();
+    if step.options.get(&Key::Route).is_some_and(|value| !value.is_empty()) {
+        service["spec"]["selector"] = json!({"tier": FRONT});
+    }
+    let mut guarded = ingress(step, GUARDED, &format!("/{GUARDED}"), &format!("{app}-internal"));
+    guarded["metadata"]["annotations"] =
+        json!({"nginx.ingress.kubernetes.io/allowlist-source-range": "10.0.0.0/8"});
+    vec![service, guarded, ingress(step, FRONT, "/", FRONT)]
+}
+
+fn ingress(step: &Step, name: &str, path: &str, service: &str) -> Value {
+    let backend = json!({"service": {"name": service, "port": {"number": PORT}}});
+    let paths = json!([{"path": path, "pathType": "Prefix", "backend": backend}]);
+    let rule = json!({"host": host(&qualify(step.namespace(), FRONT)), "http": {"paths": paths}});
+    object("networking.k8s.io/v1", "Ingress", name, json!({"spec": {"rules": [rule]}}))
+}
+
+fn network_policy(app: &str) -> Value {
+    let spec = json!({"podSelector": {"matchLabels": {"app": app}}});
+    object("networking.k8s.io/v1", "NetworkPolicy", app, json!({"spec": spec}))
+}
+
+fn persistent_volume(name: &str) -> Value {
+    let spec = json!({
+        "accessModes": ["ReadWriteOnce"],
+        "capacity": {"storage": "1Gi"},
+        "hostPath": {"path": format!("/srv/{name}")},
+    });
+    object("v1", "PersistentVolume", name, json!({"spec": spec}))
+}
+
+fn role_binding(step: &Step) -> Value {
     let group = "rbac.authorization.k8s.io";
     let role = if step.get(Key::Role) >= Some(Role::Editor) { "edit" } else { "view" };
     let fields = json!({
@@ -36,7 +93,7 @@ pub fn role_binding(step: &Step) -> Value {
 
 fn deployment(step: &Step, key: Key) -> Value {
     let service = step.service(key);
-    let labels = json!({"app": local_name(&service)});
+    let labels = json!({"app": local_name(&service), "tier": FRONT});
     let container = json!({
         "name": "app",
         "image": step.image(key).map(|image| image.to_string()),
@@ -64,6 +121,12 @@ fn add_options(step: &Step, name: &str, workload: &mut Value) -> Vec<Value> {
         service["spec"]["ports"] = json!([{"port": port, "targetPort": PORT}]);
         others.push(service);
     }
+    if step.has(Key::Route) {
+        others.extend(front(step, name));
+    }
+    if step.has(Key::Isolated) {
+        others.push(network_policy(name));
+    }
 
     let mut volumes = Vec::new();
     let mut mounts = Vec::new();
@@ -74,6 +137,8 @@ fn add_options(step: &Step, name: &str, workload: &mut Value) -> Vec<Value> {
             name,
             json!({"data": {"text": format!("{CONFIG_PREFIX}{text}")}}),
         ));
+    }
+    if step.has(Key::Config) || step.has(Key::OtherConfig) {
         volumes.push(json!({"name": "settings", "configMap": {"name": name}}));
         mounts.push(json!({"name": "settings", "mountPath": "/settings"}));
     }
@@ -90,6 +155,9 @@ fn add_options(step: &Step, name: &str, workload: &mut Value) -> Vec<Value> {
     if !volumes.is_empty() {
         pod["volumes"] = volumes.into();
         pod["containers"][0]["volumeMounts"] = mounts.into();
+    }
+    if step.has(Key::Privileged) {
+        pod["containers"][0]["securityContext"] = json!({"privileged": true});
     }
     if step.has(Key::ServiceLinks) {
         pod["enableServiceLinks"] = true.into();

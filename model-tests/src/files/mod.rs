@@ -6,7 +6,7 @@ mod manifests;
 
 pub use compose::{COMPOSE_FILE, backup_destination, project};
 pub use docker::{service_spec, volume};
-pub use manifests::{cluster_ip_service, manifests, role_binding};
+pub use manifests::{EXTRA_KEY, FRONT, GUARDED, manifests};
 
 use crate::image::PRIVATE_VALUE;
 

@@ -3,7 +3,7 @@
 
 mod options;
 
-use crate::history::{Key, SECRET, SYNC, Step, TEAM, WORKERS};
+use crate::history::{Key, SECRET, SYNC, Step, TEAM, TRIAL, WORKERS};
 use crate::image::Behavior;
 use crate::meetings::pairs_of;
 use crate::observation::Spec;
@@ -16,17 +16,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const FRONT_ENDS: [Feature; 5] =
     [Feature::Native, Feature::Docker, Feature::Compose, Feature::Sync, Feature::Kubernetes];
-const THEMES: [&[Feature]; 10] = {
+const THEMES: [&[Feature]; 13] = {
     use Feature::*;
     [
         &[],
         &[],
         &[],
         &[Canary, Rollback, Native],
-        &[Canary, Rollback, Secret],
+        &[Canary, Rollback, Secret, Compose, Native],
         &[Migration, Cron, Ports],
         &[Kubernetes, Native, Volume],
         &[Kubernetes, Config, Ports, Roles],
+        &[Kubernetes, Config, Networks],
+        &[Kubernetes, Namespace, Volume],
+        &[Docker, Networks],
         &[Backup, Restore, Cron],
         &[Compose, Rollback, Secret, Volume],
     ]
@@ -34,7 +37,7 @@ const THEMES: [&[Feature]; 10] = {
 const USERS: [Role; 4] = [Role::Viewer, Role::Operator, Role::Editor, Role::Admin];
 const DEFECTS: [Behavior; 5] =
     [Behavior::Crash, Behavior::Crash, Behavior::Unhealthy, Behavior::Errors, Behavior::Late];
-const NETWORKS: [&str; 5] = ["net", "net", "net", "host", "shop_default"];
+const NETWORKS: [&str; 5] = ["net", "net", "host", "host", "shop_default"];
 
 pub struct Generator {
     random: StdRng,
@@ -65,15 +68,19 @@ impl Generator {
             is_supported(*verb) && verb.facts().features.iter().all(|feature| features.contains(feature))
         };
         let verbs: Vec<_> = Verb::ALL.iter().copied().filter(is_enabled).collect();
+        let namespaces: &[&str] =
+            if verbs.contains(&Verb::KubectlCreateNamespace) && !features.contains(&Feature::Sync) {
+                &[DEFAULT_NAMESPACE, TEAM, TRIAL]
+            } else if features.contains(&Feature::Namespace) {
+                &[DEFAULT_NAMESPACE, TEAM, TEAM]
+            } else {
+                &[DEFAULT_NAMESPACE]
+            };
         Self {
             favorites: verbs.sample(&mut random, verbs.len().div_ceil(6)).copied().collect(),
             verbs,
             defect: *DEFECTS.choose(&mut random).expect("there are some"),
-            namespace: if features.contains(&Feature::Namespace) && random.random_bool(0.6) {
-                TEAM
-            } else {
-                DEFAULT_NAMESPACE
-            },
+            namespace: namespaces.choose(&mut random).expect("there are some"),
             owns_secrets: random.random_bool(0.4),
             random,
             features,
@@ -91,10 +98,13 @@ impl Generator {
             previous => {
                 let follow_up =
                     previous.as_ref().and_then(follow_up).filter(|verb| self.verbs.contains(verb));
+                let needs_namespace = self.namespace == TRIAL
+                    && previous.as_ref().is_none_or(|step| step.verb == Verb::KubectlDeleteNamespace);
                 let needs_sync = previous.is_none_or(|step| step.verb == Verb::SyncRm)
                     && self.verbs.contains(&Verb::SyncAdd);
                 let verb = match follow_up {
                     _ if needs_sync => Verb::SyncAdd,
+                    _ if needs_namespace => Verb::KubectlCreateNamespace,
                     Some(verb) if self.chance(0.4) => verb,
                     _ => self.verb(services),
                 };
@@ -112,7 +122,9 @@ impl Generator {
 
     fn verb(&mut self, services: &[(&String, &Spec)]) -> Verb {
         let has_canary = services.iter().any(|(_, spec)| spec.has_canary);
-        let has_volume = services.iter().any(|(_, spec)| spec.volume.is_some());
+        let volumes: Vec<_> = services.iter().filter_map(|(_, spec)| spec.volume.as_ref()).collect();
+        let has_volume = !volumes.is_empty();
+        let shares_volume = BTreeSet::from_iter(&volumes).len() < volumes.len();
         let weight = |verb: &Verb| {
             let facts = verb.facts();
             let is_promising = match facts.target {
@@ -120,8 +132,10 @@ impl Generator {
                     return facts.weight * 100;
                 }
                 Target::Cluster | Target::Network => true,
+                Target::Namespace => self.namespace == TRIAL,
                 _ if services.is_empty() => creates(*verb),
                 Target::Volume => has_volume,
+                _ if *verb == Verb::KubectlDeleteClaim && shares_volume => return facts.weight * 150,
                 _ => *verb != Verb::ServicePromote || has_canary,
             };
             let bonus = if self.favorites.contains(verb) { 10 } else { 0 };
@@ -145,6 +159,7 @@ impl Generator {
                 let volumes: Vec<_> = services.iter().filter_map(|(_, spec)| spec.volume.clone()).collect();
                 return volumes.choose(&mut self.random).cloned().unwrap_or_else(|| "shop_data".into());
             }
+            Target::Namespace => return TRIAL.into(),
             Target::User => return self.pick(&USERS).to_string(),
             Target::Node => return self.pick(&[WORKERS[0], WORKERS[0], WORKERS[1], WORKERS[2]]).into(),
             Target::Cluster => return self.argument(verb).into(),
@@ -183,6 +198,7 @@ impl Generator {
             Verb::Wait => &["1", "1", "3", "3", "10", "10", "30", "70", "130", "660"],
             Verb::Clock => &["-3600", "-150", "0", "0", "150", "3600"],
             Verb::Load => &["0", "0", "1", "5", "20"],
+            Verb::KubectlAddVolume => &["disk"],
             Verb::Quota => &["2", "5", "20"],
             Verb::HistoryLimit => &["1", "5"],
             _ => &["now"],
@@ -229,7 +245,7 @@ fn choose_features(seed: u64, random: &mut StdRng) -> BTreeSet<Feature> {
     features
 }
 
-/// A verb that is accepted only soon after such a step.
+/// A verb that is accepted, or is of interest, only soon after such a step.
 fn follow_up(step: &Step) -> Option<Verb> {
     match step.verb {
         Verb::ServiceRestart if step.has(Key::Detach) => Some(Verb::ServicePause),
@@ -241,6 +257,9 @@ fn follow_up(step: &Step) -> Option<Verb> {
         Verb::SecretRm => Some(Verb::SecretCreate),
         Verb::CronSuspend => Some(Verb::CronResume),
         Verb::BackupSuspend => Some(Verb::BackupResume),
+        Verb::BackupSet => Some(Verb::ClusterBackup),
+        Verb::ServiceRollback => Some(Verb::ServiceRestart),
+        Verb::Restore => Some(Verb::BackupRun),
         Verb::NodeActivate => Some(Verb::ServiceRebalance),
         _ => None,
     }

@@ -39,7 +39,7 @@ impl Generator {
                 Key::Image | Key::Web => 0.95,
                 Key::Migrate => 0.6,
                 Key::Api | Key::Report | Key::Secret | Key::Config | Key::Port | Key::ApiPort => 0.25,
-                Key::Global => 0.01,
+                Key::Global | Key::Job => 0.01,
                 _ if is_side_edit => 0.15,
                 _ => 0.04,
             };
@@ -47,6 +47,7 @@ impl Generator {
                 Key::Image | Key::Web => 1.0,
                 Key::Migrate => 0.95,
                 Key::AutoRollback | Key::Idle | Key::AtMostOnce | Key::Network => 0.4,
+                Key::Route | Key::Isolated | Key::Privileged | Key::OtherConfig | Key::Job => 0.25,
                 Key::Global | Key::Volume => 0.6,
                 Key::Replicas | Key::Http => 0.7,
                 _ if key.feature().is_some() => 0.8,
@@ -68,6 +69,8 @@ impl Generator {
         // Options that would have no effect must not count as meetings.
         for (key, is_void) in [
             (Key::Backup, !file.contains_key(&Key::Volume)),
+            (Key::Job, !file.contains_key(&Key::Migrate)),
+            (Key::Config, file.contains_key(&Key::OtherConfig)),
             (Key::ApiPort, !file.contains_key(&Key::Api)),
             (Key::Autoscale, file.contains_key(&Key::Global)),
             (Key::Idle, !file.contains_key(&Key::Autoscale) || file.contains_key(&Key::Global)),
@@ -99,7 +102,8 @@ impl Generator {
             Key::Autoscale => self.pick(&[2, 3]).to_string(),
             Key::Network => self.pick(&NETWORKS).into(),
             Key::Secret if self.owns_secrets => self.version(0.0, &[]),
-            Key::Volume if self.chance(0.3) => "other".into(),
+            Key::Volume if self.chance(0.5) => "other".into(),
+            Key::Route if self.chance(0.5) => "all".into(),
             Key::Deadline => "20".into(),
             Key::Role => self.pick(&[Role::Viewer, Role::Editor]).to_string(),
             Key::As => self.pick(&USERS).to_string(),
@@ -110,6 +114,11 @@ impl Generator {
             | Key::Secret
             | Key::Volume
             | Key::ServiceLinks
+            | Key::Route
+            | Key::Isolated
+            | Key::OtherConfig
+            | Key::Privileged
+            | Key::Job
             | Key::Prune
             | Key::Lost
             | Key::ApiAfterWeb
@@ -139,10 +148,20 @@ fn file_options(verb: Verb) -> &'static [Key] {
         Verb::DockerCreate => {
             &[Image, Replicas, Global, StartFirst, AutoRollback, Port, Secret, Volume, Network]
         }
-        Verb::KubectlApply | Verb::HelmUpgrade => {
-            &[Image, Replicas, Global, Port, Config, Volume, ServiceLinks]
-        }
-        Verb::Apply => &[Web, Api, Replicas, Global, Port, Config, Volume],
+        Verb::KubectlApply | Verb::HelmUpgrade => &[
+            Image,
+            Replicas,
+            Global,
+            Port,
+            Config,
+            OtherConfig,
+            Volume,
+            ServiceLinks,
+            Route,
+            Isolated,
+            Privileged,
+        ],
+        Verb::Apply => &[Web, Api, Replicas, Global, Port, Config, Volume, Route, Isolated, Privileged],
         _ => &[
             Web,
             Api,
@@ -164,6 +183,8 @@ fn file_options(verb: Verb) -> &'static [Key] {
             Idle,
             AtMostOnce,
             ApiAfterWeb,
+            Job,
+            Privileged,
             Network,
         ],
     }
@@ -184,6 +205,7 @@ fn command_options(step: &Step) -> Vec<(Key, f64)> {
         Verb::VolumeMove => vec![(Key::To, 1.0)],
         Verb::BackupSet => vec![(Key::Backup, 1.0)],
         Verb::RoleGrant | Verb::RoleRevoke | Verb::KubectlBind => vec![(Key::Role, 1.0)],
+        Verb::KubectlRoute => vec![(Key::Route, 1.0)],
         Verb::Restore => vec![(Key::Lost, 0.4)],
         Verb::Read => vec![(Key::As, 1.0)],
         _ => Vec::new(),
@@ -192,8 +214,9 @@ fn command_options(step: &Step) -> Vec<(Key, f64)> {
     if step.verb.waits() {
         options.push((Key::Detach, 0.3));
     }
-    let has_dry_run = matches!(facts.target, Target::Stack | Target::Service | Target::Secret)
-        && !facts.features.contains(&Feature::Docker);
+    let has_dry_run =
+        matches!(facts.target, Target::Stack | Target::Service | Target::Secret | Target::Workload)
+            && !facts.features.contains(&Feature::Docker);
     if step.verb.waits() && has_dry_run && !step.uses_sync() {
         options.push((Key::DryRun, 0.15));
     }

@@ -1,10 +1,10 @@
 //! Authority: roles decide who changes and reads what, and changes are audited.
 
 use super::Oracle;
-use crate::history::{Key, Step, TEAM};
+use crate::history::{Key, Step, TEAM, TRIAL};
 use crate::image::{PRIVATE_VALUE, SECRET_PREFIX};
 use crate::law::{Cause, Law};
-use crate::observation::{Exit, Reply, Snapshot};
+use crate::observation::{Exit, Reply, Snapshot, Spec};
 use crate::verb::{Role, Verb};
 
 impl Oracle {
@@ -39,7 +39,8 @@ impl Oracle {
             self.check(Law::NeedsRole, &step.target, cause, !reply.is_accepted(), message);
         } else {
             // The network `host` may be the host's, which needs more (host-access.md).
-            let is_host_access = reply.text.contains("`network=host`");
+            let is_host_access = reply.text.contains("`network=host`")
+                || self.has_host_access && reply.text.contains("host access");
             self.check(
                 Law::RoleSuffices,
                 &step.target,
@@ -47,6 +48,33 @@ impl Oracle {
                 reply.exit != Exit::Denied || is_host_access,
                 message,
             );
+        }
+    }
+
+    pub(super) fn record_approvals(&mut self, step: &Step) {
+        self.has_host_access |= step.has(Key::Privileged) || step.verb == Verb::KubectlAddVolume;
+        for (service, image) in step.requested_images().into_iter().filter(|_| step.user() == Role::Root) {
+            self.approved_images.insert(image);
+            self.approved_services.extend(step.has(Key::Privileged).then_some(service));
+        }
+    }
+
+    pub(super) fn check_host_access(&mut self, service: &str, spec: &Spec) {
+        if spec.is_privileged {
+            let holds =
+                self.approved_services.contains(service) && self.approved_images.contains(&spec.image);
+            self.check_service(Law::HostAccess, service, holds, || {
+                format!("is privileged with {}", spec.image)
+            });
+        }
+    }
+
+    pub(super) fn check_policies(&mut self, step: &Step, snapshot: &Snapshot) {
+        for (ingress, is_open) in &snapshot.guarded_paths {
+            self.check_state(Law::AllowList, ingress, step, !is_open, || "serves everyone".into());
+        }
+        for (workload, is_open) in &snapshot.isolated_workloads {
+            self.check_state(Law::Isolated, workload, step, !is_open, || "accepts connections".into());
         }
     }
 
@@ -78,6 +106,9 @@ impl Oracle {
     /// The role of a step's user where the step acts. Bindings only add to what was granted.
     fn role(&self, step: &Step) -> Role {
         let user = step.user();
+        if user != Role::Root && step.namespace() == TRIAL {
+            return Role::Nobody;
+        }
         if user != Role::Root && step.namespace() == TEAM {
             return if user == Role::Admin { user } else { Role::Nobody };
         }

@@ -6,8 +6,9 @@ use crate::history::{Key, Step};
 use crate::image::{Behavior, Image};
 use crate::law::{Cause, Law};
 use crate::meetings::object_of;
-use crate::observation::Spec;
+use crate::observation::{Snapshot, Spec};
 use crate::verb::Verb;
+use std::collections::BTreeSet;
 
 /// Whether a service's policy lets its last container stop before another one answers.
 pub(super) fn allows_gap(spec: &Spec) -> bool {
@@ -48,7 +49,8 @@ impl Oracle {
         // Containers that are only being added are no spares, and a change of mode recreates the service.
         let has_spares = old.is_some_and(|old| {
             (new.starts_first
-                || old.replicas >= new.replicas && (!old.starts_first || record.answers.len() > 1))
+                || record.answers.len() > 1
+                || old.replicas >= new.replicas && !old.starts_first)
                 && old.replicas.is_some() == new.replicas.is_some()
         });
         record.may_have_gap |= allows_gap(new) || !has_spares;
@@ -82,6 +84,19 @@ impl Oracle {
         let is_early = is_failing && !web.answers.is_empty() && old.ports.is_empty() && old.volume.is_none();
         let holds = if is_declared { !self.record(service).is_handmade } else { !is_early };
         self.check(Law::RemovesLast, service, Cause::Sync, holds, || format!("{service} is removed"));
+    }
+
+    pub(super) fn check_routes(&mut self, step: &Step, snapshot: &Snapshot) {
+        for (name, front) in &snapshot.fronts {
+            let expected: BTreeSet<_> =
+                front.workloads.iter().flat_map(|workload| self.record(workload).answers.clone()).collect();
+            let wrong = front.answers.iter().find(|images| **images != expected);
+            self.check_state(Law::Routes, name, step, wrong.is_none(), || {
+                let list =
+                    |images: &BTreeSet<Image>| Vec::from_iter(images.iter().map(Image::to_string)).join(" ");
+                format!("leads to [{}] instead of [{}]", wrong.map(list).unwrap_or_default(), list(&expected))
+            });
+        }
     }
 
     pub(super) fn check_keeps_answering(&mut self, service: &str, images: Vec<Image>) {

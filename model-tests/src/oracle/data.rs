@@ -1,17 +1,24 @@
 //! Data: containers find their rows, and backups stay worth having.
 
 use super::Oracle;
-use crate::history::Step;
+use crate::history::{Key, Step};
 use crate::law::{Cause, Law};
 use crate::observation::{Container, Reply, Snapshot, Spec};
 use crate::verb::Verb;
 use std::collections::BTreeSet;
+use std::time::Duration;
+
+const MOVE_TIME: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(super) struct Volumes {
     /// The volumes that have a backup outside the cluster.
     pub off_site: BTreeSet<String>,
-    mounted: BTreeSet<String>,
+    pub mounted: BTreeSet<String>,
+    /// The volumes whose deletion is pending.
+    terminating: BTreeSet<String>,
+    /// Until when a move that nobody has waited for may restart containers.
+    pub moving_until: Duration,
     /// The volumes that have had several tasks, and so may have a copy on each node (storage.md).
     pub per_node: BTreeSet<String>,
     /// Whether the cluster was restored, and no user has asked for backups since.
@@ -19,8 +26,10 @@ pub(super) struct Volumes {
 }
 
 impl Volumes {
-    pub(super) fn record_request(&mut self, step: &Step) {
+    pub(super) fn record_request(&mut self, step: &Step, now: Duration) {
         match step.verb {
+            Verb::KubectlDeleteClaim => drop(self.terminating.insert(format!("{}-data", step.target))),
+            Verb::VolumeMove if step.has(Key::Detach) => self.moving_until = now + MOVE_TIME,
             Verb::Restore => self.are_backups_held = true,
             Verb::BackupSet | Verb::BackupResume | Verb::Up | Verb::StackDeploy | Verb::StackRollback => {
                 self.are_backups_held = false
@@ -63,6 +72,8 @@ impl Oracle {
     }
 
     pub(super) fn check_deletion(&mut self, volume: &str) {
+        self.volumes.terminating.remove(volume);
+        self.volumes.mounted.remove(volume);
         let is_unused = self.services().all(|(_, spec)| spec.volume.as_deref() != Some(volume));
         self.check(Law::FindsRows, volume, Cause::Command(Verb::KubectlDeleteClaim), is_unused, || {
             format!("{volume} is deleted, although a service mounts it")
@@ -97,7 +108,7 @@ impl Oracle {
     }
 
     pub(super) fn check_missing_rows(&mut self, volume: &str, is_reported: bool) {
-        if self.volumes.per_node.contains(volume) {
+        if self.volumes.per_node.contains(volume) || self.volumes.terminating.remove(volume) {
             return;
         }
         // If the disks are gone and no backup has the volume, nothing can know that it had rows.

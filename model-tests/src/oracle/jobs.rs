@@ -15,8 +15,9 @@ impl Oracle {
         }
         let Some(image) = step.image(Key::Migrate) else { return };
         let service = step.service(Key::Migrate);
-        let definition =
-            |step: &Step| (step.verb, step.image(Key::Migrate), step.options.get(&Key::Secret).cloned());
+        let definition = |step: &Step| {
+            (step.verb, step.has(Key::Job), step.image(Key::Migrate), step.options.get(&Key::Secret).cloned())
+        };
         let record = self.record(&service);
         let is_same = record.declaration.as_ref().map(definition) == Some(definition(step));
         let has_secret = record.spec.as_ref().is_some_and(|spec| spec.has_secret);

@@ -2,7 +2,7 @@
 
 use crate::history::Step;
 use crate::image::Image;
-use crate::law::Cause;
+use crate::law::{Cause, Law};
 use crate::observation::Spec;
 use crate::verb::Role;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,6 +14,8 @@ pub(super) struct Ledger {
     pub services: BTreeMap<String, Record>,
     /// The one-shot programs that have completed, with their services.
     pub completed: BTreeSet<(String, Image)>,
+    /// The lasting violations that have been reported, with their objects.
+    pub broken: BTreeSet<(Law, String)>,
     /// The nodes that are drained.
     pub drained: BTreeSet<String>,
     pub paused: BTreeSet<String>,
@@ -43,6 +45,8 @@ pub(super) struct Record {
     pub is_disputed: bool,
     pub answers: Vec<Image>,
     pub has_answered: bool,
+    /// Until when a changed ConfigMap may start a rollout.
+    pub deferred_until: Duration,
     /// Since when nothing answers.
     pub silent_since: Duration,
     /// Whether anything since the last complete rollout allows a gap in the answers.

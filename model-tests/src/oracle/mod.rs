@@ -11,19 +11,26 @@ mod releases;
 mod scope;
 mod truth;
 
+use crate::files::{FRONT, GUARDED};
 use crate::history::{Key, SECRET, Step};
 use crate::image::Image;
+use crate::known::KnownFailure;
 use crate::law::{Cause, Law, Verdicts, Violation};
 use crate::meetings::Meetings;
 use crate::observation::{Event, Exit, Reply, Snapshot, Spec};
-use crate::verb::{Target, Verb};
+use crate::verb::{Feature, Target, Verb};
 use ledger::{Ledger, Record};
-use rswarm_control::model::namespace_of;
+use rswarm_control::model::{local_name, namespace_of, qualify};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// How long a cluster may take to recover once its machines are back.
 const RECOVERY_TIME: Duration = Duration::from_secs(30);
+
+/// The word for a workload whose service something other than a write of manifests has removed or created.
+const BYPASSED_MANIFEST: &str = "bypassed-manifest";
+/// How long the rollout of a changed ConfigMap may wait for other writes.
+const DEFERRAL_TIME: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub struct Oracle {
@@ -41,6 +48,18 @@ pub struct Oracle {
     ever_completed: BTreeSet<(String, Image)>,
     /// The scheduled runs that must not start again.
     unique_runs: BTreeSet<String>,
+    /// The images that root has asked for.
+    approved_images: BTreeSet<Image>,
+    /// The services for which root has asked for privileges.
+    approved_services: BTreeSet<String>,
+    /// Whether any file has asked for access to a host.
+    has_host_access: bool,
+    /// Whether a Service has been shared by workloads.
+    has_front: bool,
+    /// Whether a service has asked for more addresses than its network has.
+    is_crowded: bool,
+    /// The cluster after the previous step.
+    previous: Snapshot,
     machines: recovery::Machines,
     volumes: data::Volumes,
     command: Command,
@@ -99,6 +118,16 @@ impl Oracle {
             has_fault: self.has_fault(),
             ..Command::default()
         };
+        self.has_front |= step.has(Key::Route) || step.verb == Verb::KubectlRoute;
+        if step.verb == Verb::KubectlAddKey
+            || step.uses_kubectl() && step.has(Key::Config) && !reply.is_accepted()
+        {
+            let until = self.now + DEFERRAL_TIME;
+            let record = self.record(&step.target);
+            record.deferred_until = until;
+            record.is_at_rest = false;
+        }
+        self.record_approvals(step);
         self.check_role(step, reply);
         if reply.is_accepted() {
             self.record_request(step);
@@ -128,6 +157,15 @@ impl Oracle {
         self.check_result(step, reply, snapshot);
         self.check_views(snapshot);
         self.check_backup_places(step, reply, snapshot);
+        self.check_kept_fields(step, snapshot);
+        self.check_routes(step, snapshot);
+        self.check_policies(step, snapshot);
+        for workload in snapshot.workloads.keys().filter(|_| step.uses_kubectl()) {
+            if self.ledger.services.get(workload).is_some_and(|record| record.is_handmade) {
+                self.meetings.mark(workload, BYPASSED_MANIFEST);
+            }
+        }
+        self.previous = snapshot.clone();
         self.succeeded = (reply.exit == Exit::Ok && !step.has(Key::Detach)).then(|| step.declaration());
     }
 
@@ -142,9 +180,18 @@ impl Oracle {
     ) {
         *self.verdicts.applied.entry(law).or_default() += 1;
         if !holds {
-            let words = self.meetings.words_of(object);
+            let mut words = self.meetings.words_of(object);
+            if [FRONT, GUARDED].contains(&local_name(object)) {
+                let workloads =
+                    [Key::Web.word(), Key::Api.word(), FRONT].map(|name| qualify(namespace_of(object), name));
+                words.extend(workloads.iter().flat_map(|workload| self.meetings.words_of(workload)));
+            }
             let step = self.steps.saturating_sub(1);
-            self.verdicts.violations.push(Violation { law, cause, words, step, message: message() });
+            let violation = Violation { law, cause, words, step, message: message() };
+            if let Some(known) = KnownFailure::find(&violation) {
+                self.meetings.mark(object, known.id);
+            }
+            self.verdicts.violations.push(violation);
         }
     }
 
@@ -152,6 +199,25 @@ impl Oracle {
     fn check_service(&mut self, law: Law, service: &str, holds: bool, message: impl FnOnce() -> String) {
         let cause = self.record(service).cause;
         self.check(law, service, cause, holds, || format!("{service} {}", message()));
+    }
+
+    /// Like [`Self::check`], for a condition that lasts: only the step that has brought it about counts.
+    fn check_state(
+        &mut self,
+        law: Law,
+        object: &str,
+        step: &Step,
+        holds: bool,
+        message: impl FnOnce() -> String,
+    ) {
+        let key = (law, object.to_owned());
+        let is_new = !holds && !self.ledger.broken.contains(&key);
+        if holds {
+            self.ledger.broken.remove(&key);
+        } else {
+            self.ledger.broken.insert(key);
+        }
+        self.check(law, object, Cause::Command(step.verb), !is_new, || format!("{object} {}", message()));
     }
 
     fn record(&mut self, service: &str) -> &mut Record {
@@ -186,10 +252,11 @@ impl Oracle {
         if step.verb == Verb::SecretUpdate && step.local_name() != SECRET {
             self.own_secrets.extend(step.get::<u32>(Key::Value));
         }
+        self.is_crowded |= step.verb == Verb::NetworkCrowd;
         self.record_roles(step);
         self.record_machines(step);
         self.record_allowed_gaps(step);
-        self.volumes.record_request(step);
+        self.volumes.record_request(step, self.now);
     }
 
     /// With `request`, the first change of each service is that request's doing.
@@ -217,6 +284,7 @@ impl Oracle {
                 Event::BackupStored { volume, destination } => self.check_stored_backup(volume, &destination),
                 Event::DeletedRows { volume } => self.check_deleted_rows(&volume),
                 Event::VolumeDeleted { volume } => self.check_deletion(&volume),
+                Event::Previewed { difference } => self.check_preview(difference),
                 Event::Planned { restarted } => self.command.planned = Some(restarted),
             }
         }
@@ -224,11 +292,22 @@ impl Oracle {
 
     fn on_change(&mut self, request: Option<&Step>, service: &str, new: Option<Spec>) {
         let old = std::mem::replace(&mut self.record(service).spec, new.clone());
+        let is_deferred =
+            !self.command.named.contains(service) && self.ledger.services[service].deferred_until > self.now;
         // A waiting update is canceled when what it waits for changes (stacks.md).
         let has_pending = new.as_ref().is_some_and(|spec| spec.pending.is_some());
         let identity = |spec: &Spec| (spec.revision, spec.pending.filter(|_| has_pending));
-        let is_new_spec = old.as_ref().map(identity) != new.as_ref().map(identity);
-        let request = request.filter(|_| is_new_spec && self.command.changed.insert(service.to_owned()));
+        // A shared Service is stored with all the workloads that it selects.
+        let is_rerouted = self.has_front
+            && !self.command.named.contains(service)
+            && old
+                .as_ref()
+                .zip(new.as_ref())
+                .is_some_and(|(old, new)| old.template == new.template && old.replicas == new.replicas);
+        let is_new_spec = old.as_ref().map(identity) != new.as_ref().map(identity) && !is_rerouted;
+
+        let request = request
+            .filter(|_| is_new_spec && !is_deferred && self.command.changed.insert(service.to_owned()));
         if is_new_spec {
             self.command.touched.insert(service.to_owned());
         }
@@ -236,6 +315,15 @@ impl Oracle {
             self.record(service).cause = Cause::Command(step.verb);
         } else if is_new_spec && self.synced_stacks.iter().any(|stack| service.starts_with(stack)) {
             self.record(service).cause = Cause::Sync;
+        }
+        let is_of_manifests = |step: &Step| {
+            step.verb.facts().features.contains(&Feature::Kubernetes) || step.verb == Verb::StackRm
+        };
+        if old.is_some() != new.is_some()
+            && self.previous.workloads.contains_key(service)
+            && request.map_or(new.is_none(), |step| !is_of_manifests(step))
+        {
+            self.meetings.mark(service, BYPASSED_MANIFEST);
         }
         self.record(service).is_at_rest = false;
         match new {
@@ -245,6 +333,10 @@ impl Oracle {
                     self.command.created.insert(service.to_owned());
                 }
                 self.record_mount(request, service, old.as_ref(), &new);
+                self.check_host_access(service, &new);
+                if let Some((step, old)) = request.zip(old.as_ref()) {
+                    self.check_kept_settings(step, old, &new);
+                }
                 self.record_policy(service, old.as_ref(), &new);
                 self.check_version_change(request, service, old.as_ref(), &new);
                 self.record_serving(service);
@@ -278,9 +370,17 @@ impl Oracle {
         };
         let is_named = |(name, spec): &(&String, &Spec)| match step.verb.facts().target {
             _ if step.uses_sync() => self.synced_stacks.iter().any(|stack| is_in(stack, name, spec)),
+            // A claim that nothing has used binds a new PersistentVolume (kubernetes.md).
+            _ if step.verb == Verb::KubectlAddVolume => {
+                spec.replicas == Some(0)
+                    && spec.volume.as_ref().is_some_and(|volume| {
+                        *volume != step.target && !self.volumes.mounted.contains(volume)
+                    })
+            }
             Target::Stack => is_in(&step.target, name, spec),
             Target::Service | Target::Workload => **name == step.target,
             Target::Secret => spec.has_secret && namespace_of(name) == step.namespace(),
+            Target::Namespace => namespace_of(name) == step.target,
             Target::CronJob => name.starts_with(&step.target),
             Target::Volume => spec.volume.as_ref() == Some(&step.target),
             Target::Sync | Target::Network | Target::User | Target::Node | Target::Cluster => false,

@@ -1,16 +1,19 @@
 //! Scope: a request changes only what it names, and repeating a declaration changes nothing.
 
 use super::Oracle;
+use crate::files::EXTRA_KEY;
 use crate::history::{Key, Step};
 use crate::law::{Cause, Law};
-use crate::observation::{Exit, Reply};
+use crate::observation::{Exit, Reply, Snapshot, Spec};
 use crate::verb::Verb;
 
 impl Oracle {
     pub(super) fn check_only_named(&mut self, step: &Step, reply: &Reply) {
         // These send one request for each object, and may fail halfway.
-        let is_partial =
-            matches!(step.verb, Verb::KubectlApply | Verb::HelmUpgrade | Verb::KubectlDeleteClaim);
+        let is_partial = matches!(
+            step.verb,
+            Verb::KubectlApply | Verb::HelmUpgrade | Verb::KubectlDeleteClaim | Verb::KubectlRoute
+        );
         for service in self.command.changed.clone() {
             let is_allowed = self.command.named.contains(&service) && (reply.is_accepted() || is_partial);
             let change = match self.record(&service).spec.is_some() {
@@ -21,6 +24,42 @@ impl Oracle {
             self.check_service(Law::OnlyNamed, &service, is_allowed, || {
                 format!("{change}; the command is {}", reply.exit)
             });
+        }
+    }
+
+    pub(super) fn check_kept_settings(&mut self, step: &Step, old: &Spec, new: &Spec) {
+        if matches!(
+            step.verb,
+            Verb::ServiceUpdate | Verb::DockerUpdate | Verb::ServiceRestart | Verb::ServiceScale
+        ) {
+            let holds = old.ports == new.ports
+                && old.networks == new.networks
+                && old.volume == new.volume
+                && old.has_route == new.has_route
+                && old.is_privileged == new.is_privileged;
+            self.check_service(Law::KeepsSettings, &step.target, holds, || {
+                format!("has {new:?} instead of {old:?}")
+            });
+        }
+    }
+
+    pub(super) fn check_kept_fields(&mut self, step: &Step, snapshot: &Snapshot) {
+        let cause = Cause::Command(step.verb);
+        let has_key = |snapshot: &Snapshot| Some(snapshot.config_keys.get(&step.target)?.contains(EXTRA_KEY));
+        if step.uses_kubectl()
+            && has_key(&self.previous) == Some(true)
+            && let Some(holds) = has_key(snapshot)
+        {
+            self.check(Law::KeepsFields, &step.target, cause, holds, || {
+                "the ConfigMap has lost another client's key".into()
+            });
+        }
+        for (name, front) in snapshot.fronts.iter().filter(|_| step.verb != Verb::Restore) {
+            if let Some(old) = self.previous.fronts.get(name).map(|old| old.addresses.clone()) {
+                self.check(Law::KeepsAddresses, name, cause, old == front.addresses, || {
+                    format!("{name} has {} instead of {old}", front.addresses)
+                });
+            }
         }
     }
 

@@ -9,6 +9,7 @@ use crate::law::{Cause, Law};
 use crate::meetings::object_of;
 use crate::observation::{Exit, Reply, Snapshot, Spec};
 use crate::verb::{Effect, Verb};
+use rswarm_control::model::local_name;
 use std::time::Duration;
 
 /// How long a service may not answer before `status` has to name it.
@@ -23,7 +24,7 @@ impl Oracle {
         }
         match reply.exit {
             Exit::Ok => self.check_success(step, reply, snapshot),
-            Exit::Failed => self.check_failure(step, reply),
+            Exit::Failed => self.check_failure(step, reply, snapshot),
             Exit::Denied | Exit::Rejected => {}
         }
     }
@@ -102,7 +103,8 @@ impl Oracle {
     ) -> Option<String> {
         let record = self.ledger.services.get(service);
         let Some((record, spec)) = record.and_then(|record| Some((record, record.spec.as_ref()?))) else {
-            return Some("does not exist".into());
+            let wants_none = step.uses_kubectl() && snapshot.idle_workloads.contains(service);
+            return (!wants_none).then(|| "does not exist".into());
         };
         if !image.is_server() {
             let is_done = image.program == Program::Report
@@ -144,12 +146,16 @@ impl Oracle {
 
     fn record_success(&mut self, step: &Step, service: &str, snapshot: &Snapshot) {
         let has_all_nodes = self.has_all_nodes();
+        let is_moving = self.now < self.volumes.moving_until;
         let was_resting = self.command.resting.contains(service);
         let record = self.record(service);
         let Some(spec) = record.spec.clone() else { return };
         let containers = || snapshot.containers.iter().filter(|container| container.service == service);
-        record.is_at_rest =
-            spec.replicas != Some(0) && spec.pending.is_none() && !spec.is_autoscaled && spec.image.is_good();
+        record.is_at_rest = spec.replicas != Some(0)
+            && spec.pending.is_none()
+            && !spec.is_autoscaled
+            && spec.image.is_good()
+            && !is_moving;
         record.may_have_gap =
             allows_gap(&spec) || !has_all_nodes && (!spec.starts_first || spec.replicas.is_none());
         record.has_old_replica_set =
@@ -163,6 +169,12 @@ impl Oracle {
         if step.verb.facts().effect == Effect::Deploy && !step.uses_kubectl() && !record.answers.is_empty() {
             record.version(spec.image).served = Served::Yes;
         }
+    }
+
+    pub(super) fn check_preview(&mut self, difference: Option<String>) {
+        self.check(Law::DryRun, "", Cause::Command(Verb::KubectlApply), difference.is_none(), || {
+            format!("`kubectl diff` shows {}", difference.unwrap_or_default())
+        });
     }
 
     fn check_plan(&mut self, step: &Step, service: &str) {
@@ -180,7 +192,7 @@ impl Oracle {
         });
     }
 
-    fn check_failure(&mut self, step: &Step, reply: &Reply) {
+    fn check_failure(&mut self, step: &Step, reply: &Reply, snapshot: &Snapshot) {
         let has_all_nodes = self.has_all_nodes();
         let is_sound = |(name, spec): (&String, &Spec)| {
             let has_data = self.has_data(spec);
@@ -189,7 +201,7 @@ impl Oracle {
             let awaits_decision = spec.has_canary && step.uses_kubectl();
             spec.image.is_good()
                 && !awaits_decision
-                && !self.has_met(name, Verb::KubectlDeleteConfig)
+                && !self.is_blocked(name, snapshot)
                 && !self.has_met(name, Verb::ServicePause)
                 && has_data
                 && is_known
@@ -198,7 +210,16 @@ impl Oracle {
         let is_removed = self.ledger.services.get(&step.target).is_some_and(|record| record.spec.is_none());
         // A sync also fails for what it has rejected, or waits with.
         let is_commit = step.uses_sync() && step.verb != Verb::SyncRollback;
+        // A full network has no address for an additional container, but one that is replaced passes its address on.
+        let is_network_full = self.is_crowded
+            && snapshot.problems.iter().chain([&reply.text]).any(|text| text.contains("no free address"))
+            && self
+                .command
+                .named
+                .intersection(&self.command.resting)
+                .all(|name| !self.ledger.services[name].answers.is_empty());
         let is_excused = self.command.has_fault
+            || is_network_full
             || self.command.has_broken_image
             || !has_all_nodes
             || !all_sound
@@ -207,6 +228,15 @@ impl Oracle {
             || reply.text.contains(MISSING_OBJECT);
         let object = self.command.changed.last().unwrap_or(&step.target).clone();
         self.check(Law::FailureIsReal, &object, Cause::Command(step.verb), is_excused, || reply.text.clone());
+    }
+
+    /// A workload whose ConfigMap or claim is missing keeps its old template, which `status` reports.
+    fn is_blocked(&self, workload: &str, snapshot: &Snapshot) -> bool {
+        self.has_met(workload, Verb::KubectlDeleteConfig)
+            || snapshot
+                .problems
+                .iter()
+                .any(|problem| problem.contains(local_name(workload)) && problem.contains(MISSING_OBJECT))
     }
 
     pub(super) fn check_views(&mut self, snapshot: &Snapshot) {
@@ -218,7 +248,7 @@ impl Oracle {
         for (service, spec) in servers {
             let record = self.record(&service);
             let is_down = record.answers.is_empty() && snapshot.at > record.silent_since + OUTAGE_GRACE;
-            let should_run = spec.replicas.map_or(self.has_all_nodes(), |replicas| replicas > 0);
+            let should_run = spec.replicas != Some(0);
             if is_down && should_run {
                 self.check_recovery(&service, &spec);
                 let is_named = |problem: &String| {
@@ -231,10 +261,9 @@ impl Oracle {
                 });
             }
             if let Some(shown) = snapshot.workloads.get(&service) {
-                // A workload whose ConfigMap or claim is missing keeps its old template, which `status` reports.
-                let is_blocked = self.has_met(&service, Verb::KubectlDeleteConfig)
-                    || snapshot.problems.iter().any(|problem| problem.contains(MISSING_OBJECT));
-                let holds = *shown == spec.image || Some(*shown) == spec.pending || is_blocked;
+                let holds = *shown == spec.image
+                    || Some(*shown) == spec.pending
+                    || self.is_blocked(&service, snapshot);
                 let was_reported = std::mem::replace(&mut self.record(&service).is_disputed, !holds);
                 self.check_service(Law::ClientsAgree, &service, holds || was_reported, || {
                     format!("has {}, but kubectl shows {shown}", spec.image)

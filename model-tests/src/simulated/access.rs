@@ -1,7 +1,6 @@
 //! Users, their roles, and what they can read.
 
 use super::{Outcome, Simulated, invalid};
-use crate::files::role_binding;
 use crate::history::{Key, Step, TEAM};
 use crate::verb::{Role, Verb};
 use rswarm_control::access::{Action, Caller, view};
@@ -13,7 +12,6 @@ use rswarm_control::namespaces::NamespaceAction;
 use rswarm_control::problems::collect_problems;
 use rswarm_control::{State, WallTime};
 use rswarm_formats::docker::service::render_service;
-use rswarm_kubernetes::object::Object;
 use rswarm_kubernetes::resource::Resource;
 use rswarm_kubernetes::status;
 use std::sync::Arc;
@@ -73,7 +71,6 @@ impl Simulated {
         let kind = AccountKind::User;
         let name = step.target.clone();
         let grant = grant(step.get(Key::Role).unwrap_or(Role::Viewer));
-        let binding = Object(role_binding(step));
         match step.verb {
             Verb::RoleGrant => {
                 self.change_accounts(&self.caller(step), AccountOperation::Grant { kind, name, grant })
@@ -81,13 +78,7 @@ impl Simulated {
             Verb::RoleRevoke => {
                 self.change_accounts(&self.caller(step), AccountOperation::Revoke { kind, name, grant })
             }
-            Verb::KubectlBind => self.apply_object(step, binding),
-            Verb::KubectlUnbind
-                if self.world.state.manifest(DEFAULT_NAMESPACE, binding.kind(), &name).is_none() =>
-            {
-                Err(invalid("no such binding"))
-            }
-            Verb::KubectlUnbind => self.delete_object(step, binding.key()),
+            Verb::KubectlBind | Verb::KubectlUnbind => self.kubectl(step),
             other => unreachable!("{other} is not about a user"),
         }
     }

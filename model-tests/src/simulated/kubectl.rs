@@ -2,21 +2,23 @@
 
 use super::waits::Wait;
 use super::{Outcome, Simulated, invalid, required};
-use crate::files::{cluster_ip_service, manifests};
+use crate::files::manifests;
 use crate::history::{Key, Step};
-use crate::observation::Reply;
+use crate::observation::{Event, Reply};
 use crate::verb::Verb;
 use rswarm_control::State;
-use rswarm_control::admission::{Rejection, Request, find_service};
-use rswarm_control::model::{local_name, namespace_of};
+use rswarm_control::admission::{BatchStep, Rejection, Request, find_service, preview_batch};
+use rswarm_control::model::{local_name, namespace_of, qualify};
 use rswarm_kubernetes::json::{Json as _, remove};
 use rswarm_kubernetes::object::{Object, ObjectKey};
 use rswarm_kubernetes::operation::{Change, Operation};
 use rswarm_kubernetes::ownership::FieldManager;
 use rswarm_kubernetes::resource::Resource;
 use rswarm_kubernetes::status;
-use rswarm_kubernetes::write::Write;
+use rswarm_kubernetes::write::{Plan, Write, dry_run_result, written_object};
 use serde_json::Value;
+
+pub(super) const WORKLOAD_KINDS: [&str; 2] = ["Deployment", "DaemonSet"];
 
 impl Simulated {
     pub(super) fn kubectl(&mut self, step: &Step) -> Outcome {
@@ -26,11 +28,28 @@ impl Simulated {
             self.waits.push(Wait::Rollout { workload: step.target.clone(), checked_index: 0 });
         }
         match step.verb {
-            Verb::KubectlApply | Verb::HelmUpgrade => self.apply_objects(step),
-            Verb::KubectlExpose => {
-                let service =
-                    cluster_ip_service(&format!("{}-internal", step.local_name()), step.local_name());
-                self.apply_object(step, Object(service))
+            Verb::KubectlApply | Verb::HelmUpgrade => {
+                required(step.image(Key::Image), Key::Image)?;
+                self.apply_objects(step)
+            }
+            Verb::KubectlExpose
+            | Verb::KubectlAddKey
+            | Verb::KubectlAddVolume
+            | Verb::KubectlRoute
+            | Verb::KubectlIsolate
+            | Verb::KubectlBind
+            | Verb::KubectlCreateNamespace => self.apply_objects(step),
+            Verb::KubectlUnbind => {
+                self.delete_object(step, existing_key(&self.world.state, "RoleBinding", &step.target)?)
+            }
+            Verb::KubectlUnisolate => {
+                self.delete_object(step, existing_key(&view, "NetworkPolicy", &step.target)?)
+            }
+            Verb::KubectlDeleteNamespace => {
+                let namespace = get_object(&view, "Namespace", &step.target)
+                    .ok_or_else(|| invalid("no such namespace"))?;
+                self.waits.push(Wait::NamespaceDeletion(step.target.clone()));
+                self.delete_object(step, namespace.key())
             }
             Verb::KubectlDelete => self.delete_object(step, current()?.key()),
             Verb::KubectlDeleteConfig => {
@@ -64,7 +83,6 @@ impl Simulated {
     }
 
     fn apply_objects(&mut self, step: &Step) -> Outcome {
-        required(step.image(Key::Image), Key::Image)?;
         let objects: Vec<_> = manifests(step).into_iter().map(Object).collect();
         let keys: Vec<_> = objects.iter().map(Object::key).collect();
         let mut warnings = Vec::new();
@@ -84,8 +102,12 @@ impl Simulated {
     }
 
     /// A server-side apply that overrides conflicts.
-    pub(super) fn apply_object(&mut self, step: &Step, object: Object) -> Outcome {
-        let name = if step.verb == Verb::HelmUpgrade { "helm" } else { "kubectl" };
+    fn apply_object(&mut self, step: &Step, object: Object) -> Outcome {
+        let name = match step.verb {
+            Verb::HelmUpgrade => "helm",
+            Verb::KubectlAddKey => "other",
+            _ => "kubectl",
+        };
         self.put(
             step,
             object,
@@ -93,7 +115,7 @@ impl Simulated {
         )
     }
 
-    pub(super) fn delete_object(&mut self, step: &Step, key: ObjectKey) -> Outcome {
+    fn delete_object(&mut self, step: &Step, key: ObjectKey) -> Outcome {
         self.write(
             step,
             Write {
@@ -170,10 +192,45 @@ impl Simulated {
 
     pub(super) fn write(&mut self, step: &Step, write: Write) -> Outcome {
         let write = Write { namespace: step.namespace().into(), ..write };
-        let plan = self.world.plan_write(&self.caller(step), write)?;
-        self.send(step, Request::Batch(plan.steps))?;
-        Ok(plan.diagnostics.to_string().lines().map(str::to_owned).collect())
+        let mut plan = self.world.plan_write(&self.caller(step), write)?;
+        let before = self.world.state.clone();
+        if step.uses_kubectl() && step.has(Key::DryRun) {
+            self.diff_and_commit(step, &plan)?;
+        } else {
+            self.send(step, Request::Batch(plan.steps.clone()))?;
+        }
+        let mut warnings: Vec<_> = plan.diagnostics.to_string().lines().map(str::to_owned).collect();
+        if step.verb == Verb::Apply {
+            for set in plan.steps.iter_mut().filter_map(BatchStep::declared_set) {
+                warnings.extend(self.report(&before, set));
+            }
+        }
+        Ok(warnings)
     }
+
+    /// Runs `kubectl diff` before a write, and `kubectl get` after it.
+    fn diff_and_commit(&mut self, step: &Step, plan: &Plan) -> Result<(), Rejection> {
+        let caller = self.caller(step);
+        let before = self.world.state.clone();
+        let previewed = preview_batch(&before, &caller, &plan.steps, self.world.now)?;
+        self.world.submit_as(&caller, &Request::Batch(plan.steps.clone()))?;
+        for (key, _) in &plan.outcomes {
+            let read = get_object(&self.world.state, &key.kind, &qualify(&key.namespace, &key.name));
+            if let Some((written, read)) = written_object(&before, &previewed, key).zip(read) {
+                let preview = dry_run_result(written, &read);
+                let difference =
+                    (preview.0 != read.0).then(|| format!("{} instead of {}", preview.0, read.0));
+                self.world.events.push((self.world.now, Event::Previewed { difference }));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// `kubectl get KIND NAME`
+pub(super) fn get_object(state: &State, kind: &str, name: &str) -> Option<Object> {
+    let namespace = if kind == "Namespace" { "" } else { namespace_of(name) };
+    status::get(state, Resource::for_kind(kind)?, namespace, local_name(name))
 }
 
 fn existing_key(state: &State, kind: &str, name: &str) -> Result<ObjectKey, Rejection> {
@@ -186,8 +243,7 @@ fn existing_key(state: &State, kind: &str, name: &str) -> Result<ObjectKey, Reje
 }
 
 pub(super) fn get_workload(state: &State, name: &str) -> Option<Object> {
-    let get = |kind| status::get(state, Resource::for_kind(kind)?, namespace_of(name), local_name(name));
-    ["Deployment", "DaemonSet"].into_iter().find_map(get)
+    WORKLOAD_KINDS.into_iter().find_map(|kind| get_object(state, kind, name))
 }
 
 /// How `kubectl rollout status` ends, if it does.

@@ -70,7 +70,7 @@ impl Simulated {
                 }
                 FollowUp::Request(request) => Ok(*request),
             };
-            if request.and_then(|request| self.world.submit(&request)).is_err() {
+            if request.and_then(|request| self.world.submit_as(&Caller::root(), &request)).is_err() {
                 self.leader.next_follow_up = self.world.now.after(INTERVAL * 10);
             }
         }

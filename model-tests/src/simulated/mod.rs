@@ -9,6 +9,7 @@ mod observe;
 mod services;
 mod stacks;
 mod sync;
+mod traffic;
 mod waits;
 
 use crate::history::{Key, Step};
@@ -70,9 +71,10 @@ impl Cluster for Simulated {
         let outcome = match step.verb.facts().target {
             _ if step.uses_sync() => self.sync_command(step),
             _ if step.verb == Verb::Read => self.read(step),
+            _ if step.verb == Verb::KubectlAddVolume => self.kubectl(step),
             Target::Stack | Target::Sync => self.stack_command(step),
             Target::Service => self.service_command(step),
-            Target::Workload => self.kubectl(step),
+            Target::Workload | Target::Namespace => self.kubectl(step),
             Target::Secret => self.secret_command(step),
             Target::CronJob => self.cron_command(step),
             Target::Volume => self.volume_command(step),

@@ -135,6 +135,16 @@ impl Simulated {
             Verb::NetworkCreate => {
                 Request::CreateNetwork(NetworkSpec { prefix: Some(27), ..NetworkSpec::new(network) })
             }
+            // More replicas than the network has addresses, and no node for any of them.
+            Verb::NetworkCrowd => {
+                let mut spec =
+                    ServiceSpec::new(qualify(step.namespace(), "crowd"), 32, ContainerSpec::new("crowd"));
+                Arc::make_mut(&mut spec.task)
+                    .placement
+                    .constraints
+                    .push("node.hostname==none".parse().expect("a constraint"));
+                Request::CreateService { spec, networks: vec![network] }
+            }
             Verb::NetworkIsolate => Request::UpdateNetwork { network, isolated: true },
             Verb::NetworkShare => {
                 Request::ShareNetwork { network, namespace: TEAM.into(), action: ShareAction::Share }

@@ -1,15 +1,16 @@
 //! Looks at the world as a user could: at containers and disks, with requests, and through clients.
 
-use super::kubectl::get_workload;
+use super::kubectl::{WORKLOAD_KINDS, get_workload};
 use super::{START, Simulated};
 use crate::image::Image;
 use crate::observation::{Event, Snapshot, Spec, differences};
 use crate::world::BOOTSTRAP_NODE;
 use rswarm_control::Timestamp;
-use rswarm_control::endpoints::{Backend, remove_standby, routable_tasks, table_for_node};
-use rswarm_control::model::{Service, ServiceSpec, Task, UpdateOrder, local_name};
+use rswarm_control::endpoints::{Backend, remove_standby, routable_tasks};
+use rswarm_control::model::{Mount, Service, ServiceSpec, Task, UpdateOrder, qualify};
 use rswarm_control::problems::collect_problems;
-use std::collections::{BTreeMap, BTreeSet};
+use rswarm_kubernetes::write::stored_object;
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 /// What was last seen.
@@ -87,8 +88,13 @@ impl Simulated {
 
     pub(super) fn take_snapshot(&mut self) -> Snapshot {
         let state = &self.world.state;
-        let mut snapshot =
-            Snapshot { at: self.world.now.since(START), ports: self.probe_ports(), ..Snapshot::default() };
+        let mut snapshot = Snapshot { at: self.world.now.since(START), ..Snapshot::default() };
+        self.probe(&mut snapshot);
+        for manifest in state.manifests().filter(|manifest| manifest.kind == "ConfigMap") {
+            let object = stored_object(state, manifest);
+            let keys = object.0["data"].as_object().into_iter().flat_map(|data| data.keys().cloned());
+            snapshot.config_keys.insert(qualify(&manifest.namespace, &manifest.name), keys.collect());
+        }
         for machine in self.world.machines.values() {
             let running = machine.processes.iter().filter(|(task, _)| machine.runs(**task));
             snapshot.containers.extend(running.map(|(_, process)| process.container.clone()));
@@ -101,16 +107,10 @@ impl Simulated {
             .iter()
             .map(|problem| format!("{}: {}", problem.subject.name(), problem.message))
             .collect();
-        for name in self
-            .observer
-            .specs
-            .keys()
-            .filter(|name| state.manifests().any(|manifest| manifest.name == local_name(name)))
+        for manifest in state.manifests().filter(|manifest| WORKLOAD_KINDS.contains(&manifest.kind.as_str()))
         {
-            let image = get_workload(state, name).and_then(|workload| {
-                workload.0["spec"]["template"]["spec"]["containers"][0]["image"].as_str()?.parse().ok()
-            });
-            snapshot.workloads.extend(image.map(|image: Image| (name.clone(), image)));
+            let workload = get_workload(state, &qualify(&manifest.namespace, &manifest.name));
+            snapshot.add_workload(&workload.expect("it has a manifest").0);
         }
         let policies = state.backup_policies();
         snapshot.backup_destinations =
@@ -122,24 +122,7 @@ impl Simulated {
         snapshot
     }
 
-    /// Connects to each published port, through the table that a node gets.
-    fn probe_ports(&self) -> BTreeMap<u16, BTreeSet<Image>> {
-        let state = &self.world.state;
-        let mut answers = BTreeMap::new();
-        for mut port in table_for_node(state, self.world.node_named(BOOTSTRAP_NODE)).ports {
-            remove_standby(&mut port.backends, port.split);
-            let is_backend = |task: &Task| {
-                task.addresses
-                    .iter()
-                    .any(|(_, address)| port.backends.iter().any(|backend| backend.address == *address))
-            };
-            let images = state.tasks().filter(|task| is_backend(task)).filter_map(|task| self.listener(task));
-            answers.insert(port.published_port, images.collect());
-        }
-        answers
-    }
-
-    fn listener(&self, task: &Task) -> Option<Image> {
+    pub(super) fn listener(&self, task: &Task) -> Option<Image> {
         let process = self.world.machines.get(&task.node?)?.processes.get(&task.id)?;
         process.is_listening.then_some(process.container.image)
     }
@@ -149,11 +132,18 @@ impl Simulated {
 fn inspect(service: &Service) -> Option<Spec> {
     let image = |spec: &ServiceSpec| spec.task.containers[0].image.parse().ok();
     let spec = &service.spec;
+    let host_paths = spec.task.mounts().filter_map(|mount| match mount {
+        Mount::Bind { source, .. } => source.strip_prefix("/srv/"),
+        _ => None,
+    });
     Some(Spec {
         image: image(spec)?,
         replicas: service.effective_mode().replicas(),
         starts_first: spec.update.order == UpdateOrder::StartFirst,
-        volume: spec.task.volumes().next().map(str::to_owned),
+        volume: spec.task.volumes().chain(host_paths).next().map(str::to_owned),
+        networks: spec.task.networks.iter().map(ToString::to_string).collect(),
+        is_privileged: spec.task.containers[0].options.privileged,
+        template: service.spec_version,
         ports: service.endpoint.ports.iter().map(|port| port.published).collect(),
         has_route: !spec.endpoint.http.is_empty(),
         has_secret: [spec, service.desired_spec()]

@@ -40,17 +40,7 @@ impl Simulated {
                     prune,
                     ..Write::default()
                 };
-                let mut warnings = self.write(step, write)?;
-                let after = self.world.state.clone();
-                let releases = after.releases_of(&owner);
-                // One write can create several releases.
-                for release in releases
-                    .iter()
-                    .filter(|release| releases.last().is_some_and(|last| last.index == release.index))
-                {
-                    warnings.extend(self.report(&before, &release.set));
-                }
-                Ok(warnings)
+                self.write(step, write)
             }
             Verb::StackRollback => {
                 let target = find_release(&self.view(step), &owner, None)?.clone();

@@ -17,6 +17,7 @@ pub(super) enum Wait {
     Sync,
     /// The deletion of a claim.
     Deletion(ObjectKey),
+    NamespaceDeletion(String),
     Move {
         volume: String,
         to: NodeId,
@@ -93,6 +94,7 @@ impl Simulated {
                 self.world.contents.deleted.extend(rows.unwrap_or_default());
                 Some(Reply::ok(""))
             }
+            Wait::NamespaceDeletion(name) => (!state.has_namespace(name)).then(|| Reply::ok("")),
             Wait::Sync => self.sync_result(),
             Wait::Rollout { checked_index, .. } if *checked_index == state.applied_index() => None,
             Wait::Rollout { workload, checked_index } => {

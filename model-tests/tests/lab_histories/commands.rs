@@ -12,13 +12,22 @@ use std::time::Duration;
 /// The least exit code with which rswarm says that an accepted change did not roll out.
 const NOT_CONVERGED: i32 = 3;
 
-/// Whether a lab can run a verb. Faults are left to the drills.
+/// Whether a lab can run a verb.
 pub fn is_supported(verb: Verb) -> bool {
-    command_line(&Step::new(verb, "")).is_some()
+    is_power_switch(verb) || command_line(&Step::new(verb, "")).is_some()
+}
+
+fn is_power_switch(verb: Verb) -> bool {
+    matches!(verb, Verb::PowerOff | Verb::PowerOn)
 }
 
 impl Cluster for Lab {
     fn submit(&mut self, step: &Step) -> Reply {
+        if is_power_switch(step.verb) {
+            let reply = self.switch_power(step);
+            self.watch(|| true);
+            return reply;
+        }
         self.write_files(step);
         let line = command_line(step).unwrap_or_else(|| panic!("a lab cannot run `{step}`"));
         let (code, text) = self.execute(step.user(), &line);
@@ -76,13 +85,7 @@ impl Lab {
     }
 
     fn write_files(&self, step: &Step) {
-        let objects = match step.verb {
-            Verb::KubectlBind => vec![files::role_binding(step)],
-            Verb::KubectlExpose => {
-                vec![files::cluster_ip_service(&format!("{}-internal", step.local_name()), step.local_name())]
-            }
-            _ => files::manifests(step),
-        };
+        let objects = files::manifests(step);
         let manifests: String = objects.iter().map(|object| format!("---\n{object:#}\n")).collect();
         let chart = [
             ("chart/templates/app.yaml".to_owned(), manifests.into_bytes()),
@@ -140,7 +143,9 @@ fn command_line(step: &Step) -> Option<String> {
         Verb::DockerCreate => format!("{docker} create --no-resolve-image --name {target} {} {image}", service_flags(step)),
         Verb::DockerUpdate => format!("{docker} update --no-resolve-image --image {image} {target}"),
         Verb::DockerRollback => format!("{docker} rollback {target}"),
-        Verb::KubectlApply | Verb::KubectlExpose | Verb::KubectlBind => format!("{kubectl} apply --server-side --force-conflicts -f {manifests}"),
+        Verb::KubectlApply | Verb::KubectlExpose | Verb::KubectlBind | Verb::KubectlRoute | Verb::KubectlIsolate => format!("{kubectl} apply --server-side --force-conflicts -f {manifests}"),
+        Verb::KubectlAddKey => format!("{kubectl} apply --server-side --force-conflicts --field-manager other -f {manifests}"),
+        Verb::KubectlUnisolate => format!("{kubectl} delete networkpolicy {name}"),
         Verb::HelmUpgrade => format!("helm --namespace {namespace} upgrade --install --take-ownership --force-conflicts {name} ./chart"),
         Verb::KubectlSetImage => format!("{kubectl} set image {workload} '*={image}'"),
         Verb::KubectlScale => format!("{kubectl} scale {workload} --replicas {replicas}"),
@@ -150,6 +155,9 @@ fn command_line(step: &Step) -> Option<String> {
         Verb::KubectlDeleteConfig => format!("{kubectl} delete configmap {name}"),
         Verb::KubectlUnbind => format!("{kubectl} delete rolebinding {name}"),
         Verb::SecretUpdate => format!("printf {SECRET_PREFIX}{} | {rswarm} secret update {wait} {name} -", step.get(Key::Value).unwrap_or(0)),
+        Verb::NodeDrain => format!("rswarm node update --availability drain {name}"),
+        Verb::NodePause => format!("rswarm node update --availability pause {name}"),
+        Verb::NodeActivate => format!("rswarm node update --availability active {name}"),
         Verb::RoleGrant => format!("{rswarm} role grant {} --user {name}", value(Key::Role)),
         Verb::Read => format!(
             "{rswarm} service inspect {name}; {rswarm} service ps --no-trunc {name}; {rswarm} why {name} | sed 's/^/why: /'

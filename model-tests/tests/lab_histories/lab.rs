@@ -5,7 +5,8 @@ use crate::observe::Observer;
 use rswarm_chaos::git_server::GitServer;
 use rswarm_model_tests::history::{SECRET, Step, TEAM, WORKERS};
 use rswarm_model_tests::image::SECRET_PREFIX;
-use rswarm_model_tests::verb::Role;
+use rswarm_model_tests::observation::Reply;
+use rswarm_model_tests::verb::{Role, Verb};
 use serde_json::Value;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
@@ -13,15 +14,19 @@ use std::process::{Command, Stdio};
 use std::{env, fs, process};
 use tempfile::TempDir;
 
+/// The node that has the images, and that users log in to. It keeps its power, and is not the first leader.
+const CLIENT_NODE: &str = WORKERS[2];
+
 pub struct Lab {
     pub name: String,
     pub directory: TempDir,
-    /// The address of the first node.
+    /// The address of [`CLIENT_NODE`].
     pub address: Ipv4Addr,
     pub repository: Option<GitServer>,
     pub observer: Observer,
-    /// What points the clients at each manager's sockets.
+    /// What points the clients at each manager's sockets, beginning with [`CLIENT_NODE`].
     environments: Vec<String>,
+    powered_off: Option<String>,
 }
 
 impl Lab {
@@ -33,10 +38,11 @@ impl Lab {
             repository: None,
             observer: Observer::new(),
             environments: Vec::new(),
+            powered_off: None,
         };
         run(&mut lab.lab("up --nodes 3"));
         lab.environments =
-            WORKERS.iter().map(|node| run(&mut lab.lab(&format!("env --node {node}")))).collect();
+            WORKERS.iter().rev().map(|node| run(&mut lab.lab(&format!("env --node {node}")))).collect();
         let status: Value = lab.as_root("rswarm status --format json").parse().unwrap();
         lab.address = status["Addr"].as_str().unwrap().split(':').next().unwrap().parse().unwrap();
 
@@ -74,6 +80,30 @@ impl Lab {
         self.as_root(&format!("rswarm role grant admin --user admin --namespace {TEAM}"));
     }
 
+    /// Powers a node off or on, unless that would end the quorum, and waits for a leader.
+    pub fn switch_power(&mut self, step: &Step) -> Reply {
+        let node = &step.target;
+        match (step.verb, &self.powered_off) {
+            (Verb::PowerOff, None) if node != CLIENT_NODE => {
+                run(&mut self.lab(&format!("kill {node}")));
+                self.powered_off = Some(node.clone());
+            }
+            (Verb::PowerOn, Some(off)) if off == node => {
+                run(&mut self.lab(&format!("start {node}")));
+                self.powered_off = None;
+            }
+            _ => return Reply::rejected("the node stays as it is"),
+        }
+        for turn in 0..WORKERS.len() {
+            run(&mut self.shell(
+                Role::Root,
+                turn,
+                "timeout 60 sh -c 'until rswarm node ls; do sleep 0.1; done'",
+            ));
+        }
+        Reply::ok("")
+    }
+
     pub fn as_root(&self, line: &str) -> String {
         run(&mut self.shell(Role::Root, 0, line))
     }
@@ -83,6 +113,7 @@ impl Lab {
         let home = self.directory.path().join(user.word());
         fs::create_dir_all(&home).unwrap();
         let environment = match user {
+            Role::Root if self.powered_off.is_some() => &self.environments[0],
             Role::Root => &self.environments[turn % self.environments.len()],
             _ => "export RSWARM_CONTEXT=lab DOCKER_CONTEXT=lab",
         };

@@ -1,5 +1,6 @@
 //! Runs generated histories on a lab with the real `rswarm`, `docker`, `kubectl` and `helm`. The same oracle judges them,
-//! and each step must end as it does in the world. `.ci/full lab-histories` provides the programs.
+//! and each step before the first fault must end as it does in the world. `.ci/full lab-histories` provides the
+//! programs.
 
 mod commands;
 mod containers;
@@ -54,7 +55,7 @@ fn histories() -> Vec<(String, Vec<Step>)> {
             |path: &str| (path.to_owned(), history::parse(&fs::read_to_string(path).unwrap()).unwrap());
         return paths.split_whitespace().map(read).collect();
     }
-    let range = env::var("SEEDS").unwrap_or_else(|_| "0..16".into());
+    let range = env::var("SEEDS").unwrap_or_else(|_| "0..24".into());
     let (from, to) = range.split_once("..").expect("SEEDS is a range");
     let generate =
         |seed: u64| Run::generate(seed, STEPS, commands::is_supported).steps.into_iter().map(adapt).collect();
@@ -63,11 +64,12 @@ fn histories() -> Vec<(String, Vec<Step>)> {
         .collect()
 }
 
-/// Removes what depends on exact timing, on traffic or on other servers.
+/// Removes what depends on exact timing, on traffic or on other servers, and access to the host.
 fn adapt(mut step: Step) -> Step {
     use Key::*;
     step.options.retain(|key, _| {
-        ![Detach, DryRun, Deadline, Report, AtMostOnce, Autoscale, Idle, Backup, Http, Network].contains(key)
+        ![Detach, DryRun, Deadline, Report, AtMostOnce, Autoscale, Idle, Backup, Http, Network, Privileged]
+            .contains(key)
     });
     for value in step.options.values_mut() {
         *value = value
@@ -96,7 +98,9 @@ fn check(number: usize, steps: &[Step]) -> Result<BTreeSet<String>, String> {
         let actual = outcome(reply, containers);
         let predicted = outcome(&expected[0].0, &expected[1].1);
         let is_new = |violation| matches!(Group::of(violation), Group::New(..));
-        if actual != predicted || lab.oracle.verdicts.violations.iter().any(is_new) {
+        // What a fault does depends on where the tasks are.
+        let has_fault = lab.steps.iter().any(|step| step.verb.is_disruptive());
+        if actual != predicted && !has_fault || lab.oracle.verdicts.violations.iter().any(is_new) {
             let transcript = lab.transcript.unwrap();
             return Err(format!(
                 "{transcript}in the lab:   {actual}\nin the world: {predicted} {}",

@@ -9,6 +9,7 @@ use rswarm_model_tests::observation::{Event, Snapshot, Spec, differences};
 use rswarm_model_tests::verb::Role;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
@@ -116,10 +117,7 @@ impl Lab {
         for workload in
             self.json("kubectl get deployments,daemonsets --all-namespaces --output json")[0]["items"].items()
         {
-            let name = qualify(workload["metadata"]["namespace"].text(), workload["metadata"]["name"].text());
-            let image =
-                workload["spec"]["template"]["spec"]["containers"][0]["image"].text().parse::<Image>();
-            snapshot.workloads.extend(image.map(|image| (name, image)));
+            snapshot.add_workload(workload);
         }
         for record in self.json("rswarm audit --format json") {
             if self.observer.audit_records.insert(record["ID"].to_string()) {
@@ -177,6 +175,13 @@ fn parse_spec(service: &Value) -> Option<Spec> {
             .iter()
             .filter_map(|port| port["PublishedPort"].integer())
             .collect(),
+        networks: spec["TaskTemplate"]["Networks"]
+            .items()
+            .iter()
+            .map(|network| network["Target"].text().to_owned())
+            .collect(),
+        is_privileged: container["Privileged"] == true,
+        template: BuildHasherDefault::<DefaultHasher>::default().hash_one(container),
         has_route: !spec["EndpointSpec"]["Http"].items().is_empty(),
         has_secret: [container, pending].iter().any(|container| !container["Secrets"].items().is_empty()),
         is_autoscaled: service["Autoscale"].is_object(),
