@@ -46,6 +46,11 @@ impl Cluster for Lab {
     fn finish(&mut self, step: &Step) -> Reply {
         let namespace = step.namespace();
         let line = match step.verb {
+            // The command itself does not depend on the rollout that it may start.
+            Verb::KubectlAddKey => format!(
+                "kubectl --namespace {namespace} rollout status --timeout {TIMEOUT:?} {} || true",
+                workload(step)
+            ),
             _ if !step.verb.waits() || step.has(Key::Detach) => return Reply::ok(""),
             _ if step.uses_kubectl() => format!(
                 "kubectl --namespace {namespace} rollout status --timeout {TIMEOUT:?} {}",

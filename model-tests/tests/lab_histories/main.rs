@@ -34,7 +34,7 @@ fn a_lab_keeps_the_guarantees_and_agrees_with_the_world() {
                 while let Some((number, (name, steps))) = next() {
                     match check(number, &steps) {
                         Ok(known) => {
-                            println!("{name}: {} steps agree; known failures: {known:?}", steps.len())
+                            println!("{name}: {} steps passed; known failures: {known:?}", steps.len())
                         }
                         Err(report) => {
                             println!("{name} FAILED:\n{report}");
@@ -85,9 +85,12 @@ fn adapt(mut step: Step) -> Step {
 
 /// Returns the known failures that the lab has shown.
 fn check(number: usize, steps: &[Step]) -> Result<BTreeSet<String>, String> {
-    // The lab needs a moment to observe each step, in which old containers stop.
-    let pause = Step::new(Verb::Wait, observe::SETTLING_TIME.as_secs());
-    let paused: Vec<_> = steps.iter().flat_map(|step| [step.clone(), pause.clone()]).collect();
+    // The lab needs a moment to observe each step, in which old containers stop. It also awaits a ConfigMap's rollout.
+    let pause = |step: &Step| {
+        let time = if step.verb == Verb::KubectlAddKey { history::TIMEOUT } else { observe::SETTLING_TIME };
+        Step::new(Verb::Wait, time.as_secs())
+    };
+    let paused: Vec<_> = steps.iter().flat_map(|step| [step.clone(), pause(step)]).collect();
     let world = Run::replay(&paused, false);
 
     let mut lab = Run::new(Lab::start(number, steps));
