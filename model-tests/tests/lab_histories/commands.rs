@@ -34,6 +34,10 @@ impl Cluster for Lab {
         // Docker prints the service's name or ID before it waits, and has one exit code for all failures.
         let is_docker = step.verb.facts().features.contains(&Feature::Docker);
         let exit = match code {
+            // Docker's CLI prints an automatic rollback, and exits with 0 once that has converged.
+            0 if step.verb == Verb::DockerUpdate && text.contains("rollback: update rolled back") => {
+                Exit::Failed
+            }
             0 => Exit::Ok,
             NOT_CONVERGED.. => Exit::Failed,
             _ if is_docker && text.contains("overall progress") => Exit::Failed,
