@@ -79,6 +79,8 @@ words! {
         /// `up migrate`
         OnlyMigrate = "only-migrate",
         Prune = "prune",
+        /// The stack out of which the same commit moves `web`.
+        From = "from",
         /// A sync's deadline, in seconds.
         Deadline = "deadline",
         /// The number of a secret's value.
@@ -120,7 +122,7 @@ impl Key {
             Self::Port | Self::ApiPort | Self::Route => Feature::Ports,
             Self::Secret => Feature::Secret,
             Self::Config | Self::OtherConfig => Feature::Config,
-            Self::Volume => Feature::Volume,
+            Self::Volume | Self::From => Feature::Volume,
             Self::Backup => Feature::Backup,
             Self::Autoscale | Self::Idle => Feature::Autoscale,
             Self::Network | Self::Isolated => Feature::Networks,
@@ -203,6 +205,29 @@ impl Step {
         keys.filter_map(|key| Some((self.service(key), self.image(key)?))).collect()
     }
 
+    /// The other stack out of which a commit moves `web`.
+    pub fn source_stack(&self) -> Option<String> {
+        let name = qualify(self.namespace(), self.options.get(&Key::From)?);
+        (name != self.target).then_some(name)
+    }
+
+    /// Applies a commit to the steps that describe a repository's stacks.
+    pub fn commit(&self, stacks: &mut BTreeMap<String, Step>) {
+        match self.verb {
+            Verb::Push => drop(stacks.insert(self.target.clone(), self.declaration())),
+            Verb::PushRemoval => drop(stacks.remove(&self.target)),
+            _ => {}
+        }
+        if let Some(mut source) = self.source_stack().and_then(|name| stacks.remove(&name)) {
+            source.options.retain(|key, _| {
+                matches!(key, Key::Api | Key::ApiPort | Key::StartFirst | Key::AutoRollback)
+            });
+            if source.has(Key::Api) {
+                stacks.insert(source.target.clone(), source);
+            }
+        }
+    }
+
     /// Whether the step acts on the sync, and so may affect all its stacks.
     pub fn uses_sync(&self) -> bool {
         self.verb.facts().features.contains(&Feature::Sync)
@@ -221,7 +246,7 @@ impl Step {
     /// The step without the options that only affect the command.
     pub fn declaration(&self) -> Self {
         let mut step = self.clone();
-        step.options.retain(|key, _| !matches!(key, Key::DryRun | Key::Detach | Key::As));
+        step.options.retain(|key, _| !matches!(key, Key::DryRun | Key::Detach | Key::As | Key::From));
         step
     }
 }

@@ -40,6 +40,8 @@ words! {
         StaysDeleted = "data.stays-deleted",
         /// A command that gives a service another volume says so.
         AnnouncesSwitch = "data.announces-switch",
+        /// A commit that renames a service's volume, or moves the service to another stack, waits for a confirmation.
+        ConfirmsSwitch = "data.confirms-switch",
         /// If a volume is on the node that gets its backups, a command has warned or `status` reports it.
         BackupElsewhere = "data.backup-elsewhere",
         /// A service that answered keeps answering, unless its update policy or a fault allows a gap.

@@ -17,6 +17,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// The number of histories between two looks at the clock.
 const BATCH: u64 = 100;
 const PROGRESS_INTERVAL: u64 = 50 * BATCH;
+const SEEDS_SHOWN: usize = 10;
 
 /// Check the guarantees with generated histories
 #[derive(Parser)]
@@ -25,6 +26,11 @@ enum Command {
     Search(SearchOptions),
     /// Print a seed's history
     Generate { seed: u64 },
+    /// Print a short history for each new violation of these seeds
+    Shrink {
+        #[arg(required = true)]
+        seeds: Vec<u64>,
+    },
     /// Run a history's file, and print what happens; fails on a violation that is not known
     Replay { file: PathBuf },
 }
@@ -55,6 +61,7 @@ fn main() -> Result<ExitCode> {
             print!("{}", history::format(&Run::generate(seed, STEPS, |_| true).steps));
             true
         }
+        Command::Shrink { seeds } => shrink(&seeds),
         Command::Replay { file } => replay(&read(&file)?),
     };
     Ok(if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -85,7 +92,8 @@ fn search(options: &SearchOptions) -> Result<bool> {
     for ((group, finding), (_, text)) in findings.iter().zip(shrunk) {
         let path = options.keep.join(format!("{group}.txt"));
         fs::write(&path, &text)?;
-        println!("{}: {} histories, first seed {}\n{text}", path.display(), finding.histories, finding.seed);
+        let seeds: Vec<_> = finding.seeds.iter().take(SEEDS_SHOWN).map(u64::to_string).collect();
+        println!("{}: {} histories, seeds {}\n{text}", path.display(), finding.seeds.len(), seeds.join(" "));
     }
 
     let new = search.new_findings().count();
@@ -103,6 +111,19 @@ fn search(options: &SearchOptions) -> Result<bool> {
         report.display()
     );
     Ok(new == 0 && gaps.is_empty())
+}
+
+fn shrink(seeds: &[u64]) -> bool {
+    let mut has_passed = true;
+    for seed in seeds {
+        let mut search = Search::default();
+        search.run(*seed..seed + 1);
+        for (group, finding) in search.new_findings() {
+            println!("# seed {seed}\n{}", finding.shrink(*group));
+            has_passed = false;
+        }
+    }
+    has_passed
 }
 
 fn replay(steps: &[Step]) -> bool {

@@ -138,8 +138,10 @@ pub struct Snapshot {
     pub guarded_paths: BTreeMap<String, bool>,
     /// For each workload with a NetworkPolicy, whether a client can connect to any of its containers.
     pub isolated_workloads: BTreeMap<String, bool>,
-    /// The keys of each ConfigMap.
-    pub config_keys: BTreeMap<String, BTreeSet<String>>,
+    /// The data of each ConfigMap.
+    pub configs: BTreeMap<String, Value>,
+    /// The number of each secret's current value.
+    pub secrets: BTreeMap<String, u32>,
 }
 
 impl Snapshot {

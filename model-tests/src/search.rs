@@ -22,9 +22,8 @@ pub enum Group {
 
 /// The histories with violations of one group.
 pub struct Finding {
-    pub histories: u64,
-    /// The first seed.
-    pub seed: u64,
+    pub seeds: Vec<u64>,
+    /// The history of the first seed.
     steps: Vec<Step>,
 }
 
@@ -73,8 +72,9 @@ impl Search {
             for group in BTreeSet::from_iter(run.oracle.verdicts.violations.iter().map(Group::of)) {
                 self.findings
                     .entry(group)
-                    .or_insert_with(|| Finding { histories: 0, seed, steps: run.steps.clone() })
-                    .histories += 1;
+                    .or_insert_with(|| Finding { seeds: Vec::new(), steps: run.steps.clone() })
+                    .seeds
+                    .push(seed);
             }
             for (law, count) in &run.oracle.verdicts.applied {
                 *self.laws.entry(*law).or_default() += count;
@@ -142,7 +142,9 @@ impl fmt::Display for Search {
         writeln!(f, "\n{:32}{:>10}{:>12}", "KNOWN FAILURE", "HISTORIES", "FIRST SEED")?;
         for known in KNOWN_FAILURES.iter() {
             match self.findings.get(&Group::Known(known.id)) {
-                Some(finding) => writeln!(f, "{:32}{:10}{:12}", known.id, finding.histories, finding.seed)?,
+                Some(finding) => {
+                    writeln!(f, "{:32}{:10}{:12}", known.id, finding.seeds.len(), finding.seeds[0])?
+                }
                 None => writeln!(f, "{:32}{:10}", known.id, 0)?,
             }
         }

@@ -29,7 +29,7 @@ fn generated_histories_break_no_law_and_exercise_all() {
     search.run(0..SEEDS);
     let failures: Vec<_> = search
         .new_findings()
-        .map(|(group, finding)| format!("# seed {}\n{}", finding.seed, finding.shrink(*group)))
+        .map(|(group, finding)| format!("# seed {}\n{}", finding.seeds[0], finding.shrink(*group)))
         .collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
     assert_eq!(search.gaps(), [""; 0]);

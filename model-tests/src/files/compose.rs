@@ -51,7 +51,7 @@ pub fn backup_destination(step: &Step) -> Option<String> {
     })
 }
 
-fn volume_key(step: &Step) -> Option<&str> {
+pub fn volume_key(step: &Step) -> Option<&str> {
     step.options.get(&Key::Volume).map(|key| if key.is_empty() { "data" } else { key })
 }
 

@@ -4,7 +4,7 @@ mod compose;
 mod docker;
 mod manifests;
 
-pub use compose::{COMPOSE_FILE, backup_destination, project};
+pub use compose::{COMPOSE_FILE, backup_destination, project, volume_key};
 pub use docker::{service_spec, volume};
 pub use manifests::{EXTRA_KEY, FRONT, GUARDED, manifests};
 

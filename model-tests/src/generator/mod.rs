@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const FRONT_ENDS: [Feature; 5] =
     [Feature::Native, Feature::Docker, Feature::Compose, Feature::Sync, Feature::Kubernetes];
-const THEMES: [&[Feature]; 13] = {
+const THEMES: [&[Feature]; 14] = {
     use Feature::*;
     [
         &[],
@@ -30,6 +30,7 @@ const THEMES: [&[Feature]; 13] = {
         &[Kubernetes, Config, Networks],
         &[Kubernetes, Namespace, Volume],
         &[Docker, Networks],
+        &[Sync, Volume],
         &[Backup, Restore, Cron],
         &[Compose, Rollback, Secret, Volume],
     ]
@@ -53,6 +54,8 @@ pub struct Generator {
     files: BTreeMap<String, BTreeMap<Key, String>>,
     /// Whether stacks declare their secrets, instead of using an external one.
     owns_secrets: bool,
+    /// Whether an editor writes all files, and root does everything else.
+    has_developer: bool,
     last_number: u32,
     /// The service that was last touched.
     focus: String,
@@ -81,7 +84,8 @@ impl Generator {
             verbs,
             defect: *DEFECTS.choose(&mut random).expect("there are some"),
             namespace: namespaces.choose(&mut random).expect("there are some"),
-            owns_secrets: random.random_bool(0.4),
+            owns_secrets: random.random_bool(0.5),
+            has_developer: features.contains(&Feature::Roles) && random.random_bool(0.25),
             random,
             features,
             files: BTreeMap::new(),
@@ -133,9 +137,12 @@ impl Generator {
                 }
                 Target::Cluster | Target::Network => true,
                 Target::Namespace => self.namespace == TRIAL,
+                // A workload can exist without a service.
+                Target::Workload if !self.files.is_empty() && services.is_empty() => true,
                 _ if services.is_empty() => creates(*verb),
                 Target::Volume => has_volume,
                 _ if *verb == Verb::KubectlDeleteClaim && shares_volume => return facts.weight * 150,
+                _ if *verb == Verb::ServiceScale && shares_volume => return facts.weight * 75,
                 _ => *verb != Verb::ServicePromote || has_canary,
             };
             let bonus = if self.favorites.contains(verb) { 10 } else { 0 };
@@ -163,6 +170,11 @@ impl Generator {
             Target::User => return self.pick(&USERS).to_string(),
             Target::Node => return self.pick(&[WORKERS[0], WORKERS[0], WORKERS[1], WORKERS[2]]).into(),
             Target::Cluster => return self.argument(verb).into(),
+            Target::Stack
+                if verb == Verb::Push && self.features.contains(&Feature::Volume) && self.chance(0.1) =>
+            {
+                "blog"
+            }
             Target::Stack if self.chance(0.9) => "shop",
             Target::Stack => "blog",
             Target::Sync => SYNC,
@@ -184,7 +196,9 @@ impl Generator {
         if existing.is_empty() || wants_new {
             let names: Vec<_> =
                 ["web", "web", "api", "shop_web"].into_iter().filter(|name| is_valid(name)).collect();
-            return qualify(namespace, self.pick(&names));
+            let is_free = |name: &&str| !existing.contains(&&qualify(namespace, name));
+            let candidates = [self.pick(&names), self.pick(&names)];
+            return qualify(namespace, candidates.into_iter().find(is_free).unwrap_or(candidates[0]));
         }
         if existing.contains(&&self.focus) && self.chance(0.7) {
             self.focus.clone()
@@ -251,6 +265,7 @@ fn follow_up(step: &Step) -> Option<Verb> {
         Verb::ServiceRestart if step.has(Key::Detach) => Some(Verb::ServicePause),
         Verb::VolumeMove if step.has(Key::Detach) => Some(Verb::VolumeCancelMove),
         Verb::ServicePause => Some(Verb::ServiceResume),
+        Verb::Push if step.has(Key::From) => Some(Verb::SyncConfirm),
         Verb::PushRemoval => Some(Verb::SyncConfirm),
         Verb::SyncPause => Some(Verb::SyncResume),
         Verb::KubectlBind => Some(Verb::KubectlUnbind),

@@ -4,6 +4,7 @@ use super::{DEFECTS, Generator, NETWORKS, USERS, creates};
 use crate::history::{Canary, Key, Step, WORKERS};
 use crate::image::{Behavior, Version};
 use crate::verb::{Feature, Role, Target, Verb};
+use rswarm_control::model::qualify;
 use std::collections::BTreeMap;
 
 impl Generator {
@@ -15,6 +16,20 @@ impl Generator {
             if self.is_enabled(key) && self.chance(probability) {
                 step.options.insert(key, self.value(key));
             }
+        }
+        if step.has(Key::From) {
+            let other = if step.local_name() == "shop" { "blog" } else { "shop" };
+            if let Some(file) = self.files.get(&qualify(step.namespace(), other)) {
+                let kept = [Key::Web, Key::Volume]
+                    .into_iter()
+                    .filter_map(|key| Some((key, file.get(&key)?.clone())));
+                step.options.extend(kept);
+            }
+            step.options.insert(Key::From, other.into());
+        }
+        if self.has_developer && step.verb != Verb::Read && !step.uses_sync() {
+            step.options.remove(&Key::As);
+            step.options.extend(creates(step.verb).then(|| (Key::As, Role::Editor.to_string())));
         }
         if step.has(Key::OnlyMigrate) {
             step.options.remove(&Key::Prune);
@@ -33,11 +48,17 @@ impl Generator {
         // Some edits are about anything but the main version.
         let is_side_edit = self.chance(0.25);
         for key in keys.iter().copied() {
+            // A broken release often brings other changes, which its rollback has to undo.
+            let is_broken = file
+                .get(&keys[0])
+                .and_then(|text| text.parse::<Version>().ok())
+                .is_some_and(|version| version.behavior != Behavior::Good);
             let change = match key {
                 _ if old.is_none() => 1.0,
                 Key::Image | Key::Web if is_side_edit => 0.0,
                 Key::Image | Key::Web => 0.95,
                 Key::Migrate => 0.6,
+                Key::Secret | Key::Config | Key::Port if is_broken => 0.7,
                 Key::Api | Key::Report | Key::Secret | Key::Config | Key::Port | Key::ApiPort => 0.25,
                 Key::Global | Key::Job => 0.01,
                 _ if is_side_edit => 0.15,
@@ -46,6 +67,7 @@ impl Generator {
             let presence = match key {
                 Key::Image | Key::Web => 1.0,
                 Key::Migrate => 0.95,
+                Key::Privileged | Key::OtherConfig if self.has_developer => 0.6,
                 Key::AutoRollback | Key::Idle | Key::AtMostOnce | Key::Network => 0.4,
                 Key::Route | Key::Isolated | Key::Privileged | Key::OtherConfig | Key::Job => 0.25,
                 Key::Global | Key::Volume => 0.6,
@@ -61,7 +83,8 @@ impl Generator {
         if file.get(&Key::Port) == file.get(&Key::ApiPort) {
             file.remove(&Key::ApiPort);
         }
-        if file.contains_key(&Key::Volume) && self.chance(0.8) {
+        let is_idle = file.get(&Key::Replicas).is_some_and(|replicas| replicas == "0");
+        if file.contains_key(&Key::Volume) && !is_idle && self.chance(0.8) {
             file.remove(&Key::Replicas);
         }
         self.files.insert(step.target.clone(), file.clone());
@@ -120,6 +143,7 @@ impl Generator {
             | Key::Privileged
             | Key::Job
             | Key::Prune
+            | Key::From
             | Key::Lost
             | Key::ApiAfterWeb
             | Key::Idle
@@ -138,7 +162,7 @@ impl Generator {
     }
 }
 
-/// The options that a verb's file can have.
+/// The options that a verb's file can have, beginning with its main version.
 fn file_options(verb: Verb) -> &'static [Key] {
     use Key::*;
     match verb {
@@ -195,6 +219,7 @@ fn command_options(step: &Step) -> Vec<(Key, f64)> {
     let mut options = match step.verb {
         Verb::Up => vec![(Key::Prune, 0.5), (Key::OnlyMigrate, 0.15)],
         Verb::StackDeploy | Verb::Apply => vec![(Key::Prune, 0.5)],
+        Verb::Push => vec![(Key::From, if step.local_name() == "blog" { 0.5 } else { 0.05 })],
         Verb::ServiceUpdate => vec![(Key::Image, 1.0), (Key::Canary, 0.6)],
         Verb::DockerUpdate | Verb::KubectlSetImage => vec![(Key::Image, 1.0)],
         Verb::ServiceScale | Verb::KubectlScale => vec![(Key::Replicas, 1.0)],

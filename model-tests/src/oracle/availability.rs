@@ -53,6 +53,9 @@ impl Oracle {
                 || old.replicas >= new.replicas && !old.starts_first)
                 && old.replicas.is_some() == new.replicas.is_some()
         });
+        record.is_cut_short = old
+            .and_then(|old| old.replicas.zip(new.replicas))
+            .is_some_and(|(old, new)| new < old && record.answers.len() < old as usize);
         record.may_have_gap |= allows_gap(new) || !has_spares;
         record.silent_since = now;
     }
@@ -110,8 +113,9 @@ impl Oracle {
         record.silent_since = now;
         if record.spec.is_some() && !record.may_have_gap {
             let holds = !record.answers.is_empty();
+            let note = if record.is_cut_short { " after it was scaled down during an update" } else { "" };
             self.check_service(Law::KeepsAnswering, service, holds, || {
-                format!("has stopped answering with {}", before[0])
+                format!("has stopped answering with {}{note}", before[0])
             });
         }
     }

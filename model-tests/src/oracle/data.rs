@@ -1,6 +1,7 @@
 //! Data: containers find their rows, and backups stay worth having.
 
 use super::Oracle;
+use crate::files::volume_key;
 use crate::history::{Key, Step};
 use crate::law::{Cause, Law};
 use crate::observation::{Container, Reply, Snapshot, Spec};
@@ -15,6 +16,8 @@ pub(super) struct Volumes {
     /// The volumes that have a backup outside the cluster.
     pub off_site: BTreeSet<String>,
     pub mounted: BTreeSet<String>,
+    /// The volumes that any spec has had.
+    named: BTreeSet<String>,
     /// The volumes whose deletion is pending.
     terminating: BTreeSet<String>,
     /// Until when a move that nobody has waited for may restart containers.
@@ -48,6 +51,7 @@ impl Oracle {
         new: &Spec,
     ) {
         let Some(volume) = &new.volume else { return };
+        self.volumes.named.insert(volume.clone());
         // Under Compose's and Kubernetes' rules, replicas share one copy.
         let words = self.meetings.words_of(service);
         let follows_swarm = [Verb::StackDeploy, Verb::Push, Verb::ServiceCreate, Verb::DockerCreate]
@@ -67,6 +71,35 @@ impl Oracle {
             let holds = reply.text.contains(&volume);
             self.check(Law::AnnouncesSwitch, &volume, Cause::Command(step.verb), holds, || {
                 format!("{volume} is left behind without a warning")
+            });
+        }
+    }
+
+    pub(super) fn record_pushed_volume(&mut self, step: &Step) {
+        let Some(key) = volume_key(step).filter(|_| step.verb == Verb::Push && !self.machines.is_restored)
+        else {
+            return;
+        };
+        let source = step.source_stack().unwrap_or_else(|| step.target.clone());
+        let Some(file) = self.repository.get(&source).cloned() else { return };
+        let is_occupied = source != step.target && self.record(&step.service(Key::Web)).spec.is_some();
+        let web = self.record(&file.service(Key::Web));
+        let synced =
+            web.spec.clone().filter(|_| web.cause == Cause::Sync && !web.answers.is_empty() && !is_occupied);
+        let has_data =
+            synced.and_then(|spec| spec.volume).is_some_and(|old| self.volumes.mounted.contains(&old));
+        let new = format!("{}_{key}", step.target);
+        if has_data && !self.volumes.named.contains(&new) {
+            self.command.empty_volume = Some(new);
+        }
+    }
+
+    /// Nobody reads the warnings of a sync, so it asks first (git.md).
+    pub(super) fn check_confirmation(&mut self, step: &Step) {
+        if let Some(volume) = self.command.empty_volume.take() {
+            let holds = !self.volumes.named.contains(&volume);
+            self.check(Law::ConfirmsSwitch, &step.target, Cause::Sync, holds, || {
+                format!("{volume} starts empty without a confirmation")
             });
         }
     }

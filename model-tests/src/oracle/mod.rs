@@ -21,6 +21,7 @@ use crate::observation::{Event, Exit, Reply, Snapshot, Spec};
 use crate::verb::{Feature, Target, Verb};
 use ledger::{Ledger, Record};
 use rswarm_control::model::{local_name, namespace_of, qualify};
+use scope::Change;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -54,8 +55,6 @@ pub struct Oracle {
     approved_services: BTreeSet<String>,
     /// Whether any file has asked for access to a host.
     has_host_access: bool,
-    /// Whether a Service has been shared by workloads.
-    has_front: bool,
     /// Whether a service has asked for more addresses than its network has.
     is_crowded: bool,
     /// The cluster after the previous step.
@@ -77,6 +76,10 @@ struct Command {
     named: BTreeSet<String>,
     /// The services whose specs the request itself has changed.
     changed: BTreeSet<String>,
+    /// What it has done to those, and to the workloads that it has only rerouted.
+    changes: BTreeMap<String, Change>,
+    /// The empty volume that its commit gives to a service that has data.
+    empty_volume: Option<String>,
     /// The services whose specs have changed at any time.
     touched: BTreeSet<String>,
     started: BTreeSet<String>,
@@ -118,7 +121,6 @@ impl Oracle {
             has_fault: self.has_fault(),
             ..Command::default()
         };
-        self.has_front |= step.has(Key::Route) || step.verb == Verb::KubectlRoute;
         if step.verb == Verb::KubectlAddKey
             || step.uses_kubectl() && step.has(Key::Config) && !reply.is_accepted()
         {
@@ -136,7 +138,6 @@ impl Oracle {
             return self.restore(step, events);
         }
         self.on_events(Some(step), events);
-        self.check_only_named(step, reply);
         self.check_volume_switches(step, reply);
         self.check_scaling(step, reply);
     }
@@ -151,6 +152,9 @@ impl Oracle {
     ) {
         self.on_events(None, events);
         self.now = snapshot.at;
+        self.check_only_named(step, reply, snapshot);
+        self.check_confirmation(step);
+        self.check_current_secrets(step, snapshot);
         self.check_masking(step, reply);
         self.check_audit(step, snapshot);
         self.check_repeat(step, reply);
@@ -247,6 +251,7 @@ impl Oracle {
                 self.record_mount(None, &service, None, &spec);
             }
         }
+        self.record_pushed_volume(step);
         self.record_requested_runs(step);
         self.record_requested_versions(step);
         if step.verb == Verb::SecretUpdate && step.local_name() != SECRET {
@@ -294,17 +299,14 @@ impl Oracle {
         let old = std::mem::replace(&mut self.record(service).spec, new.clone());
         let is_deferred =
             !self.command.named.contains(service) && self.ledger.services[service].deferred_until > self.now;
-        // A waiting update is canceled when what it waits for changes (stacks.md).
-        let has_pending = new.as_ref().is_some_and(|spec| spec.pending.is_some());
-        let identity = |spec: &Spec| (spec.revision, spec.pending.filter(|_| has_pending));
-        // A shared Service is stored with all the workloads that it selects.
-        let is_rerouted = self.has_front
+        let change = Change::between(old.as_ref(), new.as_ref());
+        if let Some(change) = change.filter(|_| request.is_some() && !is_deferred) {
+            self.command.changes.entry(service.to_owned()).or_insert(change);
+        }
+        let is_rerouted = change == Some(Change::Rerouted)
             && !self.command.named.contains(service)
-            && old
-                .as_ref()
-                .zip(new.as_ref())
-                .is_some_and(|(old, new)| old.template == new.template && old.replicas == new.replicas);
-        let is_new_spec = old.as_ref().map(identity) != new.as_ref().map(identity) && !is_rerouted;
+            && self.previous.workloads.contains_key(service);
+        let is_new_spec = change.is_some() && !is_rerouted;
 
         let request = request
             .filter(|_| is_new_spec && !is_deferred && self.command.changed.insert(service.to_owned()));

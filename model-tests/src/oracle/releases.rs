@@ -2,22 +2,25 @@
 
 use super::Oracle;
 use super::ledger::Served;
-use crate::history::{Key, Step};
+use crate::history::{Key, SECRET, Step};
 use crate::image::{Behavior, Image};
 use crate::law::{Cause, Law};
-use crate::observation::{Container, Spec};
+use crate::observation::{Container, Snapshot, Spec, differences};
 use crate::verb::{Effect, Target, Verb};
+
+/// The word for a service whose canary has lacked the secret of its stable tasks.
+const DROPPED_SECRET: &str = "dropped-secret";
 
 impl Oracle {
     pub(super) fn record_requested_versions(&mut self, step: &Step) {
         match step.verb {
-            Verb::Push => {
-                let old = self.repository.insert(step.target.clone(), step.declaration());
-                if old != Some(step.declaration()) {
-                    self.record_declaration(step);
+            Verb::Push | Verb::PushRemoval => {
+                let old = self.repository.clone();
+                step.commit(&mut self.repository);
+                for file in differences(&old, &self.repository).into_iter().filter_map(|(_, file)| file) {
+                    self.record_declaration(&file);
                 }
             }
-            Verb::PushRemoval => drop(self.repository.remove(&step.target)),
             Verb::SyncAdd | Verb::SyncUpdate | Verb::SyncRetry | Verb::SyncResume => self.record_repository(),
             Verb::ServicePromote | Verb::KubectlUndo => self.record(&step.target).stable = None,
             _ => self.record_declaration(step),
@@ -188,6 +191,9 @@ impl Oracle {
     }
 
     fn check_canary(&mut self, service: &str, old: &Spec, new: &Spec) {
+        if new.has_canary && old.has_secret && !new.has_secret {
+            self.meetings.mark(service, DROPPED_SECRET);
+        }
         let record = self.record(service);
         let was_undecided = record.stable.is_some_and(|stable| stable != old.image);
         if new.has_canary != old.has_canary {
@@ -220,6 +226,20 @@ impl Oracle {
         if is_alone && (!record.answers.is_empty() || spec.replicas == Some(0)) {
             let version = record.version(spec.image);
             version.served = version.served.max(Served::Perhaps);
+        }
+    }
+
+    /// The value that came with a failed canary must not reach the next service that mounts the secret (canary.md).
+    pub(super) fn check_current_secrets(&mut self, step: &Step, snapshot: &Snapshot) {
+        for (secret, value) in &snapshot.secrets {
+            let service = secret.replace(SECRET, Key::Web.word());
+            let Some(record) = self.ledger.services.get(&service) else { continue };
+            if record.rejected_secret.is_some() && record.spec.as_ref().is_some_and(|spec| spec.has_secret) {
+                let holds = record.rejected_secret != Some(*value);
+                self.check_state(Law::StaysWithdrawn, secret, step, holds, || {
+                    format!("keeps the value {value} of a failed canary")
+                });
+            }
         }
     }
 

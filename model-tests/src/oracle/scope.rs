@@ -7,22 +7,54 @@ use crate::law::{Cause, Law};
 use crate::observation::{Exit, Reply, Snapshot, Spec};
 use crate::verb::Verb;
 
+words! {
+    /// What has happened to a service's spec.
+    Change {
+        Created = "is created",
+        Removed = "is removed",
+        /// Its tasks and their number stay.
+        Rerouted = "has changed, apart from its tasks",
+        Updated = "has changed",
+    }
+}
+
+impl Change {
+    pub(super) fn between(old: Option<&Spec>, new: Option<&Spec>) -> Option<Self> {
+        let Some(new) = new else { return old.map(|_| Self::Removed) };
+        let Some(old) = old else { return Some(Self::Created) };
+        // A waiting update is canceled when what it waits for changes (stacks.md).
+        if new.pending.is_some() && new.pending != old.pending {
+            Some(Self::Updated)
+        } else if old.revision == new.revision {
+            None
+        } else if old.template == new.template && old.replicas == new.replicas {
+            Some(Self::Rerouted)
+        } else {
+            Some(Self::Updated)
+        }
+    }
+}
+
 impl Oracle {
-    pub(super) fn check_only_named(&mut self, step: &Step, reply: &Reply) {
+    pub(super) fn check_only_named(&mut self, step: &Step, reply: &Reply, snapshot: &Snapshot) {
         // These send one request for each object, and may fail halfway.
         let is_partial = matches!(
             step.verb,
             Verb::KubectlApply | Verb::HelmUpgrade | Verb::KubectlDeleteClaim | Verb::KubectlRoute
         );
-        for service in self.command.changed.clone() {
-            let is_allowed = self.command.named.contains(&service) && (reply.is_accepted() || is_partial);
-            let change = match self.record(&service).spec.is_some() {
-                true if self.command.created.contains(&service) => "is created",
-                true => "has changed",
-                false => "is removed",
-            };
-            self.check_service(Law::OnlyNamed, &service, is_allowed, || {
-                format!("{change}; the command is {}", reply.exit)
+        for (service, change) in std::mem::take(&mut self.command.changes) {
+            // A workload follows its ConfigMap, whoever writes that (kubernetes.md).
+            let has_new_config = change != Change::Removed
+                && self.previous.configs.get(&service) != snapshot.configs.get(&service);
+            // A shared Service is stored with all the workloads that it selects.
+            let mut fronts = self.previous.fronts.values().chain(snapshot.fronts.values());
+            let is_rerouted =
+                change == Change::Rerouted && fronts.any(|front| front.workloads.contains(&service));
+            let is_concerned = self.command.named.contains(&service) || has_new_config || is_rerouted;
+            let holds = is_concerned && (reply.is_accepted() || is_partial);
+            let verdict = if reply.is_accepted() { "accepted" } else { "refused" };
+            self.check(Law::OnlyNamed, &service, Cause::Command(step.verb), holds, || {
+                format!("{service} {change}; the command is {verdict}")
             });
         }
     }
@@ -45,7 +77,8 @@ impl Oracle {
 
     pub(super) fn check_kept_fields(&mut self, step: &Step, snapshot: &Snapshot) {
         let cause = Cause::Command(step.verb);
-        let has_key = |snapshot: &Snapshot| Some(snapshot.config_keys.get(&step.target)?.contains(EXTRA_KEY));
+        let has_key =
+            |snapshot: &Snapshot| Some(snapshot.configs.get(&step.target)?.get(EXTRA_KEY).is_some());
         if step.uses_kubectl()
             && has_key(&self.previous) == Some(true)
             && let Some(holds) = has_key(snapshot)

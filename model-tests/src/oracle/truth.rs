@@ -156,8 +156,11 @@ impl Oracle {
             && !spec.is_autoscaled
             && spec.image.is_good()
             && !is_moving;
-        record.may_have_gap =
-            allows_gap(&spec) || !has_all_nodes && (!spec.starts_first || spec.replicas.is_none());
+        // Replicas that an autoscaler has only just added are no spares (services.md).
+        let is_growing = spec.replicas.is_some_and(|replicas| record.answers.len() < replicas as usize);
+        record.may_have_gap = allows_gap(&spec)
+            || is_growing
+            || !has_all_nodes && (!spec.starts_first || spec.replicas.is_none());
         record.has_old_replica_set =
             step.uses_kubectl() && spec.image.is_good() && !record.answers.is_empty();
         let secret = containers().map(|container| container.secret).max().flatten();

@@ -2,7 +2,7 @@
 
 use super::kubectl::{WORKLOAD_KINDS, get_workload};
 use super::{START, Simulated};
-use crate::image::Image;
+use crate::image::{Image, SECRET_PREFIX, value_number};
 use crate::observation::{Event, Snapshot, Spec, differences};
 use crate::world::BOOTSTRAP_NODE;
 use rswarm_control::Timestamp;
@@ -92,8 +92,12 @@ impl Simulated {
         self.probe(&mut snapshot);
         for manifest in state.manifests().filter(|manifest| manifest.kind == "ConfigMap") {
             let object = stored_object(state, manifest);
-            let keys = object.0["data"].as_object().into_iter().flat_map(|data| data.keys().cloned());
-            snapshot.config_keys.insert(qualify(&manifest.namespace, &manifest.name), keys.collect());
+            snapshot.configs.insert(qualify(&manifest.namespace, &manifest.name), object.0["data"].clone());
+        }
+        for secret in state.contents() {
+            let payload = state.payload(secret.current_version().1.payload);
+            let value = payload.and_then(|payload| value_number(SECRET_PREFIX, &payload.bytes.0));
+            snapshot.secrets.extend(value.map(|value| (secret.name.clone(), value)));
         }
         for machine in self.world.machines.values() {
             let running = machine.processes.iter().filter(|(task, _)| machine.runs(**task));

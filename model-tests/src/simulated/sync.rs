@@ -70,13 +70,10 @@ impl Simulated {
     }
 
     fn push(&mut self, step: &Step) {
-        match step.verb {
-            Verb::Push => drop(self.repository.stacks.insert(step.target.clone(), step.clone())),
-            Verb::PushRemoval => drop(self.repository.stacks.remove(&step.target)),
-            Verb::PushReadme => {}
-            _ => return,
+        if step.verb != Verb::SyncNow {
+            step.commit(&mut self.repository.stacks);
+            self.repository.commits += 1;
         }
-        self.repository.commits += 1;
     }
 
     /// Does what the leader's poller and evaluation do.

@@ -64,12 +64,15 @@ fn histories() -> Vec<(String, Vec<Step>)> {
         .collect()
 }
 
-/// Removes what depends on exact timing, on traffic or on other servers, and access to the host.
+/// Removes what depends on exact timing, on traffic or on other servers, access to the host, and commits to two stacks.
 fn adapt(mut step: Step) -> Step {
     use Key::*;
     step.options.retain(|key, _| {
-        ![Detach, DryRun, Deadline, Report, AtMostOnce, Autoscale, Idle, Backup, Http, Network, Privileged]
-            .contains(key)
+        ![
+            Detach, DryRun, Deadline, Report, AtMostOnce, Autoscale, Idle, Backup, Http, Network, Privileged,
+            From,
+        ]
+        .contains(key)
     });
     for value in step.options.values_mut() {
         *value = value
