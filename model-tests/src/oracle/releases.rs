@@ -46,6 +46,10 @@ impl Oracle {
                 .values_mut()
                 .for_each(|record| record.rotated_secrets.retain(|rotated| *rotated != value));
         }
+        // A file sets its secret even if the command selects only some services.
+        for record in self.ledger.services.values_mut() {
+            record.rejected_secret.take_if(|value| step.own_secret() == Some(*value));
+        }
         let new_secret = step.own_secret().filter(|value| self.own_secrets.insert(*value));
         for (service, image) in step.requested_images() {
             let record = self.record(&service);
@@ -55,9 +59,7 @@ impl Oracle {
                 record.versions.get(&image).is_none_or(|version| version.migration == migration);
             record.version(image).migration = migration.filter(|_| is_consistent);
             record.version(image).new_secret = new_secret;
-            record
-                .rejected_secret
-                .take_if(|value| step.own_secret() == Some(*value) || step.verb == Verb::ServiceRollback);
+            record.rejected_secret.take_if(|_| step.verb == Verb::ServiceRollback);
             record.declaration = Some(step.declaration());
             if step.verb == Verb::Push {
                 record.pushed.insert(image);

@@ -200,8 +200,13 @@ impl Oracle {
         let is_sound = |(name, spec): (&String, &Spec)| {
             let has_data = self.has_data(spec);
             let is_known = self.command.resting.contains(name) || self.command.created.contains(name);
-            // Only rswarm's own commands return when a canary awaits a decision.
-            let awaits_decision = spec.has_canary && step.uses_kubectl();
+            // Only rswarm's own commands return when a canary awaits a decision, or old tasks stand by (canary.md).
+            let has_standby = self.has_met(name, Verb::ServicePromote)
+                && snapshot
+                    .containers
+                    .iter()
+                    .any(|container| container.service == *name && container.image != spec.image);
+            let awaits_decision = (spec.has_canary || has_standby) && step.uses_kubectl();
             spec.image.is_good()
                 && !awaits_decision
                 && !self.is_blocked(name, snapshot)
