@@ -138,6 +138,8 @@ pub struct Snapshot {
     pub guarded_paths: BTreeMap<String, bool>,
     /// For each workload with a NetworkPolicy, whether a client can connect to any of its containers.
     pub isolated_workloads: BTreeMap<String, bool>,
+    /// The kind and name of each Service and NetworkPolicy.
+    pub network_objects: BTreeSet<(String, String)>,
     /// The data of each ConfigMap.
     pub configs: BTreeMap<String, Value>,
     /// The number of each secret's current value.

@@ -12,6 +12,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// The number of steps in a generated history.
 pub const STEPS: usize = 30;
+/// How much of a panic a violation quotes. A replay prints all of it.
+const PANIC_WORDS_MAX: usize = 30;
 
 pub struct Run<C> {
     pub cluster: C,
@@ -101,7 +103,7 @@ impl Run<Simulated> {
                 .downcast_ref::<String>()
                 .map(String::as_str)
                 .or(payload.downcast_ref::<&str>().copied());
-            text.unwrap_or_default().to_owned()
+            text.unwrap_or_default().split_whitespace().take(PANIC_WORDS_MAX).collect::<Vec<_>>().join(" ")
         });
         is_intact
     }

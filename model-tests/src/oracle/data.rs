@@ -84,8 +84,9 @@ impl Oracle {
         let Some(file) = self.repository.get(&source).cloned() else { return };
         let is_occupied = source != step.target && self.record(&step.service(Key::Web)).spec.is_some();
         let web = self.record(&file.service(Key::Web));
-        let synced =
-            web.spec.clone().filter(|_| web.cause == Cause::Sync && !web.answers.is_empty() && !is_occupied);
+        let synced = web.spec.clone().filter(|spec| {
+            spec.pending.is_none() && web.cause == Cause::Sync && !web.answers.is_empty() && !is_occupied
+        });
         let has_data =
             synced.and_then(|spec| spec.volume).is_some_and(|old| self.volumes.mounted.contains(&old));
         let new = format!("{}_{key}", step.target);

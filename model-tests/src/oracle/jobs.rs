@@ -6,6 +6,9 @@ use crate::law::Law;
 use crate::observation::{Container, End};
 use crate::verb::Verb;
 
+/// The word for a stack whose file has set its secret, and left out its migration.
+const OMITTED_MIGRATION: &str = "omitted-migration";
+
 impl Oracle {
     /// A file that describes a migration differently asks for another run.
     pub(super) fn record_requested_runs(&mut self, step: &Step) {
@@ -13,8 +16,13 @@ impl Oracle {
             // A manual run is named after the clock, which may repeat.
             self.unique_runs.clear();
         }
-        let Some(image) = step.image(Key::Migrate) else { return };
         let service = step.service(Key::Migrate);
+        let Some(image) = step.image(Key::Migrate) else {
+            if step.own_secret().is_some() && self.record(&service).spec.is_some() {
+                self.meetings.mark(&service, OMITTED_MIGRATION);
+            }
+            return;
+        };
         let definition = |step: &Step| {
             (step.verb, step.has(Key::Job), step.image(Key::Migrate), step.options.get(&Key::Secret).cloned())
         };

@@ -162,13 +162,13 @@ impl Oracle {
         self.check_views(snapshot);
         self.check_backup_places(step, reply, snapshot);
         self.check_kept_fields(step, snapshot);
-        self.check_routes(step, snapshot);
-        self.check_policies(step, snapshot);
         for workload in snapshot.workloads.keys().filter(|_| step.uses_kubectl()) {
             if self.ledger.services.get(workload).is_some_and(|record| record.is_handmade) {
                 self.meetings.mark(workload, BYPASSED_MANIFEST);
             }
         }
+        self.check_routes(step, snapshot);
+        self.check_policies(step, snapshot);
         self.previous = snapshot.clone();
         self.succeeded = (reply.exit == Exit::Ok && !step.has(Key::Detach)).then(|| step.declaration());
     }

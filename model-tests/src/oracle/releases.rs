@@ -37,9 +37,16 @@ impl Oracle {
 
     fn record_declaration(&mut self, step: &Step) {
         let migration = step.image(Key::Migrate).map(|image| (step.service(Key::Migrate), image));
-        // After a rollback, the same file differs from the current release, and so sets its value again.
+        // After a rollback, or a release with another value, the same file sets its value again.
+        let web =
+            self.ledger.services.get(&step.service(Key::Web)).and_then(|record| record.declaration.as_ref());
+        let has_changed =
+            web.is_some_and(|last| last.is_declarative() && last.own_secret() != step.own_secret());
         if let Some(value) = step.own_secret()
-            && [Verb::StackRollback, Verb::SyncRollback].iter().any(|verb| self.has_met(&step.target, *verb))
+            && (has_changed
+                || [Verb::StackRollback, Verb::SyncRollback]
+                    .iter()
+                    .any(|verb| self.has_met(&step.target, *verb)))
         {
             self.ledger
                 .services
@@ -260,7 +267,9 @@ impl Oracle {
             });
         }
         if let Some(job) = container.cron_job() {
-            let holds = !self.record(job).version(*image).is_withdrawn;
+            // A run that a user has asked for may have waited for an address.
+            let is_delayed = self.is_crowded && self.has_met(job, Verb::CronRun);
+            let holds = !self.record(job).version(*image).is_withdrawn || is_delayed;
             self.check_service(Law::StaysWithdrawn, job, holds, || format!("has started a run of {image}"));
         }
         if let Some(value) = container.secret.filter(|_| image.is_server()) {

@@ -48,8 +48,14 @@ impl Oracle {
                 && self.previous.configs.get(&service) != snapshot.configs.get(&service);
             // A shared Service is stored with all the workloads that it selects.
             let mut fronts = self.previous.fronts.values().chain(snapshot.fronts.values());
-            let is_rerouted =
-                change == Change::Rerouted && fronts.any(|front| front.workloads.contains(&service));
+            let is_selected = fronts.any(|front| front.workloads.contains(&service));
+            // So are its own Service and its NetworkPolicy, which can belong to a stack that it is not in.
+            let has_lost_object = self
+                .previous
+                .network_objects
+                .difference(&snapshot.network_objects)
+                .any(|(_, name)| *name == service);
+            let is_rerouted = change == Change::Rerouted && (is_selected || has_lost_object);
             let is_concerned = self.command.named.contains(&service) || has_new_config || is_rerouted;
             let holds = is_concerned && (reply.is_accepted() || is_partial);
             let verdict = if reply.is_accepted() { "accepted" } else { "refused" };

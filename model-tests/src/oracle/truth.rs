@@ -215,7 +215,10 @@ impl Oracle {
                 && is_known
         };
         let all_sound = self.services().filter(|(name, _)| self.command.named.contains(*name)).all(is_sound);
-        let is_removed = self.ledger.services.get(&step.target).is_some_and(|record| record.spec.is_none());
+        let is_gone =
+            |name: &String| self.ledger.services.get(name).is_some_and(|record| record.spec.is_none());
+        let is_removed =
+            is_gone(&step.target) || step.verb == Verb::VolumeMove && self.command.named.iter().any(is_gone);
         // A sync also fails for what it has rejected, or waits with.
         let is_commit = step.uses_sync() && step.verb != Verb::SyncRollback;
         // A full network has no address for an additional container, but one that is replaced passes its address on.

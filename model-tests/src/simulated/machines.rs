@@ -81,6 +81,7 @@ impl Simulated {
     fn restore(&mut self, step: &Step) -> Result<(), Rejection> {
         let backup = self.backup.clone().ok_or_else(|| invalid("there is no backup"))?;
         self.world.restore_on_new_machine(&backup);
+        self.observer.index = None;
         self.leader = Default::default();
         for name in WORKERS {
             let id = self.world.node_named(name);

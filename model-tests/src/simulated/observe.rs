@@ -17,7 +17,8 @@ use std::net::Ipv4Addr;
 #[derive(Clone, Default)]
 pub(super) struct Observer {
     pub(super) events: Vec<(Timestamp, Event)>,
-    index: u64,
+    /// The last entry, unless a restore has replaced the log.
+    pub(super) index: Option<u64>,
     specs: BTreeMap<String, Spec>,
     answers: BTreeMap<String, Vec<Image>>,
     audit_sequence: u64,
@@ -27,7 +28,7 @@ impl Simulated {
     /// Turns what has changed into events.
     pub(super) fn observe(&mut self) {
         let state = &self.world.state;
-        if self.observer.index == state.applied_index() && self.world.events.is_empty() {
+        if self.observer.index == Some(state.applied_index()) && self.world.events.is_empty() {
             return;
         }
         let mut specs = BTreeMap::new();
@@ -65,7 +66,7 @@ impl Simulated {
             events.push(Event::Answers { service, images: images.unwrap_or_default() });
         }
         self.observer.events.extend(events.into_iter().map(|event| (self.world.now, event)));
-        self.observer.index = state.applied_index();
+        self.observer.index = Some(state.applied_index());
         self.observer.specs = specs;
         self.observer.answers = answers;
     }

@@ -28,6 +28,9 @@ impl Simulated {
         }
         for manifest in self.world.state.manifests() {
             let name = qualify(&manifest.namespace, &manifest.name);
+            if matches!(manifest.kind.as_str(), "Service" | "NetworkPolicy") {
+                snapshot.network_objects.insert((manifest.kind.clone(), name.clone()));
+            }
             match (manifest.kind.as_str(), manifest.name.as_str()) {
                 ("Service", FRONT) => {
                     let front = self.probe_front(&table, &name, snapshot);

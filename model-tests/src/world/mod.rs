@@ -29,6 +29,8 @@ use volumes::{Contents, Mounted};
 pub const STEP: Duration = Duration::from_millis(50);
 /// The leader's own machine: it does not accept tasks, and its heartbeats always arrive.
 pub const BOOTSTRAP_NODE: &str = "m1";
+/// More rounds between the leader and the nodes than one moment can need.
+const ROUNDS_MAX: usize = 100;
 
 #[derive(Clone, Default)]
 pub struct World {
@@ -428,7 +430,9 @@ impl World {
 
     /// Runs everything that can happen without time passing.
     pub fn settle(&mut self) {
-        for _ in 0..100 {
+        for round in 0..ROUNDS_MAX {
+            // The slow checks and the log say what keeps changing.
+            self.is_fast &= round + 1 < ROUNDS_MAX;
             let before = self.index;
             if self.looked_at != self.index || self.due <= self.now {
                 self.looked_at = self.index;
