@@ -143,7 +143,8 @@ impl Generator {
                 Target::Volume => has_volume,
                 _ if *verb == Verb::KubectlDeleteClaim && shares_volume => return facts.weight * 150,
                 _ if *verb == Verb::ServiceScale && shares_volume => return facts.weight * 75,
-                _ => *verb != Verb::ServicePromote || has_canary,
+                _ if *verb == Verb::ServicePromote && has_canary => return facts.weight * 60,
+                _ => *verb != Verb::ServicePromote,
             };
             let bonus = if self.favorites.contains(verb) { 10 } else { 0 };
             (facts.weight + bonus) * if is_promising { 20 } else { 1 }
@@ -273,6 +274,7 @@ fn follow_up(step: &Step) -> Option<Verb> {
         Verb::CronSuspend => Some(Verb::CronResume),
         Verb::BackupSuspend => Some(Verb::BackupResume),
         Verb::BackupSet => Some(Verb::ClusterBackup),
+        Verb::ServicePromote => Some(Verb::ServiceRollback),
         Verb::ServiceRollback => Some(Verb::ServiceRestart),
         Verb::Restore => Some(Verb::BackupRun),
         Verb::NodeActivate => Some(Verb::ServiceRebalance),

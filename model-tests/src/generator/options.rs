@@ -58,6 +58,7 @@ impl Generator {
                 Key::Image | Key::Web if is_side_edit => 0.0,
                 Key::Image | Key::Web => 0.95,
                 Key::Migrate => 0.6,
+                Key::Api if file.contains_key(&Key::ApiAfterWeb) && file.contains_key(&Key::Canary) => 0.7,
                 Key::Secret | Key::Config | Key::Port if is_broken => 0.7,
                 Key::Api | Key::Report | Key::Secret | Key::Config | Key::Port | Key::ApiPort => 0.25,
                 Key::Global | Key::Job => 0.01,
@@ -67,6 +68,7 @@ impl Generator {
             let presence = match key {
                 Key::Image | Key::Web => 1.0,
                 Key::Migrate => 0.95,
+                Key::Api if file.contains_key(&Key::ApiAfterWeb) && file.contains_key(&Key::Canary) => 0.9,
                 Key::Privileged | Key::OtherConfig if self.has_developer => 0.6,
                 Key::AutoRollback | Key::Idle | Key::AtMostOnce | Key::Network => 0.4,
                 Key::Route | Key::Isolated | Key::Privileged | Key::OtherConfig | Key::Job => 0.25,
