@@ -17,6 +17,7 @@ pub fn describe<'a>(
     lines.push(format!("{:.1} s: {}", snapshot.at.as_secs_f32(), reply.exit));
     lines.extend(reply.text.lines().filter(|line| !line.is_empty()).map(|line| format!("> {line}")));
     lines.extend(snapshot.problems.iter().map(|problem| format!("status: {problem}")));
+    lines.dedup_by(|line, previous| line == previous && line.starts_with('>'));
     lines.iter().fold(format!("{step}\n"), |text, line| text + &format!("  {line:.LINE_CHARS_MAX$}\n"))
 }
 

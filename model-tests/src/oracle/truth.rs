@@ -206,7 +206,8 @@ impl Oracle {
                     .containers
                     .iter()
                     .any(|container| container.service == *name && container.image != spec.image);
-            let awaits_decision = (spec.has_canary || has_standby) && step.uses_kubectl();
+            let awaits_decision = (spec.has_canary || has_standby) && step.uses_kubectl()
+                || spec.has_canary && step.verb == Verb::DockerUpdate;
             spec.image.is_good()
                 && !awaits_decision
                 && !self.is_blocked(name, snapshot)

@@ -190,8 +190,25 @@ impl Simulated {
         )
     }
 
+    /// The API server shows native services as workloads, which are read-only.
+    fn check_writable(&self, step: &Step, key: &ObjectKey) -> Result<(), Rejection> {
+        let state = &self.world.state;
+        let name = qualify(step.namespace(), &key.name);
+        let is_native = WORKLOAD_KINDS.contains(&key.kind.as_str())
+            && existing_key(state, &key.kind, &name).is_err()
+            && get_object(state, &key.kind, &name).is_some();
+        if is_native { Err(invalid(format!("{key} is read-only"))) } else { Ok(()) }
+    }
+
     pub(super) fn write(&mut self, step: &Step, write: Write) -> Outcome {
-        let write = Write { namespace: step.namespace().into(), ..write };
+        let mut write = Write { namespace: step.namespace().into(), ..write };
+        if step.uses_kubectl() {
+            write.authorize(&self.caller(step))?;
+            let written = write.objects.iter().map(|(object, _)| object.key());
+            for key in written.chain(write.deletions.iter().map(|(key, _)| key.clone())) {
+                self.check_writable(step, &key)?;
+            }
+        }
         let mut plan = self.world.plan_write(&self.caller(step), write)?;
         let before = self.world.state.clone();
         if step.uses_kubectl() && step.has(Key::DryRun) {

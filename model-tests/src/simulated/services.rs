@@ -27,6 +27,9 @@ impl Simulated {
         if step.verb.waits() {
             self.waits.push(Wait::for_update(service, self.world.now));
         }
+        if step.verb == Verb::DockerUpdate {
+            self.waits.push(Wait::Decision(service.id));
+        }
         let mut warnings = service_warnings(&self.world.state, service.id);
         if step.verb.facts().effect == Effect::Rollback {
             warnings.extend(volumes::switch_warnings(&view, None, service.desired_spec()));

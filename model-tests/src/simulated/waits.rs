@@ -13,6 +13,8 @@ use rswarm_kubernetes::object::ObjectKey;
 pub(super) enum Wait {
     Time(Timestamp),
     Service(ServiceId, AwaitedChange),
+    /// The end of a service's canary, until which Docker sees an update in progress.
+    Decision(ServiceId),
     Release(String, u64),
     Sync,
     /// The deletion of a claim.
@@ -83,6 +85,10 @@ impl Simulated {
         let reply = match wait {
             Wait::Time(until) => (now >= *until).then(|| Reply::ok("")),
             Wait::Service(id, change) => return self.service_progress(*id, *change),
+            Wait::Decision(id) => state
+                .service(*id)
+                .is_none_or(|service| service.active_canary().is_none())
+                .then(|| Reply::ok("")),
             Wait::Release(owner, number) => self.release_result(owner, *number),
             Wait::Deletion(claim) if state.manifest(&claim.namespace, &claim.kind, &claim.name).is_some() => {
                 None

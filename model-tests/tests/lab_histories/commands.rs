@@ -40,7 +40,11 @@ impl Cluster for Lab {
             }
             0 => Exit::Ok,
             NOT_CONVERGED.. => Exit::Failed,
-            _ if is_docker && text.contains("overall progress") => Exit::Failed,
+            _ if is_docker
+                && (text.contains("overall progress") || text.lines().any(|line| line == step.target)) =>
+            {
+                Exit::Failed
+            }
             _ if text.contains(" may not ") => Exit::Denied,
             _ => Exit::Rejected,
         };

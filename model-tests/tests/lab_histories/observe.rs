@@ -4,8 +4,9 @@ use crate::containers::Containers;
 use crate::lab::Lab;
 use rswarm_control::model::{STACK_LABEL, namespace_of, qualify};
 use rswarm_kubernetes::json::Json as _;
+use rswarm_model_tests::files::FRONT;
 use rswarm_model_tests::image::Image;
-use rswarm_model_tests::observation::{Event, Snapshot, Spec, differences};
+use rswarm_model_tests::observation::{Event, Front, Snapshot, Spec, differences};
 use rswarm_model_tests::verb::Role;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,7 @@ use std::{fs, thread};
 pub const SETTLING_TIME: Duration = Duration::from_secs(3);
 const INTERVAL: Duration = Duration::from_millis(100);
 const REQUESTS_PER_PORT: usize = 6;
+const INSPECT_ATTEMPTS: usize = 5;
 
 pub struct Observer {
     pub events: Vec<(Duration, Event)>,
@@ -119,6 +121,11 @@ impl Lab {
         {
             snapshot.add_workload(workload);
         }
+        let lists =
+            self.json("kubectl get configmaps,services,networkpolicies --all-namespaces --output json");
+        for object in lists[0]["items"].items() {
+            add_object(&mut snapshot, object);
+        }
         for record in self.json("rswarm audit --format json") {
             if self.observer.audit_records.insert(record["ID"].to_string()) {
                 snapshot.audited.insert(record["Object"].text().to_owned());
@@ -145,7 +152,12 @@ impl Lab {
     }
 
     fn inspect_services(&self) -> BTreeMap<String, Spec> {
-        let lists = self.json("rswarm service ls --quiet | xargs --no-run-if-empty rswarm service inspect");
+        // This fails if a service is removed between the two commands.
+        let line =
+            "ids=$(rswarm service ls --quiet) && echo $ids | xargs --no-run-if-empty rswarm service inspect";
+        let mut attempts = (0..INSPECT_ATTEMPTS).map(|_| self.shell(Role::Root, 0, line).output().unwrap());
+        let output = attempts.find(|output| output.status.success()).expect("the services can be inspected");
+        let lists = parse_values(&output.stdout);
         let services = lists.iter().flat_map(|list| list.items());
         services
             .filter_map(|service| Some((service["Spec"]["Name"].text().to_owned(), parse_spec(service)?)))
@@ -155,7 +167,31 @@ impl Lab {
     /// The JSON values that a command prints, whatever its exit code.
     fn json(&self, line: &str) -> Vec<Value> {
         let output = self.shell(Role::Root, 0, line).output().unwrap();
-        serde_json::Deserializer::from_slice(&output.stdout).into_iter().map(Result::unwrap).collect()
+        parse_values(&output.stdout)
+    }
+}
+
+fn parse_values(bytes: &[u8]) -> Vec<Value> {
+    serde_json::Deserializer::from_slice(bytes).into_iter().map(Result::unwrap).collect()
+}
+
+/// Records a ConfigMap, a Service or a NetworkPolicy, after the workloads.
+fn add_object(snapshot: &mut Snapshot, object: &Value) {
+    let namespace = object["metadata"]["namespace"].text();
+    let name = qualify(namespace, object["metadata"]["name"].text());
+    if object["kind"] == "ConfigMap" {
+        snapshot.configs.insert(name, object["data"].clone());
+        return;
+    }
+    snapshot.network_objects.insert((object["kind"].text().to_owned(), name.clone()));
+    if name == qualify(namespace, FRONT) {
+        let spec = &object["spec"];
+        let app = spec["selector"]["app"].as_str().map(|app| qualify(namespace, app));
+        let local = snapshot.workloads.keys().filter(|workload| namespace_of(workload) == namespace);
+        let workloads =
+            local.filter(|workload| app.as_ref().is_none_or(|app| app == *workload)).cloned().collect();
+        let addresses = format!("{} and port {}", spec["clusterIP"].text(), spec["ports"][0]["nodePort"]);
+        snapshot.fronts.insert(name, Front { addresses, workloads, answers: Vec::new() });
     }
 }
 
