@@ -24,11 +24,11 @@ impl Simulated {
         self.send(step, Request::By { author: "test".into(), request: Box::new(request) })?;
 
         let Some(service) = self.world.state.service_by_name(&step.target) else { return Ok(Vec::new()) };
-        if step.verb.waits() {
-            self.waits.push(Wait::for_update(service, self.world.now));
-        }
+        let wait = Wait::for_update(service, self.world.now);
         if step.verb == Verb::DockerUpdate {
-            self.waits.push(Wait::Decision(service.id));
+            self.waits.push(Wait::AfterCanary(service.id, Box::new(wait)));
+        } else if step.verb.waits() {
+            self.waits.push(wait);
         }
         let mut warnings = service_warnings(&self.world.state, service.id);
         if step.verb.facts().effect == Effect::Rollback {

@@ -13,8 +13,8 @@ use rswarm_kubernetes::object::ObjectKey;
 pub(super) enum Wait {
     Time(Timestamp),
     Service(ServiceId, AwaitedChange),
-    /// The end of a service's canary, until which Docker sees an update in progress.
-    Decision(ServiceId),
+    /// A wait that begins when a service's canary ends, until which Docker sees an update in progress.
+    AfterCanary(ServiceId, Box<Wait>),
     Release(String, u64),
     Sync,
     /// The deletion of a claim.
@@ -85,10 +85,12 @@ impl Simulated {
         let reply = match wait {
             Wait::Time(until) => (now >= *until).then(|| Reply::ok("")),
             Wait::Service(id, change) => return self.service_progress(*id, *change),
-            Wait::Decision(id) => state
-                .service(*id)
-                .is_none_or(|service| service.active_canary().is_none())
-                .then(|| Reply::ok("")),
+            Wait::AfterCanary(id, _)
+                if state.service(*id).is_some_and(|service| service.active_canary().is_some()) =>
+            {
+                None
+            }
+            Wait::AfterCanary(_, next) => return self.progress(next),
             Wait::Release(owner, number) => self.release_result(owner, *number),
             Wait::Deletion(claim) if state.manifest(&claim.namespace, &claim.kind, &claim.name).is_some() => {
                 None
