@@ -72,6 +72,10 @@ fn cpu_is_limited_and_updated(bench: &mut Bench) {
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
+        // The kernel adds a period's throttled time only when the group runs again.
+        while bench.executor.measure_containers(true).await[&id].0.throttled_ns == 0 {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
         // Reading the cgroup directly, without the shim, gives the same result.
         let (usage, _) = bench.executor.measure_containers(true).await[&id];
         assert!(usage.periods > 0 && usage.throttled_ns > 0, "{usage:?}");
