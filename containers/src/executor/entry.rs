@@ -10,8 +10,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use rswarm_shim::cgroup::Cgroup;
 use rswarm_shim::protocol::{
-    ExitReason, ExitRecord, LogDriver, Reply, Request, RunningRecord, SHIM_LOG_FILE, SHIM_LOST_ERROR,
-    STATE_FILE, start_ticks,
+    CONFIG_FILE, ExitReason, ExitRecord, LogDriver, Reply, Request, RunningRecord, SHIM_LOG_FILE,
+    SHIM_LOST_ERROR, STATE_FILE, start_ticks,
 };
 use rswarm_shim::record;
 use serde::{Deserialize, Serialize};
@@ -236,7 +236,8 @@ impl ContainerEntry {
         }
     }
 
-    /// Removes the container. Its directory is moved to `leftovers`, to be deleted later.
+    /// Removes the container. Its directory is moved to `leftovers`, to be deleted later. Its OCI spec is deleted at
+    /// once, because the environment variables may contain secrets.
     pub(super) fn remove_container(&self, leftovers: &DeletionPath) -> io::Result<()> {
         if let Some(cgroup) = &self.meta.cgroup {
             cgroup.kill();
@@ -244,7 +245,8 @@ impl ContainerEntry {
             self.remove_runtime_cgroups(cgroup);
         }
         remove_directory(&self.run_directory)?;
-        leftovers.move_here(&self.directory)
+        leftovers.move_here(&self.directory)?;
+        leftovers.delete_file(CONFIG_FILE)
     }
 }
 

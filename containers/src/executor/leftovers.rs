@@ -77,6 +77,14 @@ impl DeletionPath {
         }
     }
 
+    /// Deletes one file of the directory that was moved here, if it exists.
+    pub(super) fn delete_file(&self, name: &str) -> io::Result<()> {
+        match fs::remove_file(self.path.join(name)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => Ok(()),
+        }
+    }
+
     /// Deletes the directory that was moved here. Blocks.
     pub(super) fn clear(self) {
         if let Err(error) = remove_directory(&self.path) {
