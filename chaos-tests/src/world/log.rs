@@ -92,9 +92,12 @@ impl World {
         self.log.voters.len() / 2 + 1
     }
 
-    /// Whether a quorum would confirm that this manager leads.
+    /// Whether a quorum would confirm that this manager leads. One that has restarted must be elected again.
     pub(super) fn is_confirmed_leader(&self, m: MachineIndex, term: u64) -> bool {
-        self.log.leader == Some(m) && self.log.term == term && self.reachable_voters(m).len() >= self.quorum()
+        self.log.leader == Some(m)
+            && self.log.term == term
+            && self.leads_current_term(m)
+            && self.reachable_voters(m).len() >= self.quorum()
     }
 
     /// The voters that a voter can reach in both directions, including itself.
