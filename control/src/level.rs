@@ -114,6 +114,8 @@ pub const DISK_COUNTERS: u32 = 8;
 pub const BATCHED_RELEASES: u32 = 8;
 /// The feature level from which nodes set the copies of a deleted volume aside at once.
 pub const DELETED_COPIES: u32 = 8;
+/// The feature level from which a proposal is stale if it starts a task in a job's completed slot.
+pub const FINAL_COMPLETIONS: u32 = 8;
 
 /// The lowest feature level at which a daemon supports everything in a task's spec. An older daemon would silently
 /// ignore parts of the spec.

@@ -161,3 +161,32 @@ fn expire_if_overdue(builder: &mut PlanBuilder, service: &Service) -> bool {
 pub(crate) fn is_past_deadline(service: &Service, now: Timestamp) -> bool {
     service.expired_at.is_some() || service.job_deadline_at().is_some_and(|due| due <= now)
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::model::{Mode, NodeStatus, Observed, RestartCondition};
+    use crate::testing::{spec, testbed, with_task};
+    use std::time::Duration;
+
+    #[test]
+    fn a_replacement_is_stale_once_the_lost_task_has_completed() {
+        let mut testbed = testbed();
+        let mut job =
+            with_task(spec("migrate", 1), |task| task.restart.condition = RestartCondition::OnFailure);
+        job.mode = Mode::ReplicatedJob { completions: 1, max_concurrent: 0, deadline: Duration::ZERO };
+        let job = testbed.service(job);
+        testbed.settle();
+        let task = testbed.tasks(job).remove(0);
+        let node = task.node.expect("it runs");
+        let since = testbed.now;
+        testbed.alter(node, |node| (node.status, node.status_since) = (NodeStatus::Down, since));
+        testbed.heartbeats.remove_node(node);
+
+        let plan = crate::tick(&testbed.state, &testbed.heartbeats, testbed.now);
+        testbed.report(task.id, Observed::Completed);
+        let stale = testbed.commit(plan.changes).expect_err("the plan starts another task");
+        assert!(stale.to_string().contains("has completed"), "{stale}");
+        testbed.tick();
+        assert_eq!(testbed.tasks(job).len(), 1);
+    }
+}

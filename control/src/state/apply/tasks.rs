@@ -2,6 +2,7 @@
 
 use super::{Transaction, reason};
 use crate::ids::{NetworkId, NodeId, ServiceId, TaskId};
+use crate::level;
 use crate::model::matching;
 use crate::model::{Actor, Desired, GenericResource, Observed, ResourceClaims, Step, Task};
 use crate::model::{PendingReason, TaskSpec, TaskStatus, Transition};
@@ -50,10 +51,28 @@ impl Transaction {
                 why: reason::creation_reason(service, new),
             }],
         };
+        if task.desired == Desired::Running {
+            self.require_incomplete_slot(&task)?;
+        }
         self.state.index_task(&task);
         self.record_event(Object::Task(task.id), EventKind::Created);
         self.state.put_task(Arc::new(task));
         Ok(())
+    }
+
+    /// Fails if starting the task would repeat a job's work. A completion can be committed between the planning of a
+    /// replacement and its proposal.
+    fn require_incomplete_slot(&self, task: &Task) -> Result<(), StaleProposal> {
+        let is_job = self.state.service(task.service).is_some_and(|service| service.spec.mode.is_job());
+        if !is_job || self.state.feature_level() < level::FINAL_COMPLETIONS {
+            return Ok(());
+        }
+        let is_completed = self.state.tasks_in_slot(task.service, task.slot).any(|other| {
+            other.observed == Observed::Completed
+                && other.spec_version == task.spec_version
+                && other.desired != Desired::Remove
+        });
+        if is_completed { stale_error(format!("{} has completed", task.name())) } else { Ok(()) }
     }
 
     pub(super) fn allocate(
@@ -233,6 +252,9 @@ impl Transaction {
         }
         if desired == task.desired {
             return Ok(());
+        }
+        if desired == Desired::Running {
+            self.require_incomplete_slot(&task)?;
         }
         let reason = reason::desired_state_reason(&self.state, &task, desired);
         self.transition_task(id, Actor::Managers, reason, |task| task.desired = desired)
