@@ -1,4 +1,6 @@
-//! A small cluster for unit tests.
+//! A leader's state for the unit tests of this crate's private functions. It has no workers, containers or disks: a test
+//! commits each report itself, in any order. Tests of a whole cluster use the world of `model-tests`, which unit tests
+//! cannot link, because it would bring a second copy of this crate's types.
 
 use crate::admission::{self, ClusterInit, JoinRequest, Rejection, Request, RequestResult, SessionRequest};
 use crate::control_loop::{ControlLoop, tick};

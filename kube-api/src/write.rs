@@ -13,7 +13,7 @@ use rswarm_kubernetes::object::Object;
 use rswarm_kubernetes::operation::Operation;
 use rswarm_kubernetes::resource::Resource;
 use rswarm_kubernetes::status;
-use rswarm_kubernetes::write::dry_run_result;
+use rswarm_kubernetes::write::{dry_run_result, is_read_only};
 use rswarm_proto::secret::{encode_base36, random_bytes};
 use serde_json::Value;
 
@@ -169,18 +169,16 @@ fn fill_identity_from_url(call: &Call, resource: &Resource, object: &mut Object)
     set(metadata, "namespace", call.target.namespace_or_empty())
 }
 
-/// Returns the version of an object's stored manifest. Fails if it has none, unless it is a Namespace or a
-/// PersistentVolumeClaim (such as a StatefulSet's), which are still writable.
+/// Returns the version of an object's stored manifest, if it has one. Fails if the object is read-only.
 fn stored_version(view: &State, object: &Object) -> Result<Option<u64>> {
-    let version = view.manifest(object.namespace(), object.kind(), object.name()).map(|it| it.version);
-    if version.is_none() && !matches!(object.kind(), "Namespace" | "PersistentVolumeClaim") {
+    if is_read_only(view, object) {
         let message = format!(
             "{} is read-only, because it was not created from a manifest; change its owner, or use the rswarm command",
             object.key()
         );
         return Err(ApiError::new(StatusCode::FORBIDDEN, message));
     }
-    Ok(version)
+    Ok(view.manifest(object.namespace(), object.kind(), object.name()).map(|manifest| manifest.version))
 }
 
 /// Checks the `uid` and `resourceVersion` that a client expects. A change of only the status is no conflict.

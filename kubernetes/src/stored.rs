@@ -15,6 +15,13 @@ pub(crate) const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-config
 /// base64-encoded placeholders also share a fixed prefix.
 pub(crate) const PLACEHOLDER: &str = "rswarm-write-only:";
 
+/// Whether an object that the API shows was not created from a manifest, so that it cannot be changed. Namespaces and
+/// claims (such as a StatefulSet's) are always writable.
+pub fn is_read_only(view: &State, object: &Object) -> bool {
+    view.manifest(object.namespace(), object.kind(), object.name()).is_none()
+        && !matches!(object.kind(), "Namespace" | "PersistentVolumeClaim")
+}
+
 /// Reconstructs an object, without a status, as a client with access to `view` sees it. Write-only Secrets are
 /// redacted.
 pub fn stored_object(view: &State, manifest: &Manifest) -> Object {

@@ -3,8 +3,8 @@
 use crate::waiting::{RetryTimer, Waiting};
 use crate::{Client, Context, ExitStatus, Failure, pb};
 use anyhow::Result;
-use rswarm_control::model::{GitSync, Service, SyncState, UpdateStatus, local_name, short_commit};
-use rswarm_control::sync::{has_succeeded, is_busy, is_rolled_back};
+use rswarm_control::model::{GitSync, SyncState, local_name, short_commit};
+use rswarm_control::sync::{RollbackProgress, has_succeeded, is_busy, is_rolled_back, rollback_progress};
 use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::time::Duration;
@@ -63,35 +63,30 @@ async fn wait_for_deployment(
         }
         cx.out.flush()?;
         if !is_busy(&sync) {
-            let rollbacks = rollback_statuses(client, &sync).await;
-            if let Some((name, status)) = rollbacks.iter().find(|(_, it)| it.state.is_paused()) {
-                let reason = sync_failure(&sync).map(|it| format!("{it}\n")).unwrap_or_default();
-                let message = format!("{reason}the rollback of {name} has failed too: {}", status.message);
-                return Err(Failure::general(message).with_help(format!("see `rswarm why {name}`")).into());
-            }
-            if !rollbacks.iter().any(|(_, it)| it.state.is_in_progress()) {
-                return sync_failure(&sync).map_or(Ok(()), |failure| Err(failure.into()));
+            let services = if sync.stacks.values().any(is_rolled_back) {
+                rswarm_client::lists::services(client).await.unwrap_or_default()
+            } else {
+                Vec::new()
+            };
+            match rollback_progress(&sync, &services) {
+                RollbackProgress::Failed(service, status) => {
+                    let name = &service.spec.name;
+                    let reason =
+                        sync_failure(&sync).map(|failure| format!("{failure}\n")).unwrap_or_default();
+                    let message =
+                        format!("{reason}the rollback of {name} has failed too: {}", status.message);
+                    return Err(Failure::general(message)
+                        .with_help(format!("see `rswarm why {name}`"))
+                        .into());
+                }
+                RollbackProgress::Finished => {
+                    return sync_failure(&sync).map_or(Ok(()), |failure| Err(failure.into()));
+                }
+                RollbackProgress::InProgress => {}
             }
         }
         tokio::time::sleep(REFRESH_INTERVAL).await;
     }
-}
-
-/// The update status of each service in a rolled-back stack, except services that have since started another canary.
-async fn rollback_statuses(client: &mut Client, sync: &GitSync) -> Vec<(String, UpdateStatus)> {
-    if sync.paused || !sync.stacks.values().any(is_rolled_back) {
-        return Vec::new();
-    }
-    let is_restored = |service: &Service| {
-        let stack = service.declaration.as_ref().and_then(|it| sync.stacks.get(&it.owner));
-        stack.is_some_and(is_rolled_back) && service.active_canary().is_none()
-    };
-    let services = rswarm_client::lists::services(client).await.unwrap_or_default();
-    services
-        .into_iter()
-        .filter(is_restored)
-        .filter_map(|it| Some((it.spec.name, it.update_status?)))
-        .collect()
 }
 
 /// The error that explains why the newest commit is not deployed, if any. Stacks that a user has held or paused are

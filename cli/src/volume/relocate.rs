@@ -8,6 +8,7 @@ use anyhow::{Context as _, Result};
 use pb::change_volume_request::{self as request, Action, Plain};
 use rswarm_client::decode_all;
 use rswarm_control::model::Service;
+use rswarm_control::volumes::is_awaited_after_move;
 use rswarm_formats::short;
 use std::collections::BTreeSet;
 use std::io::Write as _;
@@ -110,12 +111,8 @@ async fn wait_for_move(
         .await
         .with_context(|| format!("`{name}` was not moved"))?;
     for (service, status) in decode_all::<_, Service>(before.services)?.iter().zip(before.statuses) {
-        let is_standalone = service.spec.task.containers.iter().any(|container| container.options.standalone);
-        let was_running = status.desired > 0 && status.running >= status.desired;
         if services.contains(&service.spec.name)
-            && was_running
-            && !service.spec.mode.is_job()
-            && !is_standalone
+            && is_awaited_after_move(service, status.running, status.desired)
         {
             let settled = wait::wait_for_convergence(
                 cx,

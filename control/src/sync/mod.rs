@@ -17,7 +17,7 @@ pub use deploy::deploy;
 pub use evaluate::evaluate;
 pub(crate) use notices::describe_drift;
 pub use notices::{drift_warning, pause_notice};
-pub use progress::{has_succeeded, is_busy, is_rolled_back};
+pub use progress::{RollbackProgress, has_succeeded, is_busy, is_rolled_back, rollback_progress};
 pub use pruning::removed_stacks;
 
 use crate::access::Caller;

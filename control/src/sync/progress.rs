@@ -1,6 +1,6 @@
 //! How far a sync has come with its newest commit, for clients that wait for it.
 
-use crate::model::{GitSync, SyncState, SyncedStack};
+use crate::model::{GitSync, Service, SyncState, SyncedStack, UpdateStatus};
 
 /// Whether a sync is still deploying, and needs no decision from a user.
 pub fn is_busy(sync: &GitSync) -> bool {
@@ -24,4 +24,35 @@ pub fn has_succeeded(sync: &GitSync) -> bool {
 /// Whether the sync has returned a stack to an earlier release, because its newest commit failed.
 pub fn is_rolled_back(stack: &SyncedStack) -> bool {
     !stack.paused && stack.state == SyncState::Failed && stack.release != 0 && stack.message == stack.failure
+}
+
+/// How far the services of a sync's rolled-back stacks have come.
+#[derive(Debug)]
+pub enum RollbackProgress<'a> {
+    /// No service is still returning to its earlier release.
+    Finished,
+    /// Some service is.
+    InProgress,
+    /// The earlier release of this service has failed too.
+    Failed(&'a Service, &'a UpdateStatus),
+}
+
+/// The progress of a sync's automatic rollbacks. Services that have since started another canary are ignored.
+pub fn rollback_progress<'a>(
+    sync: &GitSync,
+    services: impl IntoIterator<Item = &'a Service>,
+) -> RollbackProgress<'a> {
+    let is_restored = |service: &&Service| {
+        let stack = service.declaration.as_ref().and_then(|declaration| sync.stacks.get(&declaration.owner));
+        !sync.paused && stack.is_some_and(is_rolled_back) && service.active_canary().is_none()
+    };
+    let mut progress = RollbackProgress::Finished;
+    for service in services.into_iter().filter(is_restored) {
+        match &service.update_status {
+            Some(status) if status.state.is_paused() => return RollbackProgress::Failed(service, status),
+            Some(status) if status.state.is_in_progress() => progress = RollbackProgress::InProgress,
+            _ => {}
+        }
+    }
+    progress
 }

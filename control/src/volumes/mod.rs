@@ -19,6 +19,7 @@ pub use inventory::{
     used_by_other_owners,
 };
 pub(crate) use inventory::{find, volumes_needed_on};
+pub use moves::is_awaited_after_move;
 pub use reverts::hold_reverted_volumes;
 pub(crate) use switches::describe_renamed_volume;
 pub use switches::switch_warnings;

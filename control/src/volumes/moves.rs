@@ -5,8 +5,8 @@
 use crate::ids::NodeId;
 use crate::level;
 use crate::model::{
-    Availability, CopyLocation, MoveStage, Node, NodeStatus, StaleCopy, Task, Volume, VolumeCopy, VolumeKind,
-    VolumeMove, VolumeOrigin, VolumeScope, VolumeState,
+    Availability, CopyLocation, MoveStage, Node, NodeStatus, Service, StaleCopy, Task, Volume, VolumeCopy,
+    VolumeKind, VolumeMove, VolumeOrigin, VolumeScope, VolumeState,
 };
 use crate::orchestrator::{format_seconds, is_current_or_unreplaceable};
 use crate::plan::PlanBuilder;
@@ -22,6 +22,14 @@ use std::time::Duration;
 const SOURCE_RETENTION: Duration = Duration::from_secs(24 * 3600);
 /// The delay before a failed automatic move is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
+
+/// Whether a client that moves a service's volume waits for the service to run again. The counts are those of its
+/// tasks when the move began.
+pub fn is_awaited_after_move(service: &Service, running: u32, desired: u32) -> bool {
+    let is_standalone = service.spec.task.containers.iter().any(|container| container.options.standalone);
+    let was_running = desired > 0 && running >= desired;
+    was_running && !service.spec.mode.is_job() && !is_standalone
+}
 
 /// Advances each volume move whose current phase is complete, and aborts those that cannot continue.
 pub(super) fn advance(builder: &mut PlanBuilder, index: &VolumeIndex) {

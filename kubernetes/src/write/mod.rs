@@ -14,7 +14,7 @@ mod policies;
 mod response;
 mod secrets;
 
-pub use crate::stored::stored_object;
+pub use crate::stored::{is_read_only, stored_object};
 pub use due::{FollowUp, due_follow_ups, has_follow_ups};
 pub use response::{dry_run_result, written_object};
 

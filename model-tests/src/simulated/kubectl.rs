@@ -15,7 +15,7 @@ use rswarm_kubernetes::operation::{Change, Operation};
 use rswarm_kubernetes::ownership::FieldManager;
 use rswarm_kubernetes::resource::Resource;
 use rswarm_kubernetes::status;
-use rswarm_kubernetes::write::{Plan, Write, dry_run_result, written_object};
+use rswarm_kubernetes::write::{Plan, Write, dry_run_result, is_read_only, written_object};
 use serde_json::Value;
 
 pub(super) const WORKLOAD_KINDS: [&str; 2] = ["Deployment", "DaemonSet"];
@@ -190,14 +190,13 @@ impl Simulated {
         )
     }
 
-    /// The API server shows native services as workloads, which are read-only.
     fn check_writable(&self, step: &Step, key: &ObjectKey) -> Result<(), Rejection> {
         let state = &self.world.state;
         let name = qualify(step.namespace(), &key.name);
-        let is_native = WORKLOAD_KINDS.contains(&key.kind.as_str())
-            && existing_key(state, &key.kind, &name).is_err()
-            && get_object(state, &key.kind, &name).is_some();
-        if is_native { Err(invalid(format!("{key} is read-only"))) } else { Ok(()) }
+        match get_object(state, &key.kind, &name) {
+            Some(object) if is_read_only(state, &object) => Err(invalid(format!("{key} is read-only"))),
+            _ => Ok(()),
+        }
     }
 
     pub(super) fn write(&mut self, step: &Step, write: Write) -> Outcome {

@@ -104,7 +104,7 @@ impl Simulated {
         let request = match step.verb {
             Verb::VolumeMove => {
                 let to: String = required(step.get(Key::To), Key::To)?;
-                self.waits.push(Wait::Move { volume: step.target.clone(), to: self.world.node_named(&to) });
+                self.waits.push(Wait::for_move(&self.world.state, &step.target, self.world.node_named(&to)));
                 volume(VolumeAction::Move { to: Some(to), downtime_max: Duration::ZERO })
             }
             Verb::VolumeCancelMove => volume(VolumeAction::CancelMove),

@@ -4,9 +4,9 @@ use super::Simulated;
 use super::kubectl::{get_workload, rollout_status};
 use crate::history::TIMEOUT;
 use crate::observation::{Event, Exit, Reply};
-use rswarm_control::model::{ReleaseOutcome, Service, UpdateState, qualify};
+use rswarm_control::model::{ReleaseOutcome, Service, qualify};
 use rswarm_control::rollout::{self, AwaitedChange, Stage};
-use rswarm_control::{NodeId, ServiceId, Timestamp, sync};
+use rswarm_control::{NodeId, ServiceId, State, Timestamp, convergence, sync, volumes};
 use rswarm_kubernetes::object::ObjectKey;
 
 #[derive(Clone)]
@@ -23,6 +23,7 @@ pub(super) enum Wait {
     Move {
         volume: String,
         to: NodeId,
+        users: Vec<ServiceId>,
     },
     Rollout {
         workload: String,
@@ -37,6 +38,15 @@ enum Progress {
 }
 
 impl Wait {
+    pub(super) fn for_move(state: &State, volume: &str, to: NodeId) -> Self {
+        let users = state.services().filter(|service| {
+            let counts = convergence::task_counts(state, service);
+            service.spec.task.volumes().any(|name| name == volume)
+                && volumes::is_awaited_after_move(service, counts.running, counts.desired)
+        });
+        Self::Move { volume: volume.into(), to, users: users.map(|service| service.id).collect() }
+    }
+
     pub(super) fn for_update(service: &Service, started_at: Timestamp) -> Self {
         let change = AwaitedChange {
             version: service.meta.version,
@@ -111,12 +121,10 @@ impl Simulated {
                     .as_ref()
                     .map_or(Some(Reply::failed("it was deleted")), rollout_status)
             }
-            Wait::Move { volume, to } => match state.volume(volume) {
+            Wait::Move { volume, to, users } => match state.volume(volume) {
                 Some(moving) if moving.transfer.is_some() => None,
                 Some(moved) if moved.home == Some(*to) => {
-                    let users = state
-                        .services()
-                        .filter(|service| service.spec.task.volumes().any(|name| name == volume));
+                    let users = users.iter().filter_map(|id| state.service(*id));
                     self.waits.extend(users.map(|service| Wait::for_update(service, now)));
                     // The new waits are examined before any time passes.
                     *wait = Wait::Time(now);
@@ -158,13 +166,8 @@ impl Simulated {
     fn sync_result(&self) -> Option<Reply> {
         let state = &self.world.state;
         let sync = state.syncs().next()?;
-        let is_returning = |service: &Service| {
-            let stack =
-                service.declaration.as_ref().and_then(|declaration| sync.stacks.get(&declaration.owner));
-            let update = service.update_status.as_ref().map(|status| status.state);
-            stack.is_some_and(sync::is_rolled_back) && update.is_some_and(UpdateState::is_in_progress)
-        };
-        if sync::is_busy(sync) || state.services().any(|service| is_returning(service)) {
+        let rollback = sync::rollback_progress(sync, state.services().map(AsRef::as_ref));
+        if sync::is_busy(sync) || matches!(rollback, sync::RollbackProgress::InProgress) {
             return None;
         }
         let lines = sync
