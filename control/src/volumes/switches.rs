@@ -80,13 +80,14 @@ impl fmt::Display for Source<'_> {
     }
 }
 
+/// Compares `after` with the specs that run. One that still waits for its dependencies has written nothing.
 fn find_volume_switches<'a>(
     state: &'a State,
     set: Option<&DeclaredSet>,
     after: &'a ServiceSpec,
 ) -> Vec<VolumeSwitch<'a>> {
     if let Some(service) = state.service_by_name(&after.name) {
-        return compare_mounts(service.desired_spec(), after, is_compose(&service.declaration));
+        return compare_mounts(&service.spec, after, is_compose(&service.declaration));
     }
     if let Some(cron) = state.cron_job(&after.name) {
         return compare_mounts(&cron.job, after, false);
@@ -103,7 +104,7 @@ fn find_volume_switches<'a>(
         state.services().filter(|it| it.run_of.is_none() && is_dropped(&it.spec.name, &it.declaration));
     let jobs = state.cron_jobs().filter(|it| is_dropped(&it.name, &it.declaration));
     services
-        .flat_map(|it| compare_mounts(it.desired_spec(), after, is_compose(&it.declaration)))
+        .flat_map(|it| compare_mounts(&it.spec, after, is_compose(&it.declaration)))
         .chain(jobs.flat_map(|it| compare_mounts(&it.job, after, false)))
         .filter(|switch| {
             switch.starts_empty(state) && !set.services.iter().any(|it| mounts_named(&it.spec, switch.old))
