@@ -107,6 +107,15 @@ impl VolumeContext<'_> {
                 let notice = "starts empty, because none of its copies is left".to_owned();
                 (Volume { state, origin, notice, ..volume }, false)
             }),
+            // The decision to start empty did not cover a copy that was created after it.
+            (VolumeScope::Single, VolumeState::Unplaced)
+                if volume.origin == VolumeOrigin::Empty && self.has_newer_reported_copy(&volume, None) =>
+            {
+                Some((
+                    Volume { state: VolumeState::Conflicted, origin: VolumeOrigin::Stored, ..volume },
+                    false,
+                ))
+            }
             (VolumeScope::Single, state) => match self.find_returned_disk(&volume) {
                 Some(node) => {
                     Some((Volume { notice: String::new(), ..self.move_home_to(volume, node) }, false))
