@@ -10,7 +10,7 @@ use crate::model::{Observed, Service, Task, UpdateOrder};
 use crate::plan::{OccupiedSlots, PlanBuilder, StartSchedule};
 use crate::state::State;
 use crate::time::Timestamp;
-use crate::volume_use;
+use crate::{volume_use, writers};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -142,8 +142,17 @@ impl<'a> Fallback<'a> {
         task.is_serving() || task.status.running_at.is_some_and(|at| until.since(at) >= healthy_time)
     }
 
+    /// Whether a slot may have a task of each revision. Creating the slot's new task must not change the answer, or that
+    /// task would be removed and created again without end.
     fn can_overlap(&self, state: &State, tasks: &[Arc<Task>]) -> bool {
-        !state.runs_at_most_once(self.service)
+        let new = &self.service.spec.task;
+        let is_new_exclusive = new.is_fenced()
+            || writers::may_share_volume(new, &self.stable.spec.task)
+            || tasks
+                .first()
+                .is_some_and(|task| volume_use::is_next_task_pinned(state, self.service, task.slot));
+        !is_new_exclusive
+            && !state.runs_at_most_once(self.service)
             && !tasks.iter().any(|task| {
                 task.spec.is_fenced()
                     || volume_use::is_pinned(state, task)

@@ -4,6 +4,7 @@
 
 mod deadlock;
 mod outcome;
+mod spares;
 
 pub(crate) use deadlock::resolve_deadlocks;
 pub(crate) use outcome::{AUTO_ROLLBACK_AUTHOR, exit_reason, format_seconds};
@@ -22,6 +23,7 @@ use crate::plan::{OccupiedSlots, PlanBuilder, StartSchedule, WaitReason, WaitSub
 use crate::state::{Change, State};
 use crate::{level, stability, volume_use};
 use outcome::{complete_update, detect_failure, pause_or_roll_back, task_failure};
+use spares::Spares;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -87,6 +89,7 @@ pub(super) fn advance_update(builder: &mut PlanBuilder, id: ServiceId) -> bool {
     };
     let mut budget = parallelism.saturating_sub(busy);
     let fallback = Fallback::new(builder, &service);
+    let mut spares = Spares::count(builder.state(), &service, &unsettled, &stalled);
     for slot in outdated_slots {
         let (tasks, fallback) = (&unsettled[&slot.slot], fallback.as_ref());
         let stops_first = service.active_update_config().order != UpdateOrder::StartFirst;
@@ -99,6 +102,11 @@ pub(super) fn advance_update(builder: &mut PlanBuilder, id: ServiceId) -> bool {
                 .any(|task| is_blocked_by_disruption_budget(state, task) && is_disrupted(task))
         {
             builder.record_wait(WaitSubject::Slot(id, slot.slot), WaitReason::DisruptionBudget);
+            continue;
+        }
+        let spares = spares.as_mut().filter(|_| stops_first && slot.is_serving());
+        if spares.as_deref().is_some_and(Spares::are_exhausted) {
+            builder.record_wait(WaitSubject::Slot(id, slot.slot), WaitReason::ParallelismLimit);
             continue;
         }
         // A slot whose tasks never ran is replaced regardless of the parallelism limit, since that interrupts nothing.
@@ -121,6 +129,9 @@ pub(super) fn advance_update(builder: &mut PlanBuilder, id: ServiceId) -> bool {
                 fallback.filter(|it| !replaces_outdated(&service) && it.applies_to_slot(state, tasks));
             let revision = stable.as_ref().or(paused.map(|it| &it.stable)).unwrap_or(&service);
             let blocks_other_slots = replace(builder, revision, &slot, tasks, concurrent_fallback);
+            if let Some(spares) = spares.filter(|_| blocks_other_slots) {
+                spares.record_stop();
+            }
             // A slot that the previous release has taken down counts, or each quick update would take down one more.
             let has_predecessor = tasks.len() > slot.tasks.len();
             let is_trial = has_predecessor && slot.tasks.iter().any(|task| task.node.is_some());

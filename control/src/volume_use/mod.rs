@@ -118,9 +118,17 @@ pub(crate) fn has_anonymous_volumes(state: &State, task: &Task) -> bool {
 
 /// Whether a task's slot has data on its node, and so waits for that node if it is lost.
 pub(crate) fn is_pinned(state: &State, task: &Task) -> bool {
-    let is_local =
-        |used: &VolumeUse| state.volume(&used.name).is_none_or(|it| it.scope != VolumeScope::Shared);
-    task.spec.volumes().next().is_some() || task_volume_uses(state, task).iter().any(is_local)
+    task.spec.volumes().next().is_some() || has_local_data(state, &task_volume_uses(state, task))
+}
+
+/// Whether a task with the service's current spec would be [pinned](is_pinned) in this slot.
+pub(crate) fn is_next_task_pinned(state: &State, service: &Service, slot: Slot) -> bool {
+    let spec = &service.spec.task;
+    spec.volumes().next().is_some() || has_local_data(state, &slot_volume_uses(state, service, spec, slot))
+}
+
+fn has_local_data(state: &State, uses: &[VolumeUse]) -> bool {
+    uses.iter().any(|used| state.volume(&used.name).is_none_or(|volume| volume.scope != VolumeScope::Shared))
 }
 
 /// Whether a task was assigned to its node before one of its volumes switched to another copy.
