@@ -46,17 +46,10 @@ impl Oracle {
         let record = self.record(service);
         record.has_old_replica_set &=
             new.image.fails_at_once() && new.replicas != Some(0) && new.volume.is_none();
-        // Containers that are only being added are no spares, and a change of mode recreates the service.
-        let has_spares = old.is_some_and(|old| {
-            (new.starts_first
-                || record.answers.len() > 1
-                || old.replicas >= new.replicas && !old.starts_first)
-                && old.replicas.is_some() == new.replicas.is_some()
-        });
-        record.is_cut_short = old
-            .and_then(|old| old.replicas.zip(new.replicas))
-            .is_some_and(|(old, new)| new < old && record.answers.len() < old as usize);
-        record.may_have_gap |= allows_gap(new) || !has_spares;
+        record.was_stopped |= new.replicas == Some(0) && !new.is_autoscaled;
+        // A change of mode recreates the service.
+        let is_update = old.is_some_and(|old| old.replicas.is_some() == new.replicas.is_some());
+        record.may_have_gap |= allows_gap(new) || !is_update;
         record.silent_since = now;
     }
 
@@ -94,10 +87,21 @@ impl Oracle {
             let expected: BTreeSet<_> =
                 front.workloads.iter().flat_map(|workload| self.record(workload).answers.clone()).collect();
             let wrong = front.answers.iter().find(|images| **images != expected);
+            let has_canary = front.workloads.iter().any(|workload| {
+                self.record(workload).spec.as_ref().is_some_and(|spec| spec.has_canary)
+                    || self.has_met(workload, Verb::ServicePromote)
+            });
+            let has_surplus =
+                front.workloads.len() > 1 && wrong.is_some_and(|images| images.is_superset(&expected));
+            let note = if has_canary && has_surplus { ", and so to a standby task" } else { "" };
             self.check_state(Law::Routes, name, step, wrong.is_none(), || {
                 let list =
                     |images: &BTreeSet<Image>| Vec::from_iter(images.iter().map(Image::to_string)).join(" ");
-                format!("leads to [{}] instead of [{}]", wrong.map(list).unwrap_or_default(), list(&expected))
+                format!(
+                    "leads to [{}] instead of [{}]{note}",
+                    wrong.map(list).unwrap_or_default(),
+                    list(&expected)
+                )
             });
         }
     }
@@ -113,9 +117,8 @@ impl Oracle {
         record.silent_since = now;
         if record.spec.is_some() && !record.may_have_gap {
             let holds = !record.answers.is_empty();
-            let note = if record.is_cut_short { " after it was scaled down during an update" } else { "" };
             self.check_service(Law::KeepsAnswering, service, holds, || {
-                format!("has stopped answering with {}{note}", before[0])
+                format!("has stopped answering with {}", before[0])
             });
         }
     }

@@ -51,8 +51,8 @@ pub(super) struct Record {
     pub silent_since: Duration,
     /// Whether anything since the last complete rollout allows a gap in the answers.
     pub may_have_gap: bool,
-    /// Whether its last change has scaled it down while some replicas did not answer.
-    pub is_cut_short: bool,
+    /// Whether a user has ever set its replicas to zero.
+    pub was_stopped: bool,
     /// Whether the last command has succeeded, and nothing has happened since.
     pub is_at_rest: bool,
     /// The secret's value that all containers had at the end of a command.

@@ -90,6 +90,8 @@ struct Command {
     left_volumes: BTreeSet<String>,
     /// The services that had a waiting update when it began.
     pending: BTreeSet<String>,
+    /// The services that had a canary when it began.
+    canaries: BTreeSet<String>,
     created: BTreeSet<String>,
     /// Whether a machine was off, or had only just returned, when it began.
     has_fault: bool,
@@ -116,6 +118,11 @@ impl Oracle {
             pending: self
                 .services()
                 .filter(|(_, spec)| spec.pending.is_some())
+                .map(|(name, _)| name.clone())
+                .collect(),
+            canaries: self
+                .services()
+                .filter(|(_, spec)| spec.has_canary)
                 .map(|(name, _)| name.clone())
                 .collect(),
             has_fault: self.has_fault(),

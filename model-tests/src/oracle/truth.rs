@@ -126,6 +126,7 @@ impl Oracle {
         if image.fails_at_once()
             && spec.is_autoscaled
             && step.has(Key::Idle)
+            && !record.was_stopped
             && !self.has_met(service, Verb::ServiceScale)
         {
             return Some(format!("has never run {image}"));
@@ -156,11 +157,8 @@ impl Oracle {
             && !spec.is_autoscaled
             && spec.image.is_good()
             && !is_moving;
-        // Replicas that an autoscaler has only just added are no spares (services.md).
-        let is_growing = spec.replicas.is_some_and(|replicas| record.answers.len() < replicas as usize);
-        record.may_have_gap = allows_gap(&spec)
-            || is_growing
-            || !has_all_nodes && (!spec.starts_first || spec.replicas.is_none());
+        record.may_have_gap =
+            allows_gap(&spec) || !has_all_nodes && (!spec.starts_first || spec.replicas.is_none());
         record.has_old_replica_set =
             step.uses_kubectl() && spec.image.is_good() && !record.answers.is_empty();
         let secret = containers().map(|container| container.secret).max().flatten();
@@ -185,6 +183,10 @@ impl Oracle {
         else {
             return;
         };
+        // A dry run assumes that a running canary stays undecided, so its dependents keep waiting (canary.md).
+        if step.has(Key::ApiAfterWeb) && self.command.canaries.contains(&step.service(Key::Web)) {
+            return;
+        }
         let is_planned = planned.contains(service);
         let holds = is_planned == self.command.started.contains(service);
         self.check(Law::DryRun, service, Cause::Command(step.verb), holds, || {
@@ -218,8 +220,9 @@ impl Oracle {
         let all_sound = self.services().filter(|(name, _)| self.command.named.contains(*name)).all(is_sound);
         let is_gone =
             |name: &String| self.ledger.services.get(name).is_some_and(|record| record.spec.is_none());
-        let is_removed =
-            is_gone(&step.target) || step.verb == Verb::VolumeMove && self.command.named.iter().any(is_gone);
+        let is_removed = is_gone(&step.target)
+            || matches!(step.verb, Verb::VolumeMove | Verb::SecretUpdate)
+                && self.command.named.iter().any(is_gone);
         // A sync also fails for what it has rejected, or waits with.
         let is_commit = step.uses_sync() && step.verb != Verb::SyncRollback;
         // A full network has no address for an additional container, but one that is replaced passes its address on.
