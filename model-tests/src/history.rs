@@ -5,6 +5,7 @@
 
 use crate::image::{Image, Program, Version};
 use crate::verb::{Effect, Feature, Role, Target, Verb};
+use anyhow::{Context as _, Error, Result};
 use rswarm_control::model::{local_name, namespace_of, qualify};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -252,12 +253,12 @@ impl Step {
 }
 
 impl FromStr for Step {
-    type Err = String;
+    type Err = Error;
 
-    fn from_str(line: &str) -> Result<Self, String> {
+    fn from_str(line: &str) -> Result<Self> {
         let mut words = line.split_whitespace();
         let verb = words.next().unwrap_or_default().parse()?;
-        let mut step = Self::new(verb, words.next().ok_or("the verb needs a target")?);
+        let mut step = Self::new(verb, words.next().context("the verb needs a target")?);
         for word in words {
             let (key, value) = word.split_once('=').unwrap_or((word, ""));
             step.options.insert(key.parse()?, value.to_owned());
@@ -278,10 +279,10 @@ impl fmt::Display for Step {
 }
 
 /// Reads a history. Lines that begin with `#` are comments.
-pub fn parse(text: &str) -> Result<Vec<Step>, String> {
+pub fn parse(text: &str) -> Result<Vec<Step>> {
     let lines = (1..).zip(text.lines().map(str::trim));
     let steps = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
-    steps.map(|(number, line)| line.parse().map_err(|error| format!("line {number}: {error}"))).collect()
+    steps.map(|(number, line)| Step::from_str(line).with_context(|| format!("line {number}"))).collect()
 }
 
 pub fn format(steps: &[Step]) -> String {

@@ -1,5 +1,6 @@
 //! Images whose tag tells what they do. Each version has its own number, so a container shows where it came from.
 
+use anyhow::{Context as _, Error, Result};
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
@@ -71,11 +72,11 @@ impl Image {
 }
 
 impl FromStr for Version {
-    type Err = String;
+    type Err = Error;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self> {
         let (number, behavior) = text.split_once('-').unwrap_or((text, Behavior::Good.word()));
-        let number = number.parse().map_err(|_| format!("`{text}` is not a version"))?;
+        let number = number.parse().with_context(|| format!("`{text}` is not a version"))?;
         Ok(Self { number, behavior: behavior.parse()? })
     }
 }
@@ -90,11 +91,11 @@ impl fmt::Display for Version {
 }
 
 impl FromStr for Image {
-    type Err = String;
+    type Err = Error;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self> {
         let name = text.split_once('@').map_or(text, |(name, _digest)| name);
-        let (program, version) = name.split_once(':').ok_or_else(|| format!("`{text}` has no tag"))?;
+        let (program, version) = name.split_once(':').with_context(|| format!("`{text}` has no tag"))?;
         Ok(Self { program: program.parse()?, version: version.parse()? })
     }
 }

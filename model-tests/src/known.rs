@@ -1,6 +1,7 @@
 //! The violations that are known and not fixed yet, from `known-failures.txt`.
 
 use crate::law::{Law, Violation};
+use anyhow::{Result, bail};
 use std::sync::LazyLock;
 
 pub static KNOWN_FAILURES: LazyLock<Vec<KnownFailure>> = LazyLock::new(|| {
@@ -35,13 +36,13 @@ impl KnownFailure {
             && violation.message.contains(self.text)
     }
 
-    fn parse(line: &'static str) -> Result<Self, String> {
+    fn parse(line: &'static str) -> Result<Self> {
         let [id, laws, causes, words, text] = line.split('|').map(str::trim).collect::<Vec<_>>()[..] else {
-            return Err("an entry has five columns".into());
+            bail!("an entry has five columns");
         };
         Ok(Self {
             id,
-            laws: laws.split_whitespace().map(str::parse).collect::<Result<_, _>>()?,
+            laws: laws.split_whitespace().map(str::parse).collect::<Result<_>>()?,
             causes: causes.split_whitespace().collect(),
             words: words.split_whitespace().collect(),
             text,

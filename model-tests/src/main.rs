@@ -1,6 +1,6 @@
 //! Searches for violations of the guarantees, and replays histories. See docs/testing.md.
 
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::{Context as _, Result};
 use clap::Parser;
 use rswarm_model_tests::history::{self, Step};
 use rswarm_model_tests::run::{Run, STEPS};
@@ -136,5 +136,5 @@ fn replay(steps: &[Step]) -> bool {
 
 fn read(file: &Path) -> Result<Vec<Step>> {
     let text = fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
-    history::parse(&text).map_err(|error| anyhow!("{}: {error}", file.display()))
+    history::parse(&text).with_context(|| format!("{} is not a history", file.display()))
 }

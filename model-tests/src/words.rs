@@ -26,11 +26,11 @@ macro_rules! words {
         }
 
         impl std::str::FromStr for $name {
-            type Err = String;
+            type Err = anyhow::Error;
 
-            fn from_str(text: &str) -> Result<Self, String> {
+            fn from_str(text: &str) -> anyhow::Result<Self> {
                 let found = Self::ALL.iter().copied().find(|variant| variant.word() == text);
-                found.ok_or_else(|| format!("no such {}: `{text}`", stringify!($name).to_lowercase()))
+                found.ok_or_else(|| anyhow::anyhow!("no such {}: `{text}`", stringify!($name).to_lowercase()))
             }
         }
     };

@@ -82,5 +82,6 @@ fn shrinking_keeps_only_what_a_failure_needs() {
 
 #[test]
 fn an_error_in_a_history_names_its_line() {
-    assert_eq!(history::parse("# a comment\nup shop wbe=1").unwrap_err(), "line 2: no such key: `wbe`");
+    let error = history::parse("# a comment\nup shop wbe=1").unwrap_err();
+    assert_eq!(format!("{error:#}"), "line 2: no such key: `wbe`");
 }

@@ -20,9 +20,10 @@ pub fn service_spec(step: &Step, secret_id: &str) -> Value {
     }
 
     let mut spec = json!({"Name": step.target, "TaskTemplate": {"ContainerSpec": container}});
-    spec["Mode"] = match step.has(Key::Global) {
-        true => json!({"Global": {}}),
-        false => json!({"Replicated": {"Replicas": step.get(Key::Replicas).unwrap_or(1)}}),
+    spec["Mode"] = if step.has(Key::Global) {
+        json!({"Global": {}})
+    } else {
+        json!({"Replicated": {"Replicas": step.get(Key::Replicas).unwrap_or(1)}})
     };
     let order = if step.has(Key::StartFirst) { "start-first" } else { "stop-first" };
     let action = if step.has(Key::AutoRollback) { "rollback" } else { "pause" };

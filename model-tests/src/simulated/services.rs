@@ -39,9 +39,10 @@ impl Simulated {
 }
 
 fn creation(view: &State, step: &Step) -> Result<Request, Rejection> {
-    let secret_id = match step.has(Key::Secret) {
-        true => find_content(view, ContentKind::Secret, &qualify(step.namespace(), SECRET))?.id.to_string(),
-        false => String::new(),
+    let secret_id = if step.has(Key::Secret) {
+        find_content(view, ContentKind::Secret, &qualify(step.namespace(), SECRET))?.id.to_string()
+    } else {
+        String::new()
     };
     let mut spec = parse_docker_spec(view, step, &service_spec(step, &secret_id), None)?;
     if step.verb == Verb::ServiceCreate {

@@ -32,9 +32,10 @@ impl Follower {
                 }
             }
             for part in &needed {
-                let chunk = match known.contains(part) {
-                    true => update.get(part).cloned(),
-                    false => Some(full_snapshot(now, *part)),
+                let chunk = if known.contains(part) {
+                    update.get(part).cloned()
+                } else {
+                    Some(full_snapshot(now, *part))
                 };
                 chunk.into_iter().for_each(|chunk| directory.apply_delta(chunk).expect("it follows"));
             }
