@@ -3,7 +3,7 @@
 use crate::waiting::{RetryTimer, Waiting};
 use crate::{Client, Context, ExitStatus, Failure, pb};
 use anyhow::Result;
-use rswarm_control::model::{GitSync, SyncState, local_name, short_commit};
+use rswarm_control::model::{GitSync, Service, SyncState, local_name, short_commit};
 use rswarm_control::sync::{RollbackProgress, has_succeeded, is_busy, is_rolled_back, rollback_progress};
 use std::collections::BTreeSet;
 use std::io::Write as _;
@@ -37,8 +37,8 @@ async fn wait_for_deployment(
 ) -> Result<()> {
     let (mut printed, mut retries) = (BTreeSet::new(), RetryTimer::default());
     loop {
-        let sync = match client.git_sync(name).await {
-            Ok(sync) => sync,
+        let (sync, services) = match read_progress(client, name).await {
+            Ok(progress) => progress,
             Err(error) => {
                 retries.wait(error).await?;
                 continue;
@@ -63,11 +63,6 @@ async fn wait_for_deployment(
         }
         cx.out.flush()?;
         if !is_busy(&sync) {
-            let services = if sync.stacks.values().any(is_rolled_back) {
-                rswarm_client::lists::services(client).await.unwrap_or_default()
-            } else {
-                Vec::new()
-            };
             match rollback_progress(&sync, &services) {
                 RollbackProgress::Failed(service, status) => {
                     let name = &service.spec.name;
@@ -87,6 +82,17 @@ async fn wait_for_deployment(
         }
         tokio::time::sleep(REFRESH_INTERVAL).await;
     }
+}
+
+/// Reads a sync, and the services if they have to tell how far its rollback is.
+async fn read_progress(
+    client: &mut Client,
+    name: &str,
+) -> Result<(GitSync, Vec<Service>), rswarm_client::Error> {
+    let sync = client.git_sync(name).await?;
+    let has_rollback = !is_busy(&sync) && sync.stacks.values().any(is_rolled_back);
+    let services = if has_rollback { rswarm_client::lists::services(client).await? } else { Vec::new() };
+    Ok((sync, services))
 }
 
 /// The error that explains why the newest commit is not deployed, if any. Stacks that a user has held or paused are
