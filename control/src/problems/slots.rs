@@ -97,6 +97,7 @@ impl<'a> SlotInspector<'a> {
             return streak
                 .filter(|streak| newer(streak) || self.is_crash_loop(streak, serving))
                 .map(|streak| self.crash_loop_problem(&streak, false))
+                .or_else(|| present().find_map(|task| self.stuck_replacement_problem(task)))
                 .or_else(|| {
                     let text = format!("{} {}", self.display_name(serving), serving.warning()?);
                     Some(SlotProblem { kind: Kind::Limit, since: None, message: text, is_down: false })
@@ -254,6 +255,17 @@ impl<'a> SlotInspector<'a> {
             None => (Kind::NoPlace, format!("{name} is pending: {}", task.note)),
         };
         Some(SlotProblem { kind, since, message: text, is_down: true })
+    }
+
+    /// Reports a task that has long been unschedulable while another one serves in its slot.
+    fn stuck_replacement_problem(&self, task: &Task) -> Option<SlotProblem> {
+        let since = task.meta.created_at.max(task.start_at);
+        if since.after(SLOW_START_THRESHOLD) > self.now {
+            return None;
+        }
+        let problem = self.unschedulable_problem(task)?;
+        let message = format!("the replacement for {}", problem.message);
+        Some(SlotProblem { message, is_down: false, ..problem })
     }
 
     /// The unreachable node that has the data of a slot's earlier tasks, if the task is waiting for it.
