@@ -5,8 +5,8 @@ pub mod analysis;
 
 use crate::http;
 use crate::load::LoadReports;
-use crate::model::{Canary, CanaryPhase, Service};
-use crate::orchestrator::canary::{phase_change, promotion, ready_count, rollback};
+use crate::model::{Canary, CanaryPhase, NodeStatus, Service, Task};
+use crate::orchestrator::canary::{phase_change, promotion, ready_count, rollback, serving_tasks};
 use crate::orchestrator::{desired_task_count, format_seconds};
 use crate::state::{Change, State};
 use crate::time::Timestamp;
@@ -34,7 +34,7 @@ pub fn describe(
     let (Some(canary), Some(stable)) = (service.active_canary(), service.stable()) else { return Vec::new() };
     let (ready, desired) = ready_count(state, service, canary);
     let mut summary = format!("{ready} of {desired} tasks ready, beside stable revision {}", stable.revision);
-    if let Some(due) = canary.due_at().filter(|due| *due > now) {
+    if let Some(due) = due_at(state, service, canary).filter(|due| *due > now) {
         summary += &format!("; {} left", format_seconds(Duration::from_secs(due.since(now).as_secs() + 1)));
     }
     let mut facts = vec![("Canary", summary)];
@@ -76,18 +76,34 @@ fn decide(state: &State, reports: &LoadReports, service: &Service, now: Timestam
     let (ready, desired) = ready_count(state, service, canary);
     let reason = match evidence.as_ref().map(Evidence::verdict) {
         Some(Verdict::Failed(reason)) => return rollback(service, &with_statistics(reason), None),
-        _ if now < canary.due_at()? => return None,
+        _ if now < due_at(state, service, canary)? => return None,
         Some(Verdict::Inconclusive(reason)) => reason,
         _ if ready < desired || ready == 0 => format!("{ready} of its {desired} tasks are ready"),
+        // The tasks may have failed while nobody was listening.
+        None if reports.has_gap_since(service.spec_since, now) => return None,
+        _ if serving_tasks(state, service).any(|task| !is_on_ready_node(state, task)) => {
+            "one of its nodes does not respond".into()
+        }
         Some(Verdict::Passed) | None => return promotion(service, now),
     };
     let is_missing = evidence.as_ref().is_some_and(|it| !it.missing.is_empty());
     let grace = if is_missing { MISSING_REPORT_GRACE } else { REPORT_GRACE };
-    if canary.phase == CanaryPhase::Inconclusive || now < canary.due_at()?.after(grace) {
+    if canary.phase == CanaryPhase::Inconclusive || now < due_at(state, service, canary)?.after(grace) {
         return None;
     }
     let message = format!("canary at {}% is inconclusive: {}", canary.config.weight, with_statistics(reason));
     phase_change(service, CanaryPhase::Inconclusive, message, now)
+}
+
+/// When a canary has run for its duration. That begins again if all its tasks were replaced, as after a node's loss.
+fn due_at(state: &State, service: &Service, canary: Canary) -> Option<Timestamp> {
+    let due = canary.due_at()?;
+    let first_start = serving_tasks(state, service).filter_map(|task| task.status.running_at).min();
+    Some(first_start.map_or(due, |start| due.max(start.after(canary.config.duration))))
+}
+
+fn is_on_ready_node(state: &State, task: &Task) -> bool {
+    state.node_of_task(task).is_some_and(|node| node.status == NodeStatus::Ready)
 }
 
 /// The canary's traffic; `None` if gateways send it no requests.

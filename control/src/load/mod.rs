@@ -21,7 +21,11 @@ const REPORT_LIFETIME: Duration = Duration::from_secs(15);
 
 /// The latest report of each node, with the time of its arrival.
 #[derive(Clone, Debug, Default)]
-pub struct LoadReports(BTreeMap<NodeId, (Timestamp, LoadReport)>);
+pub struct LoadReports {
+    latest: BTreeMap<NodeId, (Timestamp, LoadReport)>,
+    /// When this leader began to listen.
+    since: Option<Timestamp>,
+}
 
 /// What the gateways report about one service.
 #[derive(Debug)]
@@ -33,17 +37,28 @@ pub struct GatewayReports<'a, T> {
 }
 
 impl LoadReports {
+    /// Records that this manager has become the leader.
+    pub fn begin_term(&mut self, now: Timestamp) {
+        self.since = Some(now);
+    }
+
+    /// Whether the leader was elected after `start`, and so recently that a node may have neither reported its tasks
+    /// nor been found missing.
+    pub fn has_gap_since(&self, start: Timestamp, now: Timestamp) -> bool {
+        self.since.is_some_and(|since| since > start && is_current(since, now))
+    }
+
     /// Replaces a node's report.
     pub fn record(&mut self, node: NodeId, mut report: LoadReport, now: Timestamp) {
         report.cpu.sort_unstable_by_key(|sample| sample.task);
         report.requests.sort_unstable_by_key(|load| load.service);
         report.canaries.sort_unstable_by_key(|traffic| traffic.service);
-        self.0.insert(node, (now, report));
+        self.latest.insert(node, (now, report));
     }
 
     /// Forgets the reports that are no longer current.
     pub fn prune(&mut self, now: Timestamp) {
-        self.0.retain(|_, (at, _)| is_current(*at, now));
+        self.latest.retain(|_, (at, _)| is_current(*at, now));
     }
 
     /// The current sample of a task that runs on `node`, with the time of its arrival.
@@ -77,7 +92,7 @@ impl LoadReports {
     }
 
     fn current(&self, node: NodeId, now: Timestamp) -> Option<&(Timestamp, LoadReport)> {
-        self.0.get(&node).filter(|(at, _)| is_current(*at, now))
+        self.latest.get(&node).filter(|(at, _)| is_current(*at, now))
     }
 
     fn gather<'a, T>(

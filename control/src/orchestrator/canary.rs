@@ -71,14 +71,21 @@ pub(crate) fn rollback(service: &Service, reason: &str, failed_task: Option<Task
 
 /// The number of canary tasks that are serving, and the desired number.
 pub(crate) fn ready_count(state: &State, service: &Service, canary: Canary) -> (usize, usize) {
-    let is_serving = |task: &&Arc<Task>| {
+    let slots = super::desired_task_count(state, service) as usize;
+    (serving_tasks(state, service).count(), canary.config.task_count(slots))
+}
+
+/// The canary tasks that are serving.
+pub(crate) fn serving_tasks<'a>(
+    state: &'a State,
+    service: &'a Service,
+) -> impl Iterator<Item = &'a Arc<Task>> {
+    state.tasks_of(service.id).filter(|task| {
         task.spec_version == service.spec_version
             && task.is_wanted()
             && task.is_serving()
             && !state.is_lost(task)
-    };
-    let slots = super::desired_task_count(state, service) as usize;
-    (state.tasks_of(service.id).filter(is_serving).count(), canary.config.task_count(slots))
+    })
 }
 
 /// Reconciles a service with a traffic split. Returns whether it has changed the service itself.

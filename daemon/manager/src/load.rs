@@ -88,6 +88,8 @@ pub(super) async fn run(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>) {
     let monitor = cluster.load();
     // Reset the autoscaler's history, because another leader may have scaled services since this manager's last term.
     monitor.lock().autoscaler = Autoscaler::default();
+    let elected_at = clock::cluster_time_after(cluster.state().cluster_time());
+    monitor.lock().reports.begin_term(elected_at);
     let mut due = Instant::now();
     loop {
         commit_each(&cluster, |state, now| monitor.lock().wake_services(state, now)).await;

@@ -376,3 +376,35 @@ fn plans_during_a_canary_tell_its_tasks_from_the_stable_ones() {
     assert!(request_warnings(state, &restart, now).concat().contains("only its canary tasks"));
     assert!(!rswarm_control::service_warnings(state, web.service().id).concat().contains("only its canary"));
 }
+
+#[test]
+fn a_new_leader_waits_for_news_of_the_tasks_before_it_promotes() {
+    let mut web = Web::create(spec("web", 1, "v1"));
+    web.run(6);
+    web.start("image=v2", TENTH);
+    web.run(30);
+
+    let mut reports = LoadReports::default();
+    reports.begin_term(web.0.now);
+    assert_eq!(canary::evaluate(&web.0.state, &reports, web.0.now), []);
+    web.run(15);
+    web.0.commit(canary::evaluate(&web.0.state, &reports, web.0.now)).unwrap();
+    web.run(10);
+    assert_eq!(web.slots(), "1:v2");
+}
+
+#[test]
+fn the_duration_begins_again_if_the_canary_is_lost_with_its_node() {
+    let mut web = Web::routed();
+    web.start("image=v2", TENTH);
+    let node = web.0.state.task(web.ids("v2")[0]).unwrap().node.unwrap();
+    web.run(10);
+    web.0.power_off(node);
+    web.run(15);
+    assert_eq!(web.ids("v2").len(), 1);
+    assert_eq!(web.decisions(100, 0), []);
+
+    web.run(20);
+    web.judge(100, 0);
+    assert_eq!(web.service().active_canary(), None);
+}
