@@ -18,6 +18,7 @@ use std::sync::Arc;
 
 const NETWORKS_POINTER: &str = "/TaskTemplate/Networks";
 const IMAGE_POINTER: &str = "/TaskTemplate/ContainerSpec/Image";
+const MOUNTS_POINTER: &str = "/TaskTemplate/ContainerSpec/Mounts";
 const PLATFORMS_POINTER: &str = "/TaskTemplate/Placement/Platforms";
 const FILE_POINTERS: [&str; 2] =
     ["/TaskTemplate/ContainerSpec/Secrets", "/TaskTemplate/ContainerSpec/Configs"];
@@ -82,6 +83,7 @@ pub fn record(
         differences: String::new(),
     };
     if let Some(before) = before {
+        undo_normalization(spec, &mut sent, before);
         keep_resolved_image(spec, &spelling, before);
     }
     // Compare the request with the spec parsed from it alone, so that existing settings unknown to this client stay
@@ -191,6 +193,36 @@ fn render(spec: &ServiceSpec, spelling: &Spelling, view: ClientView) -> Json {
         set_at_pointer(&mut json, NETWORKS_POINTER, Json::Null);
     }
     json
+}
+
+/// Docker's CLI sorts the mounts and normalizes the image's name in each update. Neither is a reason to replace tasks.
+fn undo_normalization(spec: &mut ServiceSpec, sent: &mut Json, before: &ServiceSpec) {
+    let task = Arc::make_mut(&mut spec.task);
+    let (Some(new), Some(old)) = (task.containers.first_mut(), before.task.containers.first()) else {
+        return;
+    };
+    if split_image(&new.image) == split_image(&old.pinned_image()) {
+        new.image.clone_from(&old.image);
+        new.image_digest.clone_from(&old.image_digest);
+    }
+
+    let has_same_mounts =
+        new.mounts.len() == old.mounts.len() && old.mounts.iter().all(|mount| new.mounts.contains(mount));
+    if has_same_mounts
+        && new.mounts != old.mounts
+        && let Some(Json::Array(mounts)) = sent.pointer_mut(MOUNTS_POINTER)
+    {
+        new.mounts.clone_from(&old.mounts);
+        mounts
+            .sort_by_cached_key(|sent| old.mounts.iter().position(|mount| sent["Target"] == mount.target()));
+    }
+}
+
+/// An image's name without Docker's default registry and tag, and its digest.
+fn split_image(image: &str) -> (&str, &str) {
+    let (name, digest) = image.split_once('@').unwrap_or((image, ""));
+    let name = name.strip_prefix("docker.io/library/").or(name.strip_prefix("docker.io/")).unwrap_or(name);
+    (name.strip_suffix(":latest").unwrap_or(name), digest)
 }
 
 /// Keeps the resolved digest and platforms when a client never saw them and so cannot send them back. Otherwise scaling

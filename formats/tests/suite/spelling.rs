@@ -214,3 +214,21 @@ fn an_empty_restart_policy_is_filled_in_as_docker_does() {
     let policy = &returned(&submit(&request, None), false)["TaskTemplate"]["RestartPolicy"];
     assert_eq!(policy, &json!({ "Condition": "any", "MaxAttempts": 0 }));
 }
+
+#[test]
+fn what_the_cli_normalizes_replaces_no_task() {
+    let request = |image: &str, volumes: [&str; 2]| {
+        let mounts =
+            volumes.map(|name| json!({ "Type": "volume", "Source": name, "Target": format!("/{name}") }));
+        json!({ "Name": "web", "TaskTemplate": { "ContainerSpec": { "Image": image, "Mounts": mounts } } })
+    };
+    let before = submit(&request("docker.io/library/nginx@sha256:1", ["b", "a"]), None);
+    for (image, volumes, is_same) in [
+        ("nginx:latest@sha256:1", ["a", "b"], true),
+        ("nginx:latest@sha256:2", ["a", "b"], false),
+        ("nginx:latest@sha256:1", ["a", "c"], false),
+    ] {
+        let after = submit(&request(image, volumes), Some(&before));
+        assert_eq!(after.task == before.task, is_same, "{image} with {volumes:?}");
+    }
+}
