@@ -9,13 +9,15 @@ use std::path::Path;
 /// `set` is the stack being deployed, if any.
 pub fn switch_warnings(state: &State, set: Option<&DeclaredSet>, spec: &ServiceSpec) -> Vec<String> {
     let warning = |switch: VolumeSwitch<'_>| {
-        let VolumeSwitch { writer, old, new, target } = switch;
+        let VolumeSwitch { writer, old, new, target, .. } = switch;
+        let place =
+            if switch.old_target == target { "there".into() } else { format!("to {}", switch.old_target) };
         let writer = if writer == spec.name { "it" } else { writer };
         // Suggest a fix only for stacks, because the fix is a change to a Compose file.
         let has_fix = set.is_some() && switch.starts_empty(state);
         let fix = if has_fix { format!("; {}", switch.suggested_fix()) } else { String::new() };
         format!(
-            "{} now mounts {new} at {target}; files that {writer} wrote there earlier remain in {old}{fix}",
+            "{} now mounts {new} at {target}; files that {writer} wrote {place} earlier remain in {old}{fix}",
             spec.name
         )
     };
@@ -36,31 +38,31 @@ struct VolumeSwitch<'a> {
     writer: &'a str,
     old: Source<'a>,
     new: Source<'a>,
+    old_target: &'a str,
     target: &'a str,
 }
 
 impl VolumeSwitch<'_> {
-    /// Whether the new volume starts empty: it has no known data, and neither volume is an uploaded directory or a host
-    /// path.
+    /// Whether the new volume starts empty: it has no known data, is not a host path, and is not one directory of the project
+    /// in place of another, which brings its own files.
     fn starts_empty(&self, state: &State) -> bool {
-        let is_directory = |name: &str| Upload::is_volume(name) || name.starts_with('/');
         let has_data = |name: &str| {
-            state.volume(name).is_some_and(|it| it.state != VolumeState::Unplaced)
+            state.volume(name).is_some_and(|volume| volume.state != VolumeState::Unplaced)
                 || state.volumes().any(|(_, names)| names.contains(name))
         };
-        !matches!(self.old, Source::Named(name) if is_directory(name))
-            && !matches!(self.new, Source::Named(name) if is_directory(name) || has_data(name))
+        let brings_files = self.old.is_directory() && self.new.is_directory();
+        !brings_files && !matches!(self.new, Source::Named(name) if name.starts_with('/') || has_data(name))
     }
 
     fn suggested_fix(&self) -> String {
         match (self.old, self.new) {
-            (Source::Named(old), Source::Named(_)) => {
+            (Source::Named(old), Source::Named(_))
+                if !self.old.is_directory() && !self.new.is_directory() =>
+            {
                 format!("to keep the data, give the new volume `name: {}`", local_name(old))
             }
             (Source::Named(_), Source::Anonymous) => "to keep the data, mount the old volume".into(),
-            (Source::Anonymous, _) => {
-                "to keep the data, copy it with `rswarm volume export` and `import`".into()
-            }
+            _ => "to keep the data, copy it with `rswarm volume export` and `import`".into(),
         }
     }
 }
@@ -69,6 +71,13 @@ impl VolumeSwitch<'_> {
 enum Source<'a> {
     Named(&'a str),
     Anonymous,
+}
+
+impl Source<'_> {
+    /// Whether this is an uploaded directory or a host path.
+    fn is_directory(self) -> bool {
+        matches!(self, Self::Named(name) if Upload::is_volume(name) || name.starts_with('/'))
+    }
 }
 
 impl fmt::Display for Source<'_> {
@@ -117,13 +126,20 @@ fn compare_mounts<'a>(
     after: &'a ServiceSpec,
     keeps_anonymous: bool,
 ) -> Vec<VolumeSwitch<'a>> {
-    let switch = |(old, target): (Source<'a>, &'a str)| {
-        let (new, _) = local_volumes(after).find(|(_, at)| Path::new(at) == Path::new(target))?;
+    let is_named_volume = |source: Source<'_>| source != Source::Anonymous && !source.is_directory();
+    let added = local_volumes(after).find(|(new, _)| is_named_volume(*new) && !mounts_named(before, *new));
+    let switch = |(old, old_target): (Source<'a>, &'a str)| {
+        let (new, target) = match local_volumes(after).find(|(_, at)| Path::new(at) == Path::new(old_target))
+        {
+            Some((new, _)) => (new, old_target),
+            // A volume's name and its path can change together.
+            None => added.filter(|_| before.name == after.name && is_named_volume(old))?,
+        };
         let is_left_behind = match old {
             Source::Named(_) => !mounts_named(after, old),
             Source::Anonymous => keeps_anonymous && (new != old || before.name != after.name),
         };
-        is_left_behind.then_some(VolumeSwitch { writer: &before.name, old, new, target })
+        is_left_behind.then_some(VolumeSwitch { writer: &before.name, old, new, old_target, target })
     };
     local_volumes(before).filter_map(switch).collect()
 }
