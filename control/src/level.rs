@@ -116,6 +116,8 @@ pub const BATCHED_RELEASES: u32 = 8;
 pub const DELETED_COPIES: u32 = 8;
 /// The feature level from which a proposal is stale if it starts a task in a job's completed slot.
 pub const FINAL_COMPLETIONS: u32 = 8;
+/// The feature level from which a sync keeps a service until the existing stack that it may have moved to has succeeded.
+pub const MOVED_SERVICES: u32 = 8;
 
 /// The lowest feature level at which a daemon supports everything in a task's spec. An older daemon would silently
 /// ignore parts of the spec.

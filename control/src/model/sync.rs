@@ -147,8 +147,10 @@ declare! {
         pub drift_since: Option<Timestamp> [wire drift_since_ms],
         /// Why the manual changes in `drift` could not be reverted.
         pub drift_error: String,
-        /// For a stack whose files are gone: the directories of the stacks that appeared instead.
+        /// For a stack whose files are gone: the directories of the stacks that its services may have moved to.
         pub replaced_by: BTreeSet<String>,
+        /// For a stack whose files have dropped services: the directories of the stacks that they may have moved to.
+        pub prune_after: BTreeSet<String> [level 8],
     }
 }
 
@@ -214,11 +216,21 @@ impl GitSync {
 
     /// The directory of a replacement stack that must be deployed successfully before `stack` is removed.
     pub fn awaited_replacement<'a>(&self, stack: &'a SyncedStack) -> Option<&'a String> {
-        let is_pending = |it: &SyncedStack| it.replaced_by.is_empty() && it.state != SyncState::Synced;
-        stack.replaced_by.iter().find(|path| {
+        self.first_unsynced(&stack.replaced_by)
+    }
+
+    /// The first of these directories whose stack does not run the newest commit.
+    pub fn first_unsynced<'a>(&self, paths: &'a BTreeSet<String>) -> Option<&'a String> {
+        let is_pending = |stack: &SyncedStack| stack.replaced_by.is_empty() && !self.is_current(stack);
+        paths.iter().find(|path| {
             self.rejected.contains_key(*path)
-                || self.stacks.values().any(|it| it.path == **path && is_pending(it))
+                || self.stacks.values().any(|stack| stack.path == **path && is_pending(stack))
         })
+    }
+
+    /// Whether the newest commit has succeeded in a stack.
+    pub fn is_current(&self, stack: &SyncedStack) -> bool {
+        stack.state == SyncState::Synced && stack.commit == self.commit
     }
 
     /// A stack's status for listings: `paused`, `drifted`, or else the name of its [`SyncState`].

@@ -39,6 +39,12 @@ pub(crate) fn sync_problems(state: &State, sync: &GitSync, now: Timestamp) -> Ve
         if let Some(drift) = describe_drift(sync, stack, now) {
             add(Severity::Warning, None, &drift);
         }
+        if let Some(path) = sync.first_unsynced(&stack.prune_after).filter(|_| sync.is_current(stack)) {
+            let message = format!(
+                "stack {name} keeps the services that git no longer has, until the stack in {path} is synced"
+            );
+            add(Severity::Warning, Some(stack.since), &message);
+        }
         let (severity, verb) = match stack.state {
             SyncState::Failed => (Severity::Degraded, "failed"),
             SyncState::Held => (Severity::Warning, "is not deployed"),

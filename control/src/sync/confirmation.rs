@@ -8,6 +8,7 @@ use crate::state::State;
 use crate::volume_use::has_anonymous_volumes;
 use crate::volumes::describe_renamed_volume;
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 /// A commit that removes at most this many objects never counts as a mass removal, which needs confirmation.
 const UNCONFIRMED_REMOVALS_MAX: usize = 2;
@@ -114,14 +115,21 @@ fn describe_service_move(
         .filter(|(set, it)| !exists(set, &it.name));
     added.find_map(|(set, new)| {
         let suffix = new.name.strip_prefix(&set.owner)?;
-        let mut other_stacks = sync.stacks.keys().filter(|it| **it != set.owner);
-        other_stacks.find_map(|stack| {
-            let name = format!("{stack}{suffix}");
-            let is_dropped = match commit.stacks.iter().find(|it| it.stack_name(sync) == stack) {
-                Some(source) => source.set.as_ref()?.services.iter().all(|it| it.spec.name != name),
+        let other_stacks = sync.stacks.keys().filter(|stack| **stack != set.owner);
+        let mut other_services = other_stacks.flat_map(|stack| {
+            let services = owned.get(stack).into_iter().flat_map(|objects| &objects.services);
+            services.filter(|service| service.declaration.is_some()).map(move |service| (stack, service))
+        });
+        other_services.find_map(|(stack, old)| {
+            let name = &old.spec.name;
+            let is_dropped = match commit.stacks.iter().find(|source| source.stack_name(sync) == stack) {
+                Some(source) => source.set.as_ref()?.services.iter().all(|kept| kept.spec.name != *name),
                 None => true,
             };
-            let old = owned.get(stack)?.services.iter().find(|it| is_dropped && it.spec.name == name)?;
+            let is_same = name.strip_prefix(stack) == Some(suffix) || shares_volume_path(&old.spec, new);
+            if !is_dropped || !is_same {
+                return None;
+            }
             let (old_volumes, new_volumes) = (volumes(&old.spec), volumes(new));
             let lost = old_volumes.difference(&new_volumes).next().filter(|_| !new_volumes.is_subset(&old_volumes))?;
             Some(format!(
@@ -141,6 +149,13 @@ fn describe_volume_rename(state: &State, sync: &GitSync, commit: &Commit) -> Opt
             && conflicting_claim(state, sync, &it.name, &it.path).is_none()
     });
     sources.filter_map(|it| it.set.as_ref()).find_map(|set| describe_renamed_volume(state, set))
+}
+
+/// Whether two services mount named volumes at the same path, which suggests that one is the other under a new name.
+fn shares_volume_path(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+    let is_named = |mount: &&Mount| volume_name(mount).is_some();
+    let mut targets = old.task.mounts().filter(is_named).map(|mount| Path::new(mount.target()));
+    targets.any(|target| new.task.mounts().filter(is_named).any(|mount| Path::new(mount.target()) == target))
 }
 
 fn volume_name(mount: &Mount) -> Option<&str> {

@@ -1,7 +1,7 @@
 //! Deploys the stacks of a commit, each independently of the others.
 
 use super::{
-    Blocker, Commit, STACKS_MAX, conflicting_claim, proposal, pruning, sanitize, stack_needs_deploy,
+    Blocker, Commit, STACKS_MAX, conflicting_claim, moves, proposal, pruning, sanitize, stack_needs_deploy,
 };
 use crate::admission::{Rejection, matches_release, unchanged_release};
 use crate::model::{
@@ -46,6 +46,10 @@ pub fn deploy(state: &State, name: &str, commit: &Commit, now: Timestamp) -> Vec
     sync.tag.clone_from(&commit.tag);
     claim_stacks(state, &mut sync, commit);
     pruning::record_replacements(state, stored, &mut sync, commit);
+    moves::record_successors(state, stored, &mut sync, commit);
+    if let Some(changes) = moves::hand_over(state, stored, &mut sync, commit, now) {
+        return proposal(state, sync, changes);
+    }
     // Rejections are recorded last, because another stack may yet free a port or create a network.
     let mut blocked = Vec::new();
     for name in pruning::missing_stacks(stored, commit) {
@@ -53,7 +57,7 @@ pub fn deploy(state: &State, name: &str, commit: &Commit, now: Timestamp) -> Vec
         if let Some(path) = awaited.filter(|_| !pruning::blocks_replacement(state, &sync, name, commit, now))
         {
             let reason = format!(
-                "it is removed once the new stack in {path} runs; `rswarm stack rm {name}` removes it now"
+                "it is removed once the stack in {path} is synced; `rswarm stack rm {name}` removes it now"
             );
             blocked.push((name, Blocker::Unavailable(reason)));
         } else if let Some(changes) = pruning::remove_stack(state, stored, &mut sync, name, now) {

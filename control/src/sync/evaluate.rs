@@ -35,8 +35,12 @@ pub fn evaluate(state: &State, name: &str, now: Timestamp) -> Vec<Change> {
 impl GitSync {
     /// Whether this sync has pending work, such as a rollout or drift, and so needs periodic calls to [`evaluate`].
     pub fn is_active(&self) -> bool {
-        let has_pending_work =
-            |it: &SyncedStack| it.deadline.is_some() || it.drift_since.is_some() || may_recover(it);
+        let has_pending_work = |stack: &SyncedStack| {
+            stack.deadline.is_some()
+                || stack.drift_since.is_some()
+                || may_recover(stack)
+                || self.is_pruning_due(stack)
+        };
         self.resume_at.is_some()
             || self.replaced_stack().is_some()
             || !self.paused && self.stacks.values().any(|it| !it.paused && has_pending_work(it))
@@ -86,6 +90,7 @@ impl Evaluation<'_> {
         let release = state.release(self.name, self.stack.release)?;
         match self.stack.deadline {
             Some(deadline) => self.follow_rollout(release, deadline),
+            None if self.sync.is_pruning_due(self.stack) => self.prune_moved_services(release),
             None => self.correct_drift(release),
         }
     }
@@ -145,13 +150,24 @@ impl Evaluation<'_> {
         removals
     }
 
-    /// Returns the removals that were deferred until `release` succeeded.
-    fn prune(&self, release: &Release) -> Result<Vec<Change>, Rejection> {
-        if !self.sync.spec.prune {
+    /// Returns the removals that were deferred until `release` succeeded, unless they also wait for another stack.
+    fn prune(&mut self, release: &Release) -> Result<Vec<Change>, Rejection> {
+        if self.sync.first_unsynced(&self.stack.prune_after).is_some() {
             return Ok(Vec::new());
         }
-        let action = SyncAction::Prune { stack: self.name.to_owned(), release: release.number };
-        admit(self.state, self.sync, &Request::ChangeSync { name: self.sync.name.clone(), action }, self.now)
+        let removals = pruning::prune(self.state, self.sync, self.name, release.number, self.now)?;
+        self.stack.prune_after.clear();
+        Ok(removals)
+    }
+
+    /// Removes the services that were kept for other stacks. If that fails, so does the commit.
+    fn prune_moved_services(&mut self, release: &Release) -> Option<Vec<Change>> {
+        let removals = self.prune(release);
+        if let Err(error) = &removals {
+            let reason = sanitize(&format!("cannot prune: {error}"));
+            self.stack.set_state(&self.sync.commit, SyncState::Failed, reason, self.now);
+        }
+        removals.ok()
     }
 
     fn succeed(&mut self) {

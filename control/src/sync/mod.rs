@@ -7,6 +7,7 @@
 mod confirmation;
 mod deploy;
 mod evaluate;
+mod moves;
 mod notices;
 mod progress;
 mod pruning;

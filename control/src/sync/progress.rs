@@ -8,7 +8,9 @@ pub fn is_busy(sync: &GitSync) -> bool {
         let needs_decision = stack.deadline.is_some_and(|deadline| deadline.needs_decision);
         !stack.paused && stack.state == SyncState::Deploying && !needs_decision
     };
-    !sync.paused && (sync.stacks.values().any(is_deploying) || sync.replaced_stack().is_some())
+    let is_pruning =
+        sync.replaced_stack().is_some() || sync.stacks.values().any(|stack| sync.is_pruning_due(stack));
+    !sync.paused && (sync.stacks.values().any(is_deploying) || is_pruning)
 }
 
 /// Whether the newest commit is deployed, except to stacks that a user has held or paused.

@@ -1,7 +1,7 @@
 //! Decides what a commit removes, and when.
 
 use super::{Commit, StackSource, admit, sanitize, stack_needs_deploy};
-use crate::admission::{Done, Rejection, Request, SyncAction, objects_by_owner};
+use crate::admission::{Done, Rejection, Request, SyncAction};
 use crate::model::{DeclaredService, DeclaredSet, GitSync, Mount, PortMode, ServiceSpec, SyncState};
 use crate::state::{Change, State, Transaction};
 use crate::time::Timestamp;
@@ -83,13 +83,38 @@ pub(super) fn blocks_replacement(
         let is_listed = sync.stacks.get(name).is_some_and(|old| old.replaced_by.contains(&it.path));
         is_listed && it.blocker.is_none() && stack_needs_deploy(sync, &it.name, &commit.id)
     };
-    let old = objects_by_owner(state).remove(name).unwrap_or_default().services;
-    commit.stacks.iter().filter(is_replacement).filter_map(|it| it.set.as_ref()).any(|set| {
-        let is_admitted = |state| admit(state, sync, &Request::ApplySet(set.clone()), now).is_ok();
-        is_admitted(&after_removal)
-            && (!is_admitted(state)
-                || old.iter().any(|it| shares_data_or_host_ports(&it.spec, &set.services)))
-    })
+    let mut sets = commit.stacks.iter().filter(is_replacement).filter_map(|source| source.set.as_ref());
+    sets.any(|set| needs_removal(state, &after_removal, sync, set, now))
+}
+
+/// Whether a valid stack needs the ports, routes or volumes of the services that `pruned` no longer has.
+pub(super) fn needs_removal(
+    state: &State,
+    pruned: &State,
+    sync: &GitSync,
+    set: &DeclaredSet,
+    now: Timestamp,
+) -> bool {
+    let request = Request::ApplySet(DeclaredSet { prune: sync.spec.prune, ..set.clone() });
+    let is_admitted = |state| admit(state, sync, &request, now).is_ok();
+    let mut removed = state.services().filter(|service| pruned.service(service.id).is_none());
+    is_admitted(pruned)
+        && (!is_admitted(state) || removed.any(|old| shares_data_or_host_ports(&old.spec, &set.services)))
+}
+
+/// Returns the removals that a stack's release has deferred.
+pub(super) fn prune(
+    state: &State,
+    sync: &GitSync,
+    stack: &str,
+    release: u64,
+    now: Timestamp,
+) -> Result<Vec<Change>, Rejection> {
+    if !sync.spec.prune {
+        return Ok(Vec::new());
+    }
+    let action = SyncAction::Prune { stack: stack.to_owned(), release };
+    admit(state, sync, &Request::ChangeSync { name: sync.name.clone(), action }, now)
 }
 
 /// Runs admission for one stack of a commit, and defers pruning: running tasks may still need the omitted objects, and
@@ -194,7 +219,7 @@ fn has_canary_after(state: &State, set: &DeclaredSet, changes: &[Change], now: T
     })
 }
 
-fn state_after(state: &State, changes: &[Change], now: Timestamp) -> Option<State> {
+pub(super) fn state_after(state: &State, changes: &[Change], now: Timestamp) -> Option<State> {
     let mut after = Transaction::new(state.clone(), state.applied_index() + 1, now);
     changes.iter().all(|change| after.apply(change).is_ok()).then_some(after.state)
 }

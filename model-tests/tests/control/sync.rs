@@ -5,6 +5,7 @@ mod canaries;
 mod canary_data;
 mod commits;
 mod manual;
+mod moves;
 
 use rswarm_control::admission::{Request, SyncAction};
 use rswarm_control::model::*;

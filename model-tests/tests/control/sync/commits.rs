@@ -154,7 +154,7 @@ fn a_new_leader_finishes_a_deployment_without_repeating_it() {
     assert_eq!((ops.releases(), ops.world.state.tasks().count()), (2, 4));
 }
 
-fn with_volume(mut source: StackSource, name: &str) -> StackSource {
+pub(super) fn with_volume(mut source: StackSource, name: &str) -> StackSource {
     let spec = &mut source.set.as_mut().unwrap().services[0].spec;
     *spec = crate::scenarios::described(
         &["update", "web", "replicas=1", &format!("volume={name}")],
@@ -180,7 +180,7 @@ fn replacing_a_stack_needs_no_confirmation_unless_it_swaps_volumes() {
     }
 }
 
-fn names(ops: &Ops) -> String {
+pub(super) fn names(ops: &Ops) -> String {
     let mut names = Vec::from_iter(ops.world.state.services().map(|it| &*it.spec.name));
     names.sort_unstable();
     names.join(" ")
@@ -209,7 +209,7 @@ fn a_renamed_stack_stays_until_its_replacement_runs() {
         let mut ops = Ops::new(&[stack("shop", "web=v1"), stack("blog", "web=v1")]);
         ops.push(&[stack("shop", "web=v2"), stack("blog", "web=v1")]).run(60);
         assert!(names(ops.push(&[stack("shop", "web=v2"), news]).run(120)).contains("blog_web"));
-        assert!(ops.sync().stacks["blog"].message.contains("once the new stack in news runs"));
+        assert!(ops.sync().stacks["blog"].message.contains("once the stack in news is synced"));
         let action = SyncAction::Rollback { to: String::new() };
         assert!(ops.world.submit(&Request::ChangeSync { name: "ops".into(), action }).is_err());
         ops.push(&[stack("shop", "web=v2"), stack("news", "web=v2")]).world.new_leader();
