@@ -20,10 +20,17 @@ impl Generator {
         if step.has(Key::From) {
             let other = if step.local_name() == "shop" { "blog" } else { "shop" };
             if let Some(file) = self.files.get(&qualify(step.namespace(), other)) {
+                // Some moves also break the service.
+                let is_broken = step.image(Key::Web).is_some_and(|image| image.fails_at_once());
                 let kept = [Key::Web, Key::Volume]
                     .into_iter()
+                    .filter(|key| *key != Key::Web || !is_broken)
                     .filter_map(|key| Some((key, file.get(&key)?.clone())));
                 step.options.extend(kept);
+                if is_broken {
+                    // A service that has to give up its port or volume is not kept for a failing successor.
+                    step.options.retain(|key, _| !matches!(key, Key::Port | Key::ApiPort | Key::Volume));
+                }
             }
             step.options.insert(Key::From, other.into());
         }

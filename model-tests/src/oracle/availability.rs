@@ -58,10 +58,12 @@ impl Oracle {
         let has_machines =
             self.machines.off.is_empty() && self.now > self.machines.recovered_at && self.has_all_nodes();
         let has_data = self.has_data(spec);
+        let migration = self.record(service).version(spec.image).migration.clone();
+        let awaits_migration = migration.is_some_and(|migration| !self.ever_completed.contains(&migration));
         let record = self.record(service);
         // Kubernetes keeps the old ReplicaSet of a rollout that does not progress.
         let keeps_old = spec.volume.is_none() && spec.replicas.is_some() && record.has_old_replica_set;
-        let has_served = record.version(spec.image).served > Served::No;
+        let has_served = record.version(spec.image).served > Served::No && !awaits_migration;
         let has_version = spec.image.is_good() && has_served || spec.image.fails_at_once() && keeps_old;
         self.check_service(Law::Recovers, service, !(has_machines && has_data && has_version), || {
             format!("stays down with {}", spec.image)
@@ -80,6 +82,32 @@ impl Oracle {
         let is_early = is_failing && !web.answers.is_empty() && old.ports.is_empty() && old.volume.is_none();
         let holds = if is_declared { !self.record(service).is_handmade } else { !is_early };
         self.check(Law::RemovesLast, service, Cause::Sync, holds, || format!("{service} is removed"));
+    }
+
+    pub(super) fn record_move(&mut self, step: &Step) {
+        let source = step.source_stack().and_then(|stack| self.repository.get(&stack));
+        let Some(source) = source.filter(|file| file.has(Key::Web)) else { return };
+        let service = source.service(Key::Web);
+        let may_hand_over = source.has(Key::ApiPort)
+            || [Key::Port, Key::ApiPort, Key::Volume].into_iter().any(|key| step.has(key));
+        let fails = step.image(Key::Web).is_some_and(Image::fails_at_once)
+            && step.get(Key::Replicas) != Some(0)
+            && self.has_all_nodes()
+            && !self.has_fault();
+        let is_new = self.record(&step.service(Key::Web)).spec.is_none();
+        if fails && is_new && !may_hand_over && self.command.resting.contains(&service) {
+            self.command.failed_move = Some(service);
+        }
+    }
+
+    pub(super) fn check_move(&mut self, step: &Step) {
+        let Some(service) = self.command.failed_move.take() else { return };
+        if self.command.created.contains(&step.service(Key::Web)) {
+            let holds = self.record(&service).spec.is_some();
+            self.check_service(Law::RemovesLast, &service, holds, || {
+                "is removed before its successor runs".into()
+            });
+        }
     }
 
     pub(super) fn check_routes(&mut self, step: &Step, snapshot: &Snapshot) {

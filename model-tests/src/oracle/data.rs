@@ -148,7 +148,13 @@ impl Oracle {
         // If the disks are gone and no backup has the volume, nothing can know that it had rows.
         let is_forgotten = self.machines.has_lost_disks && !self.volumes.off_site.contains(volume);
         let cause = if self.machines.is_restored { Cause::Command(Verb::Restore) } else { Cause::Unknown };
-        let note = if self.machines.has_lost_disks { ", whose disk is lost" } else { "" };
+        let note = if self.machines.has_lost_disks {
+            ", whose disk is lost"
+        } else if self.machines.was_restored_without_node {
+            ", after a restore without a node"
+        } else {
+            ""
+        };
         self.check(Law::FindsRows, volume, cause, is_reported || is_forgotten, || {
             format!("a container has started without rows of {volume}{note}")
         });

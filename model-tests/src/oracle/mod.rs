@@ -80,6 +80,8 @@ struct Command {
     changes: BTreeMap<String, Change>,
     /// The empty volume that its commit gives to a service that has data.
     empty_volume: Option<String>,
+    /// The service that its commit moves to another stack, where it cannot run.
+    failed_move: Option<String>,
     /// The services whose specs have changed at any time.
     touched: BTreeSet<String>,
     started: BTreeSet<String>,
@@ -161,6 +163,7 @@ impl Oracle {
         self.now = snapshot.at;
         self.check_only_named(step, reply, snapshot);
         self.check_confirmation(step);
+        self.check_move(step);
         self.check_current_secrets(step, snapshot);
         self.check_masking(step, reply);
         self.check_audit(step, snapshot);
@@ -259,6 +262,7 @@ impl Oracle {
             }
         }
         self.record_pushed_volume(step);
+        self.record_move(step);
         self.record_requested_runs(step);
         self.record_requested_versions(step);
         if step.verb == Verb::SecretUpdate && step.local_name() != SECRET {
@@ -389,7 +393,9 @@ impl Oracle {
             Target::Stack => is_in(&step.target, name, spec),
             Target::Service | Target::Workload => **name == step.target,
             Target::Secret => spec.has_secret && namespace_of(name) == step.namespace(),
-            Target::Namespace => namespace_of(name) == step.target,
+            Target::Namespace => {
+                step.verb != Verb::KubectlCreateNamespace && namespace_of(name) == step.target
+            }
             Target::CronJob => name.starts_with(&step.target),
             Target::Volume => spec.volume.as_ref() == Some(&step.target),
             Target::Sync | Target::Network | Target::User | Target::Node | Target::Cluster => false,

@@ -15,6 +15,8 @@ pub(super) struct Machines {
     pub recovered_at: Duration,
     has_wrong_clock: bool,
     pub is_restored: bool,
+    /// Whether a node has been off ever since the restore, so that the cluster does not know what is on its disk.
+    pub was_restored_without_node: bool,
     pub has_lost_disks: bool,
 }
 
@@ -32,6 +34,7 @@ impl Oracle {
             Verb::PowerOff => drop(self.machines.off.insert(node)),
             Verb::PowerOn => {
                 self.machines.off.remove(&node);
+                self.machines.was_restored_without_node &= !self.machines.off.is_empty();
                 self.machines.recovered_at = self.now + RECOVERY_TIME;
             }
             Verb::Clock => self.machines.has_wrong_clock = true,
@@ -69,6 +72,7 @@ impl Oracle {
             self.unique_runs.clear();
         }
         self.machines.is_restored = true;
+        self.machines.was_restored_without_node = !self.machines.off.is_empty();
         self.machines.recovered_at = self.now + RECOVERY_TIME;
         if step.has(Key::Lost) {
             self.machines.has_lost_disks = true;

@@ -171,7 +171,12 @@ impl Oracle {
         let best = candidates
             .max_by_key(|(_, version)| version.order)
             .map(|(image, version)| (*image, version.order));
+        let replaces_canary = is_undo && record.spec.as_ref().is_some_and(|spec| spec.has_canary);
         for (image, version) in &mut record.versions {
+            // The stable tasks stay, even if the canary had their image.
+            if replaces_canary && version.served > Served::No && record.answers.contains(image) {
+                continue;
+            }
             if *image == from || (target.order + 1..source.order).contains(&version.order) {
                 version.is_withdrawn = true;
                 record.pushed.remove(image);

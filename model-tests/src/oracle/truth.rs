@@ -188,6 +188,13 @@ impl Oracle {
             return;
         }
         let is_planned = planned.contains(service);
+        // Nor does it predict the load.
+        let record = &self.ledger.services[service];
+        let old_containers = self.previous.containers.iter().filter(|container| container.service == service);
+        let has_grown = record.answers.len() > old_containers.count();
+        if !is_planned && has_grown && record.spec.as_ref().is_some_and(|spec| spec.is_autoscaled) {
+            return;
+        }
         let holds = is_planned == self.command.started.contains(service);
         self.check(Law::DryRun, service, Cause::Command(step.verb), holds, || {
             format!(
