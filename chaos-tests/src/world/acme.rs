@@ -36,7 +36,8 @@ pub(super) struct AcmeServer {
     /// The end of the rate limit in cluster time. A clock that is set forward ends the cluster's pause early.
     pause_ends_at: Timestamp,
     /// The hosts whose latest attempt met a fault that outlasted the repair of all others: a rate limit that had not
-    /// ended yet, or a cluster in which the user had left no node with a gateway.
+    /// ended yet, a cluster in which the user had left no node with a gateway, or a gateway that was cut off during the
+    /// wait for its challenge response.
     pub delayed_hosts: BTreeSet<String>,
     /// The term of each order that was placed for a host despite the rate limit.
     orders_while_limited: BTreeMap<String, Vec<u64>>,

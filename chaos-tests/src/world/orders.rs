@@ -36,7 +36,7 @@ pub(super) enum Step {
     /// Fetch the challenge for the host.
     FetchChallenge { url: String },
     /// Ask the CA to validate the challenge, once the gateways have the response.
-    Check { url: String, response: ChallengeResponse, since: u64 },
+    Check { url: String, response: ChallengeResponse, since: u64, began_during_faults: bool },
     /// Ask the CA to validate the DNS record.
     CheckRecord { url: String },
     /// Fetch the certificate.
@@ -217,13 +217,23 @@ impl World {
                 };
                 let response = acme::challenge_response(host, &url, by_tls);
                 let accepted = record.accept(&url, vec![response.clone()]).into_change();
-                StepResult::Wrote(vec![accepted], Some(Step::Check { url, response, since: now }))
+                let check = Step::Check { url, response, since: now, began_during_faults: !faults_stopped };
+                StepResult::Wrote(vec![accepted], Some(check))
             }
-            Step::Check { url, response, since } => {
+            Step::Check { url, response, since, began_during_faults } => {
                 if now < since + PROPAGATION_TIMEOUT && gateways.contains(&false) {
-                    return Ok(StepResult::Requested(Step::Check { url, response, since }));
+                    return Ok(StepResult::Requested(Step::Check {
+                        url,
+                        response,
+                        since,
+                        began_during_faults,
+                    }));
                 }
-                acme_server.check(&url, &gateways, faults_stopped)?;
+                let validation = acme_server.check(&url, &gateways, faults_stopped);
+                if began_during_faults && faults_stopped && gateways.contains(&false) {
+                    acme_server.delayed_hosts.insert(host.to_owned());
+                }
+                validation?;
                 StepResult::Requested(Step::Fetch { url })
             }
             Step::CheckRecord { url } => {
