@@ -82,6 +82,14 @@ pub fn has_departed(state: &State, node: NodeId) -> bool {
     state.removed_at(node).is_some() || state.node(node).is_some_and(|node| node.status == NodeStatus::Left)
 }
 
+/// Whether other nodes depend on `manager` alone. Its own status does not count, because it may have only just become
+/// the leader, and neither does a vote that is about to be removed.
+pub fn is_only_manager_of_others(state: &State, voters: &Voters, manager: NodeId) -> bool {
+    let members = raft_membership(state);
+    let has_peer = voters.iter().any(|(id, voter)| voter.node != manager && members.contains_key(id));
+    !has_peer && state.nodes().any(|node| node.id != manager && !node.status.is_lost())
+}
+
 /// Describes each node whose vote does not match its role.
 pub fn vote_problems(state: &State, voters: &Voters) -> Vec<String> {
     let members = raft_membership(state);
@@ -114,6 +122,27 @@ pub fn begin_epoch(state: &State, epoch: u64, node: NodeId, addr: &str) -> Optio
 mod tests {
     use super::*;
     use crate::testing::Testbed;
+
+    #[test]
+    fn a_worker_depends_on_its_only_manager_right_after_a_demotion() {
+        let mut testbed = Testbed::new();
+        for bootstrap_node in testbed.state.nodes().map(|node| node.id).collect::<Vec<_>>() {
+            testbed.alter(bootstrap_node, |node| (node.status, node.raft) = (NodeStatus::Left, None));
+        }
+        let [first, second] = ["n1", "n2"].map(|host| testbed.node(host, 64));
+        for (node, id) in [(first, 1), (second, 2)] {
+            testbed.alter(node, |node| (node.role, node.raft) = (Role::Manager, Some(RaftId(id))));
+        }
+        let voters = raft_membership(&testbed.state);
+        assert!(!is_only_manager_of_others(&testbed.state, &voters, first));
+
+        testbed.alter(first, |node| node.status = NodeStatus::Down);
+        testbed.alter(second, |node| (node.role, node.status) = (Role::Worker, NodeStatus::Suspect));
+        assert!(is_only_manager_of_others(&testbed.state, &voters, first));
+
+        testbed.alter(second, |node| node.status = NodeStatus::Down);
+        assert!(!is_only_manager_of_others(&testbed.state, &voters, first));
+    }
 
     #[test]
     fn a_manager_that_cannot_be_added_keeps_no_other_from_leaving() {

@@ -8,7 +8,8 @@ use rswarm_base::address::{changed_address, check_family, is_local, with_address
 use rswarm_base::identity::Identity;
 use rswarm_base::rpc::addresses::ADDRESS_IN_USE_PERIOD;
 use rswarm_base::{config, handover};
-use rswarm_control::model::NodeStatus;
+use rswarm_control::ids::NodeId;
+use rswarm_control::membership::is_only_manager_of_others;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -83,7 +84,8 @@ pub async fn advertise(daemon: &Arc<Daemon>, value: &str) -> Result<SocketAddr> 
 
     let contacts = Contacts::required_of(&member);
     let advertises_own = is_local(&next.to_string());
-    if !advertises_own && is_only_manager_of_workers(&member) {
+    let node_id = before.node.parse().context("the stored node ID is invalid")?;
+    if !advertises_own && is_only_manager_of_workers(&member, node_id) {
         // No other manager can try the address, and workers that have learned a wrong one never hear the correction.
         let found = member.dialer().node_at(next).await;
         ensure!(
@@ -119,11 +121,10 @@ fn voter_count(member: &Member) -> usize {
     member.manager().map_or(0, |manager| manager.cluster().voters().len())
 }
 
-fn is_only_manager_of_workers(member: &Member) -> bool {
+fn is_only_manager_of_workers(member: &Member, node: NodeId) -> bool {
     let Some(manager) = member.manager() else { return false };
-    let state = manager.cluster().state();
-    let ready_count = state.nodes().filter(|node| node.status == NodeStatus::Ready).count();
-    voter_count(member) == 1 && ready_count > 1
+    let cluster = manager.cluster();
+    is_only_manager_of_others(&cluster.state(), &cluster.voters(), node)
 }
 
 /// Whom a node is in contact with.
