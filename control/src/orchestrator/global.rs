@@ -50,7 +50,7 @@ pub(crate) fn can_slot_get_task(state: &State, service: &Service, slot: Slot) ->
 }
 
 /// Whether a node may get new tasks of this spec. The scheduler checks its free capacity.
-fn is_eligible_node(node: &Node, spec: &TaskSpec) -> bool {
+pub(super) fn is_eligible_node(node: &Node, spec: &TaskSpec) -> bool {
     let placement = &spec.placement;
     let tainted =
         matching::untolerated_taints(placement, node).any(|taint| taint.effect != Effect::PreferNoSchedule);

@@ -1,6 +1,6 @@
 //! Finds slots that are unschedulable for reasons unrelated to their spec: nodes are offline, drained or full. Such
-//! slots do not block or fail an update. They do block a drain, because the tasks that leave the node would be
-//! unschedulable too.
+//! slots do not block or fail an update. They do hold back the tasks on nodes that accept no new ones, as in a drain,
+//! because their replacements would be unschedulable too.
 
 use super::slots::Slots;
 use crate::model::{Observed, PortMode, Service, Slot, Task};

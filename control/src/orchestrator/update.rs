@@ -46,7 +46,7 @@ pub(super) fn advance_update(builder: &mut PlanBuilder, id: ServiceId) -> bool {
         .filter(|(_, t)| is_slot_updating(builder, &service, t))
         .map(|(slot, _)| *slot)
         .collect();
-    // Each unschedulable slot lowers the number of tasks that may leave drained nodes, since their replacements could
+    // Each unschedulable slot lowers the number of tasks that may give up their nodes, since their replacements could
     // be unschedulable too.
     let waiting = busy.iter().filter(|slot| stalled.contains(slot)).count();
     let busy = busy.len() - waiting;
@@ -121,8 +121,10 @@ pub(super) fn advance_update(builder: &mut PlanBuilder, id: ServiceId) -> bool {
             builder.defer_until(WaitSubject::Slot(id, slot.slot), due, WaitReason::Restart);
             continue;
         }
-        let is_draining = slot.tasks.iter().any(|task| is_drained(state, task));
-        let budget_left = if is_draining { budget.saturating_sub(waiting) } else { budget };
+        let gives_up_node = slot.tasks.iter().any(|task| {
+            is_drained(state, task) || task.is_serving() && !can_replace_on_node(state, &service, task)
+        });
+        let budget_left = if gives_up_node { budget.saturating_sub(waiting) } else { budget };
         if budget_left > 0 || !uses_budget || is_retry {
             let stable = retained_revision(&service, slot.slot, tasks);
             let paused =
@@ -253,6 +255,14 @@ impl OutdatedSlot {
 /// Whether a task's node is drained.
 pub(super) fn is_drained(state: &State, task: &Task) -> bool {
     state.node_of_task(task).is_some_and(|node| node.availability == Availability::Drain)
+}
+
+/// Whether a task's node would accept its replacement, given the capacity.
+fn can_replace_on_node(state: &State, service: &Service, task: &Task) -> bool {
+    let is_bound = service.spec.mode.is_global() || volume_use::is_pinned(state, task);
+    state.node_of_task(task).is_some_and(|node| {
+        global::is_eligible_node(node, &service.spec.task) && (is_bound || !node.has_disk_pressure())
+    })
 }
 
 /// Whether a task leaves its drained node although the restart policy has given up on `tried`. It stays only if its
