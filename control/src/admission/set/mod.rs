@@ -132,6 +132,9 @@ fn plan_release(
     now: Timestamp,
 ) -> AdmissionResult {
     let mut owned = OwnedObjects::removable_by(state, set);
+    if let Some(to) = rollback_to {
+        synced::spare_moved_objects(state, &set.owner, to, &mut owned);
+    }
     let adopted =
         rollback_to.map(|to| adoption::extract_adopted(state, set, to, &mut owned)).unwrap_or_default();
     let (mut changes, ungated) = plan_changes(state, set, &owned, &adopted, now)?;

@@ -87,18 +87,37 @@ pub(in crate::admission) fn prune(
     release: &Release,
     now: Timestamp,
 ) -> Result<Vec<Change>, Rejection> {
-    let is_removed = |kind: &str, name: &str| {
-        let change = release.changes.get(&format!("{kind} {name}"));
-        change.is_some_and(|it| [Done::Removed.word(), Done::Leaving.word()].contains(&it.as_str()))
-    };
     let mut owned = OwnedObjects::for_owner(state, &release.set.owner).only_declared();
-    owned.services.retain(|it| is_removed("service", &it.spec.name));
-    owned.networks.retain(|it| is_removed("network", &it.name));
-    owned.contents.retain(|it| is_removed(it.kind.word(), &it.name));
-    owned.cron_jobs.retain(|it| is_removed("cron job", &it.name));
-    owned.backups.retain(|it| is_removed("backup policy", &it.volume));
+    retain_objects(&mut owned, |kind, name| is_dropped_by(release, kind, name));
     let empty = DeclaredSet { owner: release.set.owner.clone(), ..DeclaredSet::default() };
     Ok(plan_changes(state, &empty, &owned, &[], now)?.0)
+}
+
+/// Keeps a rollback to release `to` from removing the objects whose pruning has waited for another stack since then.
+pub(super) fn spare_moved_objects(state: &State, owner: &str, to: u64, removable: &mut OwnedObjects) {
+    let Some((_, stack)) = state.sync_of(owner) else { return };
+    if !stack.prune_after.is_empty()
+        && let Some(target) = state.release(owner, to)
+        && let Some(current) = state.release(owner, stack.release)
+    {
+        retain_objects(removable, |kind, name| {
+            !(is_dropped_by(target, kind, name) && is_dropped_by(current, kind, name))
+        });
+    }
+}
+
+fn is_dropped_by(release: &Release, kind: &str, name: &str) -> bool {
+    let change = release.changes.get(&format!("{kind} {name}"));
+    change.is_some_and(|it| [Done::Removed.word(), Done::Leaving.word()].contains(&it.as_str()))
+}
+
+/// Filters objects by the kind and name under which releases list them.
+fn retain_objects(owned: &mut OwnedObjects, keep: impl Fn(&str, &str) -> bool) {
+    owned.services.retain(|it| keep("service", &it.spec.name));
+    owned.networks.retain(|it| keep("network", &it.name));
+    owned.contents.retain(|it| keep(it.kind.word(), &it.name));
+    owned.cron_jobs.retain(|it| keep("cron job", &it.name));
+    owned.backups.retain(|it| keep("backup policy", &it.volume));
 }
 
 /// Rolls back to a release. Unlike `stack rollback`, this keeps the current data of external secrets and configs: no
