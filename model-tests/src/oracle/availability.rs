@@ -8,7 +8,11 @@ use crate::law::{Cause, Law};
 use crate::meetings::object_of;
 use crate::observation::{Snapshot, Spec};
 use crate::verb::Verb;
+use rswarm_control::model::{DEFAULT_NAMESPACE, namespace_of};
 use std::collections::BTreeSet;
+
+/// The word for a service whose successor does not fit beside it into their namespace's quota.
+const FULL_QUOTA: &str = "full-quota";
 
 /// Whether a service's policy lets its last container stop before another one answers.
 pub(super) fn allows_gap(spec: &Spec) -> bool {
@@ -17,6 +21,11 @@ pub(super) fn allows_gap(spec: &Spec) -> bool {
         || spec.volume.is_some()
         || spec.replicas == Some(0)
         || spec.image.version.behavior == Behavior::Late
+}
+
+/// Whether a file may need a port or a volume of a service that it replaces.
+fn may_take_over(file: &Step) -> bool {
+    [Key::Port, Key::ApiPort, Key::Volume].into_iter().any(|key| file.has(key))
 }
 
 impl Oracle {
@@ -33,7 +42,7 @@ impl Oracle {
                 record.spec.as_ref().is_some_and(|spec| spec.starts_first && spec.replicas.is_some());
             record.may_have_gap |= has_fault
                 || match step.verb {
-                    Verb::NodeDrain | Verb::NodePause => !can_move,
+                    Verb::NodeDrain => !can_move,
                     // Resuming a failed update gives it another slot.
                     Verb::KubectlDeletePod | Verb::ServiceResume => *name == step.target,
                     _ => false,
@@ -85,11 +94,13 @@ impl Oracle {
     }
 
     pub(super) fn record_move(&mut self, step: &Step) {
+        if step.verb == Verb::Quota {
+            self.ledger.quota = Some(step.argument());
+        }
         let source = step.source_stack().and_then(|stack| self.repository.get(&stack));
         let Some(source) = source.filter(|file| file.has(Key::Web)) else { return };
         let service = source.service(Key::Web);
-        let may_hand_over = source.has(Key::ApiPort)
-            || [Key::Port, Key::ApiPort, Key::Volume].into_iter().any(|key| step.has(key));
+        let may_hand_over = source.has(Key::ApiPort) || may_take_over(step);
         let fails = step.image(Key::Web).is_some_and(Image::fails_at_once)
             && step.get(Key::Replicas) != Some(0)
             && self.has_all_nodes()
@@ -101,13 +112,29 @@ impl Oracle {
     }
 
     pub(super) fn check_move(&mut self, step: &Step) {
-        let Some(service) = self.command.failed_move.take() else { return };
-        if self.command.created.contains(&step.service(Key::Web)) {
-            let holds = self.record(&service).spec.is_some();
-            self.check_service(Law::RemovesLast, &service, holds, || {
-                "is removed before its successor runs".into()
-            });
+        let has_successor = self.command.created.contains(&step.service(Key::Web));
+        let moved_now = self.command.failed_move.take().filter(|_| has_successor);
+        let moved_before = self.kept_service.take().filter(|service| match step.verb {
+            Verb::Push => *service == step.service(Key::Web) && !step.has(Key::Web) && !may_take_over(step),
+            verb => matches!(verb, Verb::PushReadme | Verb::Wait),
+        });
+        let Some(service) = moved_now.or(moved_before) else { return };
+
+        let holds = self.record(&service).spec.is_some();
+        if !holds && self.is_quota_full(step.namespace()) {
+            self.meetings.mark(&service, FULL_QUOTA);
         }
+        self.check_service(Law::RemovesLast, &service, holds, || {
+            "is removed before its successor runs".into()
+        });
+        self.kept_service = holds.then_some(service);
+    }
+
+    /// Whether a namespace's quota has no room for the services that the current step has removed.
+    fn is_quota_full(&self, namespace: &str) -> bool {
+        let names: BTreeSet<_> = self.services().map(|(name, _)| name).chain(&self.command.touched).collect();
+        let count = names.iter().filter(|name| namespace_of(name) == namespace).count();
+        namespace != DEFAULT_NAMESPACE && self.ledger.quota.is_some_and(|quota| count > quota)
     }
 
     pub(super) fn check_routes(&mut self, step: &Step, snapshot: &Snapshot) {

@@ -19,6 +19,8 @@ pub(super) struct Ledger {
     /// The nodes that are drained.
     pub drained: BTreeSet<String>,
     pub paused: BTreeSet<String>,
+    /// How many services the team's namespace may have.
+    pub quota: Option<usize>,
     /// The roles that `role grant` and `role revoke` have given to users.
     pub grants: BTreeMap<Role, Role>,
     /// The roles that RoleBindings add.

@@ -43,6 +43,8 @@ pub struct Oracle {
     repository: BTreeMap<String, Step>,
     /// All stacks that the repository has ever had.
     synced_stacks: BTreeSet<String>,
+    /// The service that a sync keeps, because it has failed in the stack that it has moved to.
+    kept_service: Option<String>,
     /// The values of the secrets that stacks declare.
     own_secrets: BTreeSet<u32>,
     /// The one-shot programs that have completed, whatever was removed or restored since.

@@ -8,7 +8,7 @@ use crate::law::{Cause, Law};
 use crate::observation::{Container, Snapshot, Spec, differences};
 use crate::verb::{Effect, Target, Verb};
 
-/// The word for a service whose canary has lacked the secret of its stable tasks.
+/// The word for a service that has had a spec without the secret of the previous one.
 const DROPPED_SECRET: &str = "dropped-secret";
 
 impl Oracle {
@@ -205,7 +205,7 @@ impl Oracle {
     }
 
     fn check_canary(&mut self, service: &str, old: &Spec, new: &Spec) {
-        if new.has_canary && old.has_secret && !new.has_secret {
+        if old.has_secret && !new.has_secret {
             self.meetings.mark(service, DROPPED_SECRET);
         }
         let record = self.record(service);
