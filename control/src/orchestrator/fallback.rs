@@ -86,7 +86,8 @@ impl<'a> Fallback<'a> {
         let (leaving, retained): (Vec<_>, Vec<_>) =
             present.iter().cloned().partition(|task| must_be_replaced(state, self.service, task));
         let (new, old): (Vec<_>, Vec<_>) = retained.into_iter().partition(|task| self.is_new(task));
-        let old = preferred_task(&old);
+        let (proven, unproven): (Vec<_>, Vec<_>) = old.into_iter().partition(|task| self.is_proven(task));
+        let old = preferred_task(&proven).or_else(|| preferred_task(&unproven));
         let outgoing = leaving.iter().find(|task| task.is_serving());
         let outgoing = outgoing.filter(|_| old.is_none_or(|task| !task.is_serving()));
         [old, outgoing, preferred_task(&new)].into_iter().flatten().cloned().collect()
@@ -98,7 +99,7 @@ impl<'a> Fallback<'a> {
             let state = builder.state();
             let wanted_tasks = || tasks.iter().filter(|task| task.is_live() && task.is_wanted());
             let is_retained =
-                |task: &Arc<Task>| !self.is_new(task) && !must_be_replaced(state, self.service, task);
+                |task: &Arc<Task>| self.is_proven(task) && !must_be_replaced(state, self.service, task);
             if wanted_tasks().any(|task| is_retained(task) || state.keeps_slot(task))
                 || !global::can_slot_get_task(state, self.service, *slot)
                 || !self.runs_both_revisions(state, tasks)
@@ -162,6 +163,12 @@ impl<'a> Fallback<'a> {
 
     fn starts_first(&self) -> bool {
         self.service.active_update_config().order == UpdateOrder::StartFirst
+    }
+
+    /// Whether an old task serves or has the stable revision, unlike one of an earlier update that never became ready.
+    fn is_proven(&self, task: &Task) -> bool {
+        let is_stable = task.spec_version == self.stable.spec_version || task.spec == self.stable.spec.task;
+        !self.is_new(task) && (is_stable || task.is_serving())
     }
 
     fn is_new(&self, task: &Task) -> bool {
