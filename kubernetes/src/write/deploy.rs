@@ -44,7 +44,7 @@ impl Planner<'_> {
             self.declare_workload(workload, is_deferring, &mut sets, &mut last);
         }
         for content in contents {
-            self.declare_content(content, is_deferring, &mut sets)?;
+            self.declare_content(content, &mut sets)?;
         }
         // A stack gets a release even if only its manifests change.
         for (key, _) in
@@ -171,12 +171,7 @@ impl Planner<'_> {
         self.manifests.insert(key, Arc::new(Manifest { fingerprint, ..Manifest::clone(&manifest) }));
     }
 
-    fn declare_content(
-        &mut self,
-        content: &Content<'_>,
-        is_deferring: bool,
-        sets: &mut ApplySets,
-    ) -> Result<(), Rejection> {
+    fn declare_content(&mut self, content: &Content<'_>, sets: &mut ApplySets) -> Result<(), Rejection> {
         let key = content.object.key();
         let (kind, name) = (content.kind, qualify(&key.namespace, &content.name));
         let owner = self.manifests[&key].owner.clone();
@@ -192,9 +187,11 @@ impl Planner<'_> {
             let containers =
                 sets.values().flat_map(|it| &it.services).flat_map(|it| &it.spec.task.containers);
             let mut files = containers.flat_map(|it| it.options.content_files());
+            // The end of a deferral writes only the values that are marked, so no other may be held back.
+            let is_deferred = self.manifests[&key].deferred_at.is_some();
             if is_same
                 || !is_written
-                || is_deferring && !files.any(|(of, file)| of == kind && file.name == content.name)
+                || is_deferred && !files.any(|(of, file)| of == kind && file.name == content.name)
             {
                 return Ok(());
             }
