@@ -104,8 +104,8 @@ pub(super) fn advance_update(builder: &mut PlanBuilder, id: ServiceId) -> bool {
             builder.record_wait(WaitSubject::Slot(id, slot.slot), WaitReason::DisruptionBudget);
             continue;
         }
-        let spares = spares.as_mut().filter(|_| stops_first && slot.is_serving());
-        if spares.as_deref().is_some_and(Spares::are_exhausted) {
+        let spares = spares.as_mut().filter(|_| stops_first);
+        if slot.is_serving() && spares.as_deref().is_some_and(Spares::are_exhausted) {
             builder.record_wait(WaitSubject::Slot(id, slot.slot), WaitReason::ParallelismLimit);
             continue;
         }
@@ -132,7 +132,7 @@ pub(super) fn advance_update(builder: &mut PlanBuilder, id: ServiceId) -> bool {
             let revision = stable.as_ref().or(paused.map(|it| &it.stable)).unwrap_or(&service);
             let blocks_other_slots = replace(builder, revision, &slot, tasks, concurrent_fallback);
             if let Some(spares) = spares.filter(|_| blocks_other_slots) {
-                spares.record_stop();
+                spares.record_replacement(&slot);
             }
             // A slot that the previous release has taken down counts, or each quick update would take down one more.
             let has_predecessor = tasks.len() > slot.tasks.len();

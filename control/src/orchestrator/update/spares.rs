@@ -2,7 +2,7 @@
 //! alone does not: it counts only replaced slots, and not those that a scale-up has added.
 
 use super::super::slots::Slots;
-use super::{awaits_first_start, is_updating};
+use super::{OutdatedSlot, awaits_first_start, is_updating};
 use crate::model::{Service, Slot, Task};
 use crate::state::State;
 use std::collections::BTreeSet;
@@ -38,9 +38,9 @@ impl Spares {
         self.serving_slots <= 1 && self.has_starting_slot
     }
 
-    /// Records that a serving task was stopped for its replacement.
-    pub(super) fn record_stop(&mut self) {
-        self.serving_slots = self.serving_slots.saturating_sub(1);
+    /// Records that a slot's tasks were stopped for a new one.
+    pub(super) fn record_replacement(&mut self, slot: &OutdatedSlot) {
+        self.serving_slots = self.serving_slots.saturating_sub(usize::from(slot.is_serving()));
         self.has_starting_slot = true;
     }
 }
