@@ -44,10 +44,11 @@ impl Oracle {
         }
         if !image.is_server() {
             let has_completed = self.ledger.completed.remove(&(service.clone(), *image));
-            let is_requested =
-                self.record(service).may_rerun.take_if(|requested| requested == image).is_some();
-            self.check_service(Law::RunsOnce, service, !has_completed || is_requested, || {
-                format!("runs {image} again")
+            let record = self.record(service);
+            let is_requested = record.may_rerun.take_if(|requested| requested == image).is_some();
+            let cause = record.unstarted_rollback.take().unwrap_or(record.cause);
+            self.check(Law::RunsOnce, service, cause, !has_completed || is_requested, || {
+                format!("{service} runs {image} again")
             });
         }
     }

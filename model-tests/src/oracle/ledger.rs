@@ -43,6 +43,8 @@ pub(super) struct Record {
     pub pushed: BTreeSet<Image>,
     /// The one-shot image that someone has asked to run, even if it has completed.
     pub may_rerun: Option<Image>,
+    /// The rollback that has restored its one-shot image, until that starts.
+    pub unstarted_rollback: Option<Cause>,
     /// Whether clients are known to disagree about its image.
     pub is_disputed: bool,
     pub answers: Vec<Image>,
@@ -59,6 +61,8 @@ pub(super) struct Record {
     pub is_at_rest: bool,
     /// The secret's value that all containers had at the end of a command.
     pub secret: Option<u32>,
+    /// Whether an update has dropped its secret, and no command has succeeded since.
+    pub is_dropping_secret: bool,
     /// The values that `secret update` has replaced.
     pub rotated_secrets: BTreeSet<u32>,
     /// The value that came with a canary that was rolled back.

@@ -171,7 +171,7 @@ impl Oracle {
         self.check_audit(step, snapshot);
         self.check_repeat(step, reply);
         self.check_result(step, reply, snapshot);
-        self.check_views(snapshot);
+        self.check_views(step, snapshot);
         self.check_backup_places(step, reply, snapshot);
         self.check_kept_fields(step, snapshot);
         for workload in snapshot.workloads.keys().filter(|_| step.uses_kubectl()) {

@@ -8,8 +8,8 @@ use crate::law::{Cause, Law};
 use crate::observation::{Container, Snapshot, Spec, differences};
 use crate::verb::{Effect, Target, Verb};
 
-/// The word for a service that has had a spec without the secret of the previous one.
-const DROPPED_SECRET: &str = "dropped-secret";
+/// The word for a service that has got its secret back before the update that dropped it had succeeded.
+const REGAINED_SECRET: &str = "regained-secret";
 
 impl Oracle {
     pub(super) fn record_requested_versions(&mut self, step: &Step) {
@@ -145,6 +145,7 @@ impl Oracle {
         self.ledger.completed.remove(&(service.to_owned(), image));
         let record = self.record(service);
         record.requested = record.requested.filter(|requested| *requested != image);
+        record.unstarted_rollback = None;
         let is_from_stack =
             record.declaration.as_ref().is_some_and(|step| step.verb.facts().target == Target::Stack);
         let version = record.version(image);
@@ -185,6 +186,7 @@ impl Oracle {
         record.rejected_secret = source.new_secret.filter(|_| source.is_aborted_canary);
         record.version(to).is_withdrawn = false;
         record.version(to).migration = None;
+        record.unstarted_rollback = Some(record.cause);
 
         if !to.is_server() || is_undo {
             return;
@@ -205,8 +207,9 @@ impl Oracle {
     }
 
     fn check_canary(&mut self, service: &str, old: &Spec, new: &Spec) {
-        if old.has_secret && !new.has_secret {
-            self.meetings.mark(service, DROPPED_SECRET);
+        self.record(service).is_dropping_secret |= old.has_secret && !new.has_secret;
+        if new.has_secret && self.record(service).is_dropping_secret {
+            self.meetings.mark(service, REGAINED_SECRET);
         }
         let record = self.record(service);
         let was_undecided = record.stable.is_some_and(|stable| stable != old.image);

@@ -161,6 +161,7 @@ impl Oracle {
             allows_gap(&spec) || !has_all_nodes && (!spec.starts_first || spec.replicas.is_none());
         record.has_old_replica_set =
             step.uses_kubectl() && spec.image.is_good() && !record.answers.is_empty();
+        record.is_dropping_secret = false;
         let secret = containers().map(|container| container.secret).max().flatten();
         let replaced = std::mem::replace(&mut record.secret, secret);
         let is_rotation =
@@ -261,7 +262,7 @@ impl Oracle {
                 .any(|problem| problem.contains(local_name(workload)) && problem.contains(MISSING_OBJECT))
     }
 
-    pub(super) fn check_views(&mut self, snapshot: &Snapshot) {
+    pub(super) fn check_views(&mut self, step: &Step, snapshot: &Snapshot) {
         let servers: Vec<_> = self
             .services()
             .filter(|(_, spec)| spec.image.is_server())
@@ -287,8 +288,14 @@ impl Oracle {
                     || Some(*shown) == spec.pending
                     || self.is_blocked(&service, snapshot);
                 let was_reported = std::mem::replace(&mut self.record(&service).is_disputed, !holds);
-                self.check_service(Law::ClientsAgree, &service, holds || was_reported, || {
-                    format!("has {}, but kubectl shows {shown}", spec.image)
+                let has_new_manifest = self.previous.workloads.get(&service).is_some_and(|old| old != shown);
+                let cause = if has_new_manifest && !self.command.touched.contains(&service) {
+                    Cause::Command(step.verb)
+                } else {
+                    self.record(&service).cause
+                };
+                self.check(Law::ClientsAgree, &service, cause, holds || was_reported, || {
+                    format!("{service} has {}, but kubectl shows {shown}", spec.image)
                 });
             }
         }
