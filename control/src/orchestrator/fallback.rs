@@ -143,16 +143,18 @@ impl<'a> Fallback<'a> {
         task.is_serving() || task.status.running_at.is_some_and(|at| until.since(at) >= healthy_time)
     }
 
-    /// Whether a slot may have a task of each revision. Creating the slot's new task must not change the answer, or that
+    /// Whether a slot may have a task of each revision. Creating either task must not change the answer, or that
     /// task would be removed and created again without end.
     fn can_overlap(&self, state: &State, tasks: &[Arc<Task>]) -> bool {
-        let new = &self.service.spec.task;
-        let is_new_exclusive = new.is_fenced()
-            || writers::may_share_volume(new, &self.stable.spec.task)
-            || tasks
-                .first()
-                .is_some_and(|task| volume_use::is_next_task_pinned(state, self.service, task.slot));
-        !is_new_exclusive
+        let is_exclusive = |revision: &Service| {
+            revision.spec.task.is_fenced()
+                || writers::may_share_volume(&revision.spec.task, &self.stable.spec.task)
+                || tasks
+                    .first()
+                    .is_some_and(|task| volume_use::is_next_task_pinned(state, revision, task.slot))
+        };
+        !is_exclusive(self.service)
+            && !is_exclusive(&self.stable)
             && !state.runs_at_most_once(self.service)
             && !tasks.iter().any(|task| {
                 task.spec.is_fenced()
