@@ -35,6 +35,7 @@ impl Planner<'_> {
                 is_stateful_set_claim
                     || local.contains(&local_name)
                     || !active_users(self.state, &local_name).is_empty()
+                    || self.is_mounted_by_blocked_workload(&local_name)
             };
             let is_explicit = !claim.at("spec.volumeName").text().is_empty();
             let bound = bound_volume
