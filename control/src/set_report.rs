@@ -24,7 +24,8 @@ impl SetReport {
         let release =
             after.releases_of(&set.owner).into_iter().find(|release| commit.created_release(release));
         // Omit the services and cron jobs of the release that a rollback left unchanged.
-        let is_unchanged = |name: &String| release.is_some_and(|release| release.unnamed.contains(name));
+        let rollback = release.filter(|release| release.rollback_to.is_some());
+        let is_unchanged = |name: &String| rollback.is_some_and(|release| release.unnamed.contains(name));
         let mut objects = object_outcomes(before, after, set);
         objects
             .retain(|object| !matches!(object.kind, "service" | "cron job") || !is_unchanged(&object.name));
