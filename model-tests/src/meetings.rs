@@ -29,6 +29,7 @@ impl Meetings {
             Target::Stack => {
                 named.iter().filter(|name| object_of(name) == *name).chain([&step.target]).collect()
             }
+            Target::Secret => named.iter().chain([&step.target]).collect(),
             _ => named.iter().collect(),
         };
         let front = qualify(step.namespace(), FRONT);

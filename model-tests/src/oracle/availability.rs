@@ -13,6 +13,8 @@ use std::collections::BTreeSet;
 
 /// The word for a service whose successor does not fit beside it into their namespace's quota.
 const FULL_QUOTA: &str = "full-quota";
+/// The word for a service that a commit has moved to another stack.
+const MOVED: &str = "moved";
 
 /// Whether a service's policy lets its last container stop before another one answers.
 pub(super) fn allows_gap(spec: &Spec) -> bool {
@@ -90,7 +92,8 @@ impl Oracle {
         // A port or a volume that the commit needs is given up at once (git.md).
         let is_early = is_failing && !web.answers.is_empty() && old.ports.is_empty() && old.volume.is_none();
         let holds = if is_declared { !self.record(service).is_handmade } else { !is_early };
-        self.check(Law::RemovesLast, service, Cause::Sync, holds, || format!("{service} is removed"));
+        let note = if is_declared { ", although git declares it" } else { "" };
+        self.check(Law::RemovesLast, service, Cause::Sync, holds, || format!("{service} is removed{note}"));
     }
 
     pub(super) fn record_move(&mut self, step: &Step) {
@@ -100,6 +103,7 @@ impl Oracle {
         let source = step.source_stack().and_then(|stack| self.repository.get(&stack));
         let Some(source) = source.filter(|file| file.has(Key::Web)) else { return };
         let service = source.service(Key::Web);
+        self.meetings.mark(&service, MOVED);
         let may_hand_over = source.has(Key::ApiPort) || may_take_over(step);
         let fails = step.image(Key::Web).is_some_and(Image::fails_at_once)
             && step.get(Key::Replicas) != Some(0)

@@ -41,6 +41,8 @@ pub(super) struct Record {
     pub declaration: Option<Step>,
     /// The images that the repository has declared, and that have not been withdrawn since.
     pub pushed: BTreeSet<Image>,
+    /// The image of a commit that the restored cluster has yet to see.
+    pub pushed_since_backup: Option<Image>,
     /// The one-shot image that someone has asked to run, even if it has completed.
     pub may_rerun: Option<Image>,
     /// The rollback that has restored its one-shot image, until that starts.

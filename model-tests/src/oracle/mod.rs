@@ -41,6 +41,7 @@ pub struct Oracle {
     backup: Option<Ledger>,
     /// The step that last wrote each stack's directory in the repository.
     repository: BTreeMap<String, Step>,
+    repository_at_backup: BTreeMap<String, Step>,
     /// All stacks that the repository has ever had.
     synced_stacks: BTreeSet<String>,
     /// The service that a sync keeps, because it has failed in the stack that it has moved to.

@@ -3,7 +3,7 @@
 use super::{Oracle, RECOVERY_TIME};
 use crate::history::{Key, Step};
 use crate::law::{Cause, Law};
-use crate::observation::Event;
+use crate::observation::{Event, differences};
 use crate::verb::Verb;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -38,7 +38,10 @@ impl Oracle {
                 self.machines.recovered_at = self.now + RECOVERY_TIME;
             }
             Verb::Clock => self.machines.has_wrong_clock = true,
-            Verb::ClusterBackup => self.backup = Some(self.ledger.clone()),
+            Verb::ClusterBackup => {
+                self.backup = Some(self.ledger.clone());
+                self.repository_at_backup = self.repository.clone();
+            }
             _ => {}
         }
     }
@@ -57,6 +60,10 @@ impl Oracle {
         for name in names {
             let now = self.now;
             let spec = shown.remove(&name).flatten();
+            if spec.as_ref().is_some_and(|spec| !spec.runs_at_most_once) {
+                // As the backup has it, the job may catch up (cron.md).
+                self.unique_runs.retain(|run| !run.starts_with(&format!("{name}-")));
+            }
             let record = self.record(&name);
             let holds = std::mem::replace(&mut record.spec, spec.clone()) == spec;
             record.answers = before.services.remove(&name).unwrap_or_default().answers;
@@ -81,6 +88,11 @@ impl Oracle {
             self.ledger.paused.clear();
         }
         self.record_repository();
+        for (_, file) in differences(&self.repository_at_backup, &self.repository) {
+            for (service, image) in file.iter().flat_map(Step::requested_images) {
+                self.record(&service).pushed_since_backup = Some(image);
+            }
+        }
         self.on_events(None, events);
     }
 }

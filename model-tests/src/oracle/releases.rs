@@ -10,6 +10,8 @@ use crate::verb::{Effect, Target, Verb};
 
 /// The word for a service that has got its secret back before the update that dropped it had succeeded.
 const REGAINED_SECRET: &str = "regained-secret";
+/// The word for a service that was rolled back with `--to`.
+const NAMED_ROLLBACK: &str = "named-rollback";
 
 impl Oracle {
     pub(super) fn record_requested_versions(&mut self, step: &Step) {
@@ -59,6 +61,9 @@ impl Oracle {
         }
         let new_secret = step.own_secret().filter(|value| self.own_secrets.insert(*value));
         for (service, image) in step.requested_images() {
+            if step.verb == Verb::ServiceRollback {
+                self.meetings.mark(&service, NAMED_ROLLBACK);
+            }
             let record = self.record(&service);
             // An image that is declared in several ways may start in any of them.
             let migration = migration.clone().filter(|_| service == step.service(Key::Web));
@@ -124,7 +129,9 @@ impl Oracle {
             self.check_rollback(service, old.image, image);
         } else if is_in_repository || old.pending == Some(image) {
             record.cause = Cause::Sync;
-            let holds = record.pushed.contains(&image)
+            let is_news = record.pushed_since_backup.take() == Some(image);
+            let holds = is_news
+                || record.pushed.contains(&image)
                 || old.pending == Some(image)
                 || !record.version(image).is_withdrawn;
             if image.is_server() {
@@ -220,7 +227,8 @@ impl Oracle {
         let has_errors = old.image.version.behavior == Behavior::Errors && old.has_route;
         if was_undecided && !new.has_canary && (old.image.fails_at_once() || has_errors) {
             self.check_service(Law::CanaryProtects, service, new.image != old.image, || {
-                format!("has promoted {}", old.image)
+                let note = if new.template == old.template { "" } else { " with other settings" };
+                format!("has promoted {}{note}", old.image)
             });
         }
     }

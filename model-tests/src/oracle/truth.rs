@@ -9,7 +9,7 @@ use crate::law::{Cause, Law};
 use crate::meetings::object_of;
 use crate::observation::{Exit, Reply, Snapshot, Spec};
 use crate::verb::{Effect, Verb};
-use rswarm_control::model::local_name;
+use rswarm_control::model::{local_name, namespace_of};
 use std::time::Duration;
 
 /// How long a service may not answer before `status` has to name it.
@@ -117,7 +117,16 @@ impl Oracle {
         let is_main = service == step.target || service == step.service(Key::Web);
         let requested = step.get(Key::Replicas).filter(|_| is_main);
         let replicas = spec.replicas.map(|shown| requested.unwrap_or(shown)).filter(|_| !spec.is_autoscaled);
-        if let Some(replicas) = replicas.filter(|replicas| record.answers.len() < *replicas as usize) {
+        // A sync can succeed at once with the containers that a drain then stops.
+        let evicted = self.previous.containers.iter().filter(|container| {
+            step.uses_sync()
+                && self.previous.at == snapshot.at
+                && container.service == service
+                && container.image == image
+                && self.ledger.drained.contains(&container.node)
+        });
+        let count = record.answers.len() + evicted.count();
+        if let Some(replicas) = replicas.filter(|replicas| count < *replicas as usize) {
             return Some(format!(
                 "answers with {} of {replicas} containers of {image}",
                 record.answers.len()
@@ -240,7 +249,9 @@ impl Oracle {
                 .command
                 .named
                 .intersection(&self.command.resting)
-                .all(|name| !self.ledger.services[name].answers.is_empty());
+                .map(|name| &self.ledger.services[name])
+                .filter(|record| record.image().is_none_or(|image| image.is_server()))
+                .all(|record| !record.answers.is_empty());
         let is_excused = self.command.has_fault
             || is_network_full
             || self.command.has_broken_image
@@ -255,11 +266,12 @@ impl Oracle {
 
     /// A workload whose ConfigMap or claim is missing keeps its old template, which `status` reports.
     fn is_blocked(&self, workload: &str, snapshot: &Snapshot) -> bool {
+        let subject = format!("/{} in namespace {}", local_name(workload), namespace_of(workload));
         self.has_met(workload, Verb::KubectlDeleteConfig)
             || snapshot
                 .problems
                 .iter()
-                .any(|problem| problem.contains(local_name(workload)) && problem.contains(MISSING_OBJECT))
+                .any(|problem| problem.contains(&subject) && problem.contains(MISSING_OBJECT))
     }
 
     pub(super) fn check_views(&mut self, step: &Step, snapshot: &Snapshot) {
