@@ -108,16 +108,16 @@ pub(super) fn spare_moved_objects(state: &State, owner: &str, to: u64, removable
 
 fn is_dropped_by(release: &Release, kind: &str, name: &str) -> bool {
     let change = release.changes.get(&format!("{kind} {name}"));
-    change.is_some_and(|it| [Done::Removed.word(), Done::Leaving.word()].contains(&it.as_str()))
+    change.is_some_and(|done| [Done::Removed.word(), Done::Leaving.word()].contains(&done.as_str()))
 }
 
 /// Filters objects by the kind and name under which releases list them.
 fn retain_objects(owned: &mut OwnedObjects, keep: impl Fn(&str, &str) -> bool) {
-    owned.services.retain(|it| keep("service", &it.spec.name));
-    owned.networks.retain(|it| keep("network", &it.name));
-    owned.contents.retain(|it| keep(it.kind.word(), &it.name));
-    owned.cron_jobs.retain(|it| keep("cron job", &it.name));
-    owned.backups.retain(|it| keep("backup policy", &it.volume));
+    owned.services.retain(|service| keep("service", &service.spec.name));
+    owned.networks.retain(|network| keep("network", &network.name));
+    owned.contents.retain(|content| keep(content.kind.word(), &content.name));
+    owned.cron_jobs.retain(|job| keep("cron job", &job.name));
+    owned.backups.retain(|policy| keep("backup policy", &policy.volume));
 }
 
 /// Rolls back to a release. Unlike `stack rollback`, this keeps the current data of external secrets and configs: no
