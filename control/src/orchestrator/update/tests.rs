@@ -58,6 +58,7 @@ fn serving_after_update(change: impl FnOnce(&mut Node)) -> usize {
             testbed.report(task.id, Observed::Shutdown);
         }
         testbed.pass(Duration::from_secs(10));
+        testbed.heartbeats.record_heartbeat(node, testbed.now);
     }
     testbed.state.tasks_of(web).filter(|task| task.is_serving() && !testbed.state.is_lost(task)).count()
 }
