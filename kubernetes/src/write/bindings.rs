@@ -3,7 +3,7 @@
 
 use super::{Planner, stored};
 use crate::claims::{self, CLAIM, VOLUME, is_bound, is_reserved_for, volume_name};
-use crate::json::object_mut;
+use crate::json::{Json, object_mut};
 use crate::object::{Object, ObjectKey};
 use rswarm_control::access::Action;
 use rswarm_control::model::{local_name, namespace_of, qualify};
@@ -35,7 +35,7 @@ impl Planner<'_> {
                 is_stateful_set_claim
                     || local.contains(&local_name)
                     || !active_users(self.state, &local_name).is_empty()
-                    || self.is_mounted_by_blocked_workload(&local_name)
+                    || objects.iter().any(|workload| self.keeps_mounting(workload, &local_name))
             };
             let is_explicit = !claim.at("spec.volumeName").text().is_empty();
             let bound = bound_volume
@@ -69,6 +69,15 @@ impl Planner<'_> {
             object_mut(&mut volume.0, "spec")["claimRef"] = reference;
         }
         objects.extend(volumes.into_iter().chain(claims));
+    }
+
+    /// Whether a workload can start pods on a local volume even if its claim is bound now. A binding reaches pods by a
+    /// rollout, and a workload that is blocked or paused has none.
+    fn keeps_mounting(&self, workload: &Object, volume: &str) -> bool {
+        let key = workload.key();
+        let is_blocked = self.stored(&key).is_some_and(|manifest| !manifest.blocked.is_empty());
+        let is_held = is_blocked || workload.at("spec.paused").is_true();
+        is_held && self.deployed_spec(&key).is_some_and(|spec| spec.task.volumes().any(|name| name == volume))
     }
 
     /// Handles a submitted PersistentVolume: a Released volume becomes Available, and a change that would break a

@@ -41,14 +41,6 @@ impl<'a> Planner<'a> {
             && self.deployed_spec(&key).is_none()
     }
 
-    /// Whether a workload that was blocked before this write mounts a volume. It can start pods on that at any time.
-    pub(super) fn is_mounted_by_blocked_workload(&self, volume: &str) -> bool {
-        let is_blocked =
-            |key: &&ObjectKey| self.stored(key).is_some_and(|manifest| !manifest.blocked.is_empty());
-        let mut specs = self.manifests.keys().filter(is_blocked).filter_map(|key| self.deployed_spec(key));
-        specs.any(|spec| spec.task.volumes().any(|name| name == volume))
-    }
-
     /// The deployed spec of a workload, if the workload is blocked on a missing dependency.
     pub(super) fn blocked_spec(&self, key: &ObjectKey) -> Option<&'a ServiceSpec> {
         self.manifests.get(key).filter(|it| !it.blocked.is_empty() && !it.revisions.is_empty())?;

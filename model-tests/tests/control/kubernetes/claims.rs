@@ -206,6 +206,17 @@ fn a_claim_keeps_the_smallest_volume_that_satisfied_it() {
 }
 
 #[test]
+fn a_new_volume_is_bound_only_if_the_next_pod_would_mount_it() {
+    for (is_paused, expected) in [(false, "/srv/a"), (true, "data")] {
+        let idle = database().replace("replicas: 2", "replicas: 0");
+        let mut cluster = Cluster::with_data(api(&(claim("") + &idle)), &[]);
+        cluster.write(api(&idle.replace("replicas: 0", &format!("replicas: 0, paused: {is_paused}"))));
+        cluster.write(api(&volume("a", "1Gi")));
+        assert_eq!(cluster.mount_source(), expected);
+    }
+}
+
+#[test]
 fn a_persistent_volume_has_one_claim_until_an_admin_frees_it() {
     let (named, editor) = (claim("volumeName: a"), user(AccessRole::Editor));
     let mut cluster = Cluster::with_data(api(&volume("a", "1Gi")), &[]);
