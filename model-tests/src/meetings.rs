@@ -29,7 +29,6 @@ impl Meetings {
             Target::Stack => {
                 named.iter().filter(|name| object_of(name) == *name).chain([&step.target]).collect()
             }
-            Target::Secret => named.iter().chain([&step.target]).collect(),
             _ => named.iter().collect(),
         };
         let front = qualify(step.namespace(), FRONT);
@@ -37,6 +36,10 @@ impl Meetings {
         if facts.target == Target::Stack {
             let words = step.options.keys().map(|key| key.word()).chain([step.verb.word()]);
             self.words.entry(front).or_default().extend(words);
+        }
+        // A secret that nothing mounts meets no feature, but a rollback can mount it again.
+        if facts.target == Target::Secret {
+            self.mark(&step.target, step.verb.word());
         }
         for name in objects {
             let object = object_of(name).to_owned();

@@ -126,6 +126,7 @@ impl Oracle {
         if is_requested || effect.is_some_and(|effect| effect != Effect::Rollback) {
             self.record_deployment(service, image);
         } else if effect == Some(Effect::Rollback) {
+            record.pushed_since_backup = None;
             self.check_rollback(service, old.image, image);
         } else if is_in_repository || old.pending == Some(image) {
             record.cause = Cause::Sync;
@@ -226,10 +227,19 @@ impl Oracle {
         record.version(old.image).is_aborted_canary = old.has_canary && new.image != old.image;
         let has_errors = old.image.version.behavior == Behavior::Errors && old.has_route;
         if was_undecided && !new.has_canary && (old.image.fails_at_once() || has_errors) {
-            self.check_service(Law::CanaryProtects, service, new.image != old.image, || {
-                let note = if new.template == old.template { "" } else { " with other settings" };
-                format!("has promoted {}{note}", old.image)
-            });
+            // A promotion keeps the canary's tasks. A rollback can reach the same image in another revision.
+            let is_rollback = new.template != old.template
+                || matches!(record.cause, Cause::Command(Verb::StackRollback | Verb::SyncRollback));
+            let holds = new.image != old.image;
+            if is_rollback && !holds {
+                self.check_service(Law::LastServed, service, holds, || {
+                    format!("has returned to the image of its failing canary, {}", old.image)
+                });
+            } else {
+                self.check_service(Law::CanaryProtects, service, holds, || {
+                    format!("has promoted {}", old.image)
+                });
+            }
         }
     }
 
