@@ -83,7 +83,7 @@ pub(super) fn restore(state: &State, owner: &str, released: &[Manifest]) -> Resu
                     old.kind, old.name
                 )));
             }
-            if (&old.json, &old.values, &old.fingerprint) == (&new.json, &new.values, &new.fingerprint) {
+            if old.json == new.json && old.values == new.values {
                 continue;
             }
             (new.version, new.generation) = (old.version, old.generation + 1);

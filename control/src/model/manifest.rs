@@ -42,7 +42,8 @@ declare! {
         pub is_restricted: bool,
         /// Whether the object grants roles to users or groups.
         pub grants_roles: bool,
-        /// A hash of the object's translation to rswarm's model, as last deployed.
+        /// For a workload, empty until its translation is deployed. For a ConfigMap or Secret, identifies the deferral
+        /// that has emptied those of its workloads. Leaders of 0.2.0 store a hash of the translation.
         pub fingerprint: String,
         /// When the rollout of a ConfigMap's or Secret's new values was deferred, so that further writes can be batched
         /// into it.

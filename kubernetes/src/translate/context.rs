@@ -1,7 +1,7 @@
 //! The input and the intermediate results of a translation.
 
 use crate::object::{Field, Object};
-use rswarm_control::model::{AutoscalePolicy, ContentKind, CronSpec, DeclaredService, Labels};
+use rswarm_control::model::{AutoscalePolicy, ContentKind, CronSpec, DeclaredService, Labels, ServiceSpec};
 use rswarm_control::state::State;
 use std::collections::BTreeMap;
 
@@ -75,4 +75,12 @@ pub struct Content<'a> {
     pub labels: Labels,
     /// The data.
     pub bytes: Vec<u8>,
+}
+
+impl Content<'_> {
+    /// Whether a translated service has a file with this data.
+    pub(crate) fn is_mounted_by(&self, spec: &ServiceSpec) -> bool {
+        let mut files = spec.task.containers.iter().flat_map(|container| container.options.content_files());
+        files.any(|(kind, file)| kind == self.kind && file.name == self.name)
+    }
 }

@@ -1,10 +1,11 @@
 //! Delays the rollout of changed ConfigMaps and Secrets, but never a change of who can reach a workload.
 
+use super::affected::Translations;
 use super::{Planner, key_of, stored};
-use crate::diagnostic::Diagnostics;
-use crate::object::Object;
-use crate::translate::{Context, Workload, translate};
-use std::collections::BTreeMap;
+use crate::translate::Workload;
+use rswarm_control::model::{Manifest, ServiceSpec, namespace_of};
+use rswarm_control::time::Timestamp;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl Planner<'_> {
@@ -16,39 +17,53 @@ impl Planner<'_> {
             let is_changed = new.values != old.values && !super::secrets::is_helm_record(&stored::parse(new));
             let since = old.deferred_at.or(is_changed.then_some(self.now)).filter(|_| may_defer);
             if since != new.deferred_at {
-                Arc::make_mut(new).deferred_at = since;
+                let new = Arc::make_mut(new);
+                new.deferred_at = since;
+                new.fingerprint = deferral_mark(since);
             }
             self.plan.deferred.extend(since.map(|_| namespace.to_owned()));
         }
         self.plan.deferred.contains(namespace)
     }
 
-    /// Whether a deferral would hold back new ports, routes or allow lists of a workload that the write does not submit.
-    pub(super) fn ends_deferral(
+    /// Whether the write allows a deferral, which would hold back no new ports, routes or allow lists.
+    pub(super) fn may_defer(
         &self,
         namespace: &str,
-        objects: &[Object],
+        previous: &Translations<'_, '_>,
         workloads: &[Workload<'_>],
     ) -> bool {
-        if self.state.manifests_in(namespace).all(|manifest| manifest.deferred_at.is_none()) {
-            return false;
-        }
-        // Stored manifests lack their values, so both translations get the new ones.
-        let has_values = |kind: &str| matches!(kind, "ConfigMap" | "Secret");
-        let manifests = self.state.manifests_in(namespace).filter(|manifest| !has_values(&manifest.kind));
-        let old_objects = Vec::from_iter(manifests.map(|manifest| stored::parse(manifest)));
-        let common =
-            objects.iter().filter(|object| object.namespace() != namespace || has_values(object.kind()));
-        let context = Context::new(namespace, self.state, common.chain(&old_objects));
-        let old_workloads = translate(&context, &mut Diagnostics::default()).workloads;
-        let old_specs = old_workloads.iter().map(|workload| &workload.service.spec);
-        let old_endpoints = BTreeMap::from_iter(old_specs.map(|spec| (&spec.name, &spec.endpoint)));
-
+        let keeps_endpoint = |workload: &Workload<'_>| {
+            let previous = previous.get(&workload.service.spec.name);
+            previous.is_none_or(|previous| previous.service.spec.endpoint == workload.service.spec.endpoint)
+        };
         let mut held_back =
             workloads.iter().filter(|workload| !self.submitted.contains(&workload.object.key()));
-        held_back.any(|workload| {
-            let spec = &workload.service.spec;
-            old_endpoints.get(&spec.name).is_some_and(|old| **old != spec.endpoint)
-        })
+        // Ports and routes move between a pool's frontend and its backends, so those must change together.
+        let specs = self.state.services().map(|service| &service.spec);
+        let deployed = frontends(specs.filter(|spec| namespace_of(&spec.name) == namespace));
+        let keeps_frontends = deployed == frontends(workloads.iter().map(|workload| &workload.service.spec));
+
+        self.write.may_defer
+            && keeps_frontends
+            && held_back.all(keeps_endpoint)
+            && !self.has_inherited_deferral(namespace)
     }
+
+    /// Whether a leader of 0.2.0 has deferred a rollout. It does not record which workloads that holds back.
+    pub(super) fn has_inherited_deferral(&self, namespace: &str) -> bool {
+        let is_inherited = |manifest: &Arc<Manifest>| {
+            manifest.deferred_at.is_some() && manifest.fingerprint != deferral_mark(manifest.deferred_at)
+        };
+        self.state.manifests_in(namespace).any(is_inherited)
+    }
+}
+
+fn frontends<'a>(specs: impl Iterator<Item = &'a ServiceSpec>) -> BTreeSet<&'a String> {
+    specs.filter(|spec| spec.endpoint.frontend().is_some()).map(|spec| &spec.name).collect()
+}
+
+/// The `fingerprint` of a ConfigMap or Secret, which shows that the workloads behind this deferral are marked.
+fn deferral_mark(since: Option<Timestamp>) -> String {
+    since.map(|since| format!("deferred at {}", since.0)).unwrap_or_default()
 }

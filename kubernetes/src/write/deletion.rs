@@ -104,7 +104,7 @@ impl Planner<'_> {
     /// Stores the derived claims of deleted StatefulSets as manifests, because their labels would otherwise be lost.
     pub(super) fn retain_stateful_set_claims(&mut self, namespaces: &BTreeSet<String>) {
         let write = self.write;
-        let before = write.baseline.as_deref().unwrap_or(self.state);
+        let before = self.baseline;
         for set in
             namespaces.iter().filter(|it| !write.empties_namespace(it)).flat_map(|it| before.manifests_in(it))
         {

@@ -1,5 +1,6 @@
 //! Plans the steps that make a namespace's services, secrets and configs match its translated Kubernetes objects.
 
+use super::affected::{Outdated, Translations};
 use super::blocked::keep_template;
 use super::{Planner, stored};
 use crate::json::Json;
@@ -24,26 +25,27 @@ impl Planner<'_> {
     pub(super) fn deploy(
         &mut self,
         namespace: &str,
-        mut workloads: Vec<Workload<'_>>,
+        previous: &[Workload<'_>],
+        workloads: Vec<Workload<'_>>,
         contents: &[Content<'_>],
-        may_defer: bool,
     ) -> Result<Vec<BatchStep>, Rejection> {
-        for workload in &mut workloads {
-            workload.service.spec.name = qualify(namespace, &workload.service.spec.name);
-        }
         let mut steps = self.workload_removal_steps(namespace, &workloads);
-        // Do not defer if a pool frontend is added or removed: ports and routes move between it and its backends, so
-        // they must change together.
-        let deployed =
-            self.state.services().map(|it| &it.spec).filter(|it| namespace_of(&it.name) == namespace);
-        let may_defer =
-            may_defer && frontends(deployed) == frontends(workloads.iter().map(|it| &it.service.spec));
-        let is_deferring = self.defer_values(namespace, may_defer);
-        let (mut sets, mut last) = (ApplySets::new(), Vec::new());
+        let previous =
+            Translations::from_iter(previous.iter().map(|workload| (&workload.service.spec.name, workload)));
+        let is_deferring = self.defer_values(namespace, self.may_defer(namespace, &previous, &workloads));
+        let has_inherited_deferral = self.has_inherited_deferral(namespace);
+        let changed_contents =
+            Vec::from_iter(contents.iter().filter(|content| self.is_content_changed(content)));
+
+        let mut sets = ApplySets::new();
+        let mut last = Vec::new();
         for workload in workloads {
-            self.declare_workload(workload, is_deferring, &mut sets, &mut last);
+            let previous =
+                previous.get(&workload.service.spec.name).copied().filter(|_| !has_inherited_deferral);
+            let outdated = self.find_outdated(&workload, previous, &changed_contents);
+            self.declare_workload(workload, outdated, is_deferring, &mut sets, &mut last);
         }
-        for content in contents {
+        for content in changed_contents {
             self.declare_content(content, &mut sets)?;
         }
         // A stack gets a release even if only its manifests change.
@@ -93,6 +95,7 @@ impl Planner<'_> {
     fn declare_workload(
         &mut self,
         workload: Workload<'_>,
+        outdated: Outdated,
         is_deferring: bool,
         sets: &mut ApplySets,
         last: &mut Vec<BatchStep>,
@@ -101,20 +104,16 @@ impl Planner<'_> {
         let (key, name, state) = (object.key(), service.spec.name.clone(), self.state);
         let manifest = self.manifests[&key].clone();
         let is_submitted = self.submitted.contains(&key);
-        let baseline =
-            self.write.baseline.as_deref().unwrap_or(state).manifest(&key.namespace, &key.kind, &key.name);
+        let baseline = self.baseline.manifest(&key.namespace, &key.kind, &key.name);
         let blocked_spec = self.blocked_spec(&key);
-        // Include the blocked state in the fingerprint, so that unblocking a workload counts as a change and deploys
-        // it.
-        let suffix = if blocked_spec.is_some() { " blocked" } else { "" };
-        let fingerprint = stored::hash(&format!("{service:?} {cron:?} {autoscale:?}{suffix}"));
         let exists = OwnedObjects::declared_spec(state, &name).is_some();
         // Always create a missing placeholder (which has no template), because it can become necessary without any
         // change to its Service.
         let is_affected = if exists {
-            fingerprint != manifest.fingerprint && (!is_deferring || template.is_null())
+            outdated == Outdated::Endpoint
+                || outdated == Outdated::Everything && (!is_deferring || template.is_null())
         } else {
-            fingerprint != manifest.fingerprint || template.is_null()
+            outdated != Outdated::Nothing || template.is_null()
         };
         let is_declared =
             (manifest.blocked.is_empty() || blocked_spec.is_some()) && (is_submitted || is_affected);
@@ -125,11 +124,17 @@ impl Planner<'_> {
             last.push(self.cron_step(&name, if suspends { CronAction::Suspend } else { CronAction::Resume }));
         }
         if !is_declared {
+            if is_submitted || outdated != Outdated::Nothing {
+                self.mark_undeployed(&key);
+            }
             return;
         }
         let current = state.service_by_name(&name).filter(|_| !self.replaced.contains(&name));
         let declaration = current.map(|it| &it.declaration).or(job.map(|it| &it.declaration));
-        if declaration.is_some_and(|it| !is_translated(it.as_ref(), &key.namespace)) {
+        let is_own = |declaration: &Declaration| {
+            is_translated(Some(declaration), &key.namespace) || declaration.owner == manifest.owner
+        };
+        if declaration.is_some_and(|declaration| !declaration.as_ref().is_some_and(is_own)) {
             return self.plan.diagnostics.error(
                 &object.at("metadata.name"),
                 "a service or cron job without a manifest has this name; rename one",
@@ -162,39 +167,48 @@ impl Planner<'_> {
         } else if pulls && is_submitted && (is_new_template || !self.write.stack.is_empty()) {
             self.plan.refreshed.insert(name.clone());
         }
+        let is_endpoint_update = outdated == Outdated::Endpoint && !is_submitted && !template.is_null();
+        if let Some(deployed) = self.deployed_spec(&key).filter(|_| is_endpoint_update) {
+            let ServiceSpec { endpoint, mode, .. } = service.spec;
+            service.spec = ServiceSpec { endpoint, mode, ..deployed.as_submitted().into_owned() };
+            keep_template(&mut service.spec, deployed);
+        }
         let set = sets
             .entry((manifest.owner.clone(), manifest.is_restricted && self.caller.is_cluster_admin()))
             .or_default();
         set.cron_jobs.extend(cron.map(|it| (name.clone(), it)));
         set.autoscale.extend(autoscale.map(|it| (name, it)));
         set.services.push(service);
-        self.manifests.insert(key, Arc::new(Manifest { fingerprint, ..Manifest::clone(&manifest) }));
+        self.mark_deployed(&key);
+    }
+
+    /// Whether a secret or config is new, or has other data or labels because of this write or a deferred one.
+    fn is_content_changed(&self, content: &Content<'_>) -> bool {
+        let key = content.object.key();
+        let name = qualify(&key.namespace, &content.name);
+        let Some(current) = self.state.content_by_name(content.kind, &name) else { return true };
+        let payload = self.state.payload(current.current_version().1.payload);
+        let is_same = current.labels == content.labels
+            && payload.is_some_and(|payload| *payload.bytes.0 == *content.bytes);
+        // Always consider registry credentials for an update, because a workload change can alter which Secret
+        // supplies them.
+        let is_written = content.kind == ContentKind::Credential
+            || self.submitted.contains(&key)
+            || self.stored(&key).is_some_and(|manifest| manifest.deferred_at.is_some());
+        is_written && !is_same
     }
 
     fn declare_content(&mut self, content: &Content<'_>, sets: &mut ApplySets) -> Result<(), Rejection> {
         let key = content.object.key();
-        let (kind, name) = (content.kind, qualify(&key.namespace, &content.name));
+        let kind = content.kind;
+        let name = qualify(&key.namespace, &content.name);
         let owner = self.manifests[&key].owner.clone();
-        if let Some(current) = self.state.content_by_name(kind, &name) {
-            let payload = self.state.payload(current.current_version().1.payload);
-            let is_same =
-                current.labels == content.labels && payload.is_some_and(|it| *it.bytes.0 == *content.bytes);
-            // Always consider registry credentials for an update, because a workload change can alter which Secret
-            // supplies them.
-            let is_written = kind == ContentKind::Credential
-                || self.submitted.contains(&key)
-                || self.stored(&key).is_some_and(|it| it.deferred_at.is_some());
-            let containers =
-                sets.values().flat_map(|it| &it.services).flat_map(|it| &it.spec.task.containers);
-            let mut files = containers.flat_map(|it| it.options.content_files());
-            // The end of a deferral writes only the values that are marked, so no other may be held back.
-            let is_deferred = self.manifests[&key].deferred_at.is_some();
-            if is_same
-                || !is_written
-                || is_deferred && !files.any(|(of, file)| of == kind && file.name == content.name)
-            {
-                return Ok(());
-            }
+        // The end of a deferral writes only the values that are marked, so no other may be held back.
+        let is_deferred =
+            self.manifests[&key].deferred_at.is_some() && self.state.content_by_name(kind, &name).is_some();
+        let mut declared = sets.values().flat_map(|set| &set.services);
+        if is_deferred && !declared.any(|service| content.is_mounted_by(&service.spec)) {
+            return Ok(());
         }
         let (labels, payload) = (content.labels.clone(), self.payload(&content.bytes)?);
         sets.entry((owner, false)).or_default().contents.push(ContentSpec {
@@ -210,10 +224,6 @@ impl Planner<'_> {
     fn cron_step(&self, name: &str, action: CronAction) -> BatchStep {
         self.step(Request::ChangeCronJob { name: name.into(), action, now: self.wall })
     }
-}
-
-fn frontends<'a>(specs: impl Iterator<Item = &'a ServiceSpec>) -> BTreeSet<&'a String> {
-    specs.filter(|it| it.endpoint.frontend().is_some()).map(|it| &it.name).collect()
 }
 
 /// Whether an object was translated from the manifests of a namespace.

@@ -1,6 +1,7 @@
 //! Plans a write of Kubernetes objects: merges them with the stored ones, translates their namespaces, and returns the
 //! admission requests for what has changed. A workload that was neither submitted nor affected is left alone.
 
+mod affected;
 mod bindings;
 mod blocked;
 mod deferral;
@@ -113,10 +114,10 @@ impl Plan {
 }
 
 impl Write {
-    /// The write that propagates a stack's rollback or removal to the rest of its namespace, if it changed manifests.
+    /// The write that propagates a stack's rollback or removal to the rest of its namespace, if it has manifests.
     pub fn after_stack_change(before: &Arc<State>, after: &State, owner: &str) -> Option<Self> {
-        let has_changed = before.manifests_of(owner).ne(after.manifests_of(owner));
-        has_changed.then(|| Self {
+        let has_manifests = before.manifests_of(owner).chain(after.manifests_of(owner)).next().is_some();
+        has_manifests.then(|| Self {
             namespace: namespace_of(owner).into(),
             baseline: Some(before.clone()),
             ..Self::default()
@@ -204,8 +205,7 @@ pub fn plan(
     now: Timestamp,
     wall: WallTime,
 ) -> Result<Plan, Rejection> {
-    let (manifests, submitted, replaced, plan) = Default::default();
-    let mut planner = Planner { state, caller, write, now, wall, manifests, submitted, replaced, plan };
+    let mut planner = Planner::new(state, caller, write, now, wall);
     let namespaces = write.namespaces(state, caller);
     let mut objects = planner.merge(&namespaces)?;
     if !planner.plan.diagnostics.has_errors() {
@@ -219,6 +219,8 @@ pub fn plan(
 
 struct Planner<'a> {
     state: &'a State,
+    /// The state before a stack's rollback or removal; otherwise the same as `state`.
+    baseline: &'a State,
     caller: &'a Caller,
     write: &'a Write,
     now: Timestamp,
@@ -232,6 +234,21 @@ struct Planner<'a> {
 }
 
 impl<'a> Planner<'a> {
+    fn new(state: &'a State, caller: &'a Caller, write: &'a Write, now: Timestamp, wall: WallTime) -> Self {
+        Self {
+            state,
+            baseline: write.baseline.as_deref().unwrap_or(state),
+            caller,
+            write,
+            now,
+            wall,
+            manifests: BTreeMap::new(),
+            submitted: BTreeSet::new(),
+            replaced: BTreeSet::new(),
+            plan: Plan::default(),
+        }
+    }
+
     fn stored(&self, key: &ObjectKey) -> Option<&'a Arc<Manifest>> {
         self.state.manifest(&key.namespace, &key.kind, &key.name)
     }

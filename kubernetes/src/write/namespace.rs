@@ -4,10 +4,11 @@ use super::{Planner, key_of, stored};
 use crate::diagnostic::{Diagnostics, Severity};
 use crate::object::{Object, ObjectKey};
 use crate::translate::namespace::Settings;
-use crate::translate::{Context, translate};
+use crate::translate::network::NetworkPlan;
+use crate::translate::{Context, Workload, translate};
 use rswarm_control::accounts::{AccountAction, AccountOperation};
 use rswarm_control::admission::{BatchStep, Rejection, Request, preview_batch};
-use rswarm_control::model::{AccountKind, Grant, Manifest, Namespace, namespace_of};
+use rswarm_control::model::{AccountKind, Grant, Manifest, Namespace, namespace_of, qualify};
 use rswarm_control::namespaces::{NamespaceAction, find_namespace};
 use rswarm_control::state::State;
 use rswarm_formats::terminal::escape;
@@ -22,7 +23,9 @@ impl Planner<'_> {
     ) -> Result<(), Rejection> {
         // A preview of the state with the namespace and network changes planned so far.
         let mut prepared = self.state.clone();
-        let (baseline, mut deployments) = (self.write.baseline.as_deref().unwrap_or(self.state), Vec::new());
+        let baseline = self.baseline;
+        let previous_objects = self.previous_objects(namespaces)?;
+        let mut deployments = Vec::new();
         for name in namespaces {
             let key = ObjectKey { kind: "Namespace".into(), name: name.clone(), ..ObjectKey::default() };
             if !prepared.has_namespace(name) && !self.submitted.contains(&key) {
@@ -45,8 +48,6 @@ impl Planner<'_> {
                 continue;
             }
             self.check_quotas(&context)?;
-            let may_defer =
-                self.write.may_defer && !self.ends_deferral(name, objects, &translation.workloads);
             let deployed = self.deployed_objects(name, objects);
             let is_absent =
                 |object: &Object| object.namespace() == name && self.awaits_first_deployment(object);
@@ -57,22 +58,30 @@ impl Planner<'_> {
             }
             let steps = self.settings_steps(&prepared, baseline, name, &settings);
             self.prepare(&mut prepared, steps)?;
-            let (mut restricted, mut unrestricted): (Vec<_>, Vec<_>) = translation
-                .workloads
-                .into_iter()
-                .partition(|it| self.manifests[&it.object.key()].is_restricted);
-            for (workloads, is_admin) in
-                [(&mut unrestricted, self.caller.is_cluster_admin()), (&mut restricted, false)]
-            {
-                let requests = translation.network.connect(&prepared, is_admin, &self.replaced, workloads);
-                self.prepare(&mut prepared, requests.into_iter().map(BatchStep::from).collect())?;
-            }
-            unrestricted.append(&mut restricted);
-            deployments.extend(self.deploy(name, unrestricted, &translation.contents, may_defer)?);
+
+            let mut previous = previous_objects.translate(name, baseline);
+            self.connect(&prepared, &translation.network, &mut previous);
+            let requests = self.connect(&prepared, &translation.network, &mut translation.workloads);
+            self.prepare(&mut prepared, requests.into_iter().map(BatchStep::from).collect())?;
+            deployments.extend(self.deploy(name, &previous, translation.workloads, &translation.contents)?);
         }
         let steps = self.manifest_steps();
         self.plan.steps.extend(steps.into_iter().chain(deployments));
         Ok(())
+    }
+
+    /// Attaches translated workloads to their networks, and qualifies their names. Returns the requests that prepare
+    /// those networks.
+    fn connect(&self, state: &State, network: &NetworkPlan, workloads: &mut [Workload<'_>]) -> Vec<Request> {
+        let may_join = |workload: &Workload<'_>| {
+            let manifest = self.manifests.get(&workload.object.key());
+            self.caller.is_cluster_admin() && manifest.is_some_and(|manifest| !manifest.is_restricted)
+        };
+        let requests = network.connect(state, &may_join, &self.replaced, workloads);
+        for workload in workloads {
+            workload.service.spec.name = qualify(workload.object.namespace(), &workload.service.spec.name);
+        }
+        requests
     }
 
     fn prepare(&mut self, prepared: &mut State, steps: Vec<BatchStep>) -> Result<(), Rejection> {

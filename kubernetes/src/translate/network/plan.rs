@@ -49,17 +49,19 @@ impl NetworkPlan {
     }
 
     /// Attaches workloads to the cross-namespace network, and returns the requests to apply before deploying them. An
-    /// existing workload keeps its connectivity no matter who updates it, unless its service is in `replaced`.
+    /// existing workload keeps its connectivity no matter who updates it, unless its service is in `replaced`. A new
+    /// one is attached if it `may_join`.
     pub fn connect(
         &self,
         state: &State,
-        is_cluster_admin: bool,
+        may_join: &dyn Fn(&Workload<'_>) -> bool,
         replaced: &BTreeSet<String>,
         workloads: &mut [Workload<'_>],
     ) -> Vec<Request> {
         let network = state.network_by_name(CLUSTER_NETWORK);
         let mut is_needed = false;
         for workload in workloads.iter_mut().filter(|it| !uses_host_network(it)) {
+            let joins_if_new = may_join(workload);
             let service = &mut workload.service;
             let name = qualify(&self.namespace, &service.spec.name);
             let current = state.service_by_name(&name).map(|it| it.desired_spec());
@@ -68,7 +70,7 @@ impl NetworkPlan {
                 .filter(|_| !replaced.contains(&name))
             {
                 Some(spec) => network.is_some_and(|it| spec.task.networks.contains(&it.id)),
-                None => is_cluster_admin,
+                None => joins_if_new,
             };
             is_needed |= joins;
             if joins && service.networks.iter().all(|it| it.network != CLUSTER_NETWORK) {

@@ -18,7 +18,7 @@ fn translate(api_version: &str, kind: &str, body: &str) -> String {
     let mut translation =
         crate::translate::translate(&Context::new("default", &state, &objects), &mut diagnostics);
     let requests =
-        translation.network.connect(&state, false, &Default::default(), &mut translation.workloads);
+        translation.network.connect(&state, &|_| false, &Default::default(), &mut translation.workloads);
     let mut lines = Vec::from_iter(requests.iter().map(|it| format!("{it:?}")));
     for spec in translation.workloads.iter().map(|it| &it.service.spec) {
         let (name, endpoint) = (&spec.name, &spec.endpoint);
