@@ -3,7 +3,7 @@
 
 use super::super::{Rejection, attachment, backup, cron, uploads};
 use super::compose;
-use super::declaration::{check_ownership, compose_project, new_declaration};
+use super::declaration::{check_ownership, compose_project, keep_kind_of_origin, new_declaration};
 use super::fields::keep_undeclared;
 use super::owned::{OwnedObjects, resolve_owner};
 use crate::model::{BackupSpec, CronSpec, Declaration, DeclaredService, DeclaredSet};
@@ -73,9 +73,10 @@ pub(super) fn declare_backup(state: &State, set: &DeclaredSet, volume: &str, spe
 /// from).
 fn skip_origin_only_changes(
     last: Option<&Declaration>,
-    new: Declaration,
+    mut new: Declaration,
     build_changes: impl Fn(Declaration) -> Changes,
 ) -> Changes {
+    keep_kind_of_origin(last, &mut new);
     if let Some(last) = last.filter(|last| last.origin != new.origin)
         && build_changes(Declaration { origin: last.origin.clone(), ..new.clone() })?.is_empty()
     {

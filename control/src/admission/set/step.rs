@@ -4,7 +4,9 @@ use super::super::{
     Rejection, RequestResult, attachment, backup, content, cron, network, service, uploads, validate,
 };
 use super::adoption::AdoptedObject;
-use super::declaration::{check_ownership, compose_project, new_declaration, renews_anonymous_volumes};
+use super::declaration::{
+    check_ownership, compose_project, keep_kind_of_origin, new_declaration, renews_anonymous_volumes,
+};
 use super::fields::three_way_merge;
 use super::owned::resolve_owner;
 use super::{OwnedObjects, compose, scheduled};
@@ -388,8 +390,9 @@ fn push_declaration(
     changes: &mut Vec<Change>,
     object: Object,
     before: Option<&Declaration>,
-    now: Declaration,
+    mut now: Declaration,
 ) {
+    keep_kind_of_origin(before, &mut now);
     let is_unchanged =
         |before: &Declaration| Declaration { origin: now.origin.clone(), ..before.clone() } == now;
     if !changes.is_empty() || !before.is_some_and(is_unchanged) {
