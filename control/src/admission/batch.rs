@@ -1,6 +1,8 @@
 //! Batches several requests into one Raft log entry. Each is authorized, admitted and audited separately, against the
 //! state that results from the earlier requests.
 
+mod merge;
+
 use super::{AdmissionResult, Rejection, Request, RequestResult, admit_as, audit};
 use crate::access::Caller;
 use crate::allocator::cluster_ips;
@@ -31,15 +33,9 @@ impl From<Request> for BatchStep {
 impl BatchStep {
     /// The set that the step applies, if it applies one.
     pub fn declared_set(&mut self) -> Option<&mut crate::model::DeclaredSet> {
-        let mut request = &mut self.request;
-        loop {
-            match request {
-                Request::By { request: inner, .. } | Request::WithData { request: inner, .. } => {
-                    request = inner
-                }
-                Request::ApplySet(set) => return Some(set),
-                _ => return None,
-            }
+        match self.request.inner_mut() {
+            Request::ApplySet(set) => Some(set),
+            _ => None,
         }
     }
 
@@ -115,11 +111,18 @@ fn admit_steps(
                     Err(error) => return Err(error),
                 };
             changes.extend(audit::record_write(&transaction.state, caller, &step.request, &changes));
-            for change in changes {
+            for mut change in changes {
+                // The step was planned on a preview, which may have assumed another index.
+                if let Change::PutManifest(manifest) = &mut change
+                    && merge::find_manifest(&mut all_changes, manifest).is_some()
+                {
+                    manifest.version = index;
+                }
                 transaction.apply(&change).map_err(|stale| Rejection::Conflict(stale.to_string()))?;
                 // Replace the assumed Raft index with a placeholder, because the log entry may be committed at a later
                 // index.
-                all_changes.push(change.with_expected_version(index, Change::THIS_ENTRY).unwrap_or(change));
+                let change = change.with_expected_version(index, Change::THIS_ENTRY).unwrap_or(change);
+                merge::push(&mut all_changes, change);
             }
         }
         if failed.len() == steps.len() {

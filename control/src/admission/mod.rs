@@ -235,6 +235,22 @@ impl Request {
         if abandons { Self::WithData { policy: DataPolicy::Abandon, request: Box::new(self) } } else { self }
     }
 
+    /// The request without its author and data policy.
+    pub fn inner(&self) -> &Self {
+        match self {
+            Self::By { request, .. } | Self::WithData { request, .. } => request.inner(),
+            _ => self,
+        }
+    }
+
+    /// Like [`Self::inner`].
+    pub fn inner_mut(&mut self) -> &mut Self {
+        match self {
+            Self::By { request, .. } | Self::WithData { request, .. } => request.inner_mut(),
+            _ => self,
+        }
+    }
+
     /// Whether the request demotes or removes a node, and so must pass [the quorum rule](crate::membership::Departure).
     pub fn may_remove_voter(&self) -> bool {
         match self {
@@ -245,7 +261,8 @@ impl Request {
         }
     }
 
-    fn data_policy(&self) -> DataPolicy {
+    /// What the request does with volume data that services would lose access to.
+    pub fn data_policy(&self) -> DataPolicy {
         match self {
             Self::By { request, .. } => request.data_policy(),
             Self::WithData { policy, .. } => *policy,

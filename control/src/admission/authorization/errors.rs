@@ -1,6 +1,5 @@
 //! Keeps the objects of other namespaces out of error messages.
 
-use super::inner_request;
 use crate::access::{Caller, unmasked_view};
 use crate::admission::{Rejection, Request, admit};
 use crate::model::{ALL_NAMESPACES, NetworkSpec, ServiceSpec, namespace_of};
@@ -18,13 +17,13 @@ pub(super) fn redact_for_caller(
 ) -> Rejection {
     // Keep the original error for these requests: it only echoes their input, and the caller's filtered view of the
     // state lacks the objects that they refer to.
-    let is_safe = matches!(inner_request(request), Request::ChangeAccounts(_) | Request::ShareNetwork { .. });
+    let is_safe = matches!(request.inner(), Request::ChangeAccounts(_) | Request::ShareNetwork { .. });
     if is_safe || caller.role_in(ALL_NAMESPACES).is_some() {
         return error;
     }
-    admit(&visible_state(state, caller), request, now).err().unwrap_or_else(|| {
-        Rejection::FailedPrecondition(describe_conflict(state, caller, inner_request(request)))
-    })
+    admit(&visible_state(state, caller), request, now)
+        .err()
+        .unwrap_or_else(|| Rejection::FailedPrecondition(describe_conflict(state, caller, request.inner())))
 }
 
 /// Filters the state to all namespaces that the caller can access, regardless of which one the request selects.

@@ -26,7 +26,7 @@ pub fn admit_as(
     }
     let action = request::authorize(state, caller, request)?;
     if !caller.is_cluster_admin() {
-        if let Request::AddPayload(bytes) = inner_request(request) {
+        if let Request::AddPayload(bytes) = request.inner() {
             return payload_owners::add(state, caller, bytes, now);
         }
         payload_owners::check_uploaded_by_caller(state, caller, request)?;
@@ -40,19 +40,19 @@ pub fn admit_as(
     };
     let (mut changes, response) = admit_once(state, id, request, now)
         .map_err(|error| errors::redact_for_caller(state, caller, request, error, now))?;
-    if matches!(inner_request(request), Request::Rebalance { services } if services.is_empty()) {
+    if matches!(request.inner(), Request::Rebalance { services } if services.is_empty()) {
         changes.retain(|change| is_permitted_rebalance(state, caller, change));
     }
     if let Some(action) = action.filter(|_| !caller.is_cluster_admin()) {
         check_response(state, caller, action, response)?;
         let guard = Guard::new(state, caller);
         changes::authorize(&guard, action, &mut changes, now)?;
-        if let Request::ApplySet(set) = inner_request(request) {
+        if let Request::ApplySet(set) = request.inner() {
             specs::check_declared(&guard, set)?;
         }
     }
     if matches!(
-        inner_request(request),
+        request.inner(),
         Request::RollbackSet { .. } | Request::ChangeSync { action: super::SyncAction::Rollback { .. }, .. }
     ) {
         crate::allocator::cluster_ips::preserve_in_changes(state, &mut changes, now)?;
@@ -66,14 +66,6 @@ pub fn admit_as(
 /// Checks that a caller has the role for a request, before any work is done for it. [`admit_as`] may still deny it.
 pub fn authorize(state: &State, caller: &Caller, request: &Request) -> Result<(), Rejection> {
     request::authorize(state, caller, request).map(drop)
-}
-
-/// Strips the author and data policy wrappers from a request.
-fn inner_request(request: &Request) -> &Request {
-    match request {
-        Request::By { request, .. } | Request::WithData { request, .. } => inner_request(request),
-        _ => request,
-    }
 }
 
 fn is_permitted_rebalance(state: &State, caller: &Caller, change: &Change) -> bool {

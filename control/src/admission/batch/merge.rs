@@ -1,0 +1,51 @@
+//! Merges the changes of a batch's steps, so that one request writes each manifest once, and creates one release of
+//! each stack. A release from the middle of a request has never run, and must not become a rollback target.
+
+use crate::model::{Manifest, Release};
+use crate::state::Change;
+
+/// Appends a step's change to those of the earlier steps.
+pub(super) fn push(changes: &mut Vec<Change>, mut change: Change) {
+    match &mut change {
+        Change::PutManifest(manifest) => {
+            if let Some(earlier) = find_manifest(changes, manifest) {
+                manifest.version = earlier.version;
+                std::mem::swap(earlier, manifest);
+                return;
+            }
+        }
+        Change::AddRelease(release) => {
+            let is_of_stack = |other: &Change| matches!(other, Change::AddRelease(other) if other.set.owner == release.set.owner);
+            let position = changes.iter().position(is_of_stack);
+            if let Some(Change::AddRelease(earlier)) = position.map(|position| changes.remove(position)) {
+                absorb(release, *earlier);
+            }
+        }
+        _ => {}
+    }
+    changes.push(change);
+}
+
+/// Finds an earlier step's write of the same object.
+pub(super) fn find_manifest<'a>(changes: &'a mut [Change], manifest: &Manifest) -> Option<&'a mut Manifest> {
+    let is_same = |other: &Manifest| {
+        other.name == manifest.name && other.kind == manifest.kind && other.namespace == manifest.namespace
+    };
+    changes.iter_mut().find_map(|change| match change {
+        Change::PutManifest(other) if is_same(other) => Some(&mut **other),
+        _ => None,
+    })
+}
+
+/// Makes `release` stand for the `earlier` one too. Its set already has the objects that only that one named.
+fn absorb(release: &mut Release, earlier: Release) {
+    release.number = earlier.number;
+    release.author = earlier.author;
+    release.rollback_to = earlier.rollback_to;
+    release.set.origin = earlier.set.origin;
+    release.changes.extend(earlier.changes);
+    release.unnamed.retain(|name| earlier.unnamed.contains(name));
+    release.adopted.extend(earlier.adopted);
+    release.adopted_contents.splice(..0, earlier.adopted_contents);
+    release.overwritten_contents.splice(..0, earlier.overwritten_contents);
+}
