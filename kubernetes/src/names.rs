@@ -5,6 +5,10 @@ use sha2::{Digest, Sha256};
 
 pub use rswarm_control::model::TEMPLATE_HASH_LABEL;
 
+/// Marks a placeholder: an rswarm service without tasks that only holds a Kubernetes Service's name, or routes that
+/// have no backend.
+pub(crate) const PLACEHOLDER_LABEL: &str = "rswarm.kubernetes.service";
+
 /// The name of the rswarm service that runs a workload. It equals the workload's name unless that has dots or more than
 /// 63 characters.
 pub fn service_name(workload: &str) -> String {

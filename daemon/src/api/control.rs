@@ -7,10 +7,13 @@ mod kubernetes;
 mod per_call;
 mod services;
 
+pub(super) use kubernetes::NamespaceLocks;
+
 use super::certificates;
 use super::contents;
 use super::local::format_join_tokens;
 use super::logs::{self, LogSelection, LogTarget};
+use super::requests::Committed;
 use super::set;
 use super::watch;
 use super::{local_tasks, pools, rotation, routes};
@@ -24,13 +27,12 @@ use rswarm_base::rpc::stale::{self, ReadView};
 use rswarm_base::rpc::{Reply, Stream, stream_from_channel};
 use rswarm_control::access::{self, Action, Caller};
 use rswarm_control::admission::{
-    self, DataPolicy, NetworkSpec, NodeUpdate, Rejection, Request as AdmissionRequest, RequestResult,
-    find_network, find_node, find_running_task, find_service, no_such_service_or_task,
+    DataPolicy, NetworkSpec, NodeUpdate, Rejection, Request as AdmissionRequest, RequestResult, find_network,
+    find_node, find_running_task, find_service, no_such_service_or_task,
 };
 use rswarm_control::model::{
     Availability, NodeStatus, PlacementStrategy, Role, SecretString, Service, ServiceSpec, local_name,
 };
-use rswarm_control::rollout::RequestCommit;
 use rswarm_control::state::{ParseRequestIdError, RequestId, State};
 use rswarm_control::{address_pools, drain, volumes};
 use rswarm_manager::Manager;
@@ -39,6 +41,7 @@ use rswarm_proto::Problem;
 use rswarm_proto::headers::{REQUEST_ID, STALE};
 use rswarm_proto::secret::random_bytes;
 use rswarm_proto::v1 as pb;
+use rswarm_proto::v1::planned_request::What;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status};
@@ -140,43 +143,7 @@ impl Control {
         request_id: Option<RequestId>,
         operation: AdmissionRequest,
     ) -> Result<(RequestResult, Arc<State>), Status> {
-        self.commit(request_id, operation).await.map(|(response, state, _)| (response, state))
-    }
-
-    /// Like [`admit`](Self::admit), but also returns the request's log entry. The state may be newer than that entry.
-    pub(super) async fn commit(
-        &self,
-        request_id: Option<RequestId>,
-        mut operation: AdmissionRequest,
-    ) -> Result<(RequestResult, Arc<State>, RequestCommit), Status> {
-        let (cluster, state) = (self.cluster()?, self.unrestricted_state()?);
-        let applied_at = request_id
-            .filter(|_| is_already_applied(&state, request_id))
-            .and_then(|id| state.request_applied_at(id));
-        if applied_at.is_none() {
-            admission::authorize(&state, &self.caller, &operation).map_err(rejected)?;
-            self.check_images_and_uploads(&mut operation).await?;
-            self.check_uploads(&state, &operation).await?;
-        }
-        let (response, index) = cluster.admit_once(request_id, &operation).await?;
-        Ok((response, cluster.state(), applied_at.map_or(RequestCommit::Index(index), RequestCommit::At)))
-    }
-
-    pub(super) async fn check_uploads(
-        &self,
-        state: &State,
-        operation: &AdmissionRequest,
-    ) -> Result<(), Status> {
-        let member = self.member()?;
-        // For non-admins, run admission first: the upload check reads volumes on other nodes, and must not read those
-        // of other namespaces.
-        if !self.caller.is_cluster_admin()
-            && admission::introduced_uploads(state, operation).into_iter().next().is_some()
-        {
-            let now = clock::cluster_time_after(state.cluster_time());
-            admission::admit_as(state, &self.caller, None, operation, now).map_err(rejected)?;
-        }
-        super::upload_checks::replicate_and_check(&member, state, operation).await
+        self.submit(request_id, operation).await.map(|committed| (committed.result, committed.state))
     }
 }
 
@@ -197,7 +164,7 @@ pub(super) fn rejected(error: Rejection) -> Status {
     rejection_status(&error)
 }
 
-fn version(value: u64) -> Option<u64> {
+pub(super) fn version(value: u64) -> Option<u64> {
     Some(value).filter(|version| *version != 0)
 }
 
@@ -247,7 +214,7 @@ pub(super) fn parse_node_update(request: pb::UpdateNodeRequest) -> Result<NodeUp
     })
 }
 
-fn with_author(author: String, operation: AdmissionRequest) -> AdmissionRequest {
+pub(super) fn with_author(author: String, operation: AdmissionRequest) -> AdmissionRequest {
     AdmissionRequest::By { author, request: Box::new(operation) }
 }
 
@@ -260,13 +227,13 @@ fn with_keep_volumes(keep_volumes: bool, operation: AdmissionRequest) -> Admissi
 }
 
 fn update_service_response(
-    (state, commit): (&State, RequestCommit),
+    Committed { state, entry, .. }: &Committed,
     before: &Service,
     repeated: bool,
     warnings: Vec<String>,
 ) -> pb::UpdateServiceResponse {
     let (version, revision) =
-        state.service(before.id).map_or((0, 0), |service| (commit.version(service), service.revision));
+        state.service(before.id).map_or((0, 0), |service| (entry.version(service), service.revision));
     let changed = repeated
         || state.service(before.id).is_none_or(|service| service.meta.version != before.meta.version);
     let (id, images) = (before.id.to_string(), Vec::new());
@@ -642,7 +609,7 @@ impl pb::control_server::Control for Control {
     }
 
     async fn apply_set(&self, request: Request<pb::DeclaredSet>) -> Reply<pb::ApplySetResponse> {
-        self.apply_declared_set(request).await.map(Response::new)
+        self.change_set(request.map(What::ApplySet)).await.map(Response::new)
     }
 
     async fn list_sets(&self, request: Request<pb::ListSetsRequest>) -> Reply<pb::ListSetsResponse> {
@@ -651,11 +618,11 @@ impl pb::control_server::Control for Control {
     }
 
     async fn rollback_set(&self, request: Request<pb::RollbackSetRequest>) -> Reply<pb::ApplySetResponse> {
-        self.roll_back_to_release(request).await.map(Response::new)
+        self.change_set(request.map(What::RollbackSet)).await.map(Response::new)
     }
 
     async fn remove_set(&self, request: Request<pb::RemoveSetRequest>) -> Reply<pb::ApplySetResponse> {
-        self.remove_declared_set(request).await.map(Response::new)
+        self.change_set(request.map(What::RemoveSet)).await.map(Response::new)
     }
 
     async fn remove_set_volumes(

@@ -1,25 +1,22 @@
 //! Dry runs of requests, and saved plans, which are applied only if their outcome has not changed.
 
-use super::control::{self, Control, rejected};
-use super::insight::DecisionInputs;
-use super::{contents, set, set_images};
+use super::contents;
+use super::control::{Control, is_already_applied, rejected};
+use super::requests::{Committed, Purpose, wire};
+use super::set::{self, declared_set};
 use prost::Message;
+use rswarm_base::background::DRY_RUNS;
+use rswarm_base::clock;
 use rswarm_control::PayloadId;
-use rswarm_control::access::{Action, Caller};
-use rswarm_control::admission::{
-    DeclaredSet, Request as AdmissionRequest, RequestResult, admit_as, authorize, find_content, find_release,
-    find_service,
-};
-use rswarm_control::dry_run::{self, DryRunOutcome, simulate_as};
+use rswarm_control::admission::{Request as AdmissionRequest, RequestResult, authorize, find_content};
+use rswarm_control::dry_run::{self, DryRunOutcome};
 use rswarm_control::state::{RequestId, State, UNREFERENCED_PAYLOAD_TTL};
-use rswarm_control::volumes;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::planned_request::What;
-use std::sync::Arc;
 use tonic::Status;
 
 /// The format version of plan files.
-pub(super) const PLAN_FORMAT: u32 = 1;
+const PLAN_FORMAT: u32 = 1;
 
 impl Control {
     pub(super) async fn plan(
@@ -27,33 +24,21 @@ impl Control {
         origin_node: &str,
         request: pb::PlannedRequest,
     ) -> Result<pb::Rehearsal, Status> {
-        let mut request = request;
-        let mut warnings = self.resolve_names(origin_node, &mut request).await?;
-        let decision_inputs = self.decision_inputs().await?;
-        let (index, at_ms) = (decision_inputs.state.applied_index(), decision_inputs.now.0);
-        let cluster =
-            decision_inputs.state.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default();
-        let operation = self.to_admission_request(request.clone())?;
-        authorize(&decision_inputs.state, self.caller(), &operation).map_err(rejected)?;
-        self.cluster()?.check_quorum(None, &operation).await?;
-        self.check_upload_owners(&operation).await?;
-        self.check_uploads(&decision_inputs.state, &operation).await?;
-        let (state, planned, now) = (decision_inputs.state.clone(), operation.clone(), decision_inputs.now);
-        let found = rswarm_base::background::DRY_RUNS
-            .run(move || dry_run::request_warnings(&state, &planned, now))
-            .await;
+        let mut message = wire::planned_message(request)?;
+        let view = self.read_linearizable().await?;
+        let prepared =
+            self.prepare(Purpose::DryRun, origin_node, &view, wire::parse(message.clone())?).await?;
+        let state = self.unrestricted_state()?;
+        let outcome = self.simulate(&prepared).await?;
+        wire::copy_resolved(&prepared.request, &mut message);
+        let response = dry_run_response(&state, message, &outcome);
+
+        let now = clock::cluster_time_after(state.cluster_time());
+        let request = prepared.request;
+        let found = DRY_RUNS.run(move || dry_run::request_warnings(&state, &request, now)).await;
+        let mut warnings = prepared.resolved.warnings;
         warnings.extend(found.map_err(|error| Status::internal(format!("the dry run failed: {error}")))?);
-        let (outcome, _) = run_simulation(decision_inputs, self.caller().clone(), operation).await?;
-        let response = pb::Rehearsal::from(&outcome);
-        let plan = pb::Plan {
-            format: PLAN_FORMAT,
-            cluster,
-            index,
-            at_ms,
-            request: Some(request),
-            outcome: Some(response.clone()),
-        };
-        Ok(pb::Rehearsal { warnings, index, plan: plan.encode_to_vec().into(), ..response })
+        Ok(pb::Rehearsal { warnings, ..response })
     }
 
     pub(super) async fn execute_plan(
@@ -69,9 +54,7 @@ impl Control {
             );
             return Err(Status::invalid_argument(message));
         }
-        let decision_inputs = self.decision_inputs().await?;
-        let cluster =
-            decision_inputs.state.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default();
+        let cluster = cluster_id(&*self.cluster()?.unrestricted().read_linearizable().await?);
         if plan.cluster != cluster {
             let message =
                 format!("the plan was created for cluster {}, but this is cluster {cluster}", plan.cluster);
@@ -80,29 +63,27 @@ impl Control {
         let missing = || Status::invalid_argument("the plan is empty");
         let planned = DryRunOutcome::try_from(plan.outcome.ok_or_else(missing)?)
             .map_err(|error| Status::invalid_argument(format!("outcome.{error}")))?;
-        if let Some(What::WriteObjects(request)) = plan.request.as_ref().and_then(|it| it.what.as_ref()) {
+        let message = wire::planned_message(plan.request.ok_or_else(missing)?)?;
+        if let What::WriteObjects(request) = &message {
             return self.apply_planned_objects(request_id, request, &planned).await;
         }
-        let operation = self.to_admission_request(plan.request.ok_or_else(missing)?)?;
-        authorize(&decision_inputs.state, self.caller(), &operation).map_err(rejected)?;
-        if !control::is_already_applied(&decision_inputs.state, request_id) {
-            check_payloads(&self.cluster()?.state(), &operation)?;
-            let (outcome, _) =
-                run_simulation(decision_inputs, self.caller().clone(), operation.clone()).await?;
-            if let Some(moved) = planned.describe_drift(&outcome) {
-                return Err(Status::failed_precondition(format!(
-                    "the plan is out of date: {moved}\nhelp: review the current changes with --dry-run, and create a new plan"
-                )));
-            }
+        let request = wire::parse(message)?.request;
+        let state = self.unrestricted_state()?;
+        authorize(&state, self.caller(), &request).map_err(rejected)?;
+        if !is_already_applied(&state, request_id) {
+            check_payloads(&self.cluster()?.state(), &request)?;
         }
+        let prepared = self.prepare_resolved(Purpose::Commit(request_id), request).await?;
+        self.check_plan(&prepared, &planned).await?;
+
         // Use the unfiltered state: the request is already authorized, and the plan may be for a namespace other than
         // the selected one.
         let before = self.unrestricted_state()?;
-        let set = declared_set(&operation, &before);
-        let (reply, _, commit) = self.commit(request_id, operation).await?;
+        let set = declared_set(&prepared.request, &before);
+        let Committed { result, entry, .. } = self.commit(&prepared).await?;
         let state = self.unrestricted_state()?;
         let mut response = pb::ApplyPlanResponse::default();
-        match reply {
+        match result {
             RequestResult::Service(id) => {
                 if let Some(service) = state.service(id) {
                     response.name.clone_from(&service.spec.name);
@@ -110,7 +91,7 @@ impl Control {
                         id: id.to_string(),
                         changed: true,
                         warnings: Vec::new(),
-                        version: commit.version(service),
+                        version: entry.version(service),
                         revision: service.revision,
                         images: Vec::new(),
                     });
@@ -121,8 +102,7 @@ impl Control {
             }
             RequestResult::Done => match set {
                 Some(set) => {
-                    self.propagate_stack_change(&before, &set.owner).await?;
-                    response.set = Some(set::apply_set_response(&before, &state, commit, &set));
+                    response.set = Some(set::apply_set_response(&before, &state, entry, &set));
                     response.name = set.owner;
                 }
                 None => "cluster".clone_into(&mut response.name),
@@ -135,179 +115,25 @@ impl Control {
         }
         Ok(response)
     }
-
-    /// Resolves the names in a request to image digests and object IDs, so that a plan keeps its meaning when it is
-    /// applied later.
-    async fn resolve_names(
-        &self,
-        origin_node: &str,
-        request: &mut pb::PlannedRequest,
-    ) -> Result<Vec<String>, Status> {
-        let state = self.read_linearizable().await?;
-        match &mut request.what {
-            Some(What::CreateService(create)) => {
-                let mut spec = control::parse_spec(create.spec.take())?;
-                self.authorize_object(Action::WriteService, &spec.name)?;
-                let mut warnings = self.pin_digests(origin_node, &mut spec, None).await?.warnings;
-                warnings.extend(volumes::missing_data_warnings(&state, &spec, None));
-                create.spec = Some((&spec).into());
-                Ok(warnings)
-            }
-            Some(What::UpdateService(update)) => {
-                let before = find_service(&state, &update.service).map_err(rejected)?;
-                let mut spec = control::parse_spec(update.spec.take())?;
-                self.prepare_update(&before, &mut spec)?;
-                let mut warnings =
-                    self.pin_digests(origin_node, &mut spec, Some(&before.spec)).await?.warnings;
-                warnings.extend(volumes::missing_data_warnings(&state, &spec, Some(&before.spec)));
-                update.spec = Some((&spec).into());
-                update.service = before.id.to_string();
-                // Skip the version check: applying the plan detects a changed service by its different outcome.
-                update.version = 0;
-                Ok(warnings)
-            }
-            Some(What::RollbackService(rollback)) => {
-                let before = find_service(&state, &rollback.service).map_err(rejected)?;
-                rollback.service = before.id.to_string();
-                if rollback.to == 0 {
-                    rollback.to = before.previous_revision_number().unwrap_or_default();
-                }
-                Ok(Vec::new())
-            }
-            Some(What::ApplySet(wire)) => {
-                let mut set = self.parse_and_authorize_set(wire.clone())?;
-                if !wire.supports_schedules {
-                    rswarm_control::admission::check_older_client(&state, &set).map_err(rejected)?;
-                }
-                set.compose.iter_mut().for_each(|project| project.node = origin_node.parse().ok());
-                let warnings = match set_images::keep_existing_digests(&state, &mut set, wire.resolve_image())
-                {
-                    true => self.pin_set_digests(origin_node, &state, &mut set).await?.warnings,
-                    false => Vec::new(),
-                };
-                *wire = pb::DeclaredSet {
-                    author: std::mem::take(&mut wire.author),
-                    abandon_data: wire.abandon_data,
-                    ..(&set).into()
-                };
-                Ok(warnings)
-            }
-            Some(What::RollbackSet(rollback)) => {
-                let to = Some(rollback.to).filter(|to| *to != 0);
-                rollback.to = find_release(&state, &rollback.owner, to).map_err(rejected)?.number;
-                Ok(Vec::new())
-            }
-            Some(What::UpdateContent(update)) => {
-                let kind = contents::kind(update.kind())?;
-                update.content =
-                    find_content(&state, kind, &update.content).map_err(rejected)?.id.to_string();
-                update.version = 0;
-                Ok(Vec::new())
-            }
-            Some(What::WriteObjects(_)) => {
-                Err(Status::invalid_argument("Kubernetes writes must use the dry run of WriteObjects"))
-            }
-            Some(
-                What::PromoteCanary(pb::PromoteCanaryRequest { service }) | What::RemoveService(service),
-            ) => {
-                *service = find_service(&state, service).map_err(rejected)?.id.to_string();
-                Ok(Vec::new())
-            }
-            // These requests refer to no objects by name.
-            Some(What::Rebalance(_) | What::RemoveSet(_)) => Ok(Vec::new()),
-            Some(What::UpdateNode(update)) => {
-                update.version = 0;
-                Ok(Vec::new())
-            }
-            None => Err(Status::invalid_argument(
-                "the planned request type is missing; the sender may be running a newer version",
-            )),
-        }
-    }
-
-    fn to_admission_request(&self, request: pb::PlannedRequest) -> Result<AdmissionRequest, Status> {
-        let with_author = |author: String, operation: AdmissionRequest| AdmissionRequest::By {
-            author,
-            request: Box::new(operation),
-        };
-        match request.what {
-            Some(What::CreateService(create)) => {
-                let spec = control::parse_spec(create.spec)?;
-                Ok(with_author(
-                    create.author,
-                    AdmissionRequest::CreateService { spec, networks: create.networks },
-                ))
-            }
-            Some(What::UpdateService(update)) => {
-                let (service, networks) = (update.service, update.networks);
-                let spec = control::parse_spec(update.spec)?;
-                Ok(with_author(
-                    update.author,
-                    AdmissionRequest::UpdateService { service, version: None, spec, networks }
-                        .with_abandon_data(update.abandon_data),
-                ))
-            }
-            Some(What::RollbackService(pb::RollbackServiceRequest { service, to, author, abandon_data })) => {
-                Ok(with_author(
-                    author,
-                    AdmissionRequest::RollbackService { service, to: Some(to).filter(|to| *to != 0) }
-                        .with_abandon_data(abandon_data),
-                ))
-            }
-            Some(What::ApplySet(mut set)) => {
-                let (author, abandons) = (std::mem::take(&mut set.author), set.abandon_data);
-                Ok(with_author(
-                    author,
-                    AdmissionRequest::ApplySet(set::parse_declared_set(set)?).with_abandon_data(abandons),
-                ))
-            }
-            Some(What::RollbackSet(pb::RollbackSetRequest { owner, to, author, abandon_data })) => {
-                Ok(with_author(
-                    author,
-                    AdmissionRequest::RollbackSet { owner, to: Some(to).filter(|to| *to != 0) }
-                        .with_abandon_data(abandon_data),
-                ))
-            }
-            Some(What::WriteObjects(_)) => {
-                Err(Status::invalid_argument("Kubernetes writes must use the dry run of WriteObjects"))
-            }
-            Some(What::PromoteCanary(it)) => Ok(AdmissionRequest::PromoteCanary { service: it.service }),
-            Some(What::RemoveService(service)) => Ok(AdmissionRequest::RemoveService { service }),
-            Some(What::RemoveSet(pb::RemoveSetRequest { owner })) => {
-                Ok(AdmissionRequest::RemoveSet { owner })
-            }
-            Some(What::UpdateContent(mut update)) => {
-                let author = std::mem::take(&mut update.author);
-                Ok(with_author(author, contents::update(update)?))
-            }
-            Some(What::UpdateNode(update)) => {
-                Ok(AdmissionRequest::UpdateNode(control::parse_node_update(update)?))
-            }
-            Some(What::Rebalance(pb::RebalanceRequest { services, author })) => {
-                Ok(with_author(author, AdmissionRequest::Rebalance { services }))
-            }
-            None => Err(Status::invalid_argument(
-                "the planned request type is missing; the sender may be running a newer version",
-            )),
-        }
-    }
 }
 
-/// The stack (apply set) that a request deploys, rolls back or removes, if any.
-fn declared_set(operation: &AdmissionRequest, state: &State) -> Option<DeclaredSet> {
-    match operation {
-        AdmissionRequest::By { request, .. } | AdmissionRequest::WithData { request, .. } => {
-            declared_set(request, state)
-        }
-        AdmissionRequest::ApplySet(set) => Some(set.clone()),
-        AdmissionRequest::RollbackSet { owner, to } => {
-            Some(find_release(state, owner, *to).ok()?.set.clone())
-        }
-        AdmissionRequest::RemoveSet { owner } => {
-            Some(DeclaredSet { owner: owner.clone(), ..DeclaredSet::default() })
-        }
-        _ => None,
-    }
+/// The response to a dry run, with a plan that the client can save.
+pub(super) fn dry_run_response(state: &State, message: What, outcome: &DryRunOutcome) -> pb::Rehearsal {
+    let response = pb::Rehearsal::from(outcome);
+    let index = state.applied_index();
+    let plan = pb::Plan {
+        format: PLAN_FORMAT,
+        cluster: cluster_id(state),
+        index,
+        at_ms: clock::cluster_time_after(state.cluster_time()).0,
+        request: Some(pb::PlannedRequest { what: Some(message) }),
+        outcome: Some(response.clone()),
+    };
+    pb::Rehearsal { index, plan: plan.encode_to_vec().into(), ..response }
+}
+
+fn cluster_id(state: &State) -> String {
+    state.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default()
 }
 
 /// Checks that the payloads of planned secrets and configs still exist: a plan only references them.
@@ -327,10 +153,7 @@ fn check_payloads(state: &State, operation: &AdmissionRequest) -> Result<(), Sta
 
 /// The payloads that a request references, with the objects that they belong to.
 fn referenced_payloads(operation: &AdmissionRequest, state: &State) -> Vec<(String, PayloadId)> {
-    match operation {
-        AdmissionRequest::By { request, .. } | AdmissionRequest::WithData { request, .. } => {
-            referenced_payloads(request, state)
-        }
+    match operation.inner() {
         AdmissionRequest::UpdateContent { kind, content, payload, .. } => {
             let existing = find_content(state, *kind, content);
             let name = existing.map_or_else(|_| content.clone(), |existing| existing.name.clone());
@@ -341,21 +164,4 @@ fn referenced_payloads(operation: &AdmissionRequest, state: &State) -> Vec<(Stri
             contents.map(|content| (format!("{} {}", content.kind, content.name), content.payload)).collect()
         }
     }
-}
-
-/// Runs the dry run on a blocking thread: a large update has many steps, which must not delay other calls.
-async fn run_simulation(
-    decision_inputs: DecisionInputs,
-    caller: Arc<Caller>,
-    operation: AdmissionRequest,
-) -> Result<(DryRunOutcome, RequestResult), Status> {
-    let result = rswarm_base::background::DRY_RUNS
-        .run(move || {
-            let (state, now) = (&decision_inputs.state, decision_inputs.now);
-            let (changes, _) = admit_as(state, &caller, None, &operation, now)?;
-            rswarm_manager::interpreted_secrets::check(state, &changes, now)?;
-            simulate_as(state, &caller, &operation, now)
-        })
-        .await;
-    result.map_err(|error| Status::internal(format!("the dry run failed: {error}")))?.map_err(rejected)
 }

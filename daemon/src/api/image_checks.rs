@@ -2,6 +2,7 @@
 //! client must not be able to name those of another namespace.
 
 use super::control::{Control, rejected};
+use super::requests::Purpose;
 use super::upload_checks;
 use rswarm_containers::image::{Reference, is_builtin};
 use rswarm_control::access::Action;
@@ -20,14 +21,22 @@ use tonic::Status;
 impl Control {
     /// Marks the specs in a request that use private images, and checks that the caller may use their images and
     /// uploads. This also covers saved plans, and stacks whose image names are not resolved.
-    pub(super) async fn check_images_and_uploads(&self, operation: &mut Request) -> Result<(), Status> {
-        let (state, caller) = (self.cluster()?.unrestricted().state(), self.caller());
+    pub(super) async fn check_images_and_uploads(
+        &self,
+        state: &State,
+        operation: &mut Request,
+        purpose: Purpose,
+    ) -> Result<(), Status> {
+        let caller = self.caller();
         let mut images = BTreeSet::new();
-        for (spec, before) in submitted_specs(&state, operation) {
-            mark_private_images(&state, caller, spec, before);
+        for (spec, before) in submitted_specs(state, operation) {
+            mark_private_images(state, caller, spec, before);
             let namespace = namespace_of(&spec.name);
             // Skip cluster admins, and callers without write access, whose changes admission rejects anyway.
-            if caller.is_cluster_admin() || !caller.can(Action::WriteService, namespace) {
+            if caller.is_cluster_admin()
+                || !caller.can(Action::WriteService, namespace)
+                || purpose == Purpose::DryRun
+            {
                 continue;
             }
             for container in &spec.task.containers {
@@ -42,7 +51,7 @@ impl Control {
             }
         }
         if !images.is_empty() {
-            for image in retained_images(&state) {
+            for image in retained_images(state) {
                 if let Some(key) = image.namespace.clone().zip(rswarm_base::blobs::parse_reference(&image)) {
                     images.remove(&key);
                 }
@@ -50,7 +59,7 @@ impl Control {
         }
         for (namespace, image) in images {
             let name = image.familiar_string();
-            namespaces::check_image(&state, &namespace, &name).map_err(rejected)?;
+            namespaces::check_image(state, &namespace, &name).map_err(rejected)?;
             self.check_image_available(&namespace, &image).await.map_err(|why| {
                 Status::failed_precondition(format!(
                     "namespace {namespace} has no image {name}: {why}\nhelp: build or load it on a manager, or store \
@@ -58,13 +67,18 @@ impl Control {
                 ))
             })?;
         }
-        self.check_privileged_services(&state, operation).await?;
+        self.check_privileged_services(state, operation, purpose).await?;
         self.check_upload_owners(operation).await
     }
 
     /// Rejects a privileged service whose tag was resolved to a private image, which less privileged editors of its
     /// namespace could have changed.
-    async fn check_privileged_services(&self, state: &State, operation: &mut Request) -> Result<(), Status> {
+    async fn check_privileged_services(
+        &self,
+        state: &State,
+        operation: &mut Request,
+        purpose: Purpose,
+    ) -> Result<(), Status> {
         let now = rswarm_base::clock::cluster_time_after(state.cluster_time());
         let privileged = find_privileged_private_image_users(state, self.caller(), operation, now);
         let mut specs = submitted_specs(state, operation);
@@ -77,7 +91,8 @@ impl Control {
                     continue;
                 }
                 container.uses_private_images = false;
-                if container.image_digest.is_some()
+                if purpose != Purpose::DryRun
+                    && container.image_digest.is_some()
                     && container.image_digest != self.shared_digest(namespace_of(&spec.name), container).await
                 {
                     return Err(Status::failed_precondition(format!(
@@ -92,7 +107,7 @@ impl Control {
     }
 
     /// Checks that a request mounts another namespace's upload only if the caller has sent the same files.
-    pub(super) async fn check_upload_owners(&self, operation: &Request) -> Result<(), Status> {
+    async fn check_upload_owners(&self, operation: &Request) -> Result<(), Status> {
         if self.caller().is_cluster_admin() {
             return Ok(());
         }

@@ -36,6 +36,7 @@ mod problems;
 mod quorum;
 mod quorum_recovery;
 pub mod registries;
+mod requests;
 mod rotation;
 mod routes;
 mod set;

@@ -1,20 +1,18 @@
 //! Apply sets (stacks): objects that are created, updated, removed or rolled back together by one request.
 
-use super::control::{Control, is_already_applied, rejected, request_id};
-use super::image_digests::ResolvedImages;
-use super::set_images;
-use futures_util::future::try_join_all;
+use super::control::Control;
+use super::requests::Prepared;
 use prost::Message;
-use rswarm_control::access::Action;
+use rswarm_control::SetReport;
 use rswarm_control::admission::{
-    DeclaredSet, OwnedObjects, Request as AdmissionRequest, check_older_client, find_release,
-    objects_by_owner, rollback_warnings, stack_warnings,
+    DeclaredSet, OwnedObjects, Request as AdmissionRequest, find_release, objects_by_owner,
+    rollback_warnings, stack_warnings,
 };
-use rswarm_control::model::{ContentKind, CronJob, DeclaredService, Release, namespace_of, qualify};
+use rswarm_control::model::{ContentKind, CronJob, DeclaredService, Release};
 use rswarm_control::rollout::RequestCommit;
 use rswarm_control::state::State;
-use rswarm_control::{SetReport, volumes};
 use rswarm_proto::v1 as pb;
+use rswarm_proto::v1::planned_request::What;
 use tonic::{Request, Status};
 
 /// The maximum size of an apply set, in bytes. A log entry is limited to 4 MiB and contains the set twice: as the new
@@ -22,123 +20,47 @@ use tonic::{Request, Status};
 const SET_BYTES_MAX: usize = 3 << 19;
 
 impl Control {
-    pub(super) async fn apply_declared_set(
-        &self,
-        request: Request<pb::DeclaredSet>,
-    ) -> Result<pb::ApplySetResponse, Status> {
-        let (request_id, origin_node) = (request_id(&request)?, self.origin_node(&request));
-        let request = request.into_inner();
-        let (author, resolve) = (request.author.clone(), request.resolve_image());
-        let (abandons, supports_schedules) = (request.abandon_data, request.supports_schedules);
-        let mut set = self.parse_and_authorize_set(request)?;
-        set.compose.iter_mut().for_each(|project| project.node = origin_node.parse().ok());
+    /// Deploys, rolls back or removes a stack.
+    pub(super) async fn change_set(&self, call: Request<What>) -> Result<pb::ApplySetResponse, Status> {
         let before = self.read_linearizable().await?;
-        if !supports_schedules {
-            check_older_client(&before, &set).map_err(rejected)?;
-        }
-        let needs_lookup = set_images::keep_existing_digests(&before, &mut set, resolve);
-        let repeated = request_id.is_some_and(|id| before.stored_response(id).is_some());
-        let ResolvedImages { images, warnings } = match repeated || !needs_lookup {
-            true => ResolvedImages::default(),
-            false => self.pin_set_digests(&origin_node, &before, &mut set).await?,
-        };
-        let operation = AdmissionRequest::By {
-            author,
-            request: Box::new(AdmissionRequest::ApplySet(set.clone()).with_abandon_data(abandons)),
-        };
-        let (_, _, commit) = self.commit(request_id, operation).await?;
+        let prepared = self.prepare_call(&before, call).await?;
+        let entry = self.commit(&prepared).await?.entry;
+
+        let Prepared { request, is_repeated, resolved, .. } = prepared;
+        let set =
+            declared_set(&request, &before).ok_or_else(|| Status::internal("the request has no stack"))?;
         // Use the unfiltered state, because warnings depend on the ports and routes of all namespaces.
         let after = self.unrestricted_state()?;
         let response = rswarm_base::background::build_list(set.services.len(), move || {
-            let mut response = apply_set_response(&before, &after, commit, &set);
-            response.warnings.extend(stack_warnings(&after, &set));
+            let mut response = apply_set_response(&before, &after, entry, &set);
+            response.warnings.extend(match request.inner() {
+                AdmissionRequest::ApplySet(_) => stack_warnings(&after, &set),
+                AdmissionRequest::RollbackSet { .. } => rollback_warnings(&before, &after, &set),
+                _ => Vec::new(),
+            });
             response
         })
         .await?;
         Ok(pb::ApplySetResponse {
-            warnings: [warnings, response.warnings].concat(),
-            images,
-            repeated,
+            warnings: [resolved.warnings, response.warnings].concat(),
+            images: resolved.images,
+            repeated: is_repeated,
             ..response
         })
     }
+}
 
-    pub(super) async fn roll_back_to_release(
-        &self,
-        request: Request<pb::RollbackSetRequest>,
-    ) -> Result<pb::ApplySetResponse, Status> {
-        let request_id = request_id(&request)?;
-        let pb::RollbackSetRequest { owner, to, author, abandon_data } = request.into_inner();
-        let before = self.read_linearizable().await?;
-        let repeated = is_already_applied(&before, request_id);
-        // For a retried request, use the latest release: the first attempt already created it, and the original
-        // rollback target may have been pruned since.
-        let target_release = match before.releases_of(&owner).pop().filter(|_| repeated) {
-            Some(current) => current,
-            None => find_release(&before, &owner, Some(to).filter(|to| *to != 0)).map_err(rejected)?,
-        };
-        let operation = AdmissionRequest::RollbackSet { owner, to: Some(target_release.number) }
-            .with_abandon_data(abandon_data);
-        let (_, _, commit) =
-            self.commit(request_id, AdmissionRequest::By { author, request: Box::new(operation) }).await?;
-        let after = self.unrestricted_state()?;
-        self.propagate_stack_change(&before, &target_release.set.owner).await?;
-        let mut response = apply_set_response(&before, &after, commit, &target_release.set);
-        response.warnings.extend(rollback_warnings(&before, &after, &target_release.set));
-        Ok(pb::ApplySetResponse { repeated, ..response })
-    }
-
-    pub(super) async fn remove_declared_set(
-        &self,
-        request: Request<pb::RemoveSetRequest>,
-    ) -> Result<pb::ApplySetResponse, Status> {
-        let request_id = request_id(&request)?;
-        let owner = request.into_inner().owner;
-        self.authorize_object(Action::WriteStack, &owner)?;
-        let before = self.read_linearizable().await?;
-        let repeated = is_already_applied(&before, request_id);
-        let (_, after, commit) =
-            self.commit(request_id, AdmissionRequest::RemoveSet { owner: owner.clone() }).await?;
-        self.propagate_stack_change(&before, &owner).await?;
-        let set = DeclaredSet { owner, ..DeclaredSet::default() };
-        Ok(pb::ApplySetResponse { repeated, ..apply_set_response(&before, &after, commit, &set) })
-    }
-
-    /// Parses an apply set and checks that the caller may write the stack and each of its services. The service names
-    /// are checked because they select the registry credentials used to resolve images.
-    pub(super) fn parse_and_authorize_set(&self, wire: pb::DeclaredSet) -> Result<DeclaredSet, Status> {
-        let mut set = parse_declared_set(wire)?;
-        self.authorize_object(Action::WriteStack, &set.owner)?;
-        for DeclaredService { spec, .. } in &mut set.services {
-            spec.name = qualify(namespace_of(&set.owner), &spec.name);
-            self.authorize_object(Action::WriteStack, &spec.name)?;
+/// The stack (apply set) that a request deploys, rolls back or removes, if any.
+pub(super) fn declared_set(request: &AdmissionRequest, state: &State) -> Option<DeclaredSet> {
+    match request.inner() {
+        AdmissionRequest::ApplySet(set) => Some(set.clone()),
+        AdmissionRequest::RollbackSet { owner, to } => {
+            Some(find_release(state, owner, *to).ok()?.set.clone())
         }
-        Ok(set)
-    }
-
-    /// Resolves the images of all services to digests.
-    pub(super) async fn pin_set_digests(
-        &self,
-        origin_node: &str,
-        state: &State,
-        set: &mut DeclaredSet,
-    ) -> Result<ResolvedImages, Status> {
-        let pinned = set.services.iter_mut().map(|service| async move {
-            let name = service.spec.name.clone();
-            let before = OwnedObjects::declared_spec(state, &name);
-            let resolved = self.pin_digests(origin_node, &mut service.spec, before).await;
-            let mut resolved = resolved.map_err(|status| {
-                Status::new(status.code(), format!("service {name}: {}", status.message()))
-            })?;
-            resolved.warnings.extend(volumes::missing_data_warnings(state, &service.spec, before));
-            Ok::<_, Status>(resolved)
-        });
-        let mut all_resolved = ResolvedImages::default();
-        for ResolvedImages { images, warnings } in try_join_all(pinned).await? {
-            all_resolved.images.extend(images);
-            all_resolved.warnings.extend(warnings);
+        AdmissionRequest::RemoveSet { owner } => {
+            Some(DeclaredSet { owner: owner.clone(), ..DeclaredSet::default() })
         }
-        Ok(all_resolved)
+        _ => None,
     }
 }
 

@@ -114,7 +114,7 @@ impl pb::tasks_server::Tasks for Control {
         let task = find_running_task(&*self.read_linearizable().await?, &task).map_err(rejected)?;
         let (service, task) = (task.service.to_string(), task.id);
         let _guard = EVICTING.lock().await;
-        self.commit(id, admission::Request::EvictTask { service, task, respects_budget }).await?;
+        self.submit(id, admission::Request::EvictTask { service, task, respects_budget }).await?;
         Ok(Response::new(pb::EvictTaskResponse {}))
     }
 

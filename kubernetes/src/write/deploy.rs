@@ -4,7 +4,8 @@ use super::affected::{Outdated, Translations};
 use super::blocked::keep_template;
 use super::{Planner, stored};
 use crate::json::Json;
-use crate::translate::{Content, Workload};
+use crate::names::PLACEHOLDER_LABEL;
+use crate::translate::{Content, TEMPLATE_HASH_LABEL, Workload};
 use rswarm_control::admission::{BatchStep, CronAction, OwnedObjects, Rejection, Request};
 use rswarm_control::model::{
     ContentKind, ContentSpec, Declaration, DeclaredSet, Manifest, ServiceSpec, namespace_of, qualify,
@@ -29,9 +30,9 @@ impl Planner<'_> {
         workloads: Vec<Workload<'_>>,
         contents: &[Content<'_>],
     ) -> Result<Vec<BatchStep>, Rejection> {
-        let mut steps = self.workload_removal_steps(namespace, &workloads);
         let previous =
             Translations::from_iter(previous.iter().map(|workload| (&workload.service.spec.name, workload)));
+        let mut steps = self.workload_removal_steps(namespace, &previous, &workloads);
         let is_deferring = self.defer_values(namespace, self.may_defer(namespace, &previous, &workloads));
         let has_inherited_deferral = self.has_inherited_deferral(namespace);
         let changed_contents =
@@ -72,23 +73,41 @@ impl Planner<'_> {
             if !desired.contains(&(content.kind, content.name.clone())) {
                 // Removal is optional, because a blocked workload may still use the secret or config. A later write
                 // then removes it.
-                let request = Request::RemoveContent { kind: content.kind, content: content.id.to_string() };
+                let existing = self.baseline.content(content.id);
+                let reference = existing.map_or_else(|| content.name.clone(), |_| content.id.to_string());
+                let request = Request::RemoveContent { kind: content.kind, content: reference };
                 last.push(BatchStep { is_optional: true, ..self.step(request) });
             }
         }
         Ok([steps, last].concat())
     }
 
-    fn workload_removal_steps(&self, namespace: &str, workloads: &[Workload<'_>]) -> Vec<BatchStep> {
+    fn workload_removal_steps(
+        &self,
+        namespace: &str,
+        previous: &Translations<'_, '_>,
+        workloads: &[Workload<'_>],
+    ) -> Vec<BatchStep> {
         let desired = BTreeSet::from_iter(workloads.iter().map(|it| &it.service.spec.name));
         let is_gone = |name: &String, declaration: &Option<Declaration>| {
+            // A rollback gives the origin of its release to all that it recreates, even to a stack's Compose services.
+            let is_workload = || {
+                previous.contains_key(name)
+                    || OwnedObjects::declared_spec(self.state, name).is_some_and(has_workload_label)
+            };
             is_translated(declaration.as_ref(), namespace)
+                && is_workload()
                 && (!desired.contains(name) || self.replaced.contains(name))
         };
         let services =
             self.state.services().filter(|it| it.run_of.is_none() && is_gone(&it.spec.name, &it.declaration));
         let jobs = self.state.cron_jobs().filter(|it| is_gone(&it.name, &it.declaration));
-        let services = services.map(|it| self.step(Request::RemoveService { service: it.id.to_string() }));
+        let services = services.map(|service| {
+            // The ID of an object that a rollback creates is not final.
+            let existing = self.baseline.service(service.id);
+            let service = existing.map_or_else(|| service.spec.name.clone(), |_| service.id.to_string());
+            self.step(Request::RemoveService { service })
+        });
         services.chain(jobs.map(|it| self.cron_step(&it.name, CronAction::Remove))).collect()
     }
 
@@ -224,6 +243,11 @@ impl Planner<'_> {
     fn cron_step(&self, name: &str, action: CronAction) -> BatchStep {
         self.step(Request::ChangeCronJob { name: name.into(), action, now: self.wall })
     }
+}
+
+fn has_workload_label(spec: &ServiceSpec) -> bool {
+    spec.labels.contains_key(PLACEHOLDER_LABEL)
+        || spec.task.containers.iter().any(|container| container.labels.contains_key(TEMPLATE_HASH_LABEL))
 }
 
 /// Whether an object was translated from the manifests of a namespace.

@@ -28,8 +28,10 @@ use crate::resource::Resource;
 use crate::stored::{self, key_of};
 use rswarm_control::PayloadId;
 use rswarm_control::access::{Action, Caller};
-use rswarm_control::admission::{BatchStep, Done, Rejection, Request, RequestResult, admit_as};
-use rswarm_control::model::{ALL_NAMESPACES, Manifest, RedactedBytes, namespace_of};
+use rswarm_control::admission::{
+    BatchStep, DataPolicy, Done, Rejection, Request, RequestResult, admit_as, find_release, preview_batch,
+};
+use rswarm_control::model::{ALL_NAMESPACES, Manifest, QualifiedName, RedactedBytes, namespace_of};
 use rswarm_control::state::State;
 use rswarm_control::time::{Timestamp, WallTime};
 use std::collections::{BTreeMap, BTreeSet};
@@ -72,8 +74,8 @@ pub struct Write {
     pub is_saved: bool,
     /// Whether a rollout caused only by ConfigMap or Secret changes may be delayed to wait for further writes.
     pub may_defer: bool,
-    /// The state before a stack's rollback or removal changed the objects of `namespace`.
-    pub baseline: Option<Arc<State>>,
+    /// A stack's rollback or removal, which becomes the first step. The others bring `namespace` in line with it.
+    pub stack_change: Option<Box<Request>>,
 }
 
 /// The result of planning a write: the steps to commit, diagnostics, and the outcome for each object.
@@ -96,6 +98,8 @@ pub struct Plan {
     pub deferred: BTreeSet<String>,
     /// The submitted objects without the values of Secrets, for a plan file.
     pub saved_objects: Vec<Object>,
+    /// A preview of the state after [`Write::stack_change`], on which the other steps are based.
+    pub after_stack_change: Option<Arc<State>>,
 }
 
 impl Plan {
@@ -114,12 +118,21 @@ impl Plan {
 }
 
 impl Write {
-    /// The write that propagates a stack's rollback or removal to the rest of its namespace, if it has manifests.
-    pub fn after_stack_change(before: &Arc<State>, after: &State, owner: &str) -> Option<Self> {
-        let has_manifests = before.manifests_of(owner).chain(after.manifests_of(owner)).next().is_some();
-        has_manifests.then(|| Self {
+    /// The write that carries out a stack's rollback or removal, if that concerns Kubernetes objects.
+    pub fn for_stack_change(state: &State, request: &Request) -> Option<Self> {
+        let (Request::RollbackSet { owner, .. } | Request::RemoveSet { owner }) = request.inner() else {
+            return None;
+        };
+        let owner = QualifiedName::normalize(owner);
+        let restores_manifests = match request.inner() {
+            Request::RollbackSet { to, .. } => !find_release(state, owner, *to).ok()?.manifests.is_empty(),
+            _ => false,
+        };
+        let has_manifests = state.manifests_of(owner).next().is_some();
+        (has_manifests || restores_manifests).then(|| Self {
             namespace: namespace_of(owner).into(),
-            baseline: Some(before.clone()),
+            abandons_data: request.data_policy() == DataPolicy::Abandon,
+            stack_change: Some(Box::new(request.clone())),
             ..Self::default()
         })
     }
@@ -205,7 +218,15 @@ pub fn plan(
     now: Timestamp,
     wall: WallTime,
 ) -> Result<Plan, Rejection> {
-    let mut planner = Planner::new(state, caller, write, now, wall);
+    let mut plan = Plan::default();
+    if let Some(request) = &write.stack_change {
+        plan.steps.push(Request::clone(request).into());
+        plan.after_stack_change = Some(Arc::new(preview_batch(state, caller, &plan.steps, now)?));
+    }
+    let preview = plan.after_stack_change.clone();
+    let planner = Planner::new(preview.as_deref().unwrap_or(state), caller, write, now, wall);
+    let mut planner = Planner { baseline: state, plan, ..planner };
+
     let namespaces = write.namespaces(state, caller);
     let mut objects = planner.merge(&namespaces)?;
     if !planner.plan.diagnostics.has_errors() {
@@ -237,7 +258,7 @@ impl<'a> Planner<'a> {
     fn new(state: &'a State, caller: &'a Caller, write: &'a Write, now: Timestamp, wall: WallTime) -> Self {
         Self {
             state,
-            baseline: write.baseline.as_deref().unwrap_or(state),
+            baseline: state,
             caller,
             write,
             now,

@@ -38,7 +38,7 @@ impl Planner<'_> {
                 (Context::new(name, self.state, objects), Diagnostics::default());
             let settings = Settings::new(&context, &mut diagnostics);
             let mut translation = translate(&context, &mut diagnostics);
-            if self.write.baseline.is_some() {
+            if self.write.stack_change.is_some() {
                 translation.network =
                     translate(&Context::new(name, baseline, objects), &mut Diagnostics::default()).network;
             }

@@ -109,6 +109,7 @@ impl Simulated {
     /// Sends a request as the step's user.
     fn send(&mut self, step: &Step, request: Request) -> Result<(), Rejection> {
         let caller = self.caller(step);
+        let request = self.world.prepare(&caller, request)?;
         if step.has(Key::DryRun) {
             self.dry_run(&caller, &request)?;
         }

@@ -15,11 +15,10 @@ use rswarm_formats::files::set::{DeployMode, to_declared_set};
 use rswarm_formats::files::{Files, ReadResult};
 use rswarm_kubernetes::object::Object;
 use rswarm_kubernetes::write::Write;
-use std::sync::Arc;
 
 impl Simulated {
     pub(super) fn stack_command(&mut self, step: &Step) -> Outcome {
-        let before = Arc::new(self.world.state.clone());
+        let before = self.world.state.clone();
         let owner = step.target.clone();
         let prune = step.has(Key::Prune);
         match step.verb {
@@ -49,12 +48,11 @@ impl Simulated {
                     self.report(&before, &target.set),
                     rollback_warnings(&before, &self.world.state, &target.set),
                 ];
-                self.propagate(step, &before)?;
                 Ok(warnings.concat())
             }
             Verb::StackRm => {
                 self.send(step, Request::RemoveSet { owner })?;
-                self.propagate(step, &before)
+                Ok(Vec::new())
             }
             other => unreachable!("{other} is not about a stack"),
         }
@@ -112,14 +110,5 @@ impl Simulated {
         }
         self.waits.extend(report.release.map(|number| Wait::Release(set.owner.clone(), number)));
         report.warnings
-    }
-
-    fn propagate(&mut self, step: &Step, before: &Arc<State>) -> Outcome {
-        let mut step = step.clone();
-        step.options.remove(&Key::DryRun);
-        match Write::after_stack_change(before, &self.world.state, &step.target) {
-            Some(write) => self.write(&step, write),
-            None => Ok(Vec::new()),
-        }
     }
 }

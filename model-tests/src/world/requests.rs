@@ -19,6 +19,14 @@ impl World {
         Ok(response)
     }
 
+    /// Adds a request's effects on the Kubernetes objects of its namespace.
+    pub fn prepare(&mut self, caller: &Caller, request: Request) -> Result<Request, Rejection> {
+        match Write::for_stack_change(&self.state, &request) {
+            Some(write) => Ok(Request::Batch(self.plan_write(caller, write)?.steps)),
+            None => Ok(request),
+        }
+    }
+
     pub fn add_payload(&mut self, caller: &Caller, bytes: RedactedBytes) -> Result<PayloadId, Rejection> {
         match self.submit_as(caller, &Request::AddPayload(bytes))? {
             RequestResult::Payload(payload) => Ok(payload),

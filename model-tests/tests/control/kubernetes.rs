@@ -1,6 +1,7 @@
 //! Kubernetes objects, from the planning of a write to what clients read.
 
 mod access;
+mod affected;
 mod api;
 mod apply;
 mod blocked;

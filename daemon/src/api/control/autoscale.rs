@@ -47,9 +47,9 @@ impl Control {
         let state = self.read_linearizable().await?;
         let (repeated, before) =
             (is_already_applied(&state, request_id), find_service(&state, name).map_err(rejected)?);
-        let (_, state, commit) =
-            self.commit(request_id, with_author(author, operation(before.id.to_string()))).await?;
+        let committed =
+            self.submit(request_id, with_author(author, operation(before.id.to_string()))).await?;
         let warnings = service_warnings(&*self.unrestricted_state()?, before.id);
-        Ok(Response::new(update_service_response((&state, commit), &before, repeated, warnings)))
+        Ok(Response::new(update_service_response(&committed, &before, repeated, warnings)))
     }
 }

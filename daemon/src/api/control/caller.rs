@@ -3,7 +3,7 @@
 use super::{Control, rejected};
 use rswarm_control::access::{Action, Caller};
 use rswarm_control::audit;
-use rswarm_control::model::{AuditRecord, IdentityKind, Service, ServiceSpec, namespace_of, qualify};
+use rswarm_control::model::{AuditRecord, IdentityKind, namespace_of};
 use rswarm_control::state::State;
 use std::sync::Arc;
 use tonic::Status;
@@ -42,21 +42,6 @@ impl Control {
             ))),
             _ => Ok(()),
         }
-    }
-
-    /// Fills in the omitted fields of an updated service spec, and authorizes its name, which determines the
-    /// credentials used to resolve its images.
-    pub(in crate::api) fn prepare_update(
-        &self,
-        service: &Service,
-        spec: &mut ServiceSpec,
-    ) -> Result<(), Status> {
-        self.authorize_object(Action::RestartService, &service.spec.name)?;
-        // Keep the current strategy and scheduling settings if they are missing, because older clients drop them.
-        spec.strategy = spec.strategy.or(service.spec.strategy);
-        spec.scheduling = spec.scheduling.or(service.spec.scheduling);
-        spec.name = qualify(namespace_of(&service.spec.name), &spec.name);
-        self.authorize_object(Action::RestartService, &spec.name)
     }
 
     /// Writes an audit record for a call that does not change the state. `object` is a qualified name, or empty for the

@@ -17,7 +17,7 @@ impl pb::canaries_server::Canaries for Control {
         let repeated = is_already_applied(&state, request_id);
         let before = find_service(&state, &request.get_ref().service).map_err(rejected)?;
         let operation = admission::Request::PromoteCanary { service: before.id.to_string() };
-        let (_, state, commit) = self.commit(request_id, operation).await?;
-        Ok(Response::new(update_service_response((&state, commit), &before, repeated, Vec::new())))
+        let committed = self.submit(request_id, operation).await?;
+        Ok(Response::new(update_service_response(&committed, &before, repeated, Vec::new())))
     }
 }

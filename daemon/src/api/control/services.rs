@@ -1,19 +1,17 @@
 //! Handles requests about services and their tasks.
 
 use super::super::image_digests::ResolvedImages;
-use super::{
-    Control, is_already_applied, parse_spec, rejected, request_id, update_service_response, version,
-    with_author,
-};
+use super::super::requests::Committed;
+use super::{Control, is_already_applied, rejected, request_id, update_service_response, with_author};
 use rswarm_base::background::{INLINE_OBJECTS_MAX, build_list};
 use rswarm_base::rpc::Reply;
-use rswarm_control::access::Action;
 use rswarm_control::admission::{
     Rejection, Request as AdmissionRequest, RequestResult, TaskSelection, find_service,
 };
 use rswarm_control::model::{Service, Task};
 use rswarm_control::{NodeId, ServiceId, convergence, service_warnings, volumes};
 use rswarm_proto::convert::{brief_service, brief_tasks};
+use rswarm_proto::v1::planned_request::What;
 use rswarm_proto::{shared_view, v1 as pb};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,27 +23,20 @@ impl Control {
         &self,
         request: Request<pb::CreateServiceRequest>,
     ) -> Reply<pb::CreateServiceResponse> {
-        let (request_id, origin_node) = (request_id(&request)?, self.origin_node(&request));
-        let request = request.into_inner();
-        let mut spec = parse_spec(request.spec)?;
-        self.authorize_object(Action::WriteService, &spec.name)?;
-        let repeated =
-            request_id.is_some() && is_already_applied(&*self.read_linearizable().await?, request_id);
-        let ResolvedImages { images, mut warnings } = match repeated {
-            true => ResolvedImages::default(),
-            false => self.pin_digests(&origin_node, &mut spec, None).await?,
+        // Only a retry needs the latest state, to find its first attempt.
+        let view = match request_id(&request)? {
+            Some(_) => self.read_linearizable().await?,
+            None => self.cluster()?.state(),
         };
-        if !repeated {
-            warnings.extend(volumes::missing_data_warnings(&self.cluster()?.state(), &spec, None));
-        }
-        let operation = AdmissionRequest::CreateService { spec, networks: request.networks };
-        let (response, state, commit) =
-            self.commit(request_id, with_author(request.author, operation)).await?;
-        let RequestResult::Service(id) = response else {
+        let prepared = self.prepare_call(&view, request.map(What::CreateService)).await?;
+        let Committed { result: RequestResult::Service(id), state, entry } = self.commit(&prepared).await?
+        else {
             return Err(Status::internal("no service was created"));
         };
-        let version = state.service(id).map_or(0, |service| commit.version(service));
-        let warnings = [warnings, service_warnings(&*self.unrestricted_state()?, id)].concat();
+
+        let version = state.service(id).map_or(0, |service| entry.version(service));
+        let ResolvedImages { images, mut warnings } = prepared.resolved;
+        warnings.extend(service_warnings(&*self.unrestricted_state()?, id));
         Ok(Response::new(pb::CreateServiceResponse { id: id.to_string(), warnings, version, images }))
     }
 
@@ -53,32 +44,14 @@ impl Control {
         &self,
         request: Request<pb::UpdateServiceRequest>,
     ) -> Reply<pb::UpdateServiceResponse> {
-        let (request_id, origin_node) = (request_id(&request)?, self.origin_node(&request));
-        let request = request.into_inner();
-        let state = self.read_linearizable().await?;
-        let repeated = is_already_applied(&state, request_id);
-        let before = find_service(&state, &request.service).map_err(rejected)?;
-        let mut spec = parse_spec(request.spec)?;
-        self.prepare_update(&before, &mut spec)?;
-        let ResolvedImages { images, mut warnings } = match repeated {
-            true => ResolvedImages::default(),
-            false => self.pin_digests(&origin_node, &mut spec, Some(&before.spec)).await?,
-        };
-        warnings.extend(volumes::missing_data_warnings(&state, &spec, Some(&before.spec)));
-        let operation = AdmissionRequest::UpdateService {
-            service: before.id.to_string(),
-            version: version(request.version),
-            spec,
-            networks: request.networks,
-        };
-        let (_, state, commit) = self
-            .commit(
-                request_id,
-                with_author(request.author, operation.with_abandon_data(request.abandon_data)),
-            )
-            .await?;
-        let warnings = [warnings, service_warnings(&*self.unrestricted_state()?, before.id)].concat();
-        let updated = update_service_response((&state, commit), &before, repeated, warnings);
+        let view = self.read_linearizable().await?;
+        let before = find_service(&view, &request.get_ref().service).map_err(rejected)?;
+        let prepared = self.prepare_call(&view, request.map(What::UpdateService)).await?;
+        let committed = self.commit(&prepared).await?;
+
+        let ResolvedImages { images, mut warnings } = prepared.resolved;
+        warnings.extend(service_warnings(&*self.unrestricted_state()?, before.id));
+        let updated = update_service_response(&committed, &before, prepared.is_repeated, warnings);
         Ok(Response::new(pb::UpdateServiceResponse { images, ..updated }))
     }
 
@@ -86,19 +59,16 @@ impl Control {
         &self,
         request: Request<pb::RollbackServiceRequest>,
     ) -> Reply<pb::UpdateServiceResponse> {
-        let request_id = request_id(&request)?;
-        let pb::RollbackServiceRequest { service, to, author, abandon_data } = request.into_inner();
-        let state = self.read_linearizable().await?;
-        let repeated = is_already_applied(&state, request_id);
-        let before = find_service(&state, &service).map_err(rejected)?;
-        let operation = AdmissionRequest::RollbackService { service: before.id.to_string(), to: version(to) };
-        let (_, after, commit) =
-            self.commit(request_id, with_author(author, operation.with_abandon_data(abandon_data))).await?;
+        let view = self.read_linearizable().await?;
+        let before = find_service(&view, &request.get_ref().service).map_err(rejected)?;
+        let prepared = self.prepare_call(&view, request.map(What::RollbackService)).await?;
+        let committed = self.commit(&prepared).await?;
+
         let mut warnings = service_warnings(&*self.unrestricted_state()?, before.id);
-        if let Some(service) = after.service(before.id) {
-            warnings.extend(volumes::switch_warnings(&state, None, service.desired_spec()));
+        if let Some(service) = committed.state.service(before.id) {
+            warnings.extend(volumes::switch_warnings(&view, None, service.desired_spec()));
         }
-        Ok(Response::new(update_service_response((&after, commit), &before, repeated, warnings)))
+        Ok(Response::new(update_service_response(&committed, &before, prepared.is_repeated, warnings)))
     }
 
     pub(super) async fn handle_pause_update(
@@ -111,8 +81,8 @@ impl Control {
         let repeated = is_already_applied(&state, request_id);
         let before = find_service(&state, &service).map_err(rejected)?;
         let operation = AdmissionRequest::PauseUpdate { service: before.id.to_string(), pause };
-        let (_, state, commit) = self.commit(request_id, operation).await?;
-        Ok(Response::new(update_service_response((&state, commit), &before, repeated, Vec::new())))
+        let committed = self.submit(request_id, operation).await?;
+        Ok(Response::new(update_service_response(&committed, &before, repeated, Vec::new())))
     }
 
     pub(super) async fn handle_rebalance(
@@ -125,12 +95,13 @@ impl Control {
         let selected: Result<Vec<_>, _> = services.iter().map(|name| find_service(&before, name)).collect();
         let selected: Vec<_> = selected.map_err(rejected)?.iter().map(|service| service.id).collect();
         let operation = with_author(author, AdmissionRequest::Rebalance { services });
-        let (_, state, commit) = self.commit(request_id, operation).await?;
+        let committed = self.submit(request_id, operation).await?;
         let requested = |service: &&Arc<Service>| selected.is_empty() || selected.contains(&service.id);
-        let started = state.services().filter(requested).filter(|service| service.rebalance.is_some());
+        let started =
+            committed.state.services().filter(requested).filter(|service| service.rebalance.is_some());
         let started = started.map(|service| pb::rebalance_response::Begun {
             name: service.spec.name.clone(),
-            service: Some(update_service_response((&state, commit), service, true, Vec::new())),
+            service: Some(update_service_response(&committed, service, true, Vec::new())),
         });
         Ok(Response::new(pb::RebalanceResponse { services: started.collect() }))
     }

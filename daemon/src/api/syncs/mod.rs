@@ -166,7 +166,7 @@ impl Control {
         sets: &[DeclaredSet],
     ) -> Reply<pb::SyncResponse> {
         let before = self.unrestricted_state()?;
-        let (_, _, commit) = self.commit(id, operation).await?;
+        let commit = self.submit(id, operation).await?.entry;
         let after = self.unrestricted_state()?;
         let stacks = sets.iter().map(|set| apply_set_response(&before, &after, commit, set)).collect();
         Ok(Response::new(pb::SyncResponse { stacks }))

@@ -1,6 +1,8 @@
 //! Resolves, checks and plans the stacks of a commit as `stack deploy` would, with the sync as the caller.
 
 use crate::api::control::Control;
+use crate::api::requests::Purpose;
+use crate::api::set::parse_declared_set;
 use crate::api::set_images::keep_existing_digests;
 use crate::sync::source::SourceError;
 use crate::sync::{ApplySetChecks, Reader};
@@ -27,10 +29,10 @@ impl ApplySetChecks for Control {
     ) -> Result<(), Blocker> {
         let (control, node) = (self.for_caller(Arc::new(caller(sync))), (self.local_node_id)());
         let state = control.cluster().map_err(blocker)?.state();
-        let set = control.parse_and_authorize_set(wire).map_err(blocker)?;
+        let mut set = parse_declared_set(wire).map_err(blocker)?;
+        control.authorize_set(&node, &mut set).map_err(blocker)?;
         let set = qualified_set(&state, &set).map_err(|error| Blocker::Invalid(error.to_string()))?;
         let set = source.set.insert(set);
-        set.compose.iter_mut().for_each(|project| project.node = node.parse().ok());
         keep_existing_digests(&state, set, ResolveImage::Changed);
         let to_image_blocker = |status: Status| match status.code() {
             Code::FailedPrecondition => Blocker::MissingImage(status.message().to_owned()),
@@ -43,7 +45,11 @@ impl ApplySetChecks for Control {
             )));
         }
         let mut request = Request::ApplySet(set.clone());
-        control.check_images_and_uploads(&mut request).await.map_err(to_image_blocker)?;
+        let state = self.unrestricted_state().map_err(blocker)?;
+        control
+            .check_images_and_uploads(&state, &mut request, Purpose::Commit(None))
+            .await
+            .map_err(to_image_blocker)?;
         if let Request::ApplySet(checked) = request {
             *set = checked;
         }

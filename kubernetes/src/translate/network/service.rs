@@ -4,6 +4,7 @@
 use super::{Context, PodClass, Workload, pool};
 use crate::diagnostic::Diagnostics;
 use crate::json::Json;
+use crate::names::PLACEHOLDER_LABEL;
 use crate::object::{Field, Object};
 use crate::selector;
 use crate::translate::service_name;
@@ -15,9 +16,6 @@ use rswarm_control::model::{
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Marks a placeholder: an rswarm service without tasks that only holds a Kubernetes Service's name, or routes that
-/// have no backend.
-const PLACEHOLDER_LABEL: &str = "rswarm.kubernetes.service";
 /// The default of `sessionAffinityConfig.clientIP.timeoutSeconds`.
 const AFFINITY_SECONDS: u32 = 10_800;
 

@@ -2,7 +2,8 @@
 //! namespace.
 
 use super::super::Control;
-use super::{wire, write::Mode};
+use super::{NamespaceLocks, wire, write::Mode};
+use futures_util::future::BoxFuture;
 use prost::Message as _;
 use rswarm_control::RequestId;
 use rswarm_control::admission::Request;
@@ -12,7 +13,6 @@ use rswarm_control::namespaces::NamespaceAction;
 use rswarm_control::state::State;
 use rswarm_kubernetes::write::Write;
 use rswarm_proto::v1 as pb;
-use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Code, Status};
 
@@ -20,20 +20,21 @@ use tonic::{Code, Status};
 const STOP_TIMEOUT: Duration = Duration::from_secs(40);
 
 impl Control {
-    /// Propagates a stack's rollback or removal to the rest of its namespace: quotas, grants, isolation and other
-    /// workloads.
-    pub(in crate::api) async fn propagate_stack_change(
-        &self,
-        before: &Arc<State>,
-        owner: &str,
-    ) -> Result<(), Status> {
-        let after = self.unrestricted_state()?;
-        let Some(write) = Write::after_stack_change(before, &after, owner) else { return Ok(()) };
-        self.write_locally(write, Mode::Commit(None)).await.map(drop).map_err(|error| {
-            Status::failed_precondition(format!(
-                "stack {owner} has changed, but the rest of its namespace could not be updated: {}",
-                error.message()
-            ))
+    /// Extends a stack's rollback or removal to a batch that also updates the quotas, grants, isolation and workloads
+    /// of its namespace. Returns `None` unless the request concerns Kubernetes objects.
+    pub(in crate::api) fn plan_stack_change<'a>(
+        &'a self,
+        state: &'a State,
+        request: &'a Request,
+    ) -> BoxFuture<'a, Result<Option<(Request, NamespaceLocks)>, Status>> {
+        Box::pin(async move {
+            let Some(mut write) = Write::for_stack_change(state, request) else { return Ok(None) };
+            let locks = self.lock_namespaces(&mut write).await?;
+            let control = self.without_scope();
+            let mut plan = control.plan_write(&write).await?;
+            check_diagnostics(&wire::response(&write, &plan, None))?;
+            control.pin_images(&(self.local_node_id)(), &mut plan).await?;
+            Ok(Some((Request::Batch(plan.steps), locks)))
         })
     }
 
@@ -86,8 +87,15 @@ impl Control {
         mode: Mode<'_>,
     ) -> Result<pb::WriteObjectsResponse, Status> {
         let response = self.write_manifests(write, &(self.local_node_id)(), mode).await?;
-        let Some(error) = response.diagnostics.iter().find(|it| it.is_error) else { return Ok(response) };
-        let pb::KubernetesKey { kind, name, .. } = error.key.clone().unwrap_or_default();
-        Err(Status::failed_precondition(format!("{kind}/{name}: {}: {}", error.path, error.message)))
+        check_diagnostics(&response)?;
+        Ok(response)
     }
+}
+
+fn check_diagnostics(response: &pb::WriteObjectsResponse) -> Result<(), Status> {
+    let Some(error) = response.diagnostics.iter().find(|diagnostic| diagnostic.is_error) else {
+        return Ok(());
+    };
+    let pb::KubernetesKey { kind, name, .. } = error.key.clone().unwrap_or_default();
+    Err(Status::failed_precondition(format!("{kind}/{name}: {}: {}", error.path, error.message)))
 }

@@ -5,6 +5,8 @@ mod follow_up;
 mod wire;
 mod write;
 
+pub(in crate::api) use write::NamespaceLocks;
+
 use super::{Control, request_id};
 use rswarm_base::rpc::Reply;
 use rswarm_control::model::qualify;

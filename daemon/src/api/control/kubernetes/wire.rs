@@ -100,14 +100,5 @@ pub(super) fn dry_run_response(
         version: Some(state.manifest(it.namespace(), it.kind(), it.name()).map_or(0, |it| it.version)),
     });
     request.objects = saved.collect();
-    let (response, index) = (pb::Rehearsal::from(outcome), state.applied_index());
-    let plan = pb::Plan {
-        format: crate::api::dry_run::PLAN_FORMAT,
-        cluster: state.cluster().map(|it| it.id.to_string()).unwrap_or_default(),
-        index,
-        at_ms: rswarm_base::clock::cluster_time_after(state.cluster_time()).0,
-        request: Some(pb::PlannedRequest { what: Some(What::WriteObjects(request.encode_to_vec().into())) }),
-        outcome: Some(response.clone()),
-    };
-    pb::Rehearsal { index, plan: plan.encode_to_vec().into(), ..response }
+    crate::api::dry_run::dry_run_response(state, What::WriteObjects(request.encode_to_vec().into()), outcome)
 }

@@ -3,12 +3,12 @@
 
 use super::super::{Control, is_already_applied, rejected};
 use super::wire;
-use crate::api::{set::apply_set_response, set_images::keep_existing_digests};
+use crate::api::{requests::Purpose, set::apply_set_response, set_images::keep_existing_digests};
 use futures_util::future::BoxFuture;
 use rswarm_control::access::Caller;
 use rswarm_control::admission::{self, BatchStep, Rejection, Request, preview_batch};
-use rswarm_control::dry_run::{DryRunOutcome, simulate_as};
-use rswarm_control::model::ContentKind;
+use rswarm_control::dry_run::DryRunOutcome;
+use rswarm_control::model::{CLUSTER_NETWORK, ContentKind, namespace_of};
 use rswarm_control::state::{RequestId, State};
 use rswarm_control::time::Timestamp;
 use rswarm_kubernetes::write::{Plan, Write, plan};
@@ -17,7 +17,7 @@ use rswarm_proto::v1::declared_set::ResolveImage;
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, MutexGuard};
 use tonic::Status;
 
 /// Striped locks that serialize writes to each namespace, because translating Kubernetes objects reads all objects of
@@ -26,6 +26,9 @@ static NAMESPACE_LOCKS: [Mutex<()>; 256] = [const { Mutex::const_new(()) }; 256]
 /// The maximum number of planning attempts. Several may be needed, because an uploaded payload can expire before the
 /// next one.
 const ATTEMPTS_MAX: usize = 4;
+
+/// Keeps other writes out of some namespaces until it is dropped.
+pub(in crate::api) type NamespaceLocks = Vec<MutexGuard<'static, ()>>;
 
 #[derive(Clone, Copy)]
 pub(super) enum Mode<'a> {
@@ -43,32 +46,37 @@ impl Control {
         mode: Mode<'a>,
     ) -> BoxFuture<'a, Result<pb::WriteObjectsResponse, Status>> {
         Box::pin(async move {
-            write.authorize(self.caller()).map_err(rejected)?;
-            let state = self.cluster()?.unrestricted().read_linearizable().await?;
-            admission::require_feature_level(&state, rswarm_control::level::NAMESPACES, "Kubernetes objects")
-                .map_err(rejected)?;
-            let stripe = |name| {
-                BuildHasherDefault::<DefaultHasher>::default().hash_one(name) as usize % NAMESPACE_LOCKS.len()
-            };
-            let mut stripes: BTreeSet<usize> =
-                write.namespaces(&state, self.caller()).into_iter().map(stripe).collect();
-            // Also lock the namespace of the shared cluster network, which the first workload in any namespace creates.
-            if self.caller().is_cluster_admin()
-                && state.network_by_name(rswarm_control::model::CLUSTER_NETWORK).is_none()
-            {
-                stripes.insert(stripe(
-                    rswarm_control::model::namespace_of(rswarm_control::model::CLUSTER_NETWORK).into(),
-                ));
-            }
-            let mut guards = Vec::new();
-            for stripe in stripes {
-                guards.push(NAMESPACE_LOCKS[stripe].lock().await);
-            }
-            // Drop the caller's namespace scope, because each object specifies its own namespace.
-            let caller = Caller::new(self.caller.identity.clone(), self.caller.grants().to_vec());
-            let control = Self { caller: Arc::new(caller), ..self.clone() };
-            control.write_locked(write, origin_node, mode).await
+            let _locks = self.lock_namespaces(&mut write).await?;
+            self.without_scope().write_locked(write, origin_node, mode).await
         })
+    }
+
+    /// Authorizes a write, and waits until no other one changes its namespaces.
+    pub(super) async fn lock_namespaces(&self, write: &mut Write) -> Result<NamespaceLocks, Status> {
+        write.authorize(self.caller()).map_err(rejected)?;
+        let state = self.cluster()?.unrestricted().read_linearizable().await?;
+        admission::require_feature_level(&state, rswarm_control::level::NAMESPACES, "Kubernetes objects")
+            .map_err(rejected)?;
+
+        let mut namespaces = write.namespaces(&state, self.caller());
+        // Also lock the namespace of the shared cluster network, which the first workload in any namespace creates.
+        if self.caller().is_cluster_admin() && state.network_by_name(CLUSTER_NETWORK).is_none() {
+            namespaces.insert(namespace_of(CLUSTER_NETWORK).into());
+        }
+        let stripe = |name| {
+            BuildHasherDefault::<DefaultHasher>::default().hash_one(name) as usize % NAMESPACE_LOCKS.len()
+        };
+        let stripes: BTreeSet<usize> = namespaces.into_iter().map(stripe).collect();
+        let mut locks = Vec::new();
+        for stripe in stripes {
+            locks.push(NAMESPACE_LOCKS[stripe].lock().await);
+        }
+        Ok(locks)
+    }
+
+    /// Drops the caller's namespace scope, because each object specifies its own namespace.
+    pub(super) fn without_scope(&self) -> Self {
+        self.for_caller(Arc::new(Caller::new(self.caller.identity.clone(), self.caller.grants().to_vec())))
     }
 
     async fn write_locked(
@@ -93,12 +101,13 @@ impl Control {
         }
         let (before, mut warnings) =
             (self.unrestricted_state()?, self.pin_images(origin_node, &mut plan).await?);
-        let batch = Request::Batch(plan.steps.clone());
+        let purpose = if matches!(mode, Mode::DryRun(_)) { Purpose::DryRun } else { Purpose::Commit(id) };
+        let prepared = self.prepare_resolved(purpose, Request::Batch(plan.steps.clone())).await?;
         match mode {
             Mode::Commit(_) => {}
             Mode::DryRun(request) => {
-                let (outcome, after) =
-                    (self.simulate_batch(batch).await?, self.preview(plan.steps.clone()).await?);
+                let outcome = self.simulate(&prepared).await?;
+                let after = self.preview(plan.steps.clone()).await?;
                 let request =
                     pb::WriteObjectsRequest { namespace: write.namespace.clone(), ..request.clone() };
                 let rehearsal = Some(wire::dry_run_response(&before, request, &plan, &outcome));
@@ -108,16 +117,9 @@ impl Control {
                     ..wire::response(&write, &plan, Some((&before, &after)))
                 });
             }
-            Mode::Planned(..) if is_already_applied(&before, id) => {}
-            Mode::Planned(_, planned) => {
-                if let Some(drift) = planned.describe_drift(&self.simulate_batch(batch.clone()).await?) {
-                    return Err(Status::failed_precondition(format!(
-                        "the plan is out of date: {drift}\nhelp: create a new plan"
-                    )));
-                }
-            }
+            Mode::Planned(_, planned) => self.check_plan(&prepared, planned).await?,
         }
-        let (_, _, commit) = self.commit(id, batch).await?;
+        let commit = self.commit(&prepared).await?.entry;
         let after = self.unrestricted_state()?;
         let sets = plan.steps.iter_mut().filter_map(BatchStep::declared_set);
         let mut sets = Vec::from_iter(sets.map(|set| apply_set_response(&before, &after, commit, set)));
@@ -130,7 +132,7 @@ impl Control {
     }
 
     /// Plans a write, uploading missing payloads and replanning until the plan has errors or needs no more uploads.
-    async fn plan_write(&self, write: &Write) -> Result<Plan, Status> {
+    pub(super) async fn plan_write(&self, write: &Write) -> Result<Plan, Status> {
         let wall = self.manager()?.wall_time().await?;
         for _ in 0..ATTEMPTS_MAX {
             let write = write.clone();
@@ -148,8 +150,10 @@ impl Control {
     }
 
     /// Resolves new and refreshed images, and returns the warnings.
-    async fn pin_images(&self, origin_node: &str, plan: &mut Plan) -> Result<Vec<String>, Status> {
-        let (state, mut warnings) = (self.unrestricted_state()?, Vec::new());
+    pub(super) async fn pin_images(&self, origin_node: &str, plan: &mut Plan) -> Result<Vec<String>, Status> {
+        // A rolled-back workload keeps the digests of its release.
+        let state = plan.after_stack_change.clone().map_or_else(|| self.unrestricted_state(), Ok)?;
+        let mut warnings = Vec::new();
         for step in &mut plan.steps {
             let control = Self { caller: Arc::new(step.caller(self.caller())), ..self.clone() };
             let Some(set) = step.declared_set() else { continue };
@@ -167,8 +171,9 @@ impl Control {
                 }
                 Err(error) => return Err(error),
             }
-            if step.as_editor_of.is_some() {
-                control.check_images_and_uploads(&mut step.request).await?;
+            // `prepare` checks the other steps, whose caller and state it knows.
+            if step.as_editor_of.is_some() || plan.after_stack_change.is_some() {
+                control.check_images_and_uploads(&state, &mut step.request, Purpose::Commit(None)).await?;
             }
         }
         Ok(warnings)
@@ -176,13 +181,6 @@ impl Control {
 
     async fn preview(&self, steps: Vec<BatchStep>) -> Result<State, Status> {
         self.with_state_blocking(move |state, caller, now| preview_batch(state, caller, &steps, now)).await
-    }
-
-    async fn simulate_batch(&self, batch: Request) -> Result<DryRunOutcome, Status> {
-        Ok(self
-            .with_state_blocking(move |state, caller, now| simulate_as(state, caller, &batch, now))
-            .await?
-            .0)
     }
 
     /// Runs `work` against the latest state on a blocking thread.

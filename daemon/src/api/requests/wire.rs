@@ -1,0 +1,107 @@
+//! Converts the messages of commands and plans to requests, and a prepared request back to a plan's message.
+
+use super::Submitted;
+use crate::api::control::{parse_node_update, parse_spec, version, with_author};
+use crate::api::{contents, set};
+use rswarm_control::admission::Request;
+use rswarm_proto::v1 as pb;
+use rswarm_proto::v1::planned_request::What;
+use std::mem::take;
+use tonic::Status;
+
+pub(in crate::api) fn parse(message: What) -> Result<Submitted, Status> {
+    let request = match message {
+        What::CreateService(create) => {
+            let request =
+                Request::CreateService { spec: parse_spec(create.spec)?, networks: create.networks };
+            with_author(create.author, request)
+        }
+        What::UpdateService(update) => {
+            let request = Request::UpdateService {
+                service: update.service,
+                version: version(update.version),
+                spec: parse_spec(update.spec)?,
+                networks: update.networks,
+            };
+            with_author(update.author, request.with_abandon_data(update.abandon_data))
+        }
+        What::RollbackService(pb::RollbackServiceRequest { service, to, author, abandon_data }) => {
+            let request = Request::RollbackService { service, to: version(to) };
+            with_author(author, request.with_abandon_data(abandon_data))
+        }
+        What::ApplySet(set) => return parse_set(set),
+        What::RollbackSet(pb::RollbackSetRequest { owner, to, author, abandon_data }) => {
+            let request = Request::RollbackSet { owner, to: version(to) };
+            with_author(author, request.with_abandon_data(abandon_data))
+        }
+        What::PromoteCanary(pb::PromoteCanaryRequest { service }) => Request::PromoteCanary { service },
+        What::RemoveService(service) => Request::RemoveService { service },
+        What::RemoveSet(pb::RemoveSetRequest { owner }) => Request::RemoveSet { owner },
+        What::UpdateContent(mut update) => {
+            let author = take(&mut update.author);
+            with_author(author, contents::update(update)?)
+        }
+        What::UpdateNode(update) => Request::UpdateNode(parse_node_update(update)?),
+        What::Rebalance(pb::RebalanceRequest { services, author }) => {
+            with_author(author, Request::Rebalance { services })
+        }
+        What::WriteObjects(_) => {
+            return Err(Status::invalid_argument("Kubernetes writes must use the dry run of WriteObjects"));
+        }
+    };
+    Ok(request.into())
+}
+
+/// Returns a plan's message without its expected object version. Applying the plan detects a changed object by the
+/// different outcome.
+pub(in crate::api) fn planned_message(request: pb::PlannedRequest) -> Result<What, Status> {
+    let missing = "the planned request type is missing; the sender may be running a newer version";
+    let mut message = request.what.ok_or_else(|| Status::invalid_argument(missing))?;
+    match &mut message {
+        What::UpdateService(update) => update.version = 0,
+        What::UpdateContent(update) => update.version = 0,
+        What::UpdateNode(update) => update.version = 0,
+        _ => {}
+    }
+    Ok(message)
+}
+
+/// Copies the IDs and digests of a resolved request into the message that it was parsed from.
+pub(in crate::api) fn copy_resolved(request: &Request, message: &mut What) {
+    match (request.inner(), message) {
+        (Request::CreateService { spec, .. }, What::CreateService(create)) => create.spec = Some(spec.into()),
+        (Request::UpdateService { service, spec, .. }, What::UpdateService(update)) => {
+            update.service.clone_from(service);
+            update.spec = Some(spec.into());
+        }
+        (Request::RollbackService { service, .. }, What::RollbackService(rollback)) => {
+            rollback.service.clone_from(service)
+        }
+        (Request::PromoteCanary { service }, What::PromoteCanary(promote)) => {
+            promote.service.clone_from(service)
+        }
+        (Request::RemoveService { service }, What::RemoveService(removed)) => removed.clone_from(service),
+        (Request::UpdateContent { content, .. }, What::UpdateContent(update)) => {
+            update.content.clone_from(content)
+        }
+        (Request::ApplySet(set), What::ApplySet(wire)) => {
+            *wire = pb::DeclaredSet {
+                author: take(&mut wire.author),
+                abandon_data: wire.abandon_data,
+                ..set.into()
+            };
+        }
+        (Request::RollbackSet { to, .. }, What::RollbackSet(rollback)) => {
+            rollback.to = to.unwrap_or_default()
+        }
+        _ => {}
+    }
+}
+
+fn parse_set(mut wire: pb::DeclaredSet) -> Result<Submitted, Status> {
+    let author = take(&mut wire.author);
+    let resolve_image = wire.resolve_image();
+    let pb::DeclaredSet { abandon_data, supports_schedules, .. } = wire;
+    let request = Request::ApplySet(set::parse_declared_set(wire)?).with_abandon_data(abandon_data);
+    Ok(Submitted { request: with_author(author, request), resolve_image, supports_schedules })
+}
