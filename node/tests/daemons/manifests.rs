@@ -93,6 +93,9 @@ fn a_directory_is_applied_updated_rolled_back_and_deleted() {
     assert_eq!(shop.settings("web"), ["two"; 3]);
     shop.run("stack rollback shop").success();
     assert_eq!(shop.settings("web"), ["one"; 3]);
+    shop.run("stack rollback shop --to 2 --plan-out DIR/plan").success();
+    shop.run("service apply-plan DIR/plan").success();
+    assert_eq!(shop.settings("web"), ["two"; 3]);
 
     let generator = "configMapGenerator: [{name: settings, literals: [text=three]}]";
     shop.write("kustomization.yaml", &format!("resources: [a.yaml]\nnamePrefix: new-\n{generator}"));

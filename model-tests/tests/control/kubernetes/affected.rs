@@ -63,7 +63,7 @@ fn writes_after_an_upgrade_replace_no_task_of_another_workload() {
     assert_eq!(cluster.service("web"), before);
 
     cluster.write(api(&local_policy()));
-    assert_eq!(cluster.clients(), ["*"]);
+    assert_eq!(cluster.clients(), ["(none)", "*"]);
     assert_eq!(cluster.service("web").spec.task, before.spec.task);
 }
 
@@ -95,7 +95,7 @@ fn applying_a_policy_again_drops_a_client_that_another_namespace_has_deleted() {
     cluster
         .write_as(&Caller::user("ann", AccessRole::Editor, "team"), in_team(deletion_of(&client)))
         .unwrap();
-    assert_eq!(cluster.clients(), ["team/client"]);
+    assert_eq!(cluster.clients(), ["(none)", "team/client"]);
 
     assert!(cluster.write(api(&policy)));
     assert_eq!(cluster.clients(), ["(none)"]);
@@ -113,7 +113,7 @@ fn a_rollback_keeps_the_policy_of_another_owner_and_creates_one_release() {
 
     cluster.change_stack(Request::RollbackSet { owner: "shop".into(), to: Some(1) });
     assert_eq!(cluster.service("web").spec.task.containers[0].image, "app");
-    assert_eq!(cluster.clients(), ["*"]);
+    assert_eq!(cluster.clients(), ["(none)", "*"]);
     let created = cluster.state.releases().skip(releases).map(|release| release.rollback_to);
     assert_eq!(Vec::from_iter(created), [Some(1)]);
 }
@@ -136,7 +136,7 @@ fn removing_a_stack_lifts_its_policies_in_the_same_request() {
     let mut cluster = Cluster::new();
     cluster.write(api(&deployment("web", PLAIN)));
     cluster.write(stack(&local_policy()));
-    assert_eq!(cluster.clients(), ["*"]);
+    assert_eq!(cluster.clients(), ["(none)", "*"]);
 
     cluster.change_stack(Request::RemoveSet { owner: "shop".into() });
     assert_eq!(cluster.clients(), [""; 0]);
