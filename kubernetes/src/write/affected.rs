@@ -1,7 +1,7 @@
 //! Decides which workloads a write deploys, by comparing their translations before and after it. Both come from this
 //! binary, so a change to the translator affects no workload by itself.
 
-use super::{Planner, Write};
+use super::{Planner, Write, selects_other_namespaces};
 use crate::diagnostic::Diagnostics;
 use crate::object::{Object, ObjectKey};
 use crate::translate::{Content, Context, Workload, translate};
@@ -97,7 +97,7 @@ impl Planner<'_> {
         let is_current = *endpoint == previous.service.spec.endpoint
             && self
                 .deployed_spec(&key)
-                .is_none_or(|spec| selects_the_same(&key.namespace, &spec.endpoint, endpoint));
+                .is_none_or(|spec| self.selects_the_same(&key.namespace, &spec.endpoint, endpoint));
         if is_current {
             Outdated::Nothing
         } else if contents.iter().any(|content| content.is_mounted_by(&workload.service.spec)) {
@@ -106,6 +106,19 @@ impl Planner<'_> {
         } else {
             Outdated::Endpoint
         }
+    }
+
+    /// Compares what label selectors have matched. That changes without a write to the namespace, when the pods of an
+    /// earlier template end or another namespace relabels its own.
+    fn selects_the_same(&self, namespace: &str, deployed: &EndpointSpec, translated: &EndpointSpec) -> bool {
+        let [deployed, translated] =
+            [deployed, translated].map(|endpoint| with_qualified_clients(namespace, endpoint));
+        let mut manifests = self.manifests.values().filter(|manifest| manifest.namespace == namespace);
+        // Unless a NetworkPolicy selects the clients of other namespaces, they can only be a native setting.
+        let has_stale_clients = !translated.allow.is_empty()
+            && foreign_clients(namespace, &deployed).ne(foreign_clients(namespace, &translated))
+            && manifests.any(|manifest| selects_other_namespaces(manifest));
+        !has_stale_clients && deployed.named == translated.named && deployed.subsets == translated.subsets
     }
 
     /// Records that a workload's translation is deployed.
@@ -132,17 +145,6 @@ fn is_same_apart_from_endpoint(old: &Workload<'_>, new: &Workload<'_>) -> bool {
     let mut service = old.service.clone();
     service.spec.endpoint.clone_from(&new.service.spec.endpoint);
     service == new.service && old.cron == new.cron && old.autoscale == new.autoscale
-}
-
-/// Compares what label selectors have matched. That changes without a write to the namespace, when the pods of an
-/// earlier template end or another namespace relabels its own.
-fn selects_the_same(namespace: &str, deployed: &EndpointSpec, translated: &EndpointSpec) -> bool {
-    let [deployed, translated] =
-        [deployed, translated].map(|endpoint| with_qualified_clients(namespace, endpoint));
-    // Without a NetworkPolicy, the deployed list can only be a native setting.
-    let has_same_clients = translated.allow.is_empty()
-        || foreign_clients(namespace, &deployed).eq(foreign_clients(namespace, &translated));
-    has_same_clients && deployed.named == translated.named && deployed.subsets == translated.subsets
 }
 
 fn with_qualified_clients(namespace: &str, endpoint: &EndpointSpec) -> EndpointSpec {

@@ -174,10 +174,9 @@ impl Write {
         let mut namespaces = self.named_namespaces();
         let is_shared =
             self.keys().any(|it| ["PersistentVolume", "PriorityClass"].contains(&it.kind.as_str()));
-        let selects_others =
-            |it: &Manifest| it.kind == "NetworkPolicy" && it.json.contains("\"namespaceSelector\"");
-        let affected =
-            state.manifests().filter(|it| (is_shared || selects_others(it)) && !it.namespace.is_empty());
+        let affected = state
+            .manifests()
+            .filter(|it| (is_shared || selects_other_namespaces(it)) && !it.namespace.is_empty());
         namespaces.extend(
             affected
                 .filter(|it| caller.can(Action::WriteStack, &it.namespace))
@@ -207,6 +206,10 @@ impl Write {
     fn keys(&self) -> impl Iterator<Item = ObjectKey> {
         self.objects.iter().map(|it| it.0.key()).chain(self.deletions.iter().map(|it| it.0.clone()))
     }
+}
+
+fn selects_other_namespaces(manifest: &Manifest) -> bool {
+    manifest.kind == "NetworkPolicy" && manifest.json.contains("\"namespaceSelector\"")
 }
 
 /// Plans an [authorized](Write::authorize) write. `state` must be the full cluster state, not filtered by the caller's
@@ -278,7 +281,8 @@ impl<'a> Planner<'a> {
     /// `Plan::uploads` and returns a dummy ID.
     fn payload(&mut self, bytes: &[u8]) -> Result<PayloadId, Rejection> {
         let request = Request::AddPayload(RedactedBytes(bytes.into()));
-        match admit_as(self.state, self.caller, None, &request, self.now)? {
+        // An upload precedes the whole batch, so it reuses what exists before a stack change.
+        match admit_as(self.baseline, self.caller, None, &request, self.now)? {
             (changes, RequestResult::Payload(id)) if changes.is_empty() => Ok(id),
             _ => {
                 self.plan.uploads.insert(bytes.to_vec());

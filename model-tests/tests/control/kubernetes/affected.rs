@@ -1,7 +1,7 @@
 //! Which workloads a write deploys besides those that it submits.
 
 use super::*;
-use rswarm_control::model::Manifest;
+use rswarm_control::model::{Allow, Manifest, ServiceSpec};
 
 const READER: &str = "containers: [{name: app, image: app, envFrom: [{configMapRef: {name: conf}}]}]";
 
@@ -27,8 +27,14 @@ impl Cluster {
 
     /// Gives `web` a template that its manifest does not translate to, as another version of the translator would.
     fn alter_template(&mut self) {
+        self.update_natively(|spec| {
+            Arc::make_mut(&mut spec.task).containers[0].args = vec!["altered".into()]
+        });
+    }
+
+    fn update_natively(&mut self, change: impl FnOnce(&mut ServiceSpec)) {
         let mut spec = self.service("web").spec.clone();
-        Arc::make_mut(&mut spec.task).containers[0].args = vec!["altered".into()];
+        change(&mut spec);
         self.submit(&Request::UpdateService {
             service: "web".into(),
             version: None,
@@ -100,6 +106,17 @@ fn applying_a_policy_again_drops_a_client_that_another_namespace_has_deleted() {
     assert!(cluster.write(api(&policy)));
     assert_eq!(cluster.clients(), ["(none)"]);
     assert!(!cluster.write(api(&policy)));
+}
+
+#[test]
+fn an_unrelated_write_keeps_a_client_that_was_allowed_natively() {
+    let mut cluster = Cluster::new();
+    cluster.write(api(&(deployment("web", PLAIN) + &local_policy())));
+    let client = Allow { from: "team/client".into(), port: None, tasks: None };
+    cluster.update_natively(|spec| spec.endpoint.allow.push(client));
+
+    cluster.write(api(&config_map("one")));
+    assert_eq!(cluster.clients(), ["(none)", "*", "team/client"]);
 }
 
 #[test]
