@@ -45,6 +45,7 @@ impl Oracle {
         if !image.is_server() {
             let has_completed = self.ledger.completed.remove(&(service.clone(), *image));
             let record = self.record(service);
+            record.completed_since_backup = None;
             let is_requested = record.may_rerun.take_if(|requested| requested == image).is_some();
             let cause = record.unstarted_rollback.take().unwrap_or(record.cause);
             self.check(Law::RunsOnce, service, cause, !has_completed || is_requested, || {

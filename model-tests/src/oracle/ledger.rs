@@ -19,6 +19,7 @@ pub(super) struct Ledger {
     /// The nodes that are drained.
     pub drained: BTreeSet<String>,
     pub paused: BTreeSet<String>,
+    pub is_sync_paused: bool,
     /// How many services the team's namespace may have.
     pub quota: Option<usize>,
     /// The roles that `role grant` and `role revoke` have given to users.
@@ -43,6 +44,10 @@ pub(super) struct Record {
     pub pushed: BTreeSet<Image>,
     /// The image of a commit that the restored cluster has yet to see.
     pub pushed_since_backup: Option<Image>,
+    /// The image of a commit that waits for a paused sync.
+    pub queued: Option<Image>,
+    /// The one-shot program that was unfinished in the restored backup, and whose node has seen it complete.
+    pub completed_since_backup: Option<Image>,
     /// The one-shot image that someone has asked to run, even if it has completed.
     pub may_rerun: Option<Image>,
     /// The rollback that has restored its one-shot image, until that starts.

@@ -16,7 +16,7 @@ use crate::history::{Key, SECRET, Step};
 use crate::image::Image;
 use crate::known::KnownFailure;
 use crate::law::{Cause, Law, Verdicts, Violation};
-use crate::meetings::Meetings;
+use crate::meetings::{Meetings, object_of};
 use crate::observation::{Event, Exit, Reply, Snapshot, Spec};
 use crate::verb::{Feature, Target, Verb};
 use ledger::{Ledger, Record};
@@ -331,6 +331,12 @@ impl Oracle {
             self.record(service).cause = Cause::Command(step.verb);
         } else if is_new_spec && self.synced_stacks.iter().any(|stack| service.starts_with(stack)) {
             self.record(service).cause = Cause::Sync;
+            // One broken service makes a sync roll back its whole stack.
+            let is_in_named_stack =
+                self.command.named.iter().any(|named| object_of(named) == object_of(service));
+            let was_broken = old.as_ref().is_some_and(|old| !old.image.is_good());
+            self.command.has_broken_image |=
+                is_in_named_stack && was_broken && !self.command.named.contains(service);
         }
         let is_of_manifests = |step: &Step| {
             step.verb.facts().features.contains(&Feature::Kubernetes) || step.verb == Verb::StackRm

@@ -2,6 +2,7 @@
 
 use super::{Oracle, RECOVERY_TIME};
 use crate::history::{Key, Step};
+use crate::image::Image;
 use crate::law::{Cause, Law};
 use crate::observation::{Event, differences};
 use crate::verb::Verb;
@@ -66,6 +67,8 @@ impl Oracle {
             }
             let record = self.record(&name);
             let holds = std::mem::replace(&mut record.spec, spec.clone()) == spec;
+            let has_completed = |image: &Image| before.completed.contains(&(name.clone(), *image));
+            record.completed_since_backup = record.image().filter(has_completed);
             record.answers = before.services.remove(&name).unwrap_or_default().answers;
             record.cause = Cause::Command(Verb::Restore);
             record.silent_since = now;

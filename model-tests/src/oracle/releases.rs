@@ -15,12 +15,18 @@ const NAMED_ROLLBACK: &str = "named-rollback";
 
 impl Oracle {
     pub(super) fn record_requested_versions(&mut self, step: &Step) {
+        if matches!(step.verb, Verb::SyncAdd | Verb::SyncPause | Verb::SyncResume) {
+            self.ledger.is_sync_paused = step.verb == Verb::SyncPause;
+        }
         match step.verb {
             Verb::Push | Verb::PushRemoval => {
                 let old = self.repository.clone();
                 step.commit(&mut self.repository);
                 for file in differences(&old, &self.repository).into_iter().filter_map(|(_, file)| file) {
                     self.record_declaration(&file);
+                    for (service, image) in file.requested_images() {
+                        self.record(&service).queued = self.ledger.is_sync_paused.then_some(image);
+                    }
                 }
             }
             Verb::SyncAdd | Verb::SyncUpdate | Verb::SyncRetry | Verb::SyncResume => self.record_repository(),
@@ -92,6 +98,9 @@ impl Oracle {
         new: &Spec,
     ) {
         let image = new.image;
+        let may_be_commit = !self.ledger.is_sync_paused;
+        let was_queued =
+            self.record(service).queued.take_if(|queued| may_be_commit && *queued == image).is_some();
         let Some(old) = old else {
             self.record(service).is_handmade =
                 request.is_some_and(|step| step.verb.facts().target == Target::Service);
@@ -132,6 +141,7 @@ impl Oracle {
             record.cause = Cause::Sync;
             let is_news = record.pushed_since_backup.take() == Some(image);
             let holds = is_news
+                || was_queued
                 || record.pushed.contains(&image)
                 || old.pending == Some(image)
                 || !record.version(image).is_withdrawn;

@@ -16,6 +16,8 @@ use std::time::Duration;
 const OUTAGE_GRACE: Duration = Duration::from_secs(120);
 /// What users are told about a workload that refers to a missing object.
 const MISSING_OBJECT: &str = "does not exist";
+/// The word for an object whose namespace has a broken workload with service links.
+const BROKEN_NEIGHBOR: &str = "broken-neighbor";
 
 impl Oracle {
     pub(super) fn check_result(&mut self, step: &Step, reply: &Reply, snapshot: &Snapshot) {
@@ -108,6 +110,7 @@ impl Oracle {
         };
         if !image.is_server() {
             let is_done = image.program == Program::Report
+                || record.completed_since_backup == Some(image)
                 || self.ledger.completed.contains(&(service.to_owned(), image));
             return (!is_done).then(|| format!("has not completed {image}"));
         }
@@ -261,7 +264,18 @@ impl Oracle {
             || is_commit
             || reply.text.contains(MISSING_OBJECT);
         let object = self.command.changed.last().unwrap_or(&step.target).clone();
+        if !is_excused && self.has_broken_neighbor(step) {
+            self.meetings.mark(&object, BROKEN_NEIGHBOR);
+        }
         self.check(Law::FailureIsReal, &object, Cause::Command(step.verb), is_excused, || reply.text.clone());
+    }
+
+    fn has_broken_neighbor(&self, step: &Step) -> bool {
+        self.services().any(|(name, spec)| {
+            namespace_of(name) == step.namespace()
+                && !spec.image.is_good()
+                && self.meetings.words_of(name).contains(Key::ServiceLinks.word())
+        })
     }
 
     /// A workload whose ConfigMap or claim is missing keeps its old template, which `status` reports.
