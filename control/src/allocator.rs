@@ -16,6 +16,7 @@ use crate::model::{
 };
 use crate::plan::PlanBuilder;
 use crate::state::{Change, Owner, State};
+use crate::time::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
@@ -29,7 +30,8 @@ pub const VNI_MIN: u32 = 4_096;
 /// The highest VNI: the field has 24 bits.
 pub const VNI_MAX: u32 = 0x00ff_ffff;
 
-pub(crate) fn allocate(builder: &mut PlanBuilder) {
+/// Gives new tasks their addresses. `awaits_restart` selects the ended tasks whose successors will need theirs.
+pub(crate) fn allocate(builder: &mut PlanBuilder, awaits_restart: fn(&State, &Task, Timestamp) -> bool) {
     let mut new: Vec<Arc<Task>> = builder
         .state()
         .unscheduled_tasks()
@@ -48,16 +50,37 @@ pub(crate) fn allocate(builder: &mut PlanBuilder) {
     let mut backlogs = BTreeMap::<ServiceId, usize>::new();
     new.iter().for_each(|task| *backlogs.entry(task.service).or_default() += 1);
     new.sort_by_cached_key(|task| backlogs[&task.service]);
-    for task in new {
-        let mut fixed = slots.inherited_by(builder.state(), &task);
+    let allocate_task = |builder: &mut PlanBuilder, search: &mut AddressSearch, task: &Arc<Task>| {
+        let mut fixed = slots.inherited_by(builder.state(), task);
         fixed.retain(|_, address| !requested.contains(address));
         fixed.extend(&task.spec.addresses);
-        reclaim_static_addresses(builder, &task, &fixed);
-        match allocate_addresses(builder.state(), &task, &fixed, &mut search) {
+        reclaim_static_addresses(builder, task, &fixed);
+        match allocate_addresses(builder.state(), task, &fixed, search) {
             Ok(addresses) => builder.propose(Change::Allocate { task: task.id, addresses }),
-            Err(note) => builder.record_pending_reason(&task, &note, Some(PendingReason::Other)),
+            Err(note) => builder.record_pending_reason(task, &note, Some(PendingReason::Other)),
         }
+    };
+    let (fresh, queued): (Vec<_>, Vec<_>) = new.into_iter().partition(|task| task.note.is_empty());
+    for task in &fresh {
+        allocate_task(builder, &mut search, task);
     }
+
+    // The queue of a full network would take the address of a failed task before its restart is due.
+    let state = builder.state();
+    let restarting = neighbors(state, &queued).filter(|task| awaits_restart(state, task, builder.now));
+    search.reserve(restarting.flat_map(|task| &task.addresses).map(|(_, address)| *address));
+    for task in &queued {
+        allocate_task(builder, &mut search, task);
+    }
+}
+
+/// The tasks of all services that share a network with one of `tasks`.
+fn neighbors<'a>(state: &'a State, tasks: &'a [Arc<Task>]) -> impl Iterator<Item = &'a Arc<Task>> {
+    let networks: BTreeSet<_> = tasks.iter().flat_map(|task| &task.spec.networks).collect();
+    state
+        .services()
+        .filter(move |service| service.spec.task.networks.iter().any(|network| networks.contains(network)))
+        .flat_map(|service| state.tasks_of(service.id))
 }
 
 /// The addresses that only one slot may use: static addresses, and those of ordered services.

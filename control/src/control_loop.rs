@@ -193,10 +193,10 @@ fn raise_feature_level(builder: &mut PlanBuilder) {
 /// Allocates addresses to pending tasks and schedules them, where possible.
 pub(crate) fn schedule_pending_tasks(builder: &mut PlanBuilder) {
     loop {
-        allocator::allocate(builder);
+        allocator::allocate(builder, orchestrator::awaits_restart);
         // A pending task may require releasing a volume from its home node, or moving the volume.
         while builder.state().unscheduled_tasks().next().is_some() && reconcile_volumes(builder) {
-            allocator::allocate(builder);
+            allocator::allocate(builder, orchestrator::awaits_restart);
         }
         if let Some(step) = scheduler::schedule(builder) {
             preempt(builder, step);

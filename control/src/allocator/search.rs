@@ -40,6 +40,11 @@ impl AddressSearch {
         Self { reserved, unschedulable_counts, networks: BTreeMap::new() }
     }
 
+    /// Keeps more addresses from the remaining searches.
+    pub(super) fn reserve(&mut self, addresses: impl Iterator<Item = Ipv4Addr>) {
+        self.reserved.extend(addresses);
+    }
+
     /// Returns a free address for `task`, or the reason why it has to wait.
     pub(super) fn find(&mut self, state: &State, network: &Network, task: &Task) -> Result<Ipv4Addr, String> {
         let scan = self.networks.entry(network.id).or_default();

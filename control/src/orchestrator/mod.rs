@@ -25,6 +25,7 @@ pub(crate) use global::{can_slot_get_task, desired_task_count, eligible_node_cou
 pub use job::failed_attempt_count;
 pub(crate) use job::{completed_slot_count, has_exhausted_attempts, is_done};
 pub(crate) use pass_budget::{PassBudget, SLOTS_PER_PASS_MAX, replica_gap};
+pub(crate) use restart::awaits_restart;
 pub(crate) use slot_cache::SlotCache;
 pub(crate) use slots::{has_exited_early, has_finished, open_slots, was_interrupted, will_not_restart};
 pub(crate) use update::{

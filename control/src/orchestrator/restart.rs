@@ -3,6 +3,7 @@
 use super::slots::inherit_restart_counters;
 use crate::model::{Observed, RestartCondition, RestartPolicy, Service, Task};
 use crate::plan::StartSchedule;
+use crate::state::State;
 use crate::time::Timestamp;
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,6 +69,17 @@ pub(super) fn decide_restart(service: &Service, tasks: &[Arc<Task>], now: Timest
         restarts: last.counted_restarts().saturating_add(1),
         failures,
     })
+}
+
+/// Whether a task has ended, and its slot stays empty until a restart delay is over.
+pub(crate) fn awaits_restart(state: &State, task: &Task, now: Timestamp) -> bool {
+    let Some(service) = state.service(task.service).filter(|_| exited_without_stop_request(task)) else {
+        return false;
+    };
+    let mut tasks: Vec<_> = state.tasks_in_slot(task.service, task.slot).cloned().collect();
+    tasks.sort_by_key(|task| task.meta.number);
+    tasks.last().is_some_and(|last| last.id == task.id)
+        && matches!(decide_restart(service, &tasks, now), RestartDecision::Wait(_))
 }
 
 /// Whether the node reported that the task exited although it was not asked to stop.
