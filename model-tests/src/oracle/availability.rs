@@ -92,6 +92,10 @@ impl Oracle {
         // A port or a volume that the commit needs is given up at once (git.md).
         let is_early = is_failing && !web.answers.is_empty() && old.ports.is_empty() && old.volume.is_none();
         let holds = if is_declared { !self.record(service).is_handmade } else { !is_early };
+        let declared = self.repository.values().flat_map(Step::requested_images).map(|(name, _)| name);
+        if !holds && self.is_quota_full(file.namespace(), &Vec::from_iter(declared)) {
+            self.meetings.mark(service, FULL_QUOTA);
+        }
         let note = if is_declared { ", although git declares it" } else { "" };
         self.check(Law::RemovesLast, service, Cause::Sync, holds, || format!("{service} is removed{note}"));
     }
@@ -125,7 +129,7 @@ impl Oracle {
         let Some(service) = moved_now.or(moved_before) else { return };
 
         let holds = self.record(&service).spec.is_some();
-        if !holds && self.is_quota_full(step.namespace()) {
+        if !holds && self.is_quota_full(step.namespace(), &[]) {
             self.meetings.mark(&service, FULL_QUOTA);
         }
         self.check_service(Law::RemovesLast, &service, holds, || {
@@ -134,9 +138,11 @@ impl Oracle {
         self.kept_service = holds.then_some(service);
     }
 
-    /// Whether a namespace's quota has no room for the services that the current step has removed.
-    fn is_quota_full(&self, namespace: &str) -> bool {
-        let names: BTreeSet<_> = self.services().map(|(name, _)| name).chain(&self.command.touched).collect();
+    /// Whether a namespace's quota has no room for the services that the current step has removed, and the
+    /// `planned` ones.
+    fn is_quota_full(&self, namespace: &str, planned: &[String]) -> bool {
+        let names: BTreeSet<_> =
+            self.services().map(|(name, _)| name).chain(&self.command.touched).chain(planned).collect();
         let count = names.iter().filter(|name| namespace_of(name) == namespace).count();
         namespace != DEFAULT_NAMESPACE && self.ledger.quota.is_some_and(|quota| count > quota)
     }

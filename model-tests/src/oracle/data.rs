@@ -4,6 +4,7 @@ use super::Oracle;
 use crate::files::volume_key;
 use crate::history::{Key, Step};
 use crate::law::{Cause, Law};
+use crate::meetings::object_of;
 use crate::observation::{Container, Reply, Snapshot, Spec};
 use crate::verb::Verb;
 use std::collections::BTreeSet;
@@ -76,6 +77,13 @@ impl Oracle {
     }
 
     pub(super) fn record_pushed_volume(&mut self, step: &Step) {
+        if step.verb == Verb::SyncRm {
+            // The next sync does not manage the stacks that have left the repository.
+            let orphans = self.ledger.services.iter_mut().filter(|(name, record)| {
+                record.cause == Cause::Sync && !self.repository.contains_key(object_of(name))
+            });
+            orphans.for_each(|(_, record)| record.cause = Cause::Command(Verb::SyncRm));
+        }
         let Some(key) = volume_key(step).filter(|_| step.verb == Verb::Push && !self.machines.is_restored)
         else {
             return;
