@@ -1,5 +1,6 @@
 //! The leader's control loop.
 
+use crate::history::judge;
 use crate::liveness::{self, Heartbeats};
 use crate::model::{Role, Service};
 use crate::orchestrator::{PassBudget, SLOTS_PER_PASS_MAX, SlotCache};
@@ -9,8 +10,8 @@ use crate::state::{Change, State};
 use crate::time::Timestamp;
 use crate::unchanged::UnchangedServices;
 use crate::{
-    allocator, backups, cron, gateways, level, orchestrator, payloads, reaper, rebalance, rollout, root_ca,
-    scheduler, volumes,
+    admission, allocator, backups, cron, gateways, level, orchestrator, payloads, reaper, rebalance, rollout,
+    root_ca, scheduler, volumes,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -121,6 +122,7 @@ impl ControlLoop {
         backups::reconcile(builder);
         volumes::reconcile_volumes(builder);
         cron::reconcile(builder, cron_starts);
+        reaper::remove_abandoned_services(builder);
         orchestrator::start(builder);
         rollout::activate_pending_specs(builder);
         self.unchanged_services.invalidate(builder.state(), builder.now);
@@ -132,17 +134,21 @@ impl ControlLoop {
                 continue;
             }
             let before = builder.state().clone();
-            let wake_at = builder.capture_wakeup(|builder| orchestrator::reconcile(builder, service));
+            let wake_at = builder.capture_wakeup(|builder| {
+                reconcile_service(builder, service);
+                judge::record_revision_outcome(builder, service);
+            });
             reconciled.push((service, before, wake_at));
         }
         schedule_pending_tasks(builder);
-        rebalance::abort_stuck_rebalances(builder);
+        rebalance::abort_stuck_rebalances(builder, admission::roll_back_failed_update);
         for service in builder.state().service_ids() {
             if self.unchanged_services.cached_wakeup(builder.state(), service).is_none() {
                 reaper::prune_task_history(builder, service);
             }
         }
-        rollout::record_outcomes(builder);
+        rollout::judge::record_release_outcomes(builder);
+        reaper::remove_abandoned_contents(builder);
         reaper::remove_abandoned_networks(builder);
         gateways::reconcile_addresses(builder);
         payloads::collect_unused(builder);
@@ -163,6 +169,10 @@ impl ControlLoop {
         let changed: Vec<Arc<Service>> = builder.state().services().filter(changed).cloned().collect();
         PassBudget::distribute(builder, &changed, self.slots_per_pass)
     }
+}
+
+pub(crate) fn reconcile_service(builder: &mut PlanBuilder, service: crate::ids::ServiceId) {
+    orchestrator::reconcile(builder, service, admission::roll_back_failed_update);
 }
 
 /// Moves cluster time back if it was set by a clock that ran ahead. `now` is earlier than cluster time only if the
@@ -217,15 +227,13 @@ fn preempt(builder: &mut PlanBuilder, step: Change) {
     let services: Vec<_> =
         victims.iter().filter_map(|task| Some(builder.state().task(*task)?.service)).collect();
     builder.propose(step);
-    services.into_iter().for_each(|service| orchestrator::reconcile(builder, service));
+    services.into_iter().for_each(|service| reconcile_service(builder, service));
 }
 
 /// Updates the volumes, and the services that this affects. Returns whether anything has changed.
 fn reconcile_volumes(builder: &mut PlanBuilder) -> bool {
     let before = builder.len();
-    volumes::reconcile_volumes(builder)
-        .into_iter()
-        .for_each(|service| orchestrator::reconcile(builder, service));
+    volumes::reconcile_volumes(builder).into_iter().for_each(|service| reconcile_service(builder, service));
     backups::reconcile(builder);
     builder.len() != before
 }

@@ -1,7 +1,7 @@
 //! The progress of a service toward its spec, for clients that wait for it to converge.
 
 use crate::ids::{NodeId, ServiceId, TaskId};
-use crate::model::{Desired, Node, NodeStatus, Observed, Service, Slot, Task};
+use crate::model::{Availability, Desired, Node, NodeStatus, Observed, RevisionOutcome, Service, Slot, Task};
 use crate::orchestrator::{
     self, format_seconds, is_current_or_unreplaceable, is_done, open_slots, runs_spec_of, will_not_restart,
 };
@@ -158,6 +158,17 @@ pub fn service_progress(state: &State, service: ServiceId) -> Option<ServiceProg
         progress.blocked_reason = blocked_reason(state, service);
         return Some(progress);
     }
+    if service.skips_run {
+        progress.completed = progress.replicas;
+        progress.stopping = u32::try_from(
+            state.tasks_of(service.id).filter(|task| task.is_live() && !state.is_lost(task)).count(),
+        )
+        .unwrap_or(u32::MAX);
+        if progress.stopping == 0 {
+            progress.status = ConvergenceStatus::Settled;
+        }
+        return Some(progress);
+    }
     let mut waiting = None;
     // Count slots rather than tasks, because a task and its replacement may run at the same time.
     let (mut running, mut current) = (BTreeSet::new(), BTreeSet::new());
@@ -252,6 +263,26 @@ pub fn blocked_reason(state: &State, service: &Service) -> Option<String> {
     (!awaited.is_empty()).then(|| format!("waits for {}", awaited.join(", and for ")))
 }
 
+/// A warning if tasks of a global service cannot be updated because their nodes are paused.
+pub(crate) fn paused_nodes_warning(state: &State, id: ServiceId) -> Option<String> {
+    let service = state.service(id)?;
+    let hostnames: BTreeSet<&str> = state
+        .tasks_of(id)
+        .filter(|task| task.is_live() && task.is_wanted())
+        .filter_map(|task| Some((task, state.node(task.slot.node()?)?)))
+        .filter(|(task, node)| {
+            node.availability == Availability::Pause && !orchestrator::is_current(state, service, task)
+        })
+        .map(|(_, node)| node.hostname.as_str())
+        .collect();
+    (!hostnames.is_empty()).then(|| {
+        let (name, nodes) = (&service.spec.name, Vec::from_iter(hostnames).join(", "));
+        format!(
+            "{name} is not updated on paused nodes ({nodes}) until you run `rswarm node uncordon` for them"
+        )
+    })
+}
+
 /// Whether all tasks of a removed service are gone. Tasks on lost nodes are ignored; they stop when their node returns.
 pub fn is_removed(state: &State, service: ServiceId) -> bool {
     let mut remaining_tasks = state.tasks_of(service).filter(|task| task.is_live() && !state.is_lost(task));
@@ -274,7 +305,13 @@ pub(crate) fn progress_deadline(state: &State, service: &Service) -> Option<Time
     if service.update_status.is_some() || service.held || service.spec.mode.is_job() || deadline.is_zero() {
         return None;
     }
-    let last = state.tasks_of(service.id).filter_map(|task| task.status.running_at).max();
+    // The deadline is for rollouts. A service that has served may lose a task at any time, as when its volume moves.
+    let has_served = service.record.is_some_and(|record| record.outcome == RevisionOutcome::Served);
+    let progress_at = |task: &Arc<Task>| {
+        let is_replacement = has_served && task.failures == 0;
+        task.status.running_at.or(is_replacement.then_some(task.meta.created_at))
+    };
+    let last = state.tasks_of(service.id).filter_map(progress_at).max();
     // Time spent waiting for dependencies does not count toward the deadline.
     Some(service.spec_since.max(service.version_since).max(last.unwrap_or_default()).after(deadline))
 }

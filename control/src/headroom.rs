@@ -1,12 +1,12 @@
 //! Headroom: checks whether the cluster can absorb the loss of any one node. For each node, its tasks are
 //! placed on the others by the real orchestrator and scheduler, on a copy of the state. Nothing is changed.
 
+use crate::control_loop;
 use crate::ids::{NodeId, ServiceId};
 use crate::model::{Node, NodeStatus, Observed, OnNodeLoss, Slot, Task};
 use crate::plan::PlanBuilder;
 use crate::state::{Change, State};
 use crate::time::Timestamp;
-use crate::{control_loop, orchestrator};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -139,7 +139,7 @@ fn simulate_node_loss(
         let (observed, message) = (Observed::Orphaned, String::new());
         builder.propose(Change::EndTask { task: task.id, observed, message });
     }
-    services.iter().for_each(|service| orchestrator::reconcile(&mut builder, *service));
+    services.iter().for_each(|service| control_loop::reconcile_service(&mut builder, *service));
     control_loop::schedule_pending_tasks(&mut builder);
 
     let after = builder.state();

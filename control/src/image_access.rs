@@ -166,7 +166,7 @@ pub fn submitted_specs<'r, 's>(
         (spec, before)
     };
     match request {
-        Request::By { request, .. } | Request::WithData { request, .. } => submitted_specs(state, request),
+        Request::By { request, .. } | Request::WithOptions { request, .. } => submitted_specs(state, request),
         Request::Batch(steps) => {
             steps.iter_mut().flat_map(|it| submitted_specs(state, &mut it.request)).collect()
         }

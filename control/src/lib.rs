@@ -63,6 +63,7 @@ mod gateways;
 pub mod headroom;
 pub mod health;
 pub mod hidden;
+pub mod history;
 pub mod host_access;
 pub mod host_network;
 pub mod http;

@@ -1,7 +1,8 @@
 //! Finalizes tasks that no node will ever report on, and prunes the task history.
 
 use crate::ids::{NetworkId, ServiceId, TaskId};
-use crate::model::{Desired, Network, Node, NodeStatus, Observed, RestartPolicy, Service, Task};
+use crate::model::{Declaration, Desired, Network, Node, NodeStatus, Observed, RestartPolicy, Service, Task};
+use crate::orchestrator::one_shot;
 use crate::plan::PlanBuilder;
 use crate::state::Change;
 use std::sync::Arc;
@@ -54,11 +55,35 @@ pub(crate) fn finalize_abandoned_tasks(builder: &mut PlanBuilder) {
     }
 }
 
+/// Removes the one-shot services that were pruned while they ran, once that run has ended.
+pub(crate) fn remove_abandoned_services(builder: &mut PlanBuilder) {
+    let state = builder.state();
+    let abandoned =
+        state.services().filter(|service| Declaration::is_abandoned(service.declaration.as_ref()));
+    let finished = abandoned.filter(|service| !one_shot::runs_since(state, service, service.meta.updated_at));
+    let removals =
+        finished.map(|service| Change::RemoveService { service: service.id, version: service.meta.version });
+    removals.collect::<Vec<_>>().into_iter().for_each(|removal| builder.propose(removal));
+}
+
+/// Removes the secrets and configs that were pruned with such a service, once nothing uses them.
+pub(crate) fn remove_abandoned_contents(builder: &mut PlanBuilder) {
+    let state = builder.state();
+    let abandoned =
+        state.contents().filter(|content| Declaration::is_abandoned(content.declaration.as_ref()));
+    let unused = abandoned.filter(|content| {
+        state.content_user(content.id).is_none() && state.backup_policy_using(content).is_none()
+    });
+    let removals =
+        unused.map(|content| Change::RemoveContent { content: content.id, version: content.meta.version });
+    removals.collect::<Vec<_>>().into_iter().for_each(|removal| builder.propose(removal));
+}
+
 /// Removes networks that their stacks no longer declare, once nothing uses them.
 pub(crate) fn remove_abandoned_networks(builder: &mut PlanBuilder) {
     let state = builder.state();
     let is_abandoned = |network: &&Arc<Network>| {
-        network.declaration.as_ref().is_some_and(|declaration| declaration.abandoned)
+        Declaration::is_abandoned(network.declaration.as_ref())
             && state.describe_network_user(network.id).is_none()
     };
     let unused: Vec<NetworkId> = state.networks().filter(is_abandoned).map(|network| network.id).collect();

@@ -197,7 +197,7 @@ pub(crate) fn advance_rebalance(builder: &mut PlanBuilder) {
 
 /// Aborts rebalances that cannot continue: the new task must run before the old one stops, and it has exited or there
 /// is no capacity for both.
-pub(crate) fn abort_stuck_rebalances(builder: &mut PlanBuilder) {
+pub(crate) fn abort_stuck_rebalances(builder: &mut PlanBuilder, admit_rollback: orchestrator::AdmitRollback) {
     let state = builder.state();
     let waits = |task_id: &TaskId| {
         let task = state.task(*task_id).filter(|task| task.is_live() && task.is_wanted());
@@ -216,7 +216,7 @@ pub(crate) fn abort_stuck_rebalances(builder: &mut PlanBuilder) {
     let stuck: Vec<(ServiceId, Timestamp)> = state.services().filter_map(stuck).collect();
     for (service, since) in &stuck {
         builder.propose(Change::SetRebalance { service: *service, since: Some(*since), rebalance: None });
-        orchestrator::reconcile(builder, *service);
+        orchestrator::reconcile(builder, *service, admit_rollback);
     }
 }
 

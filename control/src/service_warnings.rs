@@ -1,10 +1,10 @@
 //! The warnings that users get when they create or update a service, regardless of the client.
 
 use crate::ids::ServiceId;
-use crate::model::{Availability, Node, Service};
+use crate::model::{Node, Service};
 use crate::state::State;
 use crate::{
-    api_programs, conditions, host_network, orchestrator, route_status, unschedulable, volumes, writers,
+    api_programs, conditions, convergence, host_network, route_status, unschedulable, volumes, writers,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -33,7 +33,7 @@ fn all_warnings(state: &State, service: ServiceId, route_warnings: Vec<String>) 
     warnings.extend(
         state.service(service).and_then(|it| crate::sync::drift_warning(state, it.declaration.as_ref())),
     );
-    warnings.extend(paused_nodes_warning(state, service));
+    warnings.extend(convergence::paused_nodes_warning(state, service));
     warnings.extend(state.service(service).into_iter().flat_map(|it| crate::canary::warnings(state, it)));
     warnings.extend(state.service(service).and_then(|it| canary_only_warning(it)));
     warnings.extend(route_warnings);
@@ -55,26 +55,6 @@ pub fn cron_job_warnings(state: &State, name: &str) -> Vec<String> {
     warnings.extend(conditions::unenforced_limit_warnings(&state, run));
     warnings.extend(state.service(run).into_iter().flat_map(|it| crate::namespaces::warnings(&state, it)));
     warnings
-}
-
-/// A warning if tasks of a global service cannot be updated because their nodes are paused.
-pub(crate) fn paused_nodes_warning(state: &State, id: ServiceId) -> Option<String> {
-    let service = state.service(id)?;
-    let hostnames: BTreeSet<&str> = state
-        .tasks_of(id)
-        .filter(|task| task.is_live() && task.is_wanted())
-        .filter_map(|task| Some((task, state.node(task.slot.node()?)?)))
-        .filter(|(task, node)| {
-            node.availability == Availability::Pause && !orchestrator::is_current(state, service, task)
-        })
-        .map(|(_, node)| node.hostname.as_str())
-        .collect();
-    (!hostnames.is_empty()).then(|| {
-        let (name, nodes) = (&service.spec.name, Vec::from_iter(hostnames).join(", "));
-        format!(
-            "{name} is not updated on paused nodes ({nodes}) until you run `rswarm node uncordon` for them"
-        )
-    })
 }
 
 /// A warning if the latest change, such as a restart, was made during a canary and so does not reach the stable tasks.

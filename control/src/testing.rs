@@ -147,6 +147,19 @@ impl Testbed {
         self.report_all_running();
     }
 
+    /// Lets the rollouts in progress finish, so that their versions have served.
+    pub(crate) fn roll_out(&mut self) {
+        for _ in 0..12 {
+            self.state.nodes().for_each(|node| self.heartbeats.record_heartbeat(node.id, self.now));
+            self.tick();
+            let placed = self.state.tasks().filter(|task| task.is_live() && task.node.is_some());
+            for task in placed.cloned().collect::<Vec<_>>() {
+                self.report(task.id, if task.is_wanted() { Observed::Running } else { Observed::Shutdown });
+            }
+            self.pass(Duration::from_secs(1));
+        }
+    }
+
     pub(crate) fn pass(&mut self, time: Duration) {
         self.now = self.now.after(time);
     }

@@ -5,7 +5,7 @@
 //! do either. States share unchanged parts, so comparing pointers is enough.
 
 use crate::ids::{NodeId, ServiceId};
-use crate::model::{Cluster, Mode, Node, Service, Volume};
+use crate::model::{Cluster, Mode, Node, RevisionOutcome, Service, Volume};
 use crate::state::State;
 use crate::state::TaskMap;
 use crate::time::Timestamp;
@@ -107,8 +107,12 @@ impl UnchangedServices {
 /// which may be waiting for resources from other services' tasks, or for a service waiting for its dependencies.
 fn is_self_contained(service: &Service) -> bool {
     let is_updating = service.update_status.as_ref().is_some_and(|status| status.state.is_in_progress());
+    // Whether it has to complete before it has served depends on its dependents.
+    let may_be_awaited = service.may_complete() && service.current_outcome() != RevisionOutcome::Served;
     match service.spec.mode {
-        Mode::Replicated { .. } | Mode::ReplicatedJob { .. } => !is_updating && !service.held,
+        Mode::Replicated { .. } | Mode::ReplicatedJob { .. } => {
+            !is_updating && !service.held && !may_be_awaited
+        }
         Mode::Global | Mode::GlobalJob { .. } => false,
     }
 }

@@ -153,6 +153,7 @@ pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure>
                 networks: Vec::new(),
                 author: AUTHOR.to_owned(),
                 abandon_data: false,
+                interrupt: false,
             };
             let updated = client.control.update_service(request).await?.into_inner();
             api.shared.no_op_updates.record_update(&before);
@@ -179,16 +180,16 @@ pub(crate) async fn remove(api: &Api, call: &mut Call) -> Result<Reply, Failure>
     Ok(Reply::empty(StatusCode::OK))
 }
 
-/// Rolls back to the revision that the client saw as `PreviousSpec`.
+/// Rolls a service back, unless it has changed since the client read it.
 async fn roll_back(client: &mut Client, before: &Service, version: u64) -> Result<Vec<String>, Failure> {
     if before.meta.version != version {
         return Err(versions::out_of_sequence(&format!("service {}", before.spec.name)));
     }
     let request = pb::RollbackServiceRequest {
         service: before.id.to_string(),
-        to: before.previous_revision_number().unwrap_or_default(),
+        version,
         author: AUTHOR.to_owned(),
-        abandon_data: false,
+        ..Default::default()
     };
     Ok(client.control.rollback_service(request).await?.into_inner().warnings)
 }
@@ -303,6 +304,8 @@ mod tests {
             declaration: None,
             held: false,
             run_of: None,
+            record: None,
+            skips_run: false,
             autoscale: None,
             pins_host_paths: false,
             pending: None,

@@ -256,6 +256,8 @@ mod tests {
             declaration: None,
             held: false,
             run_of: None,
+            record: None,
+            skips_run: false,
             autoscale: None,
             pins_host_paths: false,
             pending: None,

@@ -36,6 +36,7 @@ impl NoOpUpdates {
                 replaced_at: service.meta.updated_at,
                 settled: true,
                 unpromoted: false,
+                record: None,
                 spec: service.spec.clone(),
             });
         }

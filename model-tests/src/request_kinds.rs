@@ -15,7 +15,7 @@ pub fn generated() -> impl Iterator<Item = &'static str> {
 pub fn record(request: &Request, kinds: &mut BTreeSet<&'static str>) {
     kinds.extend(request_kind(request));
     match request {
-        Request::By { request, .. } | Request::WithData { request, .. } => record(request, kinds),
+        Request::By { request, .. } | Request::WithOptions { request, .. } => record(request, kinds),
         Request::Batch(steps) => steps.iter().for_each(|step| record(&step.request, kinds)),
         Request::ChangeAccounts(action) => kinds.extend(account_operation_kind(&action.operation)),
         _ => {}
@@ -55,7 +55,7 @@ kinds! {
         Request::WriteManifests { .. },
         Request::Batch(..),
         Request::By { .. },
-        Request::WithData { .. },
+        Request::WithOptions { .. },
         Request::CreateNetwork(..),
         Request::UpdateNetwork { .. },
         Request::RemoveNetwork { .. },

@@ -39,7 +39,7 @@ const FIELDS: [(&str, &str); 3] = [
         CronRun name
         Declaration owner
         DeclaredService.Joined network
-        DeclaredSet owner keep recreates
+        DeclaredSet owner keep recreates awaited
         DeclaredSet.AutoscaleEntry key
         DeclaredSet.BackupsEntry key
         DeclaredSet.CronJobsEntry key

@@ -47,6 +47,13 @@ fn message_requirement(path: &str, message: &[u8]) -> Option<Requirement> {
                 .then(|| Requirement::new(level::VOLUME_OBJECTS, "--keep-volumes"));
         }
         "/rswarm.v1.Control/ApplySet" => What::ApplySet(pb::DeclaredSet::decode(message).ok()?),
+        "/rswarm.v1.Control/RollbackService" => {
+            What::RollbackService(pb::RollbackServiceRequest::decode(message).ok()?)
+        }
+        "/rswarm.v1.Control/RollbackSet" => What::RollbackSet(pb::RollbackSetRequest::decode(message).ok()?),
+        "/rswarm.v1.Syncs/RollbackSync" => {
+            return rollback_requirement(pb::RollbackSyncRequest::decode(message).ok()?.options?);
+        }
         "/rswarm.v1.Control/UpdateCluster" => {
             let request = pb::UpdateClusterRequest::decode(message).ok()?;
             let has_http =
@@ -73,12 +80,24 @@ fn message_requirement(path: &str, message: &[u8]) -> Option<Requirement> {
     let spec = match what {
         What::CreateService(create) => create.spec?,
         What::UpdateService(update) => update.spec?,
-        What::ApplySet(set) => return set_requirement(set),
+        What::ApplySet(set) => return rerun_requirement(set.one_shots).max(set_requirement(set)),
+        What::RollbackService(rollback) => return rollback_requirement(rollback.options?),
+        What::RollbackSet(rollback) => return rollback_requirement(rollback.options?),
         // Other requests need no feature level check, because a daemon that does not support them rejects them.
         _ => return None,
     };
     // Ignore the `spelling` field: it has no effect on tasks, so an older leader may safely drop it.
     level::required_by_service(&ServiceSpec::try_from(pb::ServiceSpec { spelling: None, ..spec }).ok()?)
+}
+
+/// An older version always acts as with `--interrupt` and `--no-canary`.
+fn rollback_requirement(options: pb::RollbackOptions) -> Option<Requirement> {
+    let secrets = options.with_secrets.then(|| Requirement::new(level::HISTORY, "--with-secrets"));
+    secrets.or_else(|| rerun_requirement(options.one_shots))
+}
+
+fn rerun_requirement(options: Option<pb::OneShotOptions>) -> Option<Requirement> {
+    options?.rerun.then(|| Requirement::new(level::HISTORY, "--rerun"))
 }
 
 fn set_requirement(set: pb::DeclaredSet) -> Option<Requirement> {
@@ -161,6 +180,20 @@ mod tests {
         backup.backups.insert("data".into(), Default::default());
         for set in [cron, backup] {
             assert!(required_level("/rswarm.v1.Control/ApplySet", &body(&set)) > level::STACK_RELEASES);
+        }
+    }
+
+    #[test]
+    fn a_rerun_is_not_sent_to_a_daemon_that_would_skip_it() {
+        let one_shots = Some(pb::OneShotOptions { rerun: true, interrupt: false });
+        let options = Some(pb::RollbackOptions { one_shots, ..Default::default() });
+        for (method, body) in [
+            ("Control/ApplySet", body(&pb::DeclaredSet { one_shots, ..Default::default() })),
+            ("Control/RollbackSet", body(&pb::RollbackSetRequest { options, ..Default::default() })),
+            ("Control/RollbackService", body(&pb::RollbackServiceRequest { options, ..Default::default() })),
+            ("Syncs/RollbackSync", body(&pb::RollbackSyncRequest { options, ..Default::default() })),
+        ] {
+            assert_eq!(required_level(&format!("/rswarm.v1.{method}"), &body), level::HISTORY, "{method}");
         }
     }
 

@@ -46,7 +46,7 @@ pub(super) async fn handle_button(
                 service,
                 to: 0,
                 author: rswarm_cli::change_author(),
-                abandon_data: false,
+                ..Default::default()
             };
             client.control.rollback_service(request).await?;
         }

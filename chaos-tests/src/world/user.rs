@@ -303,7 +303,7 @@ impl World {
             (49..=52, Some(old), Some(service)) => {
                 let revisions: Vec<u64> = old.previous.iter().map(|revision| revision.number).collect();
                 let to = if self.rng.percent(50) { None } else { self.rng.pick(&revisions) };
-                self.request(Request::RollbackService { service, to }, None);
+                self.request(Request::RollbackService { service, version: None, to }, None);
             }
             (53..=64, Some(old), Some(service)) => {
                 let mut spec = self.spec();

@@ -147,7 +147,7 @@ fn render(sums: &TotalsByRevision, services: &[Service], options: &ListOptions) 
             // Version 0 counts the requests that no task served, such as redirects.
             0 => "--".to_owned(),
             version => service
-                .and_then(|service| service.revision_for_version(*version))
+                .and_then(|service| service.first_revision_of(*version))
                 .map_or("earlier".to_owned(), |revision| revision.to_string()),
         };
         let rate = sum.server_errors as f64 * 100.0 / sum.requests.max(1) as f64;

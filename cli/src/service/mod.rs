@@ -27,6 +27,7 @@ pub mod removals;
 pub mod results;
 pub mod revisions;
 pub mod rm;
+pub mod rollback_flags;
 pub mod scale;
 mod scheduling;
 pub mod security;

@@ -1,6 +1,7 @@
 //! `rswarm service history web`, `rollback web`, `pause web`, `resume web`
 
 use super::dry_run::DryRun;
+use super::rollback_flags::RollbackFlags;
 use super::update::find;
 use super::wait;
 use crate::output::{ListFormat, ListOptions, Struct, Value, units};
@@ -8,7 +9,7 @@ use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use rswarm_control::Timestamp;
 use rswarm_control::admission::is_verified_author;
-use rswarm_control::model::{ContainerSpec, Service, ServiceSpec};
+use rswarm_control::model::{ContainerSpec, RevisionRecord, Service, ServiceSpec};
 use rswarm_formats::named::Named as _;
 use rswarm_proto::v1::planned_request::What;
 use std::io::Write as _;
@@ -27,12 +28,14 @@ pub struct History {
 pub struct Rollback {
     /// Name, ID or ID prefix
     service: String,
-    /// Revision to roll back to, as shown by `service history` [default: the previous one]
+    /// Revision to roll back to, as shown by `service history` [default: the previous one, or else the last good one]
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     to: Option<u64>,
     /// Allow constraints to move tasks away from a host path or device that they use
     #[arg(long)]
     abandon_data: bool,
+    #[command(flatten)]
+    flags: RollbackFlags,
     #[command(flatten)]
     dry: DryRun,
     #[command(flatten)]
@@ -65,6 +68,9 @@ pub const LISTING: ListFormat = ListFormat {
         ("Replicas", "REPLICAS"),
         ("State", "STATE"),
         ("At", "AT"),
+        ("Cause", "CAUSE"),
+        ("Outcome", "OUTCOME"),
+        ("Withdrawn", "WITHDRAWN"),
     ],
     table: "{{.Revision}}\t{{.Since}}\t{{.Author}}\t{{.Image}}\t{{.Replicas}}\t{{.State}}",
     raw_template: "revision: {{.Revision}}\nsince: {{.At}}\nauthor: {{.Author}}\nimage: {{.Image}}\n\
@@ -94,7 +100,12 @@ pub fn format_author<'a>(
 }
 
 fn render(service: &Service, now_ms: u64, options: &ListOptions) -> Result<String> {
-    let row = |number: u64, since: Timestamp, author: &str, spec: &ServiceSpec, state: &str| {
+    let row = |number: u64,
+               since: Timestamp,
+               author: &str,
+               spec: &ServiceSpec,
+               state: &str,
+               record: RevisionRecord| {
         let main = spec.task.containers.first();
         let authors = service.previous.iter().map(|it| &it.author).chain([&service.author]);
         Struct::new("revision")
@@ -108,22 +119,34 @@ fn render(service: &Service, now_ms: u64, options: &ListOptions) -> Result<Strin
             )
             .with("State", state)
             .with("At", Value::time_ms(since.0))
+            .with("Cause", record.cause.word())
+            .with("Outcome", record.outcome.word())
+            .with("Withdrawn", record.withdrawn)
     };
     let state = service.update_status.as_ref().map_or("current", |status| match status.state {
         state if state.is_complete() => "current",
         state => state.name(),
     });
-    let mut rows = vec![row(service.revision, service.spec_since, &service.author, &service.spec, state)];
-    rows.extend(service.previous.iter().rev().map(|revision| {
-        let state = if revision.settled { "" } else { "incomplete" };
-        row(revision.number, revision.since, &revision.author, &revision.spec, state)
+    let mut rows = vec![row(
+        service.revision,
+        service.spec_since,
+        &service.author,
+        &service.spec,
+        state,
+        service.current_record(),
+    )];
+    rows.extend(service.previous.iter().zip(service.records()).rev().map(|(revision, record)| {
+        // Templates and JSON have `Withdrawn` for that.
+        let shown = RevisionRecord { withdrawn: record.withdrawn && options.format.is_none(), ..record };
+        let state = shown.flaw().unwrap_or_default();
+        row(revision.number, revision.since, &revision.author, &revision.spec, state, record)
     }));
     LISTING.print(&rows, "Revision", options)
 }
 
 impl Rollback {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        roll_back(cx, &self.service, self.to, self.abandon_data, &self.dry, &self.wait).await
+        roll_back(cx, &self.service, self.to, self.abandon_data, self.flags, &self.dry, &self.wait).await
     }
 }
 
@@ -133,6 +156,7 @@ pub async fn roll_back(
     name: &str,
     to: Option<u64>,
     abandon_data: bool,
+    flags: RollbackFlags,
     dry: &DryRun,
     wait: &wait::WaitOptions,
 ) -> Result<()> {
@@ -142,6 +166,8 @@ pub async fn roll_back(
         to: to.unwrap_or_default(),
         author: crate::change_author(),
         abandon_data,
+        version: 0,
+        options: flags.to_wire(),
     };
     if dry.is_enabled() {
         let error_context = || format!("cannot roll back `{name}`");
@@ -201,6 +227,7 @@ mod tests {
             replaced_at: service.spec_since,
             settled,
             unpromoted: false,
+            record: None,
             spec: service.spec.clone(),
         };
         service.previous = vec![former(1, "ann@n1", true), former(2, "bob@n2", false)];

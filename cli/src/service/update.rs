@@ -10,6 +10,7 @@ use super::health::HealthOptions;
 use super::placement::PlacementChanges;
 use super::registry_flags::RegistryOptions;
 use super::removals::removal_warnings;
+use super::rollback_flags::{OneShotFlags, RollbackFlags};
 use super::wait;
 use crate::{Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
@@ -31,6 +32,9 @@ pub struct Update {
     /// Replace the tasks even if nothing else changed
     #[arg(long)]
     force: bool,
+    /// Stop a running job or migration, instead of waiting for it
+    #[arg(long)]
+    interrupt: bool,
     /// Roll back to the previous spec, without other changes
     #[arg(long)]
     rollback: bool,
@@ -125,10 +129,24 @@ pub struct SpecChanges {
 
 impl Update {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let Self { service: name, abandon_data, force, rollback, dry, wait, registry, changes, canary } =
-            self;
+        let Self {
+            service: name,
+            abandon_data,
+            force,
+            interrupt,
+            rollback,
+            dry,
+            wait,
+            registry,
+            changes,
+            canary,
+        } = self;
         if rollback {
-            return super::revisions::roll_back(cx, &name, None, abandon_data, &dry, &wait).await;
+            let flags = RollbackFlags {
+                one_shots: OneShotFlags { interrupt, rerun: false },
+                ..RollbackFlags::default()
+            };
+            return super::revisions::roll_back(cx, &name, None, abandon_data, flags, &dry, &wait).await;
         }
         let error_context = || format!("cannot update `{name}`");
         let mut client = cx.client().await?;
@@ -138,7 +156,7 @@ impl Update {
         changes.update_spec(cx, &mut client, &mut spec).await.with_context(error_context)?;
         canary.apply(&service, &mut spec);
         Arc::make_mut(&mut spec.task).force += u64::from(force);
-        let request = pb::UpdateServiceRequest { abandon_data, ..build_request(&service, &spec) };
+        let request = pb::UpdateServiceRequest { abandon_data, interrupt, ..build_request(&service, &spec) };
         if dry.is_enabled() {
             super::autoscale::check_dry_run(&service, replicas)?;
             return dry
@@ -327,6 +345,7 @@ pub fn build_request(service: &Service, spec: &ServiceSpec) -> pb::UpdateService
         networks: Vec::new(),
         author: crate::change_author(),
         abandon_data: false,
+        interrupt: false,
     }
 }
 

@@ -43,6 +43,11 @@ pub struct SeenCanaries {
 }
 
 impl WaitOptions {
+    /// Options for a wait that prints only failures.
+    pub fn quiet() -> Self {
+        Self { quiet: true, ..Self::default() }
+    }
+
     fn timeout(&self, canaries: SeenCanaries) -> Duration {
         self.timeout.unwrap_or(DEFAULT_TIMEOUT.saturating_add(canaries.duration))
     }

@@ -11,6 +11,7 @@ use crate::build::Progress;
 use crate::service::dry_run::DryRun;
 use crate::service::registry_flags::share_logins;
 use crate::service::results::print_results_and_wait;
+use crate::service::rollback_flags::OneShotFlags;
 use crate::service::{anonymous, wait};
 use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
@@ -56,6 +57,8 @@ pub struct DeployOptions {
     /// Allow new constraints to move tasks away from a host path or device that they use
     #[arg(long)]
     abandon_data: bool,
+    #[command(flatten)]
+    one_shots: OneShotFlags,
     /// How to resolve files in relative mounts that changed both locally and in the cluster [default: abort]
     #[arg(long, value_enum, value_name = "ACTION")]
     on_conflict: Option<ConflictAction>,
@@ -180,6 +183,7 @@ pub(super) async fn deploy_or_prepare(
         request(&mut client, name, source.format_file_names(), declared, mode, resolve_image).await;
     let declared_set = pb::DeclaredSet {
         abandon_data: options.abandon_data,
+        one_shots: options.one_shots.to_wire(),
         source: stored.into(),
         ..declared_set.with_context(error_context)?
     };

@@ -6,6 +6,7 @@ use crate::service::dry_run::DryRun;
 use crate::service::ls::without_digest;
 use crate::service::results::print_results_and_wait;
 use crate::service::revisions::format_author;
+use crate::service::rollback_flags::RollbackFlags;
 use crate::service::wait;
 use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
@@ -28,12 +29,14 @@ pub struct Rollback {
     /// Name of the stack
     #[arg(value_name = "STACK")]
     stack: String,
-    /// Release to roll back to, as shown by `stack history` [default: the latest earlier release that did not fail]
+    /// Release to roll back to, as shown by `stack history` [default: the latest earlier one that succeeded and is not withdrawn]
     #[arg(long, value_name = "RELEASE", value_parser = clap::value_parser!(u64).range(1..))]
     to: Option<u64>,
     /// Allow constraints to move tasks away from a host path or device that they use
     #[arg(long)]
     abandon_data: bool,
+    #[command(flatten)]
+    flags: RollbackFlags,
     #[command(flatten)]
     dry: DryRun,
     #[command(flatten)]
@@ -51,6 +54,7 @@ pub const LISTING: ListFormat = ListFormat {
         ("Outcome", "OUTCOME"),
         ("Reason", "REASON"),
         ("Changes", "CHANGES"),
+        ("Withdrawn", "WITHDRAWN"),
     ],
     table: "{{.Release}}\t{{.Since}}\t{{.Author}}\t{{.Origin}}\t{{.Images}}\t{{.Outcome}}\t{{.Changes}}",
     raw_template: "release: {{.Release}}\nsince: {{.At}}\nauthor: {{.Author}}\norigin: {{.Origin}}\nimages: {{.Images}}\n\
@@ -67,21 +71,25 @@ impl History {
 }
 
 fn render(set: &pb::SetSummary, now_ms: u64, options: &ListOptions) -> Result<String> {
+    let is_table = options.format.is_none();
     let rows = set.releases.iter().rev().map(|release| {
         let origin = match release.rollback_to {
             0 => release.origin.clone(),
             earlier => format!("release {earlier}"),
         };
+        let outcome = ReleaseOutcome::try_from(release.outcome()).map_or("unknown", ReleaseOutcome::word);
+        let is_skipped = release.withdrawn && release.outcome() == pb::ReleaseOutcome::Succeeded;
         Struct::new("release")
             .with("At", Value::time_ms(release.at_ms))
             .with("Author", format_author(&release.author, set.releases.iter().map(|it| &it.author), options))
             .with("Changes", format_changes(&set.owner, release))
             .with(
                 "Outcome",
-                ReleaseOutcome::try_from(release.outcome()).map_or("unknown", ReleaseOutcome::word),
+                if is_table && is_skipped { format!("{outcome}, withdrawn") } else { outcome.to_owned() },
             )
+            .with("Withdrawn", release.withdrawn)
             .with("Reason", &release.reason)
-            .with("Images", format_images(&set.owner, release))
+            .with("Images", format_images(set, release, is_table))
             .with("Origin", origin)
             .with("Release", release.number)
             .with("Since", units::format_time_ago(release.at_ms, now_ms))
@@ -103,18 +111,26 @@ fn format_changes(owner: &str, release: &pb::Release) -> String {
     changes.collect::<Vec<_>>().join(", ")
 }
 
-/// The services of a release with their images: `api=shop/api:2, db=postgres:17`.
-fn format_images(owner: &str, release: &pb::Release) -> String {
+/// The services of a release with their images: `api=shop/api:2, db=postgres:17`. A table adds the start of the digest
+/// to a tag that has meant several images.
+fn format_images(set: &pb::SetSummary, release: &pb::Release, is_table: bool) -> String {
     let images = release.images.iter().map(|(service, image)| {
-        let short = service.strip_prefix(owner).and_then(|rest| rest.strip_prefix('_'));
-        format!("{}={}", short.unwrap_or(service), without_digest(image))
+        let short = service.strip_prefix(&set.owner).and_then(|rest| rest.strip_prefix('_'));
+        let name = short.unwrap_or(service);
+        let tag = without_digest(image);
+        let mut deployed = set.releases.iter().filter_map(|other| other.images.get(service));
+        let is_ambiguous = deployed.any(|other| other != image && without_digest(other) == tag);
+        match image.split_once("@sha256:").filter(|_| is_table && is_ambiguous) {
+            Some((_, digest)) => format!("{name}={tag}@{digest:.12}"),
+            None => format!("{name}={tag}"),
+        }
     });
     images.collect::<Vec<_>>().join(", ")
 }
 
 impl Rollback {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let Self { stack, to, abandon_data, dry, wait } = self;
+        let Self { stack, to, abandon_data, flags, dry, wait } = self;
         let error_context = || format!("cannot roll back `{stack}`");
         let mut client = cx.client().await?;
         let request = pb::RollbackSetRequest {
@@ -122,6 +138,7 @@ impl Rollback {
             to: to.unwrap_or_default(),
             author: crate::change_author(),
             abandon_data,
+            options: flags.to_wire(),
         };
         if dry.is_enabled() {
             return dry
@@ -141,6 +158,18 @@ mod tests {
     use expect_test::expect;
 
     #[test]
+    fn builds_with_one_tag_differ_by_their_digests() {
+        let release = |digit: &str| pb::Release {
+            images: [("shop_web".into(), format!("shop-web:latest@sha256:{}", digit.repeat(64)))].into(),
+            ..Default::default()
+        };
+        let releases = vec![release("a"), release("b")];
+        let set = pb::SetSummary { owner: "shop".into(), releases, ..Default::default() };
+        assert_eq!(format_images(&set, &release("b"), true), "web=shop-web:latest@bbbbbbbbbbbb");
+        assert_eq!(format_images(&set, &release("b"), false), "web=shop-web:latest");
+    }
+
+    #[test]
     fn the_newest_release_comes_first() {
         let release = |number: u64, image: &str, rollback_to| pb::Release {
             number,
@@ -150,6 +179,8 @@ mod tests {
             images: [("shop_web".into(), format!("{image}@sha256:aa")), ("db".into(), "postgres:17".into())]
                 .into(),
             rollback_to,
+            withdrawn: number == 2,
+            is_rollback_target: false,
             outcome: if number == 2 { pb::ReleaseOutcome::Failed } else { pb::ReleaseOutcome::Succeeded }
                 .into(),
             reason: String::new(),

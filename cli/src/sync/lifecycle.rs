@@ -2,6 +2,7 @@
 
 use crate::output::units::parse_duration;
 use crate::service::results::print_results_and_wait;
+use crate::service::rollback_flags::RollbackFlags;
 use crate::service::wait::WaitOptions;
 use crate::waiting::Waiting;
 use crate::{Context, IntoMessage, pb};
@@ -72,7 +73,7 @@ impl Resume {
     }
 }
 
-/// Restore the releases of an earlier commit, and keep them until the next commit
+/// Restore the releases of an earlier commit, and keep each until a commit changes its stack
 #[derive(Debug, clap::Args)]
 pub struct Rollback {
     /// Name of the sync
@@ -82,19 +83,23 @@ pub struct Rollback {
     #[arg(long, value_name = "COMMIT")]
     to: Option<String>,
     #[command(flatten)]
+    flags: RollbackFlags,
+    #[command(flatten)]
     wait: WaitOptions,
 }
 
 impl Rollback {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let request = pb::RollbackSyncRequest {
+            options: self.flags.to_wire(),
             name: self.name,
             to: self.to.unwrap_or_default(),
             author: crate::change_author(),
         };
         let response = cx.client().await?.syncs.rollback_sync(request).await.into_message()?;
         cx.print_warnings(&[
-            "the rollback lasts until the next commit, and does not undo database migrations".into(),
+            "the rollback lasts until a commit changes the stack, and does not undo database migrations"
+                .into(),
         ])?;
         wait_for_stacks(cx, response, &self.wait).await
     }

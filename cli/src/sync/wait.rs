@@ -1,10 +1,13 @@
 //! Makes a Git sync poll its repository now, and waits for the newest commit to be deployed.
 
+use crate::service::wait::{WaitOptions, WaitTarget, wait_for_all};
 use crate::waiting::{RetryTimer, Waiting};
 use crate::{Client, Context, ExitStatus, Failure, pb};
 use anyhow::Result;
 use rswarm_control::model::{GitSync, Service, SyncState, local_name, short_commit};
-use rswarm_control::sync::{RollbackProgress, has_succeeded, is_busy, is_rolled_back, rollback_progress};
+use rswarm_control::sync::{
+    RollbackProgress, has_succeeded, is_busy, is_rolled_back, rollback_progress, synced_stack_of,
+};
 use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::time::Duration;
@@ -46,11 +49,16 @@ async fn wait_for_deployment(
         };
         retries = RetryTimer::default();
         for (name, stack) in &sync.stacks {
-            let has_canary = sync.status_of(stack) == SyncState::Deploying.word()
-                && stack.deadline.is_some_and(|it| it.since.is_none());
-            let status =
-                if has_canary { "waiting for the promotion of a canary" } else { sync.status_of(stack) };
-            let line = format!("{}: {status} {}", local_name(name), short_commit(&stack.commit));
+            let status = sync.status_of(stack);
+            let commit = short_commit(&stack.commit);
+            let line = match stack.deadline.filter(|_| status == SyncState::Deploying.word()) {
+                Some(deadline) if deadline.awaits_run => format!("{status} {commit}, {}", stack.message),
+                Some(deadline) if deadline.since.is_none() => {
+                    format!("waiting for the promotion of a canary {commit}")
+                }
+                _ => format!("{status} {commit}"),
+            };
+            let line = format!("{}: {line}", local_name(name));
             if printed.insert(line.clone()) {
                 writeln!(cx.out, "{}", line.trim_end())?;
             }
@@ -75,13 +83,24 @@ async fn wait_for_deployment(
                         .into());
                 }
                 RollbackProgress::Finished => {
-                    return sync_failure(&sync).map_or(Ok(()), |failure| Err(failure.into()));
+                    return match sync_failure(&sync) {
+                        Some(failure) => Err(failure.into()),
+                        None => wait_for_services(cx, client, &sync).await,
+                    };
                 }
                 RollbackProgress::InProgress => {}
             }
         }
         tokio::time::sleep(REFRESH_INTERVAL).await;
     }
+}
+
+/// Waits for the services of the synced stacks, as a repeated `stack deploy` would.
+async fn wait_for_services(cx: &mut Context, client: &mut Client, sync: &GitSync) -> Result<()> {
+    let services = rswarm_client::lists::services(client).await?;
+    let synced = services.iter().filter(|service| synced_stack_of(sync, service).is_some());
+    let targets = synced.map(|service| WaitTarget::for_deployment(&service.spec.name, 0, 0));
+    wait_for_all(cx, client, targets.collect(), &WaitOptions::quiet()).await
 }
 
 /// Reads a sync, and the services if they have to tell how far its rollback is.

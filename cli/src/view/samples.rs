@@ -103,6 +103,8 @@ pub fn sample_service(name: &str) -> Service {
         previous: Vec::new(),
         spec_version: 1,
         run_of: None,
+        record: None,
+        skips_run: false,
         version_since: CREATED_AT,
         expired_at: None,
         endpoint: Endpoint {
@@ -135,6 +137,7 @@ pub fn sample_content(kind: ContentKind, name: &str) -> Content {
         size,
         created_at: CREATED_AT,
         rejected: false,
+        rotated: false,
     };
     Content {
         id: ContentId(5),

@@ -160,7 +160,7 @@ fn probe_output_at(text: &str) -> Option<usize> {
     starts.min()
 }
 
-fn mask_probe_output(text: &mut String) {
+pub(crate) fn mask_probe_output(text: &mut String) {
     if let Some(at) = probe_output_at(text) {
         text.replace_range(at.., REDACTED);
     }

@@ -8,4 +8,5 @@ mod view;
 
 pub use action::Action;
 pub use caller::Caller;
+pub(crate) use masking::mask_probe_output;
 pub use view::{ViewKey, unmasked_view, view};

@@ -32,7 +32,7 @@ impl AuditRecordBuilder<'_> {
             Request::By { author, request } if self.caller.identity.kind == IdentityKind::Socket => {
                 AuditRecord { claimed_name: author.clone(), ..self.describe(request)? }
             }
-            Request::By { request, .. } | Request::WithData { request, .. } => self.describe(request)?,
+            Request::By { request, .. } | Request::WithOptions { request, .. } => self.describe(request)?,
             Request::CreateService { spec, .. } => {
                 let created = self.changes.iter().find_map(|change| match change {
                     Change::CreateService(service) => Some(&service.spec),

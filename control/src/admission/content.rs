@@ -9,10 +9,11 @@ use crate::model::{
     Content, ContentFile, ContentKind, ContentSpec, ContentVersion, HttpReference, Labels, Meta, Payload,
     RedactedBytes, Service, ServiceSpec, local_name, namespace_of,
 };
+use crate::orchestrator::one_shot;
 use crate::spelling::sanitize_for_display;
 use crate::state::{Change, State, UNREFERENCED_PAYLOAD_TTL};
-use crate::support;
 use crate::time::Timestamp;
+use crate::{history, support};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -66,7 +67,8 @@ pub(super) fn create(state: &State, spec: &ContentSpec, now: Timestamp) -> Admis
     let size = check_payload(state, *kind, name, *payload)?;
     let number = state.next_number();
     let id = ContentId::mint(state.id_seed(), number);
-    let version = ContentVersion { payload: *payload, size, created_at: now, rejected: false };
+    let version =
+        ContentVersion { payload: *payload, size, created_at: now, rejected: false, rotated: false };
     let content = Content {
         id,
         meta: Meta { number, version: 0, created_at: now, updated_at: now },
@@ -117,7 +119,8 @@ pub(super) fn update(
         return Ok((Vec::new(), response));
     }
     let (id, version, labels) = (content.id, content.meta.version, labels.clone());
-    let mut changes = vec![Change::UpdateContent { content: id, version, labels, payload }];
+    let mut changes =
+        vec![Change::UpdateContent { content: id, version, labels, payload, is_rotation: false }];
     if let Some((number, payload)) = next {
         for user in state.cron_jobs() {
             let mut job = Box::new(user.job.clone());
@@ -126,9 +129,9 @@ pub(super) fn update(
                 changes.push(Change::PutCronJob { version: user.version, spec, job, declaration });
             }
         }
-        for user in state.services().filter(|user| !pins_content_versions(&user.spec)) {
+        for user in state.services().filter(|user| user.spec.uses_content(id) || user.pending.is_some()) {
             let mut spec = user.spec.clone();
-            if set_version(&mut spec, id, number, payload) {
+            if !pins_content_versions(state, user) && set_version(&mut spec, id, number, payload) {
                 reuse_versions(state, user, &mut spec);
                 changes.extend(service::update_spec(state, user, spec)?.0);
             }
@@ -142,9 +145,27 @@ pub(super) fn update(
     Ok((changes, response))
 }
 
+/// Marks new data as set by hand, so that rollbacks keep it.
+pub(super) fn mark_rotation(state: &State, changes: &mut [Change]) {
+    if let Some(Change::UpdateContent { payload: Some(_), is_rotation, .. }) = changes.first_mut() {
+        *is_rotation = state.stores_history();
+    }
+}
+
+/// Gives the next run of a one-shot service the secrets and configs that were rotated since its last one.
+pub(super) fn apply_rotations_to_run(state: &State, service: &Service, changes: &mut [Change]) {
+    if let Some(Change::UpdateService { spec, .. }) = changes.first_mut()
+        && spec.task != service.spec.task
+        && one_shot::is_one_shot(state, service)
+    {
+        **spec = history::with_current_data(state, &service.spec, ServiceSpec::clone(spec));
+    }
+}
+
 fn has_users_of_rejected_data(state: &State, content: &Content) -> bool {
     content.rejected_payloads().any(|payload| {
-        let services = state.services().map(|it| &it.spec).filter(|it| !pins_content_versions(it));
+        let users = state.services().filter(|service| service.spec.uses_content(content.id));
+        let services = users.filter(|user| !pins_content_versions(state, user)).map(|user| &user.spec);
         let specs = services.chain(state.cron_jobs().map(|it| &it.job));
         specs
             .flat_map(|it| it.task.content_files())
@@ -169,10 +190,11 @@ pub(super) fn reuse_versions(state: &State, service: &Service, spec: &mut Servic
 }
 
 /// Whether a service keeps the secret and config versions that it was created with. Updating the spec would rerun a
-/// job, or replace a standalone container.
-fn pins_content_versions(spec: &ServiceSpec) -> bool {
+/// one-shot service, or replace a standalone container.
+fn pins_content_versions(state: &State, service: &Service) -> bool {
+    let spec = &service.spec;
     let is_standalone = spec.task.containers.iter().any(|container| container.options.standalone);
-    spec.mode.is_job() || is_standalone
+    spec.mode.is_job() || is_standalone || one_shot::keeps_its_data(state, service)
 }
 
 pub(super) fn remove(state: &State, kind: ContentKind, text: &str) -> AdmissionResult {

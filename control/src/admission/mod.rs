@@ -31,12 +31,14 @@ mod network;
 mod network_sharing;
 mod node;
 mod offline;
+mod options;
 mod payload_owners;
 mod pending;
 mod pod_options;
 mod profile;
 mod references;
 mod restore;
+mod rollback;
 mod service;
 mod set;
 mod stop;
@@ -72,11 +74,15 @@ pub use network_sharing::ShareAction;
 pub(crate) use network_sharing::{create_default_network, remove_namespace_networks};
 pub use node::{JoinRequest, NodeUpdate, SessionRequest, joined_node};
 pub use offline::EmptyCluster;
+pub use options::RequestOptions;
 pub(crate) use pending::activate_pending_spec;
 pub use profile::{LOG_BYTES_MIN, LOG_FILES_MAX, log_options, parse_log_size};
 pub use restore::{BootstrapNode, RESTORE_INDEX_OFFSET, RestoredCluster, restore, restore_number_offset};
+pub(crate) use rollback::roll_back_failed_update;
+pub use rollback::service_rollback_warnings;
 pub use set::synced::qualified_set;
 pub(crate) use set::synced::{drifted_objects, matches_release, unchanged_release};
+pub(crate) use sync::holds;
 pub use sync::{SyncAction, find_sync, sync_rollback_targets};
 pub use uploads::new_uploads as introduced_uploads;
 pub use volume::VolumeAction;
@@ -116,15 +122,15 @@ pub enum Request {
     /// Set or remove a service's autoscaling policy.
     SetAutoscale { service: String, version: Option<u64>, policy: Option<crate::model::AutoscalePolicy> },
     /// Roll back to an earlier spec of a service; by default the previous one.
-    RollbackService { service: String, to: Option<u64> },
+    RollbackService { service: String, version: Option<u64>, to: Option<u64> },
     /// Pause an update, or resume it.
     PauseUpdate { service: String, pause: bool },
     /// Promote a service's canary.
     PromoteCanary { service: String },
     /// Wraps a request with the client-supplied author name, which is recorded in the service's history.
     By { author: String, request: Box<Request> },
-    /// A request with a policy for volume data that services would lose access to.
-    WithData { policy: DataPolicy, request: Box<Request> },
+    /// A request with options that lift safeguards.
+    WithOptions { options: RequestOptions, request: Box<Request> },
     /// Move a volume, or manage its copies.
     ChangeVolume { name: String, action: VolumeAction },
     /// Manage the backups of a volume, or of the cluster if the name is empty.
@@ -147,7 +153,7 @@ pub enum Request {
     RemoveServiceWithin { service: String, stop_grace: Duration },
     /// Create, update and remove the objects of an apply set atomically.
     ApplySet(DeclaredSet),
-    /// Roll an apply set back to an earlier release; by default the previous one.
+    /// Roll an apply set back to an earlier release; by default the last good one.
     RollbackSet { owner: String, to: Option<u64> },
     /// Remove all objects and releases of an apply set, such as a stack. Volumes are kept.
     RemoveSet { owner: String },
@@ -218,27 +224,22 @@ pub fn admit(state: &State, request: &Request, now: Timestamp) -> AdmissionResul
     if let Request::Batch(steps) = request {
         return batch::admit(state, &crate::access::Caller::root(), None, steps, now);
     }
-    let (mut changes, response) = dispatch_request(state, request, request.data_policy(), now)?;
+    let (mut changes, response) = dispatch_request(state, request, request.options(), now)?;
     changes.extend(strategy::check_updates(state, &changes, now)?);
     autoscale::check_policy_conflicts(state, &changes, now)?;
-    let volume_changes = data_guard::apply_data_policy(state, &changes, request.data_policy(), now)?;
+    let volume_changes = data_guard::apply_data_policy(state, &changes, request.options().data, now)?;
     changes.extend(volume_changes);
     changes.extend(crate::namespaces::check(state, &changes)?);
     changes.extend(sync::record_manual_changes(state, request, &changes, now));
+    changes.extend(crate::history::judge::final_outcomes(state, &changes, now));
     Ok((changes, response))
 }
 
 impl Request {
-    /// If `abandons` is set, allows the request to abandon volume data that it would strand.
-    #[must_use]
-    pub fn with_abandon_data(self, abandons: bool) -> Self {
-        if abandons { Self::WithData { policy: DataPolicy::Abandon, request: Box::new(self) } } else { self }
-    }
-
-    /// The request without its author and data policy.
+    /// The request without its author and options.
     pub fn inner(&self) -> &Self {
         match self {
-            Self::By { request, .. } | Self::WithData { request, .. } => request.inner(),
+            Self::By { request, .. } | Self::WithOptions { request, .. } => request.inner(),
             _ => self,
         }
     }
@@ -246,7 +247,7 @@ impl Request {
     /// Like [`Self::inner`].
     pub fn inner_mut(&mut self) -> &mut Self {
         match self {
-            Self::By { request, .. } | Self::WithData { request, .. } => request.inner_mut(),
+            Self::By { request, .. } | Self::WithOptions { request, .. } => request.inner_mut(),
             _ => self,
         }
     }
@@ -254,38 +255,36 @@ impl Request {
     /// Whether the request demotes or removes a node, and so must pass [the quorum rule](crate::membership::Departure).
     pub fn may_remove_voter(&self) -> bool {
         match self {
-            Self::By { request, .. } | Self::WithData { request, .. } => request.may_remove_voter(),
+            Self::By { request, .. } | Self::WithOptions { request, .. } => request.may_remove_voter(),
             Self::UpdateNode(update) => update.role == Some(Role::Worker),
             Self::RemoveNode { .. } | Self::Leave { .. } => true,
             _ => false,
         }
     }
-
-    /// What the request does with volume data that services would lose access to.
-    pub fn data_policy(&self) -> DataPolicy {
-        match self {
-            Self::By { request, .. } => request.data_policy(),
-            Self::WithData { policy, .. } => *policy,
-            Self::RemoveNode { force: true, .. } | Self::Leave { force: true, .. } => DataPolicy::Abandon,
-            _ => DataPolicy::Protect,
-        }
-    }
 }
 
-fn dispatch_request(state: &State, request: &Request, policy: DataPolicy, now: Timestamp) -> AdmissionResult {
+fn dispatch_request(
+    state: &State,
+    request: &Request,
+    options: RequestOptions,
+    now: Timestamp,
+) -> AdmissionResult {
     match request {
-        Request::WithData { request, .. } => dispatch_request(state, request, policy, now),
+        Request::WithOptions { request, .. } => dispatch_request(state, request, options, now),
         Request::ChangeVolume { name, action } => volume::apply_action(state, name, action, now),
         Request::ChangeBackup { volume, action, now } => backup::apply_action(state, volume, action, *now),
         Request::ChangeNamespace { name, action } => namespace::apply_action(state, name, action, now),
         Request::ChangeAlerts(action) => alerts::apply_action(state, action, now),
-        Request::ChangeSync { name, action } => sync::apply_action(state, name, action, now),
+        Request::ChangeSync { name, action } => sync::apply_action(state, name, action, options, now),
         Request::ChangeCronJob { name, action, now } => cron::apply_action(state, name, action, *now),
         Request::CreateService { spec, networks } => service::create(state, spec, networks, now),
         Request::UpdateService { service, version, spec, networks } => {
-            strategy::check_no_canary(&*find_service(state, service)?, spec)?;
-            autoscale::update(state, service, *version, spec, networks)
-                .map(|it| pending::update_pending_specs(state, it))
+            let old = find_service(state, service)?;
+            strategy::check_no_canary(&old, spec)?;
+            let update = autoscale::update(state, service, *version, spec, networks)?;
+            let (mut changes, response) = pending::update_pending_specs(state, update);
+            content::apply_rotations_to_run(state, &old, &mut changes);
+            Ok((pending::await_run(state, &old, changes, options, now)?, response))
         }
         Request::ScaleService { service, replicas } => {
             service::scale(state, service, *replicas).map(|it| pending::update_pending_specs(state, it))
@@ -293,7 +292,9 @@ fn dispatch_request(state: &State, request: &Request, policy: DataPolicy, now: T
         Request::SetAutoscale { service, version, policy } => {
             autoscale::set_policy(state, service, *version, policy.as_ref())
         }
-        Request::RollbackService { service, to } => pending::rollback(state, service, *to),
+        Request::RollbackService { service, version, to } => {
+            rollback::roll_back(state, service, *version, *to, options, now)
+        }
         Request::PauseUpdate { service, pause } => service::pause(state, service, *pause),
         Request::PromoteCanary { service } => strategy::promote(state, service, now),
         Request::EvictTask { service, task, respects_budget } => {
@@ -301,14 +302,14 @@ fn dispatch_request(state: &State, request: &Request, policy: DataPolicy, now: T
         }
         Request::Rebalance { services } => rebalance::admit(state, services, now),
         Request::By { author, request } => {
-            let (mut changes, response) = dispatch_request(state, request, policy, now)?;
+            let (mut changes, response) = dispatch_request(state, request, options, now)?;
             author::set_author(&mut changes, &author::sanitize_claimed_name(author));
             Ok((changes, response))
         }
         Request::RemoveService { service } => service::remove(state, service),
         Request::RemoveServiceWithin { service, stop_grace } => stop::remove(state, service, *stop_grace),
-        Request::ApplySet(set) => set::apply(state, set, policy, now),
-        Request::RollbackSet { owner, to } => set::rollback(state, owner, *to, now),
+        Request::ApplySet(set) => set::apply(state, set, options, now),
+        Request::RollbackSet { owner, to } => set::rollback(state, owner, *to, options, now),
         Request::RemoveSet { owner } => set::remove(state, owner, now),
         Request::Batch(_) => validate::invalid("a batch cannot be part of another request"),
         Request::WriteManifests { namespace, put, remove } => manifests::write(state, namespace, put, remove),
@@ -325,7 +326,10 @@ fn dispatch_request(state: &State, request: &Request, policy: DataPolicy, now: T
         Request::AddPayload(bytes) => content::add_payload(state, bytes, now),
         Request::CreateContent(spec) => content::create(state, spec, now),
         Request::UpdateContent { kind, content, version, labels, payload } => {
-            content::update(state, *kind, content, *version, labels.as_ref(), *payload)
+            let (mut changes, response) =
+                content::update(state, *kind, content, *version, labels.as_ref(), *payload)?;
+            content::mark_rotation(state, &mut changes);
+            Ok((changes, response))
         }
         Request::RemoveContent { kind, content } => content::remove(state, *kind, content),
         Request::UpdateNode(update) => node::update(state, update),

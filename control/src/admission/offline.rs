@@ -1,6 +1,6 @@
 //! Validates an apply set without a cluster, by admitting it to an empty one.
 
-use super::{ClusterInit, DataPolicy, Rejection, Request, RequestResult, admit, init, set};
+use super::{ClusterInit, Rejection, Request, RequestOptions, RequestResult, admit, init, set};
 use crate::backups::Destination;
 use crate::ids::PayloadId;
 use crate::level;
@@ -110,7 +110,7 @@ impl EmptyCluster {
                 backup.destinations.push("node:offline".into());
             }
         }
-        set::apply(&self.0, &set, DataPolicy::Protect, NOW).map(drop)
+        set::apply(&self.0, &set, RequestOptions::default(), NOW).map(drop)
     }
 
     fn submit(&mut self, request: &Request) -> Result<RequestResult, Rejection> {

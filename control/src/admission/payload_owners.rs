@@ -24,7 +24,7 @@ pub(super) fn check_uploaded_by_caller(
     let is_own =
         |id: PayloadId| state.payload(id).is_some_and(|payload| payload.uploader == uploader(caller));
     let owns_all_payloads = match request {
-        Request::By { request, .. } | Request::WithData { request, .. } => {
+        Request::By { request, .. } | Request::WithOptions { request, .. } => {
             return check_uploaded_by_caller(state, caller, request);
         }
         Request::CreateContent(spec) => is_own(spec.payload),

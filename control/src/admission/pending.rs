@@ -1,10 +1,10 @@
-//! [Pending specs](PendingSpec), which wait for dependencies: how they are activated, and how requests affect them.
+//! [Pending specs](PendingSpec), which wait for dependencies or for a run: how they are activated, and how requests
+//! affect them.
 
-use super::{
-    AdmissionResult, DataPolicy, Rejection, RequestResult, addresses, data_guard, find_service, service,
-};
-use crate::model::{PendingSpec, Service, ServiceSpec, dependency_order};
-use crate::orchestrator::was_rolled_back;
+use super::{DataPolicy, Rejection, RequestOptions, RequestResult, addresses, data_guard, service};
+use crate::history::judge;
+use crate::model::{PendingSpec, Reversal, Service, ServiceSpec, dependency_order};
+use crate::orchestrator::{one_shot, was_rolled_back};
 use crate::state::{Change, State};
 use crate::time::Timestamp;
 use std::collections::BTreeSet;
@@ -23,7 +23,8 @@ pub(crate) fn activate_pending_spec(
     addresses::check_static_addresses(state, &pending.spec)?;
     let (mut changes, _) = service::update_spec(state, service, pending.spec.clone())?;
     for change in &mut changes {
-        if let Change::UpdateService { author, .. } = change {
+        if let Change::UpdateService { author, reversal, .. } = change {
+            *reversal = pending.reversal;
             author.clone_from(&pending.author);
         }
     }
@@ -31,6 +32,7 @@ pub(crate) fn activate_pending_spec(
     changes.push(set_pending_change(service, &changes, None));
     let policy = if pending.abandons_data { DataPolicy::Abandon } else { DataPolicy::Protect };
     changes.extend(data_guard::apply_data_policy(state, &changes, policy, now)?);
+    changes.extend(judge::final_outcomes(state, &changes, now));
     Ok(changes)
 }
 
@@ -64,7 +66,12 @@ pub(super) fn update_pending_specs(
     if spec.mode != service.spec.mode {
         pending.spec.mode = spec.mode.clone();
     }
-    changes.push(set_pending_change(service, &changes, (normalized == service.spec).then_some(pending)));
+    let survives = normalized == service.spec;
+    changes.push(set_pending_change(service, &changes, survives.then_some(pending)));
+    // Its dependents must not take the current run for the one that they were deployed with.
+    if !survives && one_shot::is_one_shot(state, service) {
+        changes.extend(cancel_dependents(state, [service.spec.name.as_str()].into(), |_| true));
+    }
     (changes, response)
 }
 
@@ -92,15 +99,65 @@ pub(super) fn cancel_dependents<'a>(
     changes
 }
 
-/// Rolls a service back. If its latest change is still pending, the rollback only cancels that change.
-pub(super) fn rollback(state: &State, text: &str, to: Option<u64>) -> AdmissionResult {
-    let service = find_service(state, text)?;
-    if service.pending.is_none() {
-        return service::rollback(state, text, to);
+/// Makes the update at the start of `changes` wait if it would interrupt the run of a one-shot service.
+pub(super) fn await_run(
+    state: &State,
+    service: &Service,
+    mut changes: Vec<Change>,
+    options: RequestOptions,
+    now: Timestamp,
+) -> Result<Vec<Change>, Rejection> {
+    let Some(Change::UpdateService { spec, reversal, .. }) = changes.first() else { return Ok(changes) };
+    if !must_await_run(state, service, spec, options) {
+        return Ok(changes);
     }
-    let mut changes = if to.is_some() { service::rollback(state, text, to)?.0 } else { Vec::new() };
-    changes.push(set_pending_change(&service, &changes, None));
-    Ok((changes, RequestResult::Service(service.id)))
+    data_guard::apply_data_policy(state, &changes, options.data, now)?;
+
+    // A restart keeps the spec that was already waiting, which runs next anyway.
+    let kept = changes.iter().find_map(|change| match change {
+        Change::SetPending { service: id, pending, .. } if *id == service.id => pending.as_deref(),
+        _ => None,
+    });
+    let next = match kept {
+        Some(kept) => PendingSpec {
+            reversal: kept.reversal.map(|reversal| Reversal { skips_run: false, ..reversal }),
+            ..kept.clone()
+        },
+        None => new_pending_spec(state, ServiceSpec::clone(spec), *reversal, options),
+    };
+    changes.retain(|change| {
+        change.versioned_object() != Some(service.id.0) && !matches!(change, Change::ShortenStop { .. })
+    });
+    changes.insert(0, set_pending_change(service, &[], Some(next)));
+    Ok(changes)
+}
+
+/// Whether an update to `spec` has to wait for the run of a one-shot service.
+pub(super) fn must_await_run(
+    state: &State,
+    service: &Service,
+    spec: &ServiceSpec,
+    options: RequestOptions,
+) -> bool {
+    let stops_run = options.interrupts || spec.mode.replicas() == Some(0);
+    !stops_run && spec.task != service.spec.task && one_shot::is_running(state, service)
+}
+
+pub(super) fn new_pending_spec(
+    state: &State,
+    spec: ServiceSpec,
+    reversal: Option<Reversal>,
+    options: RequestOptions,
+) -> PendingSpec {
+    PendingSpec {
+        spec,
+        author: String::new(),
+        abandons_data: options.data == DataPolicy::Abandon,
+        rejection: String::new(),
+        version: 0,
+        reversal,
+        interrupts: options.interrupts && state.stores_history(),
+    }
 }
 
 /// Builds the change that sets or drops a pending spec. `earlier_changes` holds the changes that precede it in the proposal.

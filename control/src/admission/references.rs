@@ -118,6 +118,7 @@ pub(super) fn qualify_set(state: &State, set: &DeclaredSet) -> Result<DeclaredSe
     }
     set.keep = resolve_service_names(namespace, &set.keep)?;
     set.recreates = resolve_service_names(namespace, &set.recreates)?;
+    set.awaited = resolve_service_names(namespace, &set.awaited)?;
     set.cron_jobs = resolve_map_keys(namespace, "cron job", set.cron_jobs)?;
     set.autoscale = resolve_map_keys(namespace, "service", set.autoscale)?;
     set.backups = resolve_map_keys(namespace, "volume", set.backups)?;

@@ -12,7 +12,7 @@ use crate::model::{
     Endpoint, Meta, QualifiedName, Rollout, Service, ServiceSpec, Spelling, TaskSpec, UpdateState,
     UpdateStatus, sibling,
 };
-use crate::state::{Change, Rollback, State};
+use crate::state::{Change, State};
 use crate::support;
 use crate::time::Timestamp;
 use std::sync::Arc;
@@ -60,6 +60,8 @@ pub(super) fn create(
         pending: None,
         run_of: None,
         autoscale: None,
+        record: None,
+        skips_run: false,
     };
     Ok((vec![Change::CreateService(Box::new(service))], RequestResult::Service(id)))
 }
@@ -121,45 +123,6 @@ pub(super) fn remove(state: &State, text: &str) -> AdmissionResult {
     Ok((vec![change], RequestResult::Service(service.id)))
 }
 
-/// Rolls back to the previous spec, or to revision `to`.
-pub(super) fn rollback(state: &State, text: &str, to: Option<u64>) -> AdmissionResult {
-    let service = find_service(state, text)?;
-    let name = &service.spec.name;
-    if to.is_none() {
-        super::strategy::check_rollback(&service)?;
-    }
-    let target_revision = match to {
-        None => service.previous.last().ok_or_else(|| {
-            Rejection::FailedPrecondition(format!("service {name} does not have a previous spec"))
-        })?,
-        Some(to) => service.previous.iter().find(|revision| revision.number == to).ok_or_else(|| {
-            let available: Vec<_> =
-                service.previous.iter().map(|revision| revision.number.to_string()).collect();
-            let available = if available.is_empty() { "none".into() } else { available.join(", ") };
-            Rejection::NotFound(format!(
-                "service {name} has no earlier revision {to} (available: {available}; current: {})",
-                service.revision
-            ))
-        })?,
-    };
-    if let Some(network) = state.unusable_network(&target_revision.spec) {
-        let reason =
-            if state.network(network).is_some() { "is no longer shared" } else { "no longer exists" };
-        let number = target_revision.number;
-        return Err(Rejection::FailedPrecondition(format!(
-            "network {network}, which revision {number} of service {name} uses, {reason}"
-        )));
-    }
-    let (mut changes, response) = update_spec(state, &service, target_revision.spec.clone())?;
-    for change in &mut changes {
-        if let Change::UpdateService { rollback, .. } = change {
-            let message = format!("rollback to revision {} in progress", target_revision.number);
-            *rollback = Some(Rollback { message, failed_task: None, automatic: false });
-        }
-    }
-    Ok((changes, response))
-}
-
 pub(super) fn pause(state: &State, text: &str, pause: bool) -> AdmissionResult {
     let service = find_service(state, text)?;
     let (name, response) = (&service.spec.name, RequestResult::Service(service.id));
@@ -204,7 +167,8 @@ pub(super) fn update_spec(state: &State, service: &Service, spec: ServiceSpec) -
     let shorter_stop = stop::shorten_stop_grace(state, service, &spec);
     let (id, version, spec) = (service.id, service.meta.version, Box::new(spec));
     let (author, rollback) = (String::new(), None);
-    let update = Change::UpdateService { service: id, version, spec, endpoint, author, rollback };
+    let update =
+        Change::UpdateService { service: id, version, spec, endpoint, author, rollback, reversal: None };
     Ok(([update].into_iter().chain(shorter_stop).collect(), response))
 }
 

@@ -5,12 +5,12 @@ use super::{AdmissionResult, Rejection, RequestResult, VolumeAction, find_servic
 use crate::http::HttpSource;
 use crate::ids::ServiceId;
 use crate::model::{
-    CanaryConfig, CanaryPhase, DeclaredSet, EndpointMode, Mode, PortMode, RolloutStrategy, Service,
+    CanaryConfig, CanaryPhase, DeclaredSet, EndpointMode, Mode, PortMode, Reversal, RolloutStrategy, Service,
     ServiceSpec, Slot, SlotOrdering, UpdateOptions, UpdateOrder,
 };
 use crate::orchestrator::canary::{phase_change, promotion};
 use crate::orchestrator::desired_task_count;
-use crate::state::{Change, State};
+use crate::state::{Change, State, Transaction};
 use crate::time::Timestamp;
 use crate::volume_use::{self, VolumeIndex};
 use crate::{level, support, writers};
@@ -76,8 +76,12 @@ pub(super) fn check_updates(
     let mut added = Vec::new();
     for change in changes {
         let (id, spec, is_rollback) = match change {
-            Change::UpdateService { service, spec, rollback, .. } => (service, &**spec, rollback.is_some()),
-            Change::SetPending { service, pending: Some(pending), .. } => (service, &pending.spec, false),
+            Change::UpdateService { service, spec, rollback, reversal, .. } => {
+                (service, &**spec, Reversal::skips_strategy(*reversal, rollback.is_some()))
+            }
+            Change::SetPending { service, pending: Some(pending), .. } => {
+                (service, &pending.spec, Reversal::skips_strategy(pending.reversal, false))
+            }
             _ => continue,
         };
         let Some(service) = state.service(*id).filter(|it| spec.strategy.is_some() || it.stable().is_some())
@@ -120,20 +124,29 @@ pub(super) fn check_no_canary(service: &Service, spec: &ServiceSpec) -> Result<(
 /// Promotes each running canary that the apply set no longer declares, so that it continues as a normal rolling update.
 pub(super) fn end_undeclared_canaries(
     before: &State,
-    after: &State,
+    changes: &[Change],
     set: &DeclaredSet,
     now: Timestamp,
-) -> Vec<Change> {
+) -> Result<Vec<Change>, Rejection> {
     let is_declared = |service: &Service| service.spec.strategy.is_some_and(|it| it.canary.is_some());
-    let services = set.services.iter().filter_map(|it| after.service_by_name(&it.spec.name));
-    let undeclared =
-        services.filter(|it| !is_declared(it) && before.service(it.id).is_some_and(|old| is_declared(old)));
-    undeclared
-        .filter(|it| it.active_canary().is_some())
-        .filter_map(|it| {
-            phase_change(it, CanaryPhase::Promoted, "x-canary was removed; update in progress".into(), now)
-        })
-        .collect()
+    let existing = set.services.iter().filter_map(|declared| before.service_by_name(&declared.spec.name));
+    let had_canary: Vec<_> =
+        existing.filter(|service| is_declared(service)).map(|service| service.id).collect();
+    if had_canary.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut after = Transaction::new(before.clone(), before.applied_index() + 1, now);
+    changes
+        .iter()
+        .try_for_each(|change| after.apply(change))
+        .map_err(|stale| Rejection::Conflict(stale.to_string()))?;
+
+    let services = had_canary.into_iter().filter_map(|id| after.state.service(id));
+    let undeclared = services.filter(|service| !is_declared(service) && service.active_canary().is_some());
+    let message = "x-canary was removed; update in progress";
+    Ok(undeclared
+        .filter_map(|service| phase_change(service, CanaryPhase::Promoted, message.into(), now))
+        .collect())
 }
 
 pub(super) fn promote(state: &State, text: &str, now: Timestamp) -> AdmissionResult {
@@ -147,36 +160,6 @@ pub(super) fn promote(state: &State, text: &str, now: Timestamp) -> AdmissionRes
     match promotion(&service, now) {
         Some(change) => Ok((vec![change], RequestResult::Service(service.id))),
         None => reject(format!("service {name} has no canary to promote\nhelp: see `rswarm why {name}`")),
-    }
-}
-
-/// Checks that a rollback to the previous revision would end the service's canary, and would not deploy an earlier
-/// canary that was never promoted.
-pub(super) fn check_rollback(service: &Service) -> Result<(), Rejection> {
-    let changes_tasks = service.previous.last().is_some_and(|it| it.spec.task != service.spec.task);
-    let has_canaries = service.spec.strategy.is_some_and(|it| it.canary.is_some());
-    if has_canaries && changes_tasks && service.update_status.as_ref().is_some_and(|it| it.automatic) {
-        return reject(format!(
-            "service {0} was rolled back automatically, so its previous revision is the one that failed\nhelp: \
-             choose one of `rswarm service history {0}` with --to",
-            service.spec.name
-        ));
-    }
-    let canary = service.canary().filter(|_| changes_tasks || service.traffic_split().is_some());
-    // Use the last good revision, because the canary's stable revision is no longer recorded once the update has
-    // finished.
-    match canary.and(service.last_good_revision()).map(|it| it.number) {
-        Some(stable) if stable + 1 != service.revision => reject(format!(
-            "the previous revision of service {0} is not the stable revision of its canary\nhelp: \
-             `rswarm service rollback --to {stable} {0}` returns to the stable revision",
-            service.spec.name
-        )),
-        _ if changes_tasks && service.previous.last().is_some_and(|it| it.unpromoted) => reject(format!(
-            "the previous revision of service {0} is a canary that was never promoted\nhelp: choose one of \
-             `rswarm service history {0}` with --to",
-            service.spec.name
-        )),
-        _ => Ok(()),
     }
 }
 

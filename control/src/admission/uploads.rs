@@ -2,7 +2,7 @@
 //! volume.
 
 use super::{Request, find_release, find_service};
-use crate::model::{DeclaredSet, Mount, ServiceSpec, Upload};
+use crate::model::{DeclaredSet, Mount, OnConflict, ServiceSpec, Upload};
 use crate::state::State;
 use crate::uploads::{mounted_uploads, newest_upload, spec_uploads};
 use std::collections::BTreeSet;
@@ -27,25 +27,18 @@ pub(super) fn assign_uploads(state: &State, set: &DeclaredSet, spec: &mut Servic
     }
 }
 
-/// Prepares a spec for a rollback: its file uploads inherit the conflict policy of the deployment that is being undone.
-fn spec_for_rollback(state: &State, mut spec: ServiceSpec) -> ServiceSpec {
+/// Prepares a spec for a rollback. Its uploads keep the files that containers have changed, unless the deployment that
+/// is undone has overwritten such files too.
+pub(super) fn spec_for_rollback(state: &State, mut spec: ServiceSpec) -> ServiceSpec {
     for (volume, upload) in uploads_mut(&mut spec) {
         let undone = newest_upload(state, volume)
             .filter(|newest| !volume.is_empty() && newest.digest != upload.digest);
-        upload.on_conflict = undone.map_or(upload.on_conflict, |undone| undone.on_conflict);
+        upload.on_conflict = match undone.map(|undone| undone.on_conflict) {
+            Some(OnConflict::Reject) => OnConflict::Keep,
+            inherited => inherited.unwrap_or(upload.on_conflict),
+        };
     }
     spec
-}
-
-/// Makes an unattended rollback keep uploaded files that containers have modified, instead of failing with a conflict.
-pub(super) fn keep_container_files(state: &State, spec: &mut ServiceSpec) {
-    for (volume, upload) in uploads_mut(spec) {
-        let is_restored =
-            newest_upload(state, volume).is_some_and(|it| !volume.is_empty() && it.digest != upload.digest);
-        if is_restored && upload.on_conflict == crate::model::OnConflict::Reject {
-            upload.on_conflict = crate::model::OnConflict::Keep;
-        }
-    }
 }
 
 /// Prepares an apply set for a rollback: sets the conflict policies of its uploads, and keeps nested volume mounts that
@@ -108,7 +101,7 @@ pub fn new_uploads(state: &State, request: &Request) -> Vec<(String, Upload)> {
         new.map(|(volume, upload)| (volume.to_owned(), upload.clone())).collect()
     };
     match request {
-        Request::By { request, .. } | Request::WithData { request, .. } => new_uploads(state, request),
+        Request::By { request, .. } | Request::WithOptions { request, .. } => new_uploads(state, request),
         Request::CreateService { spec, .. } | Request::UpdateService { spec, .. } => {
             new_uploads_in_spec(spec)
         }
@@ -116,13 +109,12 @@ pub fn new_uploads(state: &State, request: &Request) -> Vec<(String, Upload)> {
         Request::RollbackSet { owner, to } => find_release(state, owner, *to)
             .map(|release| new_uploads_in_set(state, &rollback_set(state, release.set.clone())))
             .unwrap_or_default(),
-        Request::RollbackService { service, to } => {
-            let service = find_service(state, service).ok().and_then(|service| state.service(service.id));
-            let mut revisions = service.into_iter().flat_map(|service| &service.previous).rev();
-            let revision = revisions.find(|revision| to.is_none_or(|to| revision.number == to));
-            revision
-                .map(|revision| new_uploads_in_spec(&spec_for_rollback(state, revision.spec.clone())))
-                .unwrap_or_default()
+        Request::RollbackService { service, to, .. } => {
+            let Ok(service) = find_service(state, service) else { return Vec::new() };
+            let Ok(Some(target)) = super::rollback::requested_target(&service, *to) else {
+                return Vec::new();
+            };
+            new_uploads_in_spec(&spec_for_rollback(state, target.entry.spec.clone()))
         }
         _ => Vec::new(),
     }
@@ -195,6 +187,7 @@ mod tests {
 
         for digit in ["2", "3"] {
             deploy(&mut testbed, &["web"], digit);
+            testbed.roll_out();
         }
         testbed.update(with_task(worker.spec.clone(), |task| task.force += 1));
         assert_eq!(superseded_volumes(&testbed.state, &task), BTreeSet::from(["code".to_owned()]));

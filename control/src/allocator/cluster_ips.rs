@@ -130,6 +130,7 @@ impl ClusterIp<'_> {
             endpoint,
             author: service.author.clone(),
             rollback: None,
+            reversal: None,
         }
     }
 }

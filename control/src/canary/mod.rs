@@ -75,7 +75,7 @@ fn decide(state: &State, reports: &LoadReports, service: &Service, now: Timestam
     };
     let (ready, desired) = ready_count(state, service, canary);
     let reason = match evidence.as_ref().map(Evidence::verdict) {
-        Some(Verdict::Failed(reason)) => return rollback(service, &with_statistics(reason), None),
+        Some(Verdict::Failed(reason)) => return rollback(state, service, &with_statistics(reason), None),
         _ if now < due_at(state, service, canary)? => return None,
         Some(Verdict::Inconclusive(reason)) => reason,
         _ if ready < desired || ready == 0 => format!("{ready} of its {desired} tasks are ready"),

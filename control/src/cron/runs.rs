@@ -102,6 +102,7 @@ fn set_spec(service: &Service, spec: ServiceSpec) -> Change {
         endpoint: service.endpoint.clone(),
         author: service.author.clone(),
         rollback: None,
+        reversal: None,
     }
 }
 

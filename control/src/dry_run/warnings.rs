@@ -1,7 +1,9 @@
 //! The warnings that would come with the response to a request.
 
 use super::simulation::Simulation;
-use crate::admission::{Request, admit, find_release, find_service, rollback_warnings, stack_warnings};
+use crate::admission::{
+    Request, admit, find_release, find_service, rollback_warnings, service_rollback_warnings, stack_warnings,
+};
 use crate::model::{Availability, Task};
 use crate::orchestrator::is_blocked_by_disruption_budget;
 use crate::state::{Proposal, State};
@@ -63,17 +65,17 @@ fn drain_warnings(before: &State, requested: &State, now: Timestamp) -> Vec<Stri
 
 fn deployment_warnings(before: &State, requested: &State, request: &Request) -> Vec<String> {
     let (set, mut warnings) = match request {
-        Request::By { request, .. } | Request::WithData { request, .. } => {
+        Request::By { request, .. } | Request::WithOptions { request, .. } => {
             return deployment_warnings(before, requested, request);
         }
         Request::ApplySet(set) => (set, stack_warnings(requested, set)),
         Request::RollbackSet { owner, to } => {
             let Ok(release) = find_release(before, owner, *to) else { return Vec::new() };
-            (&release.set, rollback_warnings(before, requested, &release.set))
+            (&release.set, rollback_warnings(before, requested, owner, *to))
         }
-        Request::RollbackService { service, .. } => {
+        Request::RollbackService { service, to, .. } => {
             let Ok(service) = find_service(requested, service) else { return Vec::new() };
-            return switch_warnings(before, None, service.desired_spec());
+            return service_rollback_warnings(before, &service, *to);
         }
         _ => return Vec::new(),
     };

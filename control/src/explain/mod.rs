@@ -15,10 +15,11 @@ mod task;
 pub use crate::lookup::ObjectRef;
 pub use sync::explain_sync;
 
+use crate::access::{Action, Caller, mask_probe_output};
 use crate::control_loop;
 use crate::ids::{NodeId, ServiceId};
 use crate::liveness::{self, Heartbeats};
-use crate::model::CronJob;
+use crate::model::{CronJob, namespace_of};
 use crate::plan::{RecordedWait, WaitReason, WaitSubject};
 use crate::problems::{Subject, route_problems};
 use crate::route_status::ParsedCertificate;
@@ -130,6 +131,28 @@ pub fn explain_in_view(
     let ObjectRef::Node(node) = object else { return explain(state, heartbeats, now, object) };
     let pending_waits = control_loop::pending_waits(state, heartbeats, now);
     Some(Explainer { state: view, heartbeats, now, pending_waits }.explain_node(view.node(node)?, state))
+}
+
+/// Masks the output of health checks in an explanation, which is built from the whole state.
+pub fn mask_explanation(explanation: &mut Explanation, caller: &Caller) {
+    let Explanation {
+        id: _,
+        name,
+        summary,
+        facts,
+        waits,
+        node_rejections: _,
+        closest_node: _,
+        placement: _,
+        history,
+    } = explanation;
+    if caller.can(Action::ReadEnvironment, namespace_of(name)) {
+        return;
+    }
+    let facts = facts.iter_mut().map(|(_, fact)| fact);
+    let waits = waits.iter_mut().map(|wait| &mut wait.condition);
+    let history = history.iter_mut().flat_map(|entry| [&mut entry.event, &mut entry.reason]);
+    facts.chain(waits).chain(history).chain([summary]).for_each(mask_probe_output);
 }
 
 /// Like [`explain`], for a cron job.

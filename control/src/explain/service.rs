@@ -15,10 +15,13 @@ impl Explainer<'_> {
         let mut explanation = Explanation { id, name, ..Explanation::default() };
         if let Some(progress) = convergence::service_progress(self.state, service.id) {
             let (running, replicas, current) = (progress.running, progress.replicas, progress.up_to_date);
-            let paused_nodes = crate::service_warnings::paused_nodes_warning(self.state, service.id);
+            let paused_nodes = convergence::paused_nodes_warning(self.state, service.id);
             explanation.summary = match convergence::blocked_reason(self.state, service) {
                 Some(held) if service.held => held,
                 Some(held) => format!("is running {running}/{replicas} tasks, and its update {held}"),
+                None if service.skips_run => {
+                    "has completed before, so its rollback did not run it again".into()
+                }
                 None if progress.is_settled() && running == 0 && progress.completed > 0 => {
                     "has completed".into()
                 }

@@ -80,7 +80,8 @@ classify! {
     }
     DeclaredSet {
         checked: autoscale contents services backups;
-        harmless: owner origin networks prune compose keep ignores_dependencies recreates cron_jobs source edited_release;
+        harmless: owner origin networks prune compose keep ignores_dependencies recreates cron_jobs source edited_release
+            awaited;
     }
     DeclaredService { checked: spec; harmless: fields networks; }
     Joined { checked: ; harmless: network aliases address; }

@@ -1,7 +1,7 @@
 //! Secrets, configs and registry credentials, collectively called contents. Each is a name with versioned data.
 //!
 //! The data is stored in separate payloads, which are added to the log first and then referenced. A task's spec pins
-//! the version of each of its files, so a new version is an ordinary update, and a rollback restores the earlier one.
+//! the version of each of its files, so a new version is an ordinary update.
 
 use super::{Declaration, Labels, Meta, local_name};
 use crate::ids::{ContentId, PayloadId};
@@ -93,6 +93,8 @@ declare! {
         pub created_at: Timestamp [wire created_at_ms] [json always "CreatedAt"],
         /// Whether the canary that tried this version was rolled back.
         pub rejected: bool [level 7] [json "Rejected"],
+        /// Whether `secret update` or `config update` has set the data, and not a deployment.
+        pub rotated: bool [level 8] [json elsewhere],
     }
 }
 

@@ -120,6 +120,8 @@ impl CronJob {
             declaration: self.declaration.clone(),
             held: false,
             autoscale: None,
+            record: None,
+            skips_run: false,
             pins_host_paths: true,
             rollout: Rollout::default(),
             pending: None,

@@ -39,6 +39,11 @@ declare! {
 }
 
 impl Declaration {
+    /// Whether an object with this declaration waits for its removal.
+    pub(crate) fn is_abandoned(declaration: Option<&Self>) -> bool {
+        declaration.is_some_and(|declaration| declaration.abandoned)
+    }
+
     /// Whether the object belongs to `owner`, and that owner's apply set still declares it.
     pub fn is_owned_by(&self, owner: &str) -> bool {
         self.owner == owner && !self.abandoned

@@ -3,6 +3,10 @@
 //!
 //! Codes are derived when they are read, never stored, so that managers of both versions keep identical state.
 
+mod history;
+
+pub(crate) use history::{current_outcome, last_settled_revision, released_version, revision_records};
+
 use crate::model::{PendingReason, TaskReason};
 
 /// The beginning of a node's warning that its daemon has panicked. Older managers match on it.

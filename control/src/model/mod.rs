@@ -20,6 +20,7 @@ mod dependency;
 mod endpoint;
 mod generic;
 mod health;
+pub(crate) mod history;
 mod http;
 mod identity;
 mod image_volumes;
@@ -89,6 +90,7 @@ pub use generic::{
     format_generic_resources, parse_node_resources,
 };
 pub use health::{GrpcProbe, Health, HealthCheck, HealthSpec, HealthTest, HttpProbe, Probe, Readiness};
+pub use history::{Reversal, RevisionCause, RevisionOutcome, RevisionRecord};
 pub use http::{
     EXPOSE_LABEL, HttpReference, HttpRoute, HttpSettings, InternalCa, ParseHttpRouteError, auth_host,
 };
@@ -150,6 +152,7 @@ macro_rules! each_declared {
             Transition Ulimit UpdateConfig UpdateOrder UpdateState UpdateStatus Userns VolumeSpec
             OnConflict Upload PendingSpec ReleaseOutcome Rollout HttpSettings InternalCa Spelling
             ComposeProject CopyLocation MoveStage StaleCopy Volume VolumeCopy VolumeKind VolumeMove VolumeOrigin
+            Reversal RevisionCause RevisionOutcome RevisionRecord
             DiskCounter VolumeReport VolumeScope VolumeState PendingReason TaskReason
             Canary CanaryConfig CanaryPhase RolloutStrategy SkewLimit SlotOrdering StableRevision UpdateOptions
             Schedule CronJob CronRun CronRunState CronSpec Overlap

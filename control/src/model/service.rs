@@ -57,6 +57,10 @@ declare! {
         pub run_of: Option<String> [level 7],
         /// The autoscaling policy, and the replica count that overrides the spec's.
         pub autoscale: Option<Box<super::Autoscale>> [level 7],
+        /// The record of the current revision. Read it with [`Service::current_record`].
+        pub record: Option<super::RevisionRecord> [level 8],
+        /// Whether a rollback has restored this one-shot service as already completed, so that it gets no tasks.
+        pub skips_run: bool [level 8],
     }
 }
 
@@ -80,11 +84,6 @@ declare! {
 }
 
 impl Service {
-    /// The revision that a rollback through Docker's API or a plan names. With a canary, admission chooses.
-    pub fn previous_revision_number(&self) -> Option<u64> {
-        self.previous.last().filter(|_| self.canary().is_none()).map(|revision| revision.number)
-    }
-
     /// Whether this is a cron job's run that is only kept for its logs.
     pub fn is_finished_run(&self) -> bool {
         self.run_of.is_some() && self.expired_at.is_some()
@@ -109,29 +108,6 @@ impl Service {
     /// Whether a task that exits with 0 counts as completed, even though the service is not a job.
     pub fn may_complete(&self) -> bool {
         !self.spec.mode.is_job() && self.spec.task.restart.condition != RestartCondition::Any
-    }
-
-    /// The earliest retained revision that has this version of the task spec.
-    pub fn revision_for_version(&self, spec_version: u64) -> Option<u64> {
-        // The revisions after the stable revision may have been pruned, in which case counting back through the history
-        // would not find it.
-        if let Some(stable) = self.stable().filter(|it| it.spec_version == spec_version)
-            && stable.revision + 1 != self.revision
-            && self.earlier_revision(stable.revision + 1).is_none()
-        {
-            return Some(stable.revision);
-        }
-        let (mut version, mut first, mut task) = (self.spec_version, self.revision, &self.spec.task);
-        for previous in self.previous.iter().rev() {
-            if previous.spec.task != *task {
-                if version == spec_version {
-                    break;
-                }
-                version = version.saturating_sub(1);
-            }
-            (first, task) = (previous.number, &previous.spec.task);
-        }
-        (version == spec_version).then_some(first)
     }
 
     /// Why a task is being moved to a better node, if it is.
@@ -174,14 +150,6 @@ impl Service {
     pub fn is_settled(&self) -> bool {
         self.update_status.as_ref().is_none_or(|status| status.state.is_complete())
     }
-
-    /// The spec to which a failed update returns: the last one that was rolled out completely.
-    pub fn last_good_revision(&self) -> Option<&Revision> {
-        let other = |revision: &&Revision| revision.spec.task != self.spec.task;
-        let last_settled = self.previous.iter().rev().filter(other).find(|revision| revision.settled);
-        let stable = self.canary().and(self.stable_revision()).filter(other);
-        stable.or(last_settled).or_else(|| self.previous.iter().rev().find(other))
-    }
 }
 
 declare! {
@@ -200,6 +168,8 @@ declare! {
         pub settled: bool,
         /// Whether the spec was still a canary when it was replaced.
         pub unpromoted: bool [level 7],
+        /// The revision's cause and outcome. Read it with [`Service::records`].
+        pub record: Option<super::RevisionRecord> [level 8],
         /// The spec.
         pub spec: ServiceSpec,
     }
@@ -386,7 +356,7 @@ mod tests {
         testbed.update(other);
         testbed.scale("web", 3);
         let service = testbed.state.service(id).expect("a service");
-        let revisions = [1, 2, 3].map(|version| service.revision_for_version(version));
+        let revisions = [1, 2, 3].map(|version| service.first_revision_of(version));
         assert_eq!((service.revision, revisions), (4, [Some(1), Some(3), None]));
     }
 }

@@ -42,6 +42,8 @@ declare! {
         /// When `source` was edited: the number of the release that the edit is based on, which must still be the
         /// latest. 0 means no release.
         pub edited_release: Option<u64> [level 7],
+        /// The services whose completion only services that the set omits wait for, as after `up migrate`.
+        pub awaited: BTreeSet<String> [level 8],
     }
 }
 
@@ -172,12 +174,25 @@ declare! {
         pub adopted_contents: Vec<ContentSpec> [level 7],
         /// The manual updates of secrets and configs that this release overwrote or pruned.
         pub overwritten_contents: Vec<ContentSpec> [level 7],
+        /// The [version](super::RevisionRecord::version) of each service. Those that the release does not inherit are
+        /// copied from the state when it is added.
+        pub versions: BTreeMap<String, u64> [level 8],
+        /// The services whose versions a rollback has withdrawn, and with them this release.
+        pub withdrawn_services: BTreeSet<String> [level 8],
     }
 }
 
 impl Release {
     /// Maximum number of releases that are kept for each owner.
     pub const KEPT_MAX: usize = 10;
+
+    /// The version that a service has in this release.
+    pub(crate) fn version_of(&self, service: &super::Service) -> Option<u64> {
+        if self.versions.is_empty() {
+            return super::legacy::released_version(self, service);
+        }
+        self.versions.get(&service.spec.name).copied()
+    }
 
     /// The payloads that a rollback to or from this release needs.
     pub fn payload_ids(&self) -> impl Iterator<Item = PayloadId> {

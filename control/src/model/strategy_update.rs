@@ -60,7 +60,13 @@ impl Service {
     fn returns_to_stable(&self) -> bool {
         let last_settled = self.previous.iter().rfind(|revision| revision.settled);
         let restores_last_settled = last_settled.is_some_and(|revision| revision.spec.task == self.spec.task);
-        self.stable().is_none() && (restores_last_settled || self.has_rejected_canary())
+        self.stable().is_none() && (restores_last_settled || self.has_returned())
+    }
+
+    /// Whether the latest change of the tasks was a rollback.
+    pub(crate) fn has_returned(&self) -> bool {
+        let first = self.records().into_iter().find(|record| record.spec_version == self.spec_version);
+        first.is_some_and(|record| record.cause.is_rollback()) || self.has_rejected_canary()
     }
 
     /// Whether the latest change of the tasks has ended a canary by returning to the stable revision.
@@ -73,7 +79,17 @@ impl Service {
     }
 
     fn last_good_stable(&self) -> Option<StableRevision> {
-        let revision = self.last_good_revision()?.number;
+        let has_failed = self.update_status.as_ref().is_some_and(|status| status.state.is_paused());
+        let last_settled = || super::legacy::last_settled_revision(self);
+        let revision = match self.record {
+            Some(_) => crate::model::history::fallback_revision(self)
+                .or_else(|| last_settled().filter(|_| has_failed))?,
+            None => last_settled()?,
+        };
+        if let Some(record) = revision.record {
+            return Some(StableRevision { revision: revision.number, spec_version: record.spec_version });
+        }
+        let revision = revision.number;
         let since = || self.previous.iter().filter(move |it| it.number >= revision).map(|it| &it.spec.task);
         let successors = since().skip(1).chain([&self.spec.task]);
         let changes = since().zip(successors).filter(|(before, after)| before != after).count();

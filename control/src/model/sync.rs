@@ -68,7 +68,7 @@ declare! {
         pub prune: bool,
         /// The time between polls.
         pub interval: Duration [wire interval_ns],
-        /// How long a deployment may take, excluding canaries.
+        /// How long a deployment may take, excluding canaries and the runs of one-shot services.
         pub deadline: Duration [wire deadline_ns],
         /// How long a manual change (drift) is kept before the sync reverts it.
         pub drift_grace: Duration [wire drift_grace_ns],
@@ -151,6 +151,8 @@ declare! {
         pub replaced_by: BTreeSet<String>,
         /// For a stack whose files have dropped services: the directories of the stacks that they may have moved to.
         pub prune_after: BTreeSet<String> [level 8],
+        /// The release that a user has rolled back, and that commits with the same files leave undeployed; 0 for none.
+        pub held_release: u64 [level 8],
     }
 }
 
@@ -158,12 +160,14 @@ declare! {
     /// The time that a deployment has left.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub struct SyncDeadline [level 7] [wire SyncDeadline] {
-        /// When the countdown started or resumed; `None` while it is paused for a canary.
+        /// When the countdown started or resumed; `None` while it is paused.
         pub since: Option<Timestamp> [wire since_ms],
         /// The time that was left when the countdown last started or paused.
         pub remaining: Duration [wire remaining_ns],
         /// Whether only a user can end the wait, by promoting a canary or rolling it back.
         pub needs_decision: bool,
+        /// Whether the countdown is paused for a one-shot service, and not for a canary.
+        pub awaits_run: bool [level 8],
     }
 }
 
@@ -180,7 +184,7 @@ declare! {
         Synced = "synced",
         /// The files are invalid, or the release has failed.
         Failed = "failed",
-        /// A user has restored an earlier release, which stays until the next commit.
+        /// A user has restored an earlier release, which stays until a commit changes the stack.
         Held = "held",
     }
 }
@@ -253,6 +257,11 @@ impl SyncSpec {
     /// The origin recorded in the releases that are deployed from `commit`: `URL#COMMIT`.
     pub fn origin(&self, commit: &str) -> String {
         format!("{}#{commit}", self.url)
+    }
+
+    /// The commit that a release was deployed from, or `manual` for a user's release.
+    pub(crate) fn commit_of<'a>(&self, release: &'a super::Release) -> &'a str {
+        release.set.origin.strip_prefix(&self.origin("")).unwrap_or("manual")
     }
 
     /// The last part of the URL, without `.git`.

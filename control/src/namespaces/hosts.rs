@@ -158,7 +158,8 @@ fn captures_requests_of(namespace: &Namespace, claim: &HostClaim, other: &HostCl
 /// take effect without a new request.
 fn route_claims(state: &State, selects: &dyn Fn(&str) -> bool) -> BTreeSet<HostClaim> {
     let specs = state.services().flat_map(|service| {
-        let rollback = if service.is_settled() { None } else { service.last_good_revision() };
+        let rollback =
+            if service.is_settled() { None } else { crate::model::history::fallback_revision(service) };
         [Some(&service.spec), service.pending.as_ref().map(|it| &it.spec), rollback.map(|it| &it.spec)]
     });
     let specs = specs.flatten().chain(state.cron_jobs().map(|it| &it.job));

@@ -5,7 +5,10 @@ use super::restart::{self, RestartDecision};
 use super::slots::{Slots, may_stay_on_node, preferred_task};
 use super::update::{self, AUTO_ROLLBACK_AUTHOR, exit_reason, format_seconds};
 use crate::ids::TaskId;
-use crate::model::{Canary, CanaryPhase, Desired, Observed, Service, ServiceSpec, Slot, Task, UpdateState};
+use crate::model::history::{self, Selector};
+use crate::model::{
+    Canary, CanaryPhase, Desired, Observed, Reversal, Service, ServiceSpec, Slot, Task, UpdateState,
+};
 use crate::plan::{OccupiedSlots, PlanBuilder, WaitReason, WaitSubject};
 use crate::state::{Change, Rollback, State};
 use crate::time::Timestamp;
@@ -48,19 +51,23 @@ pub(crate) fn promotion(service: &Service, now: Timestamp) -> Option<Change> {
 
 /// The change that returns to the stable revision. It keeps the endpoint, so it needs no address or port and cannot
 /// fail, and it keeps a replica count that was set during the canary.
-pub(crate) fn rollback(service: &Service, reason: &str, failed_task: Option<TaskId>) -> Option<Change> {
-    let stable = service.stable_revision()?;
-    let mut spec = ServiceSpec { endpoint: service.spec.endpoint.clone(), ..stable.spec.clone() };
-    let first = service.earlier_revision(stable.number + 1);
-    if service.revision > stable.number + 1 && first.is_none_or(|it| it.spec.mode != service.spec.mode) {
-        spec.mode = service.spec.mode.clone();
-    }
+pub(crate) fn rollback(
+    state: &State,
+    service: &Service,
+    reason: &str,
+    failed_task: Option<TaskId>,
+) -> Option<Change> {
+    let stable = history::revision_target(service, Selector::Default).ok()?;
+    let mut spec = ServiceSpec { endpoint: service.spec.endpoint.clone(), ..stable.entry.spec.clone() };
+    history::keep_later_scaling(service, stable.entry, &mut spec);
+    let reversal = Reversal { version: stable.version, uses_strategy: false, skips_run: false };
     Some(Change::UpdateService {
         service: service.id,
         version: service.meta.version,
         spec: Box::new(spec),
         endpoint: service.endpoint.clone(),
         author: AUTO_ROLLBACK_AUTHOR.into(),
+        reversal: state.stores_history().then_some(reversal),
         rollback: Some(Rollback {
             message: format!("canary rolled back: {reason}"),
             failed_task,
@@ -134,6 +141,7 @@ fn next_phase(builder: &mut PlanBuilder, service: &Service, canary: Canary, slot
     if let Some(task) = tasks().find(|task| has_failed(task)) {
         let why = if task.is_kept_unhealthy() { task.status_text() } else { exit_reason(task) };
         return rollback(
+            builder.state(),
             service,
             &format!("task {} ({}) failed: {why}", task.name(), task.id),
             Some(task.id),
@@ -161,7 +169,7 @@ fn next_phase(builder: &mut PlanBuilder, service: &Service, canary: Canary, slot
     let detail = waiting.map(|task| format!("; task {} waits: {}", task.name(), task.status_text()));
     let reason =
         format!("it was not ready within {}{}", format_seconds(deadline), detail.unwrap_or_default());
-    rollback(service, &reason, waiting.map(|task| task.id))
+    rollback(builder.state(), service, &reason, waiting.map(|task| task.id))
 }
 
 fn has_failed(task: &Task) -> bool {

@@ -2,9 +2,9 @@
 //! a deployment changes an existing service, the new spec stays [pending](Service::pending) until then. The end of
 //! either wait is recorded in the log, so restarts, node failures and leader changes never make a service wait again.
 
-use super::global;
 use super::slots::{has_finished, open_slots};
 use super::update::is_current_or_unreplaceable;
+use super::{global, one_shot};
 use crate::ids::ServiceId;
 use crate::model::{Condition, FailureAction, NodeStatus, Observed, Service, ServiceSpec, Task};
 use crate::plan::PlanBuilder;
@@ -34,7 +34,9 @@ pub(crate) fn describe_unmet_dependencies(state: &State, service: &Service) -> V
         Condition::Healthy => format!("{name} to be healthy"),
         Condition::Completed => format!("{name} to complete"),
     };
-    unmet_dependencies(state, service).map(describe).collect()
+    let own_run = one_shot::blocks_pending_spec(state, service)
+        .then(|| format!("the current run of {} to finish", service.spec.name));
+    unmet_dependencies(state, service).map(describe).chain(own_run).collect()
 }
 
 /// The services that `service` is waiting for, directly or transitively, each with the awaited condition.
@@ -176,6 +178,9 @@ fn meets_condition(state: &State, service: &Service, condition: Condition, count
     let may_change = service.pending.is_some() || may_be_undone;
     if service.active_canary().is_some() || may_change && counted == CountedTasks::Latest {
         return false;
+    }
+    if service.skips_run {
+        return true;
     }
     let slots = open_slots(state, service.id);
     let (satisfied, unsatisfied): (Vec<_>, Vec<_>) =

@@ -85,6 +85,9 @@ pub(crate) fn is_done(tasks: &[Arc<Task>]) -> bool {
 }
 
 pub(crate) fn completed_slot_count(state: &State, service: &Service) -> u32 {
+    if service.skips_run {
+        return service.spec.mode.replicas().unwrap_or_else(|| global::eligible_node_count(state, service));
+    }
     let completed = state
         .tasks_of(service.id)
         .filter(|task| task.observed == Observed::Completed && task.spec_version == service.spec_version)

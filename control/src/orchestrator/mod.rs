@@ -7,6 +7,7 @@ mod fallback;
 mod global;
 mod job;
 mod loss;
+pub(crate) mod one_shot;
 mod ordered;
 mod pass_budget;
 mod replicated;
@@ -34,21 +35,30 @@ pub(crate) use update::{
 };
 
 use crate::ids::ServiceId;
-use crate::model::Mode;
+use crate::model::{Mode, Service};
 use crate::plan::PlanBuilder;
+use crate::rejection::Rejection;
+use crate::state::{Change, Rollback, State};
+use crate::time::Timestamp;
 
-pub(crate) fn reconcile(builder: &mut PlanBuilder, id: ServiceId) {
+/// Admits the rollback of a failed update, which is a request like a user's.
+pub(crate) type AdmitRollback = fn(&State, &Service, Rollback, Timestamp) -> Result<Vec<Change>, Rejection>;
+
+pub(crate) fn reconcile(builder: &mut PlanBuilder, id: ServiceId, admit_rollback: AdmitRollback) {
     // Loop, because a failed update changes the service (pause or rollback), and the rollback can fail in turn.
     for _ in 0..3 {
         let Some(service) = builder.state().service(id).cloned() else { return };
         if service.held {
             return;
         }
+        if service.skips_run {
+            return update::skip_run(builder, &service);
+        }
         let should_continue = match service.effective_mode() {
             Mode::Replicated { replicas } => {
                 // Scaling down removes failed tasks first, and with them the evidence against an update.
                 let scales_down = builder.slots(id).len() > replicas as usize;
-                if scales_down && update::stop_if_tasks_failed(builder, &service) {
+                if scales_down && update::stop_if_tasks_failed(builder, &service, admit_rollback) {
                     continue;
                 }
                 match service.ordering() {
@@ -77,7 +87,7 @@ pub(crate) fn reconcile(builder: &mut PlanBuilder, id: ServiceId) {
         }
         slots::stop_duplicate_tasks(builder, &service);
         slots::reconcile_slots(builder, &service);
-        if service.spec.mode.is_job() || !update::advance_update(builder, id) {
+        if service.spec.mode.is_job() || !update::advance_update(builder, id, admit_rollback) {
             break;
         }
     }

@@ -26,7 +26,11 @@ pub(super) fn stalled_slots(builder: &mut PlanBuilder, service: &Service, slots:
         // No update is in progress, so none of the unschedulable slots is blamed on a new spec.
         return waiting.into_iter().map(|(slot, _)| slot).collect();
     }
-    let Some(last_good) = service.last_good_revision().filter(|_| !waiting.is_empty()) else {
+    if waiting.is_empty() {
+        return BTreeSet::new();
+    }
+    let replaced = || service.previous.iter().rfind(|revision| revision.spec.task != service.spec.task);
+    let Some(last_good) = crate::model::history::fallback_revision(service).or_else(replaced) else {
         return BTreeSet::new();
     };
     let ports = last_good.spec.endpoint.ports.iter().filter(|port| port.mode == PortMode::Host);

@@ -13,7 +13,7 @@ use super::fallback::Fallback;
 use super::restart::{self, RestartDecision};
 use super::slots::{Slots, inherit_restart_counters, retained_revision};
 use super::stall::stalled_slots;
-use super::{data, global, ordered};
+use super::{AdmitRollback, data, global, ordered};
 use crate::ids::ServiceId;
 use crate::model::{
     Availability, FailureAction, Node, Observed, OnNodeLoss, Service, Slot, Task, TaskSpec, UpdateOrder,
@@ -29,7 +29,11 @@ use std::sync::Arc;
 
 /// Takes the next step of an update. Returns whether it has changed the service itself, so that all slots
 /// must be examined again.
-pub(super) fn advance_update(builder: &mut PlanBuilder, id: ServiceId) -> bool {
+pub(super) fn advance_update(
+    builder: &mut PlanBuilder,
+    id: ServiceId,
+    admit_rollback: AdmitRollback,
+) -> bool {
     let Some(service) = builder.state().service(id).cloned() else { return false };
     update_in_place(builder, &service);
     let unsettled = builder.unsettled_slots(&service);
@@ -38,7 +42,7 @@ pub(super) fn advance_update(builder: &mut PlanBuilder, id: ServiceId) -> bool {
     if let Some(status) = &status
         && let Some(problem) = detect_failure(builder, &service, status, &unsettled, &stalled)
     {
-        pause_or_roll_back(builder, &service, status.clone(), problem);
+        pause_or_roll_back(builder, &service, status.clone(), problem, admit_rollback);
         return true;
     }
     let busy: Vec<Slot> = unsettled
@@ -145,13 +149,30 @@ pub(super) fn advance_update(builder: &mut PlanBuilder, id: ServiceId) -> bool {
     false
 }
 
+/// Ends the update of a one-shot service that was restored as completed. The tasks of its last run stay for their logs.
+pub(super) fn skip_run(builder: &mut PlanBuilder, service: &Service) {
+    let slots = builder.slots(service.id);
+    for task in
+        slots.values().flatten().filter(|task| task.is_wanted() && task.observed != Observed::Completed)
+    {
+        builder.set_desired_state(task.id, crate::model::Desired::Shutdown);
+    }
+    if let Some(status) = service.update_status.clone().filter(|_| is_updating(service)) {
+        complete_update(builder, service, status, &Slots::new(), &BTreeSet::new());
+    }
+}
+
 /// Pauses or rolls back a rolling update if too many of its tasks have failed. Returns whether it did.
-pub(super) fn stop_if_tasks_failed(builder: &mut PlanBuilder, service: &Service) -> bool {
+pub(super) fn stop_if_tasks_failed(
+    builder: &mut PlanBuilder,
+    service: &Service,
+    admit_rollback: AdmitRollback,
+) -> bool {
     let is_rolling = is_updating(service) && service.traffic_split().is_none();
     let Some(status) = service.update_status.as_ref().filter(|_| is_rolling) else { return false };
     let slots = builder.slots(service.id);
     let Some(failure) = task_failure(builder.state(), service, status, &slots) else { return false };
-    pause_or_roll_back(builder, service, status.clone(), failure);
+    pause_or_roll_back(builder, service, status.clone(), failure, admit_rollback);
     true
 }
 

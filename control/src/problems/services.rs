@@ -18,7 +18,8 @@ const TASK_CREATION_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) fn all_service_problems(state: &State, now: Timestamp) -> Vec<Problem> {
     let inspector = SlotInspector::new(state, now);
     // Skip the services that verify backups: their failures are reported under the backup policy.
-    let services = state.services().filter(|service| !is_verification(&service.spec.name));
+    let services =
+        state.services().filter(|service| !is_verification(&service.spec.name) && !service.skips_run);
     services.flat_map(|service| service_problems(&inspector, service)).collect()
 }
 

@@ -2,6 +2,7 @@
 
 use super::{Kind, Problem, Severity, Subject};
 use crate::model::{Canary, CanaryPhase, Service, UpdateState};
+use crate::orchestrator::one_shot;
 use crate::state::State;
 use crate::time::Timestamp;
 use crate::{convergence, rollout};
@@ -14,9 +15,11 @@ pub(super) fn update_problem(state: &State, service: &Service, now: Timestamp) -
     let blocked = service.pending.as_ref().and_then(|_| rollout::dependency_failure(state, service, now));
     let blocked = blocked
         .map(|reason| (Kind::UpdatePaused, service.rollout.at, format!("update not started: {reason}")));
-    let (kind, since, text) = (blocked.or_else(|| outdated_payload_problem(state, service)))
-        .or_else(|| classify_update(state, service, now))
-        .or_else(|| rejected_payload_problem(state, service))?;
+    let (kind, since, text) = (blocked
+        .or_else(|| awaited_run_problem(state, service))
+        .or_else(|| outdated_payload_problem(state, service)))
+    .or_else(|| classify_update(state, service, now))
+    .or_else(|| rejected_payload_problem(state, service))?;
     let name = &service.spec.name;
     Some(Problem {
         severity: Severity::Warning,
@@ -26,6 +29,11 @@ pub(super) fn update_problem(state: &State, service: &Service, now: Timestamp) -
         message: text,
         command: format!("rswarm why {name}"),
     })
+}
+
+fn awaited_run_problem(state: &State, service: &Service) -> Option<(Kind, Timestamp, String)> {
+    let text = "its update waits for the current run to finish; deploy with --interrupt to stop that run";
+    one_shot::blocks_pending_spec(state, service).then(|| (Kind::Slow, service.rollout.at, text.to_owned()))
 }
 
 fn classify_update(state: &State, service: &Service, now: Timestamp) -> Option<(Kind, Timestamp, String)> {
@@ -66,7 +74,7 @@ fn classify_update(state: &State, service: &Service, now: Timestamp) -> Option<(
 fn rejected_payload_problem(state: &State, service: &Service) -> Option<(Kind, Timestamp, String)> {
     service.spec.task.content_files().filter(|_| !service.spec.mode.is_job()).find_map(|file| {
         let content = state.content(file.content)?;
-        content.rejected_payloads().find(|it| *it == file.payload)?;
+        content.rejected_payloads().find(|it| *it == file.payload && !one_shot::keeps_its_data(state, service))?;
         let (kind, name, version) = (content.kind, &content.name, file.version);
         let text = format!("uses version {version} of {kind} {name}, which a canary rejected; `rswarm {kind} update` replaces it");
         Some((Kind::Canary, content.meta.updated_at, text))

@@ -5,7 +5,7 @@ use super::{AwaitedChange, Stage, has_running_container, status_ignoring_other_s
 use crate::admission;
 use crate::convergence;
 use crate::model::{Condition, PendingSpec, Service};
-use crate::orchestrator::{blocking_services, format_seconds, unmet_dependencies, was_rolled_back};
+use crate::orchestrator::{blocking_services, format_seconds, one_shot, unmet_dependencies, was_rolled_back};
 use crate::plan::PlanBuilder;
 use crate::state::{Change, State};
 use crate::time::Timestamp;
@@ -26,7 +26,9 @@ pub(crate) fn activate_pending_specs(builder: &mut PlanBuilder) {
     let pending = builder.state().services().filter(|service| service.pending.is_some());
     for service in pending.cloned().collect::<Vec<_>>() {
         let Some(pending) = &service.pending else { continue };
-        if unmet_dependencies(builder.state(), &service).next().is_some() {
+        if unmet_dependencies(builder.state(), &service).next().is_some()
+            || one_shot::blocks_pending_spec(builder.state(), &service)
+        {
             continue;
         }
         match admission::activate_pending_spec(builder.state(), &service, pending, builder.now) {
@@ -93,14 +95,19 @@ pub(super) fn check_dependencies(
     }
     // Do not time out while a dependency is running to completion (such as a migration) or has an undecided canary;
     // both can take arbitrarily long.
+    let is_due =
+        |other: &Service| other.pending.is_some() && unmet_dependencies(state, other).next().is_none();
     let is_busy = |(other, condition): &(&Service, Condition)| {
         other.canary().is_some() && !other.is_settled()
-            || *condition == Condition::Completed
-                && !other.is_waiting_for_dependencies()
-                && has_running_container(state, other)
+            || *condition == Condition::Completed && (has_running_container(state, other) || is_due(other))
     };
     let timeout = service.desired_spec().update.progress_deadline;
-    let is_past_deadline = deadline(service).is_some_and(|due| due.max(since.after(timeout)) <= now);
+    // A run that has waited for the one before it gets the whole time to start.
+    let runs = blockers.iter().filter(|(_, condition)| *condition == Condition::Completed);
+    let since = runs.map(|(other, _)| other.version_since).fold(since, Ord::max);
+    let may_time_out = !blockers.is_empty() || !one_shot::blocks_pending_spec(state, service);
+    let is_past_deadline =
+        may_time_out && deadline(service).is_some_and(|due| due.max(since.after(timeout)) <= now);
     let wait_reason = convergence::blocked_reason(state, service)
         .filter(|_| is_past_deadline && !blockers.iter().any(is_busy))?;
     Some(DependencyFailure::Overdue(format!(

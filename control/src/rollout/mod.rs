@@ -2,14 +2,14 @@
 //! [`status`], so they agree.
 
 mod gate;
-mod outcomes;
+pub(crate) mod judge;
 
 pub(crate) use gate::{activate_pending_specs, deadline, dependency_failure};
-pub(crate) use outcomes::record_outcomes;
 
 use crate::convergence::{self, ConvergenceStatus, ServiceProgress, StuckTask};
 use crate::ids::ServiceId;
-use crate::model::{CanaryPhase, Condition, Observed, Release, Service, UpdateStatus};
+use crate::model::{CanaryPhase, Observed, Release, RevisionCause, RevisionOutcome, Service, UpdateStatus};
+use crate::orchestrator::one_shot;
 use crate::stability;
 use crate::state::State;
 use crate::time::Timestamp;
@@ -34,11 +34,12 @@ impl RequestCommit {
     /// The service version that the request's client should wait for. If another change has arrived since the request,
     /// the result is older than the service's rollout, which marks the request as superseded.
     pub fn version(self, service: &Service) -> u64 {
+        let rollout = service.rollout;
         let is_superseded = match self {
-            Self::Index(index) => service.rollout.index > index,
-            Self::At(at) => service.rollout.at > at,
+            Self::Index(index) => rollout.version_index() > index,
+            Self::At(at) => rollout.at > at,
         };
-        if is_superseded { service.rollout.index.saturating_sub(1) } else { service.meta.version }
+        if is_superseded { rollout.version_index().saturating_sub(1) } else { service.meta.version }
     }
 
     /// Whether the request created this release.
@@ -106,10 +107,29 @@ pub struct Status {
 /// The status of a change to a service; `None` if the service is gone.
 pub fn status(state: &State, id: ServiceId, awaited: AwaitedChange, now: Timestamp) -> Option<Status> {
     let service = state.service(id)?;
-    let must_complete = service.may_complete()
-        && state
-            .services()
-            .any(|it| it.desired_spec().depends_on.get(&service.spec.name) == Some(&Condition::Completed));
+    let status = status_of(state, service, awaited, one_shot::is_awaited(state, service), now)?;
+    // Paused nodes say nothing against the version, but the command has not done what it was asked to.
+    if status.stage == Stage::Succeeded
+        && service.spec.mode.is_global()
+        && let Some(reason) = convergence::paused_nodes_warning(state, id)
+    {
+        return Some(Status { stage: Stage::Failed, reason, ..status });
+    }
+    Some(status)
+}
+
+/// Like [`status`]. With `must_complete`, the change succeeds only when the service's tasks have exited.
+fn status_of(
+    state: &State,
+    service: &Service,
+    mut awaited: AwaitedChange,
+    must_complete: bool,
+    now: Timestamp,
+) -> Option<Status> {
+    // Any command's change to a one-shot service may be pending.
+    let is_own_pending =
+        service.rollout.index == awaited.version && (must_complete || service.spec.mode.is_job());
+    awaited.ignores_pending &= !is_own_pending;
     let status = status_ignoring_other_services(state, service, awaited, must_complete, now)?;
     if status.stage != Stage::Converging || !is_gated(service, awaited) {
         return Some(status);
@@ -135,8 +155,7 @@ fn is_gated(service: &Service, awaited: AwaitedChange) -> bool {
         || service.pending.is_some() && !awaited.ignores_pending
 }
 
-/// The status of a change, ignoring failures of other services. With `must_complete`, the change succeeds only when
-/// the service's tasks have exited.
+/// The status of a change, ignoring failures of other services.
 fn status_ignoring_other_services(
     state: &State,
     service: &Service,
@@ -188,7 +207,11 @@ fn status_ignoring_other_services(
     }
     let promoted_at =
         update.filter(|status| status.canary.is_some()).map(|status| status.since).unwrap_or_default();
-    let stability_wait = stability::stability_wait(state);
+    let mut stability_wait = stability::stability_wait(state);
+    // An update includes its monitor period, but the first rollout has no update.
+    if update.is_none() && service.current_outcome() != RevisionOutcome::Served {
+        stability_wait = stability_wait.max(stability::monitor_wait(state, &service.spec.update));
+    }
     let stable_at =
         progress.last_started_at.filter(|_| !progress.is_job).map(|since| since.after(stability_wait));
     let failed_at = awaited.started_at.max(service.version_since).max(promoted_at).after(FAILURE_TIMEOUT);
@@ -282,21 +305,25 @@ fn automatic_rollback(service: &Service, awaited: AwaitedChange) -> Option<&Upda
     service.update_status.as_ref().filter(|status| status.automatic && is_later)
 }
 
-/// Whether a later change has modified the tasks. A change that only scales is also superseded by later scaling.
+/// Whether the tasks have got another version. A change that only scales is also superseded by later scaling.
 fn is_superseded(service: &Service, awaited: AwaitedChange) -> bool {
     let revision = |number: u64| service.previous.iter().find(|it| it.number == number).map(|it| &it.spec);
     let own = revision(awaited.revision).zip(revision(awaited.revision.saturating_sub(1)));
     let is_rescaled = own.is_some_and(|(own, before)| {
         own.task == before.task && own.mode != before.mode && own.mode != service.spec.mode
     });
-    awaited.version != 0 && service.rollout.index > awaited.version || is_rescaled
+    // The command's own spec may have been pending, and have replaced that revision since.
+    let is_own = service
+        .record
+        .is_some_and(|record| record.cause == RevisionCause::Deploy && record.version <= awaited.version);
+    (awaited.version != 0 && service.rollout.version_index() > awaited.version) || (is_rescaled && !is_own)
 }
 
 /// Describes the later change that superseded a rollout: `release 3 of ci@build`.
 fn describe_superseding_change(state: &State, service: &Service) -> String {
     let releases = service.declaration.as_ref().map(|it| state.releases_of(&it.owner)).unwrap_or_default();
     let (change, author) =
-        match releases.into_iter().find(|it| it.index != 0 && it.index == service.rollout.index) {
+        match releases.into_iter().find(|it| it.index != 0 && it.index == service.rollout.version_index()) {
             Some(release) => (format!("release {}", release.number), &release.author),
             None => (format!("revision {}", service.revision), &service.author),
         };

@@ -179,7 +179,12 @@ declare! {
             author: String,
             /// The reason, if this is a rollback to an earlier spec.
             rollback: Option<Rollback>,
+            /// Set for every return to an earlier version, also as part of a stack.
+            reversal: Option<crate::model::Reversal> [level 8],
         },
+        /// Records the outcome of the revisions with this task spec, without changing the service's version. Never
+        /// stale: ignored if they are gone, or have served.
+        SetRevisionOutcome { service: ServiceId, spec_version: u64, outcome: crate::model::RevisionOutcome } [level 8],
         /// Changes the status of a service's update. Resuming after a pause restarts the failure count.
         SetUpdateStatus { service: ServiceId, spec_version: u64, was: UpdateState, status: UpdateStatus },
         /// Begins, advances or ends the rebalance of a service. Stale if it moves tasks after the rebalance has
@@ -243,7 +248,13 @@ declare! {
         /// payload must already exist.
         CreateContent(content: Box<Content>) [level 6],
         /// Updates the labels of a secret, config or credential, and adds a version if there is a new payload.
-        UpdateContent { content: ContentId, version: u64, labels: Labels, payload: Option<PayloadId> } [level 6],
+        UpdateContent {
+            content: ContentId,
+            version: u64,
+            labels: Labels,
+            payload: Option<PayloadId>,
+            is_rotation: bool [level 8],
+        } [level 6],
         /// Removes a secret, config or credential that no service uses.
         RemoveContent { content: ContentId, version: u64 } [level 6],
         /// Garbage-collects unused versions of secrets, configs and credentials, and uploaded data that has stayed

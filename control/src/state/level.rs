@@ -13,6 +13,11 @@ impl Change {
 }
 
 impl State {
+    /// Whether the cluster stores the records of revisions, and follows the rules that need them.
+    pub(crate) fn stores_history(&self) -> bool {
+        self.feature_level() >= level::HISTORY
+    }
+
     /// The feature level that these changes need, if the cluster has not reached it. An older manager would skip such
     /// changes, and its state would diverge from the other managers'.
     pub fn unmet_feature_level(&self, changes: &[Change]) -> Option<u32> {

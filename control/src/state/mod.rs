@@ -17,6 +17,7 @@ mod indexes;
 mod level;
 mod manifests;
 mod namespaces;
+pub(crate) mod release_history;
 mod releases;
 mod requests;
 mod response;

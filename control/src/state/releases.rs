@@ -1,6 +1,8 @@
 //! State accessors for the release history of stacks and other apply sets.
 
 use super::State;
+use super::release_history::release_target;
+use crate::model::history::Selector;
 use crate::model::{Release, ReleaseOutcome};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,13 +35,22 @@ impl State {
         self.releases.insert((owner, release.number), release);
     }
 
-    /// Keeps only the newest `count` releases of the stack `owner`. Unless `count` is zero, the last good release of a
-    /// Git sync is kept too.
+    /// Keeps only the newest `count` releases of the stack `owner`. Unless `count` is zero, the default rollback target
+    /// and the releases that a Git sync refers to are kept too.
     pub(super) fn truncate_releases(&mut self, owner: &str, count: usize) {
         let releases = self.releases_of(owner);
         let surplus: Vec<u64> = releases.iter().rev().skip(count).map(|release| release.number).collect();
-        let good_release = self.sync_of(owner).filter(|_| count > 0).map(|(_, stack)| stack.good_release);
-        for number in surplus.into_iter().filter(|number| Some(*number) != good_release) {
+        let mut spared = Vec::new();
+        if count > 0 {
+            spared.extend(
+                self.sync_of(owner)
+                    .into_iter()
+                    .flat_map(|(_, stack)| [stack.good_release, stack.held_release]),
+            );
+            let target = release_target(self, owner, Selector::Default).ok();
+            spared.extend(target.filter(|_| self.stores_history()).map(|target| target.entry.number));
+        }
+        for number in surplus.into_iter().filter(|number| !spared.contains(number)) {
             self.releases.remove(&(owner.to_owned(), number));
         }
     }

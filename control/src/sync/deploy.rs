@@ -3,7 +3,7 @@
 use super::{
     Blocker, Commit, STACKS_MAX, conflicting_claim, moves, proposal, pruning, sanitize, stack_needs_deploy,
 };
-use crate::admission::{Rejection, matches_release, unchanged_release};
+use crate::admission::{Rejection, holds, matches_release, unchanged_release};
 use crate::model::{
     DeclaredSet, GitSync, Release, ReleaseOutcome, SyncCommit, SyncDeadline, SyncState, SyncedStack,
     same_namespace,
@@ -147,6 +147,7 @@ fn deploy_stack(
         |number| state.release(&set.owner, number).is_some_and(|it| matches_release(state, &set, it));
     // Skip a stack whose files are unchanged, so that an unrelated commit neither overwrites a manual fix nor repeats a
     // failed deployment.
+    holds::hold_if_withdrawn(state, &set.owner, stack, now);
     if matches(stack.release) {
         let last = state.releases_of(&set.owner).pop().filter(|it| it.rollback_to == Some(stack.release));
         if let Some(rollback) = last.filter(|it| it.outcome == Some(ReleaseOutcome::Failed)) {
@@ -160,9 +161,18 @@ fn deploy_stack(
         let message = if is_ongoing { stack.message.clone() } else { String::new() };
         stack.set_state(commit, progress, message, now);
         stack.applied_commit = commit.into();
+        stack.held_release = 0;
         if progress == SyncState::Synced {
             stack.good_commit = commit.into();
         }
+        return Ok(Vec::new());
+    }
+    if let Some(held) = holds::held_release(state, &set.owner, stack).filter(|held| matches(held.number)) {
+        let message = match stack.state {
+            SyncState::Held => stack.message.clone(),
+            _ => format!("release {} has the same files, and was rolled back", held.number),
+        };
+        holds::hold(state, &set.owner, stack, commit, message, now);
         return Ok(Vec::new());
     }
     if matches(stack.failed_release) {
@@ -180,15 +190,20 @@ fn deploy_stack(
         changes.push(Change::AddRelease(Box::new(release)));
     }
     let releases = state.releases_of(&set.owner);
-    // For a newly adopted or resumed stack, use the last manually deployed release as the rollback target.
+    // For a newly adopted or resumed stack, show the last manually deployed release as the good one.
     if let Some(manual) = releases.last().filter(|it| stack.release == 0 && it.number != stack.failed_release)
         && manual.outcome.is_none_or(|it| it == ReleaseOutcome::Succeeded)
     {
         (stack.good_release, stack.good_commit) = (manual.number, "manual".into());
     }
     stack.set_release(releases.last().map_or(0, |last| last.number) + 1);
-    stack.deadline =
-        Some(SyncDeadline { since: Some(now), remaining: sync.spec.deadline, needs_decision: false });
+    stack.held_release = 0;
+    stack.deadline = Some(SyncDeadline {
+        since: Some(now),
+        remaining: sync.spec.deadline,
+        needs_decision: false,
+        awaits_run: false,
+    });
     stack.applied_commit = commit.into();
     stack.set_state(commit, SyncState::Deploying, String::new(), now);
     Ok(changes)

@@ -1,10 +1,11 @@
 //! The decisions that need no repository: the outcome of deployments, pruning, rollbacks and drift correction.
 
-use super::verdict::{Verdict, release_verdict};
 use super::{admit, proposal, pruning, sanitize};
-use crate::admission::{Rejection, Request, SyncAction, drifted_objects};
-use crate::model::{GitSync, Release, ReleaseOutcome, SyncDeadline, SyncState, SyncedStack, short_commit};
+use crate::admission::{Rejection, Request, SyncAction, drifted_objects, holds};
+use crate::history::{self, Selector};
+use crate::model::{GitSync, Release, SyncDeadline, SyncState, SyncedStack, short_commit};
 use crate::orchestrator::format_seconds;
+use crate::rollout::judge::{Verdict, judge_release, outcome_change};
 use crate::state::{Change, State};
 use crate::time::Timestamp;
 use std::time::Duration;
@@ -78,7 +79,7 @@ impl Evaluation<'_> {
         let state = self.state;
         if may_recover(self.stack) {
             let release = state.release(self.name, self.stack.failed_release)?;
-            if release_verdict(state, self.stack, release, self.now) == Verdict::Succeeded {
+            if judge_release(state, release, self.now).verdict == Verdict::Succeeded {
                 let removals = self.prune(release).ok()?;
                 self.stack.failed_commits.retain(|commit| *commit != self.stack.applied_commit);
                 (self.stack.release, self.stack.state) = (release.number, SyncState::Deploying);
@@ -87,67 +88,68 @@ impl Evaluation<'_> {
             }
             return None;
         }
+        holds::hold_if_withdrawn(state, self.name, self.stack, self.now);
         let release = state.release(self.name, self.stack.release)?;
         match self.stack.deadline {
-            Some(deadline) => self.follow_rollout(release, deadline),
+            Some(deadline) => Some(self.follow_rollout(release, deadline)),
             None if self.sync.is_pruning_due(self.stack) => self.prune_moved_services(release),
             None => self.correct_drift(release),
         }
     }
 
-    fn follow_rollout(&mut self, release: &Release, deadline: SyncDeadline) -> Option<Vec<Change>> {
+    fn follow_rollout(&mut self, release: &Release, deadline: SyncDeadline) -> Vec<Change> {
         let remaining = deadline.remaining.saturating_sub(self.now.since(deadline.since.unwrap_or(self.now)));
-        let (mut verdict, mut removals) = (release_verdict(self.state, self.stack, release, self.now), None);
-        let mut message = String::new();
-        match &verdict {
-            Verdict::Canary(text) | Verdict::AwaitingPromotion(text) => message.clone_from(text),
-            Verdict::Succeeded => match self.prune(release) {
-                Ok(mut changes) => {
-                    // A restart or secret update superseded the release, but its services converged. Mark it as
-                    // succeeded, so that it can serve as a rollback target.
-                    changes.extend((release.outcome == Some(ReleaseOutcome::Superseded)).then(|| {
-                        Change::SetOutcome {
-                            owner: self.name.to_owned(),
-                            index: release.index,
-                            outcome: ReleaseOutcome::Succeeded,
-                            reason: String::new(),
-                        }
-                    }));
-                    removals = Some(changes);
-                }
+        let judgment = judge_release(self.state, release, self.now);
+        let mut verdict = judgment.verdict;
+        let mut reason = judgment.reason;
+        let mut is_shown = matches!(verdict, Verdict::OneShot | Verdict::Canary | Verdict::AwaitingPromotion);
+        let mut changes = Vec::new();
+        if verdict == Verdict::Succeeded {
+            match self.prune(release) {
+                Ok(removals) => changes = removals,
                 Err(error) => {
-                    message = sanitize(&format!("cannot prune: {error}"));
-                    verdict = Verdict::Converging(message.clone());
+                    verdict = Verdict::Converging;
+                    reason = sanitize(&format!("cannot prune: {error}"));
+                    is_shown = true;
                 }
-            },
-            _ => {}
+            }
         }
         if self.stack.state == SyncState::Deploying {
-            self.stack.message = message;
+            self.stack.message = if is_shown { reason.clone() } else { String::new() };
         }
-        let needs_decision = matches!(verdict, Verdict::AwaitingPromotion(_));
+
+        let target = history::release_target(self.state, self.name, Selector::Default).ok();
+        let target = target.map(|target| history::original_release(self.state, target.entry));
+        if verdict == Verdict::Crashing && target.is_some() {
+            verdict = Verdict::Failed;
+        } else if matches!(verdict, Verdict::Waiting | Verdict::Converging | Verdict::Crashing)
+            && remaining.is_zero()
+        {
+            verdict = Verdict::Failed;
+            reason =
+                format!("the deadline of {} has passed: {reason}", format_seconds(self.sync.spec.deadline));
+        }
+        changes.extend(outcome_change(release, verdict, &reason));
+
+        let needs_decision = verdict == Verdict::AwaitingPromotion;
+        let awaits_run = verdict == Verdict::OneShot && self.state.stores_history();
         match verdict {
             Verdict::Succeeded => self.succeed(),
-            Verdict::Failed(why) => return self.roll_back(&why),
-            Verdict::Overridden(why) => self.fail(&format!("{why}; the stack stays as it is")),
-            Verdict::Converging(why) if remaining.is_zero() => {
-                return self.roll_back(&format!(
-                    "the deadline of {} has passed: {why}",
-                    format_seconds(self.sync.spec.deadline)
-                ));
+            Verdict::DependencyFailed | Verdict::Failed | Verdict::RolledBack | Verdict::Aborted => {
+                changes.extend(self.roll_back(target, &reason).unwrap_or_default());
             }
-            Verdict::Canary(_) | Verdict::AwaitingPromotion(_) => {
-                self.stack.deadline = Some(SyncDeadline { since: None, remaining, needs_decision });
+            // Neither a rollback nor drift correction is safe after a user has replaced the new tasks.
+            Verdict::Superseded => self.fail(&format!("{reason}; the stack stays as it is")),
+            Verdict::OneShot | Verdict::Canary | Verdict::AwaitingPromotion => {
+                self.stack.deadline =
+                    Some(SyncDeadline { since: None, remaining, needs_decision, awaits_run });
             }
-            Verdict::Converging(_) | Verdict::Monitoring => {
-                self.stack.deadline = Some(SyncDeadline {
-                    since: deadline.since.or(Some(self.now)),
-                    needs_decision,
-                    ..deadline
-                });
+            Verdict::Monitoring | Verdict::Waiting | Verdict::Converging | Verdict::Crashing => {
+                let since = deadline.since.or(Some(self.now));
+                self.stack.deadline = Some(SyncDeadline { since, needs_decision, awaits_run, ..deadline });
             }
         }
-        removals
+        changes
     }
 
     /// Returns the removals that were deferred until `release` succeeded, unless they also wait for another stack.
@@ -177,12 +179,12 @@ impl Evaluation<'_> {
         self.finish(SyncState::Synced, String::new());
     }
 
-    fn roll_back(&mut self, reason: &str) -> Option<Vec<Change>> {
-        let good_release = self.stack.good_release;
-        if good_release == 0 {
+    fn roll_back(&mut self, target: Option<&Release>, reason: &str) -> Option<Vec<Change>> {
+        let Some(target) = target else {
             self.fail(&format!("{reason}; there is no good release to return to"));
             return None;
-        }
+        };
+        let good_release = target.number;
         let action = SyncAction::Restore { stack: self.name.to_owned(), release: good_release };
         let request = Request::ChangeSync { name: self.sync.name.clone(), action };
         let changes = admit(self.state, self.sync, &request, self.now)
@@ -190,6 +192,10 @@ impl Evaluation<'_> {
                 self.fail(&format!("{reason}; cannot roll back to release {good_release}: {error}"))
             })
             .ok()?;
+        if self.stack.good_release != good_release {
+            self.stack.good_release = good_release;
+            self.stack.good_commit = self.sync.spec.commit_of(target).to_owned();
+        }
         let commit = self.stack.good_commit.clone();
         self.fail(&format!(
             "{reason}; rolled back to release {good_release} ({}), which does not undo database migrations",

@@ -11,14 +11,15 @@ mod moves;
 mod notices;
 mod progress;
 mod pruning;
-mod verdict;
 
 pub use confirmation::confirmation;
 pub use deploy::deploy;
 pub use evaluate::evaluate;
 pub(crate) use notices::describe_drift;
 pub use notices::{drift_warning, pause_notice};
-pub use progress::{RollbackProgress, has_succeeded, is_busy, is_rolled_back, rollback_progress};
+pub use progress::{
+    RollbackProgress, has_succeeded, is_busy, is_rolled_back, rollback_progress, synced_stack_of,
+};
 pub use pruning::removed_stacks;
 
 use crate::access::Caller;

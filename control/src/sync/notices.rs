@@ -1,14 +1,20 @@
 //! Warnings for users who manually change a stack that is synced from git.
 
-use crate::model::{Declaration, GitSync, SyncedStack};
+use crate::model::{Declaration, GitSync, SyncState, SyncedStack};
 use crate::orchestrator::format_seconds;
 use crate::state::State;
 use crate::time::Timestamp;
 use std::time::Duration;
 
-/// The warning for an object whose stack has drifted.
+/// The warning for an object whose stack has drifted, or is held because a service was rolled back.
 pub fn drift_warning(state: &State, declaration: Option<&Declaration>) -> Option<String> {
     let (sync, stack) = state.sync_of(&declaration?.owner)?;
+    if stack.state == SyncState::Held && stack.release == 0 && !stack.paused {
+        return Some(format!(
+            "{}; `rswarm sync now --retry {}` returns to git's version",
+            stack.message, sync.name
+        ));
+    }
     let advice =
         if sync.paused { String::new() } else { format!(", or run `rswarm sync pause {}`", sync.name) };
     Some(format!(

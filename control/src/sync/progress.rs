@@ -23,6 +23,13 @@ pub fn has_succeeded(sync: &GitSync) -> bool {
         && sync.stacks.values().all(is_done)
 }
 
+/// The stack of a service, if that is synced. Its commit may have succeeded long ago, so clients check that it still runs.
+pub fn synced_stack_of<'a>(sync: &GitSync, service: &'a Service) -> Option<&'a str> {
+    let declaration = service.declaration.as_ref().filter(|declaration| !declaration.abandoned)?;
+    let stack = sync.stacks.get(&declaration.owner).filter(|_| service.run_of.is_none())?;
+    (sync.status_of(stack) == SyncState::Synced.word()).then_some(&declaration.owner)
+}
+
 /// Whether the sync has returned a stack to an earlier release, because its newest commit failed.
 pub fn is_rolled_back(stack: &SyncedStack) -> bool {
     !stack.paused && stack.state == SyncState::Failed && stack.release != 0 && stack.message == stack.failure

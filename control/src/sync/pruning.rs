@@ -35,7 +35,7 @@ pub(super) fn remove_stack(
     now: Timestamp,
 ) -> Option<Vec<Change>> {
     let removal = match is_removable(state, stored, name) {
-        true if stored.stacks.get(name).is_some_and(|it| it.good_release == 0) => {
+        true if !crate::history::has_served_release(state, name) => {
             let action = SyncAction::Restore { stack: name.to_owned(), release: 0 };
             admit(state, stored, &Request::ChangeSync { name: stored.name.clone(), action }, now)
         }

@@ -408,7 +408,7 @@ impl Cluster {
 
 fn declared_service_count(request: &Request) -> usize {
     match request {
-        Request::By { request, .. } | Request::WithData { request, .. } => declared_service_count(request),
+        Request::By { request, .. } | Request::WithOptions { request, .. } => declared_service_count(request),
         Request::ApplySet(set) => set.services.len(),
         _ => 0,
     }

@@ -273,7 +273,7 @@ impl pb::dispatcher_server::Dispatcher for Dispatcher {
             pb::GoodbyeRequest { .. } => admission::DataPolicy::Keep,
         };
         let (before, request) = (manager.cluster().state(), admission::Request::Leave { node, force: false });
-        manager.cluster().admit(&admission::Request::WithData { policy, request: Box::new(request) }).await?;
+        manager.cluster().admit(&request.with_data_policy(policy)).await?;
         let warnings = rswarm_control::volumes::data_loss_warnings(&before, &manager.cluster().state(), node);
         Ok(Response::new(pb::GoodbyeResponse { warnings }))
     }

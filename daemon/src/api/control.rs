@@ -219,11 +219,7 @@ pub(super) fn with_author(author: String, operation: AdmissionRequest) -> Admiss
 }
 
 fn with_keep_volumes(keep_volumes: bool, operation: AdmissionRequest) -> AdmissionRequest {
-    if keep_volumes {
-        AdmissionRequest::WithData { policy: DataPolicy::Keep, request: Box::new(operation) }
-    } else {
-        operation
-    }
+    if keep_volumes { operation.with_data_policy(DataPolicy::Keep) } else { operation }
 }
 
 fn update_service_response(

@@ -5,7 +5,7 @@ use super::control::{Control, rejected, request_id};
 use rswarm_base::clock;
 use rswarm_base::rpc::Reply;
 use rswarm_control::admission::{find_any, find_cron_job};
-use rswarm_control::explain::{ObjectRef, explain_cron_job, explain_in_view, route_facts};
+use rswarm_control::explain::{ObjectRef, explain_cron_job, explain_in_view, mask_explanation, route_facts};
 use rswarm_control::liveness::Heartbeats;
 use rswarm_control::state::State;
 use rswarm_control::time::Timestamp;
@@ -44,10 +44,9 @@ impl pb::insight_server::Insight for Control {
             let response = rswarm_base::background::DIAGNOSTICS
                 .run(move || explain_cron_job(&state, &heartbeats, now, &job))
                 .await;
-            return Ok(Response::new(pb::Explanation {
-                r#type: "cron".into(),
-                ..response.map_err(failed)?.into()
-            }));
+            let mut response = response.map_err(failed)?;
+            mask_explanation(&mut response, self.caller());
+            return Ok(Response::new(pb::Explanation { r#type: "cron".into(), ..response.into() }));
         }
         if r#type == "sync"
             || r#type.is_empty() && view.sync(&of).is_some() && find_any(&view, &of, "").is_err()
@@ -86,6 +85,7 @@ impl pb::insight_server::Insight for Control {
             response.facts.extend(load.map(|load| ("Load", load)));
         }
         response.facts.extend(canary_facts);
+        mask_explanation(&mut response, self.caller());
         let kind = match object {
             ObjectRef::Task(_) => "task",
             ObjectRef::Service(_) => "service",

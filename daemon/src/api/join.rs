@@ -74,10 +74,7 @@ impl pb::join_server::Join for Join {
         let node = admission::joined_node(&state, &SecretString(secret), join).map_err(rejected)?;
         if let Some(node) = node.and_then(|node| state.node(node)) {
             let request = Box::new(admission::Request::RemoveNode { node: node.id.to_string(), force: true });
-            manager
-                .cluster()
-                .admit(&admission::Request::WithData { policy: admission::DataPolicy::Keep, request })
-                .await?;
+            manager.cluster().admit(&request.with_data_policy(admission::DataPolicy::Keep)).await?;
 
             let identity = Identity::new(IdentityKind::Node, &node.hostname);
             let record = rswarm_control::audit::record(&identity, "node.remove", "", &node.hostname);

@@ -35,7 +35,7 @@ impl Control {
             let mut response = apply_set_response(&before, &after, entry, &set);
             response.warnings.extend(match request.inner() {
                 AdmissionRequest::ApplySet(_) => stack_warnings(&after, &set),
-                AdmissionRequest::RollbackSet { .. } => rollback_warnings(&before, &after, &set),
+                AdmissionRequest::RollbackSet { owner, to } => rollback_warnings(&before, &after, owner, *to),
                 _ => Vec::new(),
             });
             response
@@ -128,6 +128,7 @@ fn summarize_set(state: &State, owner: String, owned: &OwnedObjects) -> pb::SetS
         let of_kind = owned.contents.iter().filter(|content| content.kind == kind);
         sorted(of_kind.map(|content| content.name.clone()))
     };
+    let target = find_release(state, &owner, None).ok().map(|target| target.number);
     pb::SetSummary {
         owner,
         origin: releases.last().map(|release| release.set.origin.clone()).unwrap_or_default(),
@@ -137,7 +138,7 @@ fn summarize_set(state: &State, owner: String, owned: &OwnedObjects) -> pb::SetS
         configs: contents(ContentKind::Config),
         cron_jobs: owned.cron_jobs.iter().map(|cron| summarize_cron_job(state, cron)).collect(),
         backups: owned.backups.iter().map(|policy| policy.volume.clone()).collect(),
-        releases: releases.iter().map(|release| encode_release(release)).collect(),
+        releases: releases.iter().map(|release| encode_release(state, release, target)).collect(),
     }
 }
 
@@ -155,7 +156,7 @@ fn sorted(names: impl Iterator<Item = String>) -> Vec<String> {
     names
 }
 
-fn encode_release(release: &Release) -> pb::Release {
+fn encode_release(state: &State, release: &Release, rollback_target: Option<u64>) -> pb::Release {
     let Release { number, at, author, rollback_to, set, outcome, reason, changes, .. } = release;
     let images = set.services.iter().filter_map(|DeclaredService { spec, .. }| {
         Some((spec.name.clone(), spec.task.containers.first()?.pinned_image()))
@@ -170,6 +171,8 @@ fn encode_release(release: &Release) -> pb::Release {
         outcome: outcome.map(pb::ReleaseOutcome::from).unwrap_or_default().into(),
         reason: reason.clone(),
         changes: changes.clone(),
+        is_rollback_target: rollback_target == Some(*number),
+        withdrawn: rswarm_control::history::is_withdrawn(state, release),
     }
 }
 

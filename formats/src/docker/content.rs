@@ -32,7 +32,13 @@ mod tests {
     #[test]
     fn a_config_shows_its_bytes_and_a_secret_does_not() {
         let at = Timestamp(1_795_216_027_000);
-        let version = ContentVersion { payload: PayloadId(2), size: 10, created_at: at, rejected: false };
+        let version = ContentVersion {
+            payload: PayloadId(2),
+            size: 10,
+            created_at: at,
+            rejected: false,
+            rotated: false,
+        };
         let config = Content {
             id: ContentId(1),
             meta: Meta { number: 1, version: 7, created_at: at, updated_at: at },

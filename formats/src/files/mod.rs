@@ -9,6 +9,7 @@ use crate::draft::{ContentDraft, ServiceDraft};
 use crate::note::FieldPath;
 use build::Build;
 use rswarm_control::admission::NetworkSpec;
+use rswarm_control::model::Condition;
 use rswarm_control::model::{BackupSpec, CronSpec, Mount};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -104,6 +105,8 @@ pub struct Declared {
     pub backups: BTreeMap<String, BackupSpec>,
     /// The names of the services that are defined but currently disabled.
     pub disabled: BTreeSet<String>,
+    /// The services whose completion the services that a selection has left out wait for.
+    pub awaited: BTreeSet<String>,
     /// The `build` sections by service name, including those of disabled and rejected services.
     pub builds: BTreeMap<String, Build>,
     /// The networks, by name.
@@ -141,6 +144,11 @@ impl Declared {
             let mounts = |service: &ServiceDraft| service.spec.task.volumes().any(|name| name == volume);
             self.services.values().any(mounts) || !others.values().any(mounts)
         });
+        for (name, condition) in others.values().flat_map(|other| &other.spec.depends_on) {
+            if *condition == Condition::Completed && self.services.contains_key(name) {
+                self.awaited.insert(name.clone());
+            }
+        }
         self.disabled.extend(others.into_keys());
         let mut used = BTreeSet::new();
         for (volume, backup) in &self.backups {

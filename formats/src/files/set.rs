@@ -23,7 +23,9 @@ pub struct DeployMode {
 /// Converts a Compose project to the set of objects that the managers apply atomically. Secrets and configs are left
 /// out.
 pub fn to_declared_set(owner: &str, origin: String, declared: Declared, mode: DeployMode) -> DeclaredSet {
-    let Declared { services, networks, disabled, create_paths, cron_jobs, backups, autoscale, .. } = declared;
+    let Declared {
+        services, networks, disabled, create_paths, cron_jobs, backups, autoscale, awaited, ..
+    } = declared;
     let is_recreated = |name: &&String| {
         mode.force_recreate && (mode.selected_services.is_empty() || mode.selected_services.contains(*name))
     };
@@ -38,6 +40,7 @@ pub fn to_declared_set(owner: &str, origin: String, declared: Declared, mode: De
         cron_jobs,
         backups,
         autoscale,
+        awaited,
         prune: mode.prune,
         // Only Compose mode protects services of inactive profiles from pruning; Swarm treats them as absent from the
         // files.

@@ -131,7 +131,7 @@ impl Write {
         let has_manifests = state.manifests_of(owner).next().is_some();
         (has_manifests || restores_manifests).then(|| Self {
             namespace: namespace_of(owner).into(),
-            abandons_data: request.data_policy() == DataPolicy::Abandon,
+            abandons_data: request.options().data == DataPolicy::Abandon,
             stack_change: Some(Box::new(request.clone())),
             ..Self::default()
         })

@@ -82,6 +82,8 @@ fn service() -> Service {
         previous: Vec::new(),
         spec_version: 1,
         run_of: None,
+        record: None,
+        skips_run: false,
         version_since: Timestamp(1),
         expired_at: None,
         endpoint: Endpoint { ports: vec![published], ..Endpoint::default() },

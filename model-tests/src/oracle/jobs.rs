@@ -6,9 +6,6 @@ use crate::law::Law;
 use crate::observation::{Container, End};
 use crate::verb::Verb;
 
-/// The word for a stack whose file has set its secret, and left out its migration.
-const OMITTED_MIGRATION: &str = "omitted-migration";
-
 impl Oracle {
     /// A file that describes a migration differently asks for another run.
     pub(super) fn record_requested_runs(&mut self, step: &Step) {
@@ -18,8 +15,11 @@ impl Oracle {
         }
         let service = step.service(Key::Migrate);
         let Some(image) = step.image(Key::Migrate) else {
-            if step.own_secret().is_some() && self.record(&service).spec.is_some() {
-                self.meetings.mark(&service, OMITTED_MIGRATION);
+            // A file that sets the migration's secret changes it, as of the next file that names it.
+            let record = self.record(&service);
+            let declared = record.declaration.as_ref().and_then(Step::own_secret);
+            if step.own_secret().zip(declared).is_some_and(|(new, old)| new != old) {
+                record.may_rerun = record.image();
             }
             return;
         };

@@ -88,6 +88,8 @@ pub(super) struct VersionRecord {
     pub order: u64,
     pub served: Served,
     pub is_withdrawn: bool,
+    /// Whether the image is also that of an earlier version, which has served and was not withdrawn.
+    pub is_repeated: bool,
     /// Whether it was still a canary when another version replaced it.
     pub is_aborted_canary: bool,
     /// The secret's value that was introduced together with it.

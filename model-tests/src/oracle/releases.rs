@@ -5,6 +5,7 @@ use super::ledger::Served;
 use crate::history::{Key, SECRET, Step};
 use crate::image::{Behavior, Image};
 use crate::law::{Cause, Law};
+use crate::meetings::object_of;
 use crate::observation::{Container, Snapshot, Spec, differences};
 use crate::verb::{Effect, Target, Verb};
 
@@ -30,7 +31,15 @@ impl Oracle {
                 }
             }
             Verb::SyncAdd | Verb::SyncUpdate | Verb::SyncRetry | Verb::SyncResume => self.record_repository(),
-            Verb::ServicePromote | Verb::KubectlUndo => self.record(&step.target).stable = None,
+            Verb::ServicePromote => {
+                // It is the stable revision of the next canary, even before it has replaced all tasks.
+                let record = self.record(&step.target);
+                record.stable = None;
+                if let Some(version) = record.image().map(|image| record.version(image)) {
+                    version.served = version.served.max(Served::Perhaps);
+                }
+            }
+            Verb::KubectlUndo => self.record(&step.target).stable = None,
             _ => self.record_declaration(step),
         }
     }
@@ -132,11 +141,14 @@ impl Oracle {
             .flat_map(Step::requested_images)
             .any(|declared| declared == (service.to_owned(), image));
         let record = self.record(service);
-        if is_requested || effect.is_some_and(|effect| effect != Effect::Rollback) {
+        if is_requested && effect == Some(Effect::Rollback) {
+            record.requested = None;
+            self.record_return(service, old, image);
+        } else if is_requested || effect.is_some_and(|effect| effect != Effect::Rollback) {
             self.record_deployment(service, image);
         } else if effect == Some(Effect::Rollback) {
             record.pushed_since_backup = None;
-            self.check_rollback(service, old.image, image);
+            self.check_rollback(service, old, image);
         } else if is_in_repository || old.pending == Some(image) {
             record.cause = Cause::Sync;
             let is_news = record.pushed_since_backup.take() == Some(image);
@@ -144,6 +156,7 @@ impl Oracle {
                 || was_queued
                 || record.pushed.contains(&image)
                 || old.pending == Some(image)
+                || record.version(image).is_repeated
                 || !record.version(image).is_withdrawn;
             if image.is_server() {
                 self.check_service(Law::StaysWithdrawn, service, holds, || {
@@ -153,7 +166,7 @@ impl Oracle {
             self.record_deployment(service, image);
         } else {
             record.cause = Cause::AutomaticRollback;
-            self.check_rollback(service, old.image, image);
+            self.check_rollback(service, old, image);
         }
     }
 
@@ -167,13 +180,51 @@ impl Oracle {
         let is_from_stack =
             record.declaration.as_ref().is_some_and(|step| step.verb.facts().target == Target::Stack);
         let version = record.version(image);
+        version.is_repeated |= version.served > Served::No && !version.is_withdrawn;
         version.order = order;
         version.is_withdrawn = false;
         version.is_from_stack = is_from_stack;
         version.served = version.served.min(Served::Perhaps);
     }
 
-    fn check_rollback(&mut self, service: &str, from: Image, to: Image) {
+    /// A rollback withdraws the versions that were deployed after its target, and the canary that it ends.
+    fn record_return(&mut self, service: &str, from: &Spec, to: Image) {
+        let record = self.record(service);
+        let order = record.version(to).order;
+        let is_undo = record.cause == Cause::Command(Verb::KubectlUndo);
+        let replaces_canary = is_undo && record.spec.as_ref().is_some_and(|spec| spec.has_canary);
+        for (image, version) in &mut record.versions {
+            // The stable tasks stay, even if the canary had their image.
+            if replaces_canary && version.served > Served::No && record.answers.contains(image) {
+                continue;
+            }
+            if version.order > order || (*image == from.image && from.has_canary) {
+                version.is_withdrawn = true;
+                record.pushed.remove(image);
+            }
+        }
+        // Its release stays withdrawn, so this is a change by hand.
+        let was_withdrawn = std::mem::take(&mut record.version(to).is_withdrawn);
+        record.version(to).is_from_stack &= !was_withdrawn;
+        record.version(to).migration = None;
+        record.unstarted_rollback = Some(record.cause);
+
+        // The releases that have a withdrawn version are withdrawn as a whole, so the stack may skip their other versions.
+        if matches!(record.cause, Cause::Command(Verb::ServiceRollback | Verb::DockerRollback)) {
+            let siblings = self
+                .ledger
+                .services
+                .iter_mut()
+                .filter(|(name, _)| *name != service && object_of(name) == object_of(service));
+            let versions = siblings.flat_map(|(_, sibling)| sibling.versions.values_mut());
+            versions
+                .filter(|version| version.order > order)
+                .for_each(|version| version.is_from_stack = false);
+        }
+    }
+
+    fn check_rollback(&mut self, service: &str, old: &Spec, to: Image) {
+        let from = old.image;
         let record = self.record(service);
         let source = record.version(from).clone();
         let target = record.version(to).clone();
@@ -190,34 +241,23 @@ impl Oracle {
         let best = candidates
             .max_by_key(|(_, version)| version.order)
             .map(|(image, version)| (*image, version.order));
-        let replaces_canary = is_undo && record.spec.as_ref().is_some_and(|spec| spec.has_canary);
-        for (image, version) in &mut record.versions {
-            // The stable tasks stay, even if the canary had their image.
-            if replaces_canary && version.served > Served::No && record.answers.contains(image) {
-                continue;
-            }
-            if *image == from || (target.order + 1..source.order).contains(&version.order) {
-                version.is_withdrawn = true;
-                record.pushed.remove(image);
-            }
-        }
         record.rejected_secret = source.new_secret.filter(|_| source.is_aborted_canary);
-        record.version(to).is_withdrawn = false;
-        record.version(to).migration = None;
-        record.unstarted_rollback = Some(record.cause);
+        self.record_return(service, old, to);
 
         if !to.is_server() || is_undo {
             return;
         }
         let kind = if target.is_aborted_canary { "the aborted canary" } else { "the version" };
-        let may_return = !target.is_withdrawn || is_toggle;
+        let may_return = !target.is_withdrawn || target.is_repeated || is_toggle;
         self.check_service(Law::StaysWithdrawn, service, may_return, || {
             format!("has returned to {kind} {to}")
         });
         if let Some((best, order)) = best.filter(|_| !target.is_withdrawn) {
             // A stack also undoes its last release if the service was changed by hand afterward.
             let may_skip = !source.is_from_stack && !is_of_service;
-            let holds = target.served > Served::No && (target.order >= order || may_skip);
+            // What a service ran before it was removed is forgotten.
+            let may_have_served = target.served > Served::No || target.order == 0;
+            let holds = may_have_served && (target.order >= order || may_skip);
             self.check_service(Law::LastServed, service, holds, || {
                 format!("has returned to {kind} {to} instead of {best}")
             });
@@ -303,8 +343,8 @@ impl Oracle {
             });
         }
         if let Some(job) = container.cron_job() {
-            // A run that a user has asked for may have waited for an address.
-            let is_delayed = self.is_crowded && self.has_met(job, Verb::CronRun);
+            // A run that a user has asked for may have waited for an address or a node.
+            let is_delayed = (self.is_crowded || self.has_fault()) && self.has_met(job, Verb::CronRun);
             let holds = !self.record(job).version(*image).is_withdrawn || is_delayed;
             self.check_service(Law::StaysWithdrawn, job, holds, || format!("has started a run of {image}"));
         }

@@ -83,11 +83,9 @@ impl Oracle {
             }
             let problem = self.find_discrepancy(step, &service, image, snapshot);
             let holds = problem.is_none();
-            let warning =
-                if reply.text.contains("paused nodes") { ", with a warning about paused nodes" } else { "" };
             let note = if self.command.touched.contains(&service) { "" } else { "was not deployed, and " };
             self.check(Law::SuccessIsReal, &service, Cause::Command(step.verb), holds, || {
-                format!("{service} {note}{}{warning}", problem.unwrap_or_default())
+                format!("{service} {note}{}", problem.unwrap_or_default())
             });
             if holds {
                 self.check_plan(step, &service);

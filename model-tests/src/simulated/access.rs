@@ -6,7 +6,7 @@ use crate::verb::{Role, Verb};
 use rswarm_control::access::{Action, Caller, view};
 use rswarm_control::accounts::{self, AccountAction, AccountOperation, Login, LoginCredential};
 use rswarm_control::admission::{Rejection, Request, find_any};
-use rswarm_control::explain::explain_in_view;
+use rswarm_control::explain::{explain_in_view, mask_explanation};
 use rswarm_control::model::{AccessRole, AccountKind, DEFAULT_NAMESPACE, Grant, HashedToken, Namespace};
 use rswarm_control::namespaces::NamespaceAction;
 use rswarm_control::problems::collect_problems;
@@ -89,7 +89,8 @@ impl Simulated {
         let view = self.view(step);
         let object = find_any(&view, &step.target, "service")?;
         let why = explain_in_view(&self.world.state, &view, &self.world.heartbeats, self.world.now, object);
-        let why = why.ok_or_else(|| invalid("the service is gone"))?;
+        let mut why = why.ok_or_else(|| invalid("the service is gone"))?;
+        mask_explanation(&mut why, &self.caller(step));
 
         let mut lines = vec![format!("why: {why:?}")];
         lines.extend(

@@ -92,7 +92,7 @@ impl Simulated {
             self.world.power_off(id);
             self.world.unplug(id);
             let request = Box::new(Request::RemoveNode { node: id.to_string(), force: true });
-            self.send(step, Request::WithData { policy: DataPolicy::Keep, request })?;
+            self.send(step, request.with_data_policy(DataPolicy::Keep))?;
             self.world.join(name, Role::Worker, capacity(8))?;
         }
         if step.has(Key::Lost) {

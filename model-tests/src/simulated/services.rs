@@ -4,10 +4,12 @@ use super::waits::Wait;
 use super::{Outcome, Simulated, invalid, required};
 use crate::files::{PORT, host, service_spec};
 use crate::history::{Canary, Key, SECRET, Step};
-use crate::verb::{Effect, Verb};
-use rswarm_control::admission::{NetworkRef, Rejection, Request, find_content, find_service};
+use crate::verb::Verb;
+use rswarm_control::admission::{
+    NetworkRef, Rejection, Request, find_content, find_service, service_rollback_warnings,
+};
 use rswarm_control::model::{AutoscalePolicy, CanaryConfig, ContentKind, Service, ServiceSpec, qualify};
-use rswarm_control::{State, service_warnings, volumes};
+use rswarm_control::{State, service_warnings};
 use rswarm_formats::docker::read::{AbsentKeys, parse_submitted_service};
 use rswarm_formats::docker::value::Value;
 use rswarm_formats::docker::{service, spelling};
@@ -21,6 +23,7 @@ impl Simulated {
             Verb::ServiceCreate | Verb::DockerCreate => creation(&view, step)?,
             _ => change(&view, &*find_service(&view, &step.target)?, step)?,
         };
+        let rollback_to = if let Request::RollbackService { to, .. } = request { Some(to) } else { None };
         self.send(step, Request::By { author: "test".into(), request: Box::new(request) })?;
 
         let Some(service) = self.world.state.service_by_name(&step.target) else { return Ok(Vec::new()) };
@@ -31,8 +34,8 @@ impl Simulated {
             self.waits.push(wait);
         }
         let mut warnings = service_warnings(&self.world.state, service.id);
-        if step.verb.facts().effect == Effect::Rollback {
-            warnings.extend(volumes::switch_warnings(&view, None, service.desired_spec()));
+        if let Some(to) = rollback_to {
+            warnings.extend(service_rollback_warnings(&view, service, to));
         }
         Ok(warnings)
     }
@@ -81,9 +84,9 @@ fn change(view: &State, old: &Service, step: &Step) -> Result<Request, Rejection
         }
         Verb::ServiceRollback => {
             let to = image.ok().map(|image| revision_with(old, &image)).transpose()?;
-            Request::RollbackService { service, to }
+            Request::RollbackService { service, version: None, to }
         }
-        Verb::DockerRollback => Request::RollbackService { service, to: old.previous_revision_number() },
+        Verb::DockerRollback => Request::RollbackService { service, version, to: None },
         Verb::ServiceScale => {
             Request::ScaleService { service, replicas: required(step.get(Key::Replicas), Key::Replicas)? }
         }

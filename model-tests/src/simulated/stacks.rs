@@ -43,10 +43,10 @@ impl Simulated {
             }
             Verb::StackRollback => {
                 let target = find_release(&self.view(step), &owner, None)?.clone();
-                self.send(step, Request::RollbackSet { owner, to: Some(target.number) })?;
+                self.send(step, Request::RollbackSet { owner: owner.clone(), to: None })?;
                 let warnings = [
                     self.report(&before, &target.set),
-                    rollback_warnings(&before, &self.world.state, &target.set),
+                    rollback_warnings(&before, &self.world.state, &owner, None),
                 ];
                 Ok(warnings.concat())
             }
@@ -97,7 +97,9 @@ impl Simulated {
         let has_changed = after.applied_index() > before.applied_index();
         let commit = RequestCommit::Index(after.applied_index() + u64::from(!has_changed));
         let report = SetReport::new(before, after, commit, set);
-        for object in report.objects.iter().filter(|object| object.kind == "service") {
+        for object in
+            report.objects.iter().filter(|object| object.kind == "service" && object.change != Done::Leaving)
+        {
             let Some(service) = after.service_by_name(&object.name) else { continue };
             let revision = if object.change == Done::Created { 0 } else { service.revision };
             let change = AwaitedChange {

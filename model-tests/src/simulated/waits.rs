@@ -17,6 +17,12 @@ pub(super) enum Wait {
     AfterCanary(ServiceId, Box<Wait>),
     Release(String, u64),
     Sync,
+    /// The services of the synced stacks.
+    Synced {
+        reply: Reply,
+        services: Vec<ServiceId>,
+        started_at: Timestamp,
+    },
     /// The deletion of a claim.
     Deletion(ObjectKey),
     NamespaceDeletion(String),
@@ -113,7 +119,27 @@ impl Simulated {
                 Some(Reply::ok(""))
             }
             Wait::NamespaceDeletion(name) => (!state.has_namespace(name)).then(|| Reply::ok("")),
-            Wait::Sync => self.sync_result(),
+            Wait::Sync => match self.sync_result() {
+                Some(reply) if reply.exit == Exit::Ok => {
+                    let sync = state.syncs().next().expect("it has a result");
+                    let synced =
+                        state.services().filter(|service| sync::synced_stack_of(sync, service).is_some());
+                    let services = synced.map(|service| service.id).collect();
+                    *wait = Wait::Synced { reply, services, started_at: now };
+                    return self.progress(wait);
+                }
+                other => other,
+            },
+            Wait::Synced { reply, services, started_at } => {
+                let change = AwaitedChange { started_at: *started_at, ..AwaitedChange::default() };
+                for id in services {
+                    match self.service_progress(*id, change) {
+                        Progress::Done(done) if done.exit == Exit::Ok => {}
+                        other => return other,
+                    }
+                }
+                Some(reply.clone())
+            }
             Wait::Rollout { checked_index, .. } if *checked_index == state.applied_index() => None,
             Wait::Rollout { workload, checked_index } => {
                 *checked_index = state.applied_index();

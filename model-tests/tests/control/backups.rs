@@ -148,8 +148,9 @@ fn credentials_cannot_be_removed_while_a_policy_uses_them() {
 #[test]
 fn a_hanging_run_is_overdue_and_the_times_that_it_missed_lead_to_one_run() {
     let mut world = scheduled();
+    world.run_coarsely(Duration::from_secs(6));
     let entries = world.log.len();
-    world.run_coarsely(MINUTE * 3 / 2);
+    world.run_coarsely(Duration::from_secs(84));
     assert_eq!(status(&world), "");
     let first = run_id(&world).expect("it is due");
     assert_contains(act(&mut world, "data", BackupAction::Run).unwrap_err(), "already running");

@@ -2,6 +2,7 @@
 
 use crate::scenarios::described;
 use rswarm_control::admission::Request;
+use rswarm_control::history::{Selector, revision_target};
 use rswarm_control::load::{CanaryTraffic, Comparison, LoadReport, LoadReports};
 use rswarm_control::model::*;
 use rswarm_control::rollout::{self, AwaitedChange, Stage};
@@ -74,7 +75,7 @@ impl Web {
     }
 
     pub fn roll_back(&mut self, to: Option<u64>) -> Result<(), String> {
-        self.submit(Request::RollbackService { service: "web".into(), to })
+        self.submit(Request::RollbackService { service: "web".into(), version: None, to })
     }
 
     pub fn serving(&self) -> Vec<Arc<Task>> {
@@ -151,7 +152,8 @@ fn a_second_update_replaces_only_the_canary_and_errors_restore_the_stable_revisi
     }
     web.run(3);
     assert_eq!(web.slots(), "1:v1 1:v15 2:v1 3:v1");
-    assert!(web.roll_back(None).unwrap_err().contains("--to 1 web"));
+    let service = web.0.state.service_by_name("web").unwrap();
+    assert_eq!(revision_target(service, Selector::Previous).unwrap().entry.number, 1);
     web.judge(20, 20);
     assert_eq!(web.slots(), "1:v1 2:v1 3:v1", "the same entry withdraws the canary");
     web.run(10);
@@ -167,11 +169,14 @@ fn a_second_update_replaces_only_the_canary_and_errors_restore_the_stable_revisi
 fn a_rollback_after_promotion_does_not_deploy_a_discarded_canary() {
     for config in [TENTH, BLUE_GREEN] {
         let mut web = Web::routed();
+        web.run(6);
         web.start("image=bad", config);
         web.start("image=v3", config);
         web.promote().unwrap();
         web.run(20);
-        assert!(web.roll_back(None).unwrap_err().contains("--to 1 web"));
+        web.roll_back(None).unwrap();
+        web.run(30);
+        assert_eq!(web.slots(), "1:v1 2:v1 3:v1");
     }
 }
 
@@ -211,7 +216,7 @@ fn a_rollback_deploys_a_discarded_one_off_canary_only_by_its_number() {
             web.roll_back(None).unwrap();
         }
         web.run(12);
-        assert!(web.roll_back(None).unwrap_err().contains("never promoted"));
+        assert!(web.roll_back(None).unwrap_err().contains("rollback --to"));
         web.roll_back(Some(2)).unwrap();
     }
 }
@@ -362,7 +367,10 @@ fn plans_during_a_canary_tell_its_tasks_from_the_stable_ones() {
     };
     let promote = Request::PromoteCanary { service: service() };
     assert_eq!(changed(&promote), "web.1 Replaced, web.2 Replaced, web.3 Replaced");
-    assert_eq!(changed(&Request::RollbackService { service: service(), to: None }), "web.1 (canary) Stops");
+    assert_eq!(
+        changed(&Request::RollbackService { service: service(), version: None, to: None }),
+        "web.1 (canary) Stops"
+    );
 
     let stable = web.serving()[0].node.unwrap().to_string();
     let (node, availability) = (stable, Some(Availability::Drain));

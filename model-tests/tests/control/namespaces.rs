@@ -200,7 +200,7 @@ fn a_network_is_shared_only_while_both_sides_consent() {
         .submit(&Request::UpdateService { service: service.clone(), version: None, spec, networks: vec![] })
         .unwrap();
     submit_as(world, "blog", &step(ShareAction::Unshare)).unwrap();
-    let error = world.submit(&Request::RollbackService { service, to: None }).unwrap_err();
+    let error = world.submit(&Request::RollbackService { service, version: None, to: None }).unwrap_err();
     assert!(error.to_string().contains("no longer shared"), "{error}");
 }
 

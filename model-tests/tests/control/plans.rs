@@ -197,7 +197,7 @@ fn request(world: &World, act: &Act, number: usize) -> Option<Request> {
             let (node, availability) = (format!("n{at}"), Some(Availability::Drain));
             Request::UpdateNode(NodeUpdate { node, availability, ..NodeUpdate::default() })
         }
-        Act::Rollback(at) => Request::RollbackService { service: named(*at)?, to: None },
+        Act::Rollback(at) => Request::RollbackService { service: named(*at)?, version: None, to: None },
     })
 }
 

@@ -100,7 +100,7 @@ fn a_request_beyond_the_quota_is_rejected_with_the_numbers() -> Outcome {
     scale(world, 5)?;
     create(world, spec("shop/db", 3, "demo"))?;
     assert_rejected(
-        submit(world, &Request::RollbackService { service: "shop/web".into(), to: None }),
+        submit(world, &Request::RollbackService { service: "shop/web".into(), version: None, to: None }),
         expected,
     );
     create(world, spec("blog/web", 11, "demo"))

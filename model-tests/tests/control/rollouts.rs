@@ -1,8 +1,11 @@
 //! Rollouts of a project with a migration: what waits for what, and what a waiting command reports.
 
+mod history;
+mod one_shots;
+
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
-use rswarm_control::admission::{Request, RequestResult, find_release, stack_warnings};
+use rswarm_control::admission::{Request, RequestOptions, RequestResult, find_release, stack_warnings};
 use rswarm_control::model::*;
 use rswarm_control::rollout::{self, AwaitedChange, RequestCommit, Stage};
 use rswarm_control::worker::Observation;
@@ -35,6 +38,31 @@ fn project(mark: u32, migration: &str, image: &str) -> DeclaredSet {
     let services =
         [migrate, web].map(|spec| DeclaredService { spec, fields: fields.clone(), networks: Vec::new() });
     DeclaredSet { owner: "shop".into(), services: services.into(), ..DeclaredSet::default() }
+}
+
+fn with_password(mut set: DeclaredSet) -> Request {
+    for declared in &mut set.services {
+        let file = ContentFile {
+            name: "password".into(),
+            mode: ContentFile::DEFAULT_MODE,
+            ..ContentFile::default()
+        };
+        Arc::make_mut(&mut declared.spec.task).containers[0].options.secrets.push(file);
+        declared.fields.insert("secrets".into());
+    }
+    Request::ApplySet(set)
+}
+
+fn update(spec: ServiceSpec) -> Request {
+    Request::UpdateService { service: spec.name.clone(), version: None, spec, networks: Vec::new() }
+}
+
+fn stack_rollback(to: Option<u64>) -> Request {
+    Request::RollbackSet { owner: "shop".into(), to }
+}
+
+fn service_rollback(name: &str, to: Option<u64>) -> Request {
+    Request::RollbackService { service: name.into(), version: None, to }
 }
 
 /// A command that waits for one service.
@@ -126,6 +154,51 @@ impl Shop {
             .iter()
             .map(|release| release.outcome.expect("it is recorded").word())
             .collect()
+    }
+
+    /// Sends a request that has to be accepted, and lets that many seconds pass.
+    fn run(&mut self, request: Request, seconds: u64) {
+        self.world.submit(&request).expect("the request is valid");
+        self.pass(seconds);
+    }
+
+    fn pass(&mut self, seconds: u64) {
+        (0..4 * seconds).for_each(|_| self.world.step(TICK));
+    }
+
+    fn service(&self, name: &str) -> &Service {
+        self.world.state.service_by_name(name).expect("it is deployed")
+    }
+
+    fn restart(&self, name: &str) -> Request {
+        let mut spec = self.service(name).spec.clone();
+        Arc::make_mut(&mut spec.task).force += 1;
+        update(spec)
+    }
+
+    /// Creates or rotates the secret of [`with_password`].
+    fn set_password(&mut self, value: &str) {
+        let upload = self.world.submit(&Request::AddPayload(RedactedBytes(value.as_bytes().into())));
+        let Ok(RequestResult::Payload(payload)) = upload else { panic!("{upload:?}") };
+        let kind = ContentKind::Secret;
+        let name = "password".to_owned();
+        let request = match self.world.state.content_by_name(kind, &name) {
+            Some(_) => Request::UpdateContent {
+                kind,
+                content: name,
+                version: None,
+                labels: None,
+                payload: Some(payload),
+            },
+            None => Request::CreateContent(ContentSpec { kind, name, payload, ..ContentSpec::default() }),
+        };
+        self.run(request, 30);
+    }
+
+    fn password_of(&self, name: &str) -> &str {
+        let file = &self.service(name).spec.task.containers[0].options.secrets[0];
+        str::from_utf8(&self.world.state.payload(file.payload).expect("it is retained").bytes.0)
+            .expect("text")
     }
 
     /// A `shop` project whose first release is running.
@@ -618,9 +691,11 @@ impl History {
                     false,
                 )
             }
-            Event::RollbackService => {
-                shop.submit(&Request::RollbackService { service: "web".into(), to: None }, &["web"], true)
-            }
+            Event::RollbackService => shop.submit(
+                &Request::RollbackService { service: "web".into(), version: None, to: None },
+                &["web"],
+                true,
+            ),
             Event::NewLeader => return shop.world.new_leader(),
             Event::Reboot(node) => {
                 shop.world.power_off(shop.nodes[node]);

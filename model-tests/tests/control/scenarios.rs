@@ -70,7 +70,7 @@ pub fn command(world: &mut World, words: &[&str], out: &mut String) -> Result<()
         }
         "rollback" => {
             let to = option(words, "to").map(|to| to.parse().expect("a revision"));
-            submit(world, Request::RollbackService { service: name.into(), to })?;
+            submit(world, Request::RollbackService { service: name.into(), version: None, to })?;
         }
         "rebalance" => {
             let services = words[1..].iter().map(|name| (*name).to_owned()).collect();

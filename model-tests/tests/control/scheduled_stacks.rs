@@ -183,6 +183,11 @@ fn a_rollback_restores_schedules_even_if_its_release_omitted_them() {
 fn deleting_or_adding_a_key_takes_effect_without_pruning() {
     let mut shop = Shop::deployed();
     assert_eq!(shop.deploy(|set| set.cron_jobs.clear()), "service report created, cron job report removed");
+    let rejection = shop.world.submit(&Request::ApplySet(shop.set.clone())).unwrap_err();
+    assert!(rejection.to_string().contains("while it runs"), "{rejection}");
+    let run = shop.world.state.tasks().find(|task| task.name() == "report.1").expect("it runs").id;
+    shop.world.exit(run, 0);
+    shop.world.settle();
     assert_eq!(shop.deploy(|_| ()), "cron job report created, service report removed");
     assert_eq!(shop.deploy(|set| set.backups.clear()), "backup policy data removed");
 }

@@ -130,7 +130,7 @@ impl Ops {
     }
 
     fn roll_back_web(&mut self) -> &mut Self {
-        self.submit(&Request::RollbackService { service: "shop_web".into(), to: None })
+        self.submit(&Request::RollbackService { service: "shop_web".into(), version: None, to: None })
     }
 
     fn roll_back(&mut self) -> &mut Self {

@@ -164,7 +164,7 @@ fn a_rollback_that_keeps_tasks_ends_though_one_slot_finds_no_node() {
 
     world.submit(&open(Availability::Pause)).expect("a node may be paused");
     world
-        .submit(&Request::RollbackService { service: "web".into(), to: None })
+        .submit(&Request::RollbackService { service: "web".into(), version: None, to: None })
         .expect("there is an earlier spec");
     world.run(Duration::from_secs(20));
     assert_eq!(end(&world), (former(&[2, 3]), Some(UpdateState::RollbackCompleted)));

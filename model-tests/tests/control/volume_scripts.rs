@@ -65,7 +65,7 @@ pub fn command(world: &mut World, words: &[&str], out: &mut String) -> Result<()
         "stack-rollback" => submit(world, Request::RollbackSet { owner: name.into(), to: None })?,
         "node-rm-keep" => {
             let request = Box::new(Request::RemoveNode { node: name.into(), force: true });
-            submit(world, Request::WithData { policy: DataPolicy::Keep, request })?;
+            submit(world, request.with_data_policy(DataPolicy::Keep))?;
         }
         "warnings" => {
             let service = world.state.service_by_name(name).ok_or("no such service")?.id;

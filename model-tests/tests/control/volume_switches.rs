@@ -71,7 +71,7 @@ fn kept_services_and_temporary_volumes_leave_nothing_behind() {
 
 #[test]
 fn the_plan_of_a_service_rollback_warns_too() {
-    let rollback = Request::RollbackService { service: "db".into(), to: None };
+    let rollback = Request::RollbackService { service: "db".into(), version: None, to: Some(1) };
     assert_eq!(
         warnings(&["db:old:/d", "db:new:/d"].map(project), rollback),
         "db now mounts volume old at /d; files that it wrote there earlier remain in volume new"

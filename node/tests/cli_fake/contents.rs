@@ -48,7 +48,13 @@ pub fn remove(request: Request<pb::RemoveContentRequest>) -> RpcResult<pb::Remov
 pub fn list(request: Request<pb::ListContentsRequest>) -> RpcResult<pb::ListContentsResponse> {
     let request = request.into_inner();
     let name = if request.kind() == pb::ContentKind::Credential { "lan:5000" } else { "app_conf" };
-    let version = pb::ContentVersion { payload: PAYLOAD.into(), size: 10, created_at_ms: 1, rejected: false };
+    let version = pb::ContentVersion {
+        payload: PAYLOAD.into(),
+        size: 10,
+        created_at_ms: 1,
+        rejected: false,
+        rotated: false,
+    };
     let content = pb::Content {
         id: CONTENT.into(),
         meta: Some(pb::Meta::default()),

@@ -47,7 +47,7 @@ fn a_canary_that_returns_errors_is_rolled_back_and_a_good_one_is_promoted() {
 }
 
 #[test]
-fn a_stack_canary_without_traffic_is_inconclusive_and_a_rollback_uses_none() {
+fn a_stack_canary_without_traffic_is_inconclusive_and_a_rollback_can_skip_it() {
     let Some(sandbox) = Sandbox::open() else { return };
     let (node, file) = (&sandbox.manager("n1"), sandbox.path("shop.yaml"));
     let deploy = |mark: u32, canary: &str, options: &str| {
@@ -65,7 +65,7 @@ fn a_stack_canary_without_traffic_is_inconclusive_and_a_rollback_uses_none() {
     deploy(3, "weight: 0%, replicas: all", "").success();
     run(node, "service promote -d shop_web").success();
     assert_eq!(phase(), "standby\n");
-    run(node, "stack rollback -d --to 2 shop").success();
+    run(node, "stack rollback -d --to 2 --no-canary shop").success();
     assert_eq!(phase(), "\n");
 }
 

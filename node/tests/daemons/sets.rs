@@ -108,10 +108,13 @@ fn a_set_rolls_back_to_an_earlier_release_and_is_removed_with_its_history() {
     let node = &nodes[1];
     let web = || service("shop_web", "rswarm/demo", &[]);
     apply(node, shop(vec![web()])).expect("the request is accepted");
+    node.until("the release has succeeded", |node| {
+        node.rswarm(&["stack", "history", "shop"]).out.contains("succeeded")
+    });
     apply(node, shop(vec![web(), service("shop_db", "rswarm/demo", &[])])).expect("the request is accepted");
 
     let rollback =
-        pb::RollbackSetRequest { owner: "shop".into(), to: 0, author: "ann".into(), abandon_data: false };
+        pb::RollbackSetRequest { owner: "shop".into(), to: 0, author: "ann".into(), ..Default::default() };
     let response = node.call(async |mut client| client.control.rollback_set(rollback).await);
     let objects = response.expect("there is an earlier release").into_inner().objects;
     let removed = objects.iter().filter(|object| object.done() == pb::apply_set_response::Done::Removed);
@@ -160,7 +163,7 @@ fn a_retried_rollback_succeeds_after_its_release_is_pruned() {
             owner: "shop".into(),
             to: 1,
             author: String::new(),
-            abandon_data: false,
+            ..Default::default()
         };
         let mut request = tonic::Request::new(rollback);
         request.metadata_mut().insert(REQUEST_ID, "0".repeat(32).parse().expect("digits"));

@@ -34,6 +34,8 @@ pub fn brief_service(service: &Service, previous_max: usize, without_tasks: bool
         rollout,
         pending,
         run_of,
+        record,
+        skips_run,
     } = service;
     let (spec, previous_max): (pb::ServiceSpec, usize) = match without_tasks {
         true => ((&ServiceSpec { task: Arc::default(), ..spec.clone() }).into(), 0),
@@ -61,6 +63,8 @@ pub fn brief_service(service: &Service, previous_max: usize, without_tasks: bool
             brief.decisions.drain(..autoscale.decisions.len().saturating_sub(previous_max.max(1)));
             brief
         }),
+        record: record.to_wire(),
+        skips_run: *skips_run,
         held: *held,
         pins_host_paths: *pins_host_paths,
         rollout: Some(rollout).filter(|it| **it != Default::default()).map(Into::into),

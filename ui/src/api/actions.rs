@@ -91,8 +91,8 @@ impl Button {
     }
 
     /// Adds a drop-down field named `to` for choosing the action's target. The first option is preselected.
-    pub(super) fn add_targets(&mut self, label: &str, options: &[Choice]) {
-        let value = options.first().map(|it| &it.value);
+    pub(super) fn add_targets(&mut self, label: &str, options: &[Choice], default: Option<u64>) {
+        let value = default.map(|number| number.to_string()).or_else(|| Some(options.first()?.value.clone()));
         self.fields.push(
             json!({ "name": "to", "label": label, "type": "select", "value": value, "options": options }),
         );

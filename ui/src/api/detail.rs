@@ -215,7 +215,7 @@ impl ScreenBuilder<'_> {
                 Vec::from_iter(nodes.map(|(id, it)| Choice { value: id.clone(), label: it.name.clone() }));
             nodes.sort_by(|a, b| rswarm_cli::output::natural_cmp(&a.label, &b.label));
             if !nodes.is_empty() {
-                detail.add_action(Action::MoveVolume, self.caller).add_targets("Target node", &nodes);
+                detail.add_action(Action::MoveVolume, self.caller).add_targets("Target node", &nodes, None);
             }
         }
         let copies = Vec::from_iter(entry.copies.iter().map(|it| {

@@ -115,7 +115,7 @@ impl Plan {
                 let to = request.number("to")?;
                 self.title = format!("Roll back {id} to release {to}");
                 self.command += &format!(" --to {to}");
-                What::RollbackSet(pb::RollbackSetRequest { owner: id, to, author, abandon_data: false })
+                What::RollbackSet(pb::RollbackSetRequest { owner: id, to, author, ..Default::default() })
             }
             RemoveStack => What::RemoveSet(pb::RemoveSetRequest { owner: id }),
             Drain | Activate => {
@@ -176,7 +176,7 @@ impl Plan {
                     service: id,
                     to,
                     author: change_author(),
-                    abandon_data: false,
+                    ..Default::default()
                 })
             }
             Action::Promote => {

@@ -9,6 +9,7 @@ use super::{Permission, Result, find_service, find_stack};
 use crate::error::HttpError;
 use rswarm_cli::view_model::{DisplayStatus, Task};
 use rswarm_client::decode_one;
+use rswarm_control::history::{self, Selector};
 use rswarm_control::model::{self, Service, ServiceSpec};
 use rswarm_proto::v1 as pb;
 use std::time::Duration;
@@ -63,9 +64,7 @@ impl ScreenBuilder<'_> {
         self.add_problems(&mut detail, |it| it.of == "service" && it.id == id);
         if let Some(failure) = &mut detail.failure {
             failure.output = self.failure_output(std::slice::from_ref(name)).await;
-            if let Some(last_good) =
-                service.previous.iter().rfind(|it| it.settled && it.spec.task != service.spec.task)
-            {
+            if let Some(last_good) = history::fallback_revision(&service) {
                 let fix = format!(
                     "If an update caused this, run `rswarm service rollback --to {} {name}`",
                     last_good.number
@@ -83,10 +82,10 @@ impl ScreenBuilder<'_> {
         let mut rows =
             vec![row(service.revision, "current", &service.spec, service.spec_since.0, &service.author)];
         let mut targets = Vec::new();
-        for it in service.previous.iter().rev() {
+        for (it, record) in service.previous.iter().zip(service.records()).rev() {
             let actions =
                 vec![Button::new(Action::RollBack, detail, self.caller).with_target("revision", it.number)];
-            let label = if it.settled { "" } else { "incomplete" };
+            let label = record.flaw().unwrap_or_default();
             rows.push(Row { actions, ..row(it.number, label, &it.spec, it.since.0, &it.author) });
             targets.push(Choice {
                 value: it.number.to_string(),
@@ -94,7 +93,10 @@ impl ScreenBuilder<'_> {
             });
         }
         if !targets.is_empty() {
-            detail.add_action(Action::RollBack, self.caller).add_targets("Revision", &targets);
+            let default = history::revision_target(service, Selector::Previous)
+                .or_else(|_| history::revision_target(service, Selector::Default));
+            let default = default.ok().map(|target| target.entry.number);
+            detail.add_action(Action::RollBack, self.caller).add_targets("Revision", &targets, default);
         }
         detail.add_table("Revisions", &["Revision", "State", "Image", "Deployed", "Author"], rows);
     }
@@ -164,7 +166,12 @@ impl ScreenBuilder<'_> {
             rows,
         );
         if !targets.is_empty() {
-            detail.add_action(Action::RollBackStack, self.caller).add_targets("Release", &targets);
+            let default = stack
+                .releases
+                .iter()
+                .find(|release| release.is_rollback_target)
+                .map(|release| release.number);
+            detail.add_action(Action::RollBackStack, self.caller).add_targets("Release", &targets, default);
         }
         detail.add_action(Action::RemoveStack, self.caller);
         let owned = [

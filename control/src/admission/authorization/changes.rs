@@ -58,6 +58,9 @@ fn authorize_change(guard: &Guard<'_>, action: Action, change: &mut Change) -> R
         Change::SetPending { service, pending: Some(pending), .. } => {
             authorize_name(&pending.spec.name)?;
             match state.service(*service) {
+                Some(service) if action == Action::RollBack => {
+                    specs::authorize_rollback(guard, service, &pending.spec)
+                }
                 Some(service) => {
                     specs::authorize_update(guard, service, service.desired_spec(), &mut pending.spec)
                 }
@@ -71,6 +74,7 @@ fn authorize_change(guard: &Guard<'_>, action: Action, change: &mut Change) -> R
         }
         Change::SetPending { service, pending: None, .. }
         | Change::SetUpdateStatus { service, .. }
+        | Change::SetRevisionOutcome { service, .. }
         | Change::SetRebalance { service, .. }
         | Change::StartService { service }
         | Change::ExpireJob { service, .. }

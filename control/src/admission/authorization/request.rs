@@ -21,9 +21,10 @@ pub(super) fn authorize(state: &State, caller: &Caller, request: &Request) -> Au
         |action, text: &str| authorize_object(state, caller, action, text, |state| service_name(state, text));
     match request {
         Request::By { request, .. } => authorize(state, caller, request),
-        Request::WithData { policy, request } => {
+        Request::WithOptions { options, request } => {
             let action = authorize(state, caller, request)?;
-            Ok(action.map(|action| if *policy == DataPolicy::Abandon { Action::WriteVolume } else { action }))
+            Ok(action
+                .map(|action| if options.data == DataPolicy::Abandon { Action::WriteVolume } else { action }))
         }
         Request::CreateService { spec, .. } => authorize_name(Action::WriteService, &spec.name),
         // Clients also restart and scale by sending the whole spec, so require only the restart permission here. The

@@ -3,11 +3,13 @@
 use crate::access::Action;
 use crate::admission::api_socket::assign_api_sockets;
 use crate::admission::attachment::attach_declared;
+use crate::history;
 use crate::host_access::Guard;
 use crate::model::{
     CLUSTER_NETWORK, DeclaredSet, FailureAction, PRIORITY_CRITICAL, PRIORITY_DEFAULT, PortMode, Service,
     ServiceSpec, namespace_of, qualify,
 };
+use crate::orchestrator::one_shot;
 use crate::rejection::Rejection;
 use std::sync::Arc;
 
@@ -31,7 +33,13 @@ pub(super) fn authorize_update(
 ) -> Result<(), Rejection> {
     let control =
         check_control(guard, &service.spec).and_then(|()| check_control(guard, service.desired_spec()));
-    if only_restarts_or_scales(before, spec) {
+    // The restart of a one-shot service also applies the rotations since its last run.
+    let is_rerun = || {
+        one_shot::is_one_shot(guard.state, service)
+            && spec.task.force != before.task.force
+            && only_restarts_or_scales(&history::with_current_data(guard.state, before, before.clone()), spec)
+    };
+    if only_restarts_or_scales(before, spec) || is_rerun() {
         check_priority(guard, spec, Some(before))?;
         return control.map_or(Ok(()), |()| check_automatic_rollback(guard, service, spec));
     }
@@ -199,11 +207,10 @@ fn check_automatic_rollback(
     if service.next_canary(spec, false, feature_level).is_some() || spec.ordering().is_some() {
         check_control(guard, service.next_stable_spec(feature_level))?;
     }
-    if spec.update.failure_action != FailureAction::Rollback || service.is_settled() {
+    if spec.update.failure_action != FailureAction::Rollback {
         return Ok(());
     }
-    let updated = Service { spec: spec.clone(), ..service.clone() };
-    let Some(revision) = updated.last_good_revision() else { return Ok(()) };
+    let Some(revision) = history::fallback_after_update(service, spec) else { return Ok(()) };
     check_control(guard, &revision.spec).map_err(|denial| {
         denial.with_object_prefix(&format!(
             "a failure of this update could roll back to revision {}",

@@ -45,6 +45,8 @@ fn absorb(release: &mut Release, earlier: Release) {
     release.set.origin = earlier.set.origin;
     release.changes.extend(earlier.changes);
     release.unnamed.retain(|name| earlier.unnamed.contains(name));
+    // Versions that the earlier step has created are not known before the entry has its index.
+    release.versions.retain(|name, version| earlier.versions.get(name) == Some(version));
     release.adopted.extend(earlier.adopted);
     release.adopted_contents.splice(..0, earlier.adopted_contents);
     release.overwritten_contents.splice(..0, earlier.overwritten_contents);

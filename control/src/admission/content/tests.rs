@@ -139,7 +139,8 @@ fn a_new_payload_reaches_all_its_services_in_one_log_entry() {
     let now = ["web", "api", "db", "job"].map(|service| version(&testbed, service));
     assert_eq!(now, [2, 2, 1, 1], "a job would run once more");
     let is_standalone = with_task(spec("shell", 1), |task| task.containers[0].options.standalone = true);
-    assert!(pins_content_versions(&is_standalone));
+    let web = testbed.state.service_by_name("web").expect("it exists");
+    assert!(pins_content_versions(&testbed.state, &Service { spec: is_standalone, ..Service::clone(web) }));
 }
 
 #[test]
@@ -147,8 +148,9 @@ fn a_service_keeps_its_version_until_the_content_changes_and_returns_to_it() {
     let mut testbed = testbed();
     create(&mut testbed, CONFIG, "app", "one");
     testbed.service(with_config("web", 1, "app"));
+    testbed.roll_out();
     change(&mut testbed, "app", "two");
-    let rollback = |to| Request::RollbackService { service: "web".into(), to };
+    let rollback = |to| Request::RollbackService { service: "web".into(), version: None, to };
     testbed.submit(&rollback(None)).expect("there is an earlier spec");
     assert_eq!(version(&testbed, "web"), 1);
     let current = testbed.state.service_by_name("web").expect("it exists").spec.clone();
@@ -168,6 +170,7 @@ fn content_in_use_cannot_be_removed_and_rollback_works_after_removal() {
     let mut testbed = testbed();
     create(&mut testbed, CONFIG, "app", "one");
     testbed.service(with_config("web", 1, "app"));
+    testbed.roll_out();
     let remove = Request::RemoveContent { kind: CONFIG, content: "app".into() };
     assert_eq!(
         testbed.message(&remove),
@@ -178,7 +181,7 @@ fn content_in_use_cannot_be_removed_and_rollback_works_after_removal() {
     testbed.pass(UNREFERENCED_PAYLOAD_TTL * 2);
     testbed.tick();
     testbed
-        .submit(&Request::RollbackService { service: "web".into(), to: None })
+        .submit(&Request::RollbackService { service: "web".into(), version: None, to: None })
         .expect("its bytes are kept");
     let current = testbed.state.service_by_name("web").expect("it exists").spec.clone();
     testbed.update(with_task(current, |task| task.force = 1));
@@ -223,7 +226,10 @@ fn reverting_to_an_earlier_payload_does_not_duplicate_it() {
     }
     assert_eq!(versions(&testbed, "app"), [4, 5]);
     assert_eq!(testbed.state.payloads().count(), 2);
-    assert_eq!(testbed.message(&Request::RollbackService { service: "web".into(), to: Some(1) }), "done");
+    assert_eq!(
+        testbed.message(&Request::RollbackService { service: "web".into(), version: None, to: Some(1) }),
+        "done"
+    );
 }
 
 #[test]

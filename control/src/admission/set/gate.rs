@@ -1,9 +1,9 @@
-//! Defers the updates in an apply set whose dependencies are not met. The set is first admitted as if all of it took
-//! effect at once, so an invalid deployment is rejected before anything changes.
+//! Defers the updates in an apply set whose dependencies are not met, or that would interrupt a run. The set is first
+//! admitted as if all of it took effect at once, so an invalid deployment is rejected before anything changes.
 
-use super::super::{DataPolicy, Rejection, data_guard, pending};
+use super::super::{Rejection, RequestOptions, data_guard, pending};
 use crate::ids::ServiceId;
-use crate::model::{Declaration, DeclaredSet, PendingSpec, Service};
+use crate::model::{Declaration, DeclaredSet, PendingSpec, Reversal, Service};
 use crate::orchestrator::are_dependencies_met;
 use crate::state::{Change, Object, State, Transaction};
 use crate::time::Timestamp;
@@ -12,9 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Which services in an apply set wait for their dependencies.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum DependencyGating {
-    /// Both new and updated services wait for their dependencies. The policy applies to volume data that the updates
-    /// would strand.
-    All(DataPolicy),
+    /// Both new and updated services wait for their dependencies.
+    All,
     /// Only new services wait for their dependencies.
     NewServices,
     /// Dependencies are ignored.
@@ -29,6 +28,7 @@ pub(super) fn apply(
     set: &DeclaredSet,
     changes: Vec<Change>,
     gating: DependencyGating,
+    options: RequestOptions,
     now: Timestamp,
 ) -> Result<(Vec<Change>, State), Rejection> {
     let (mut next, mut starts) = (BTreeMap::new(), Vec::new());
@@ -37,16 +37,13 @@ pub(super) fn apply(
             starts.push(Change::StartService { service: new.id });
         }
         let Some(old) = before.service(new.id).filter(|old| !old.held) else { continue };
-        let pending = match gating {
-            DependencyGating::All(policy)
-                if changes_tasks_or_endpoint(old, new) && !are_dependencies_met(&ungated, new) =>
-            {
-                let (author, rejection) = (String::new(), String::new());
-                let abandons_data = policy == DataPolicy::Abandon;
-                Some(PendingSpec { spec: new.spec.clone(), author, abandons_data, rejection })
-            }
-            _ => None,
-        };
+        let awaits_dependencies = gating == DependencyGating::All
+            && changes_tasks_or_endpoint(old, new)
+            && !are_dependencies_met(&ungated, new);
+        let pending =
+            (awaits_dependencies || pending::must_await_run(before, old, &new.spec, options)).then(|| {
+                pending::new_pending_spec(before, new.spec.clone(), reversal_of(new.id, &changes), options)
+            });
         if pending.is_some() || old.pending.is_some() {
             next.insert(new.id, (&**old, pending));
         }
@@ -55,10 +52,10 @@ pub(super) fn apply(
     if next.is_empty() && starts.is_empty() && !has_pending {
         return Ok((changes, ungated));
     }
-    if let DependencyGating::All(policy) = gating {
+    if next.values().any(|(_, pending)| pending.is_some()) {
         let updates: Vec<_> =
             changes.iter().filter(|it| !matches!(it, Change::SetPending { .. })).cloned().collect();
-        data_guard::apply_data_policy(before, &updates, policy, now)?;
+        data_guard::apply_data_policy(before, &updates, options.data, now)?;
     }
     let mut changes = rewrite_as_pending(changes, &next);
     changes.extend(starts);
@@ -73,6 +70,13 @@ pub(super) fn apply(
     Ok((changes, transaction.state))
 }
 
+fn reversal_of(id: ServiceId, changes: &[Change]) -> Option<Reversal> {
+    changes.iter().find_map(|change| match change {
+        Change::UpdateService { service, reversal, .. } if *service == id => *reversal,
+        _ => None,
+    })
+}
+
 /// Replaces service updates with the pending specs in `next`, or drops existing pending specs.
 fn rewrite_as_pending(
     changes: Vec<Change>,
@@ -80,9 +84,15 @@ fn rewrite_as_pending(
 ) -> Vec<Change> {
     let is_pending = |id: &ServiceId| next.get(id).is_some_and(|(_, pending)| pending.is_some());
     let is_same = |id: &ServiceId| {
-        next.get(id)
-            .and_then(|(old, new)| old.pending.as_deref().zip(new.as_ref()))
-            .is_some_and(|(old, new)| old.spec == new.spec && (old.abandons_data || !new.abandons_data))
+        next.get(id).and_then(|(old, new)| old.pending.as_deref().zip(new.as_ref())).is_some_and(
+            |(old, new)| {
+                let keeps_options =
+                    (old.abandons_data || !new.abandons_data) && (old.interrupts || !new.interrupts);
+                old.spec == new.spec
+                    && keeps_options
+                    && (new.reversal.is_none() || new.reversal == old.reversal)
+            },
+        )
     };
     let (mut rewritten, mut updated, mut last) = (Vec::new(), BTreeSet::new(), Vec::new());
     for change in changes {

@@ -12,7 +12,9 @@ mod fields;
 mod gate;
 mod owned;
 mod release;
+mod removal;
 mod result;
+mod rollback;
 mod rotation;
 mod scheduled;
 mod source;
@@ -26,31 +28,38 @@ mod warnings;
 pub use created_paths::limit_created_paths;
 pub use fields::names as field_names;
 pub use owned::{OwnedObjects, objects_by_owner};
-pub use release::find_release;
 pub use result::{Done, ObjectOutcome, object_outcomes};
+pub use rollback::find_release;
+pub(super) use rollback::rollback;
 pub use scheduled::check_older_client;
 pub use warnings::{rollback_warnings, stack_warnings};
 
-use super::{AdmissionResult, DataPolicy, Rejection, RequestResult, manifests, validate};
+use super::{AdmissionResult, Rejection, RequestOptions, RequestResult, manifests, validate};
+use crate::history::{Standing, Target};
 use crate::ids::ServiceId;
-use crate::model::{DeclaredService, DeclaredSet, Manifest, QualifiedName, Release, local_name};
+use crate::model::{Declaration, DeclaredService, DeclaredSet, Manifest, QualifiedName, Release, local_name};
 use crate::spelling::sanitize_for_display;
 use crate::state::{Change, State, Transaction};
 use crate::time::Timestamp;
 use crate::{level, support};
 use gate::DependencyGating;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// Maximum number of objects in an apply set.
 pub const OBJECTS_MAX: usize = 1_000;
 /// Maximum length in bytes of an apply set's origin (the file or commit that it was deployed from).
 const ORIGIN_BYTES_MAX: usize = 512;
 
-pub(super) fn apply(state: &State, set: &DeclaredSet, policy: DataPolicy, now: Timestamp) -> AdmissionResult {
+pub(super) fn apply(
+    state: &State,
+    set: &DeclaredSet,
+    options: RequestOptions,
+    now: Timestamp,
+) -> AdmissionResult {
     let mut set = super::references::qualify_set(state, set)?;
     validate_set(state, &set)?;
     source::admit(state, &mut set)?;
-    let has_rollouts = state.feature_level() >= level::ROLLOUTS;
     let rollout_options = [
         (!set.recreates.is_empty(), "recreating services"),
         (set.ignores_dependencies, "ignoring dependencies"),
@@ -61,47 +70,20 @@ pub(super) fn apply(state: &State, set: &DeclaredSet, policy: DataPolicy, now: T
     }
     // Until all managers are upgraded, ignore the Compose settings, as older managers would.
     set.compose.take_if(|_| state.feature_level() < level::VOLUME_OBJECTS);
-    let gating = match set.ignores_dependencies {
-        true => DependencyGating::None,
-        false if has_rollouts => DependencyGating::All(policy),
-        false => DependencyGating::NewServices,
-    };
-    plan_release(state, &set, None, gating, now)
-}
-
-/// Reapplies the apply set of an earlier release. Fields that it does not declare are unchanged. Updates do not wait
-/// for dependencies, because an older migration often fails on a newer database.
-pub(super) fn rollback(state: &State, owner: &str, to: Option<u64>, now: Timestamp) -> AdmissionResult {
-    let owner = QualifiedName::normalize(owner);
-    let target_release = find_release(state, owner, to)?;
-    plan_release(
-        state,
-        &rollback_set(state, target_release),
-        Some(target_release.number),
-        DependencyGating::NewServices,
-        now,
-    )
-}
-
-fn rollback_set(state: &State, target_release: &Release) -> DeclaredSet {
-    let mut set = super::uploads::rollback_set(state, release::build_rollback_set(state, target_release));
-    if target_release.index == 0 && set.compose.is_none() {
-        // Earlier versions did not record whether a release came from `rswarm up`, so take the Compose settings from
-        // the stack's current services.
-        set.compose = OwnedObjects::for_owner(state, &set.owner)
-            .services
-            .iter()
-            .find_map(|it| it.declaration.clone()?.compose);
-        set.compose.iter_mut().for_each(|project| project.anonymous_generation = 0);
-    }
-    set
+    set.awaited.retain(|_| state.stores_history());
+    plan_release(state, &set, None, options, now)
 }
 
 /// Removes all objects of the stack `owner`, including objects created with the Docker CLI.
 pub(super) fn remove(state: &State, owner: &str, now: Timestamp) -> AdmissionResult {
     support::check_stacks(state)?;
     let owner = QualifiedName::normalize(owner);
-    let (owned, is_released) = (OwnedObjects::for_owner(state, owner), !state.releases_of(owner).is_empty());
+    let is_released = !state.releases_of(owner).is_empty();
+    let mut owned = OwnedObjects::for_owner(state, owner);
+    let is_leaving = |declaration: &Declaration| declaration.abandoned && declaration.owner == owner;
+    owned.services.extend(
+        state.services().filter(|service| service.declaration.as_ref().is_some_and(is_leaving)).cloned(),
+    );
     if owned
         .services
         .iter()
@@ -115,7 +97,8 @@ pub(super) fn remove(state: &State, owner: &str, now: Timestamp) -> AdmissionRes
         return Err(Rejection::NotFound(format!("no such stack: {owner}")));
     }
     let set = DeclaredSet { owner: owner.to_owned(), prune: true, ..DeclaredSet::default() };
-    let (mut changes, _) = plan_changes(state, &set, &owned, &[], now)?;
+    let options = RequestOptions { interrupts: true, ..RequestOptions::default() };
+    let (mut changes, _) = plan_changes(state, &set, &owned, &[], options, now)?;
     changes.extend(manifests::restore(state, owner, &[])?);
     if is_released {
         changes.push(Change::DropReleases { owner: owner.to_owned() });
@@ -127,26 +110,34 @@ pub(super) fn remove(state: &State, owner: &str, now: Timestamp) -> AdmissionRes
 fn plan_release(
     state: &State,
     set: &DeclaredSet,
-    rollback_to: Option<u64>,
-    gating: DependencyGating,
+    target: Option<&Target<'_, Arc<Release>>>,
+    options: RequestOptions,
     now: Timestamp,
 ) -> AdmissionResult {
+    let rollback_to = target.map(|target| target.entry.number);
     let mut owned = OwnedObjects::removable_by(state, set);
     if let Some(to) = rollback_to {
         synced::spare_moved_objects(state, &set.owner, to, &mut owned);
     }
     let adopted =
         rollback_to.map(|to| adoption::extract_adopted(state, set, to, &mut owned)).unwrap_or_default();
-    let (mut changes, ungated) = plan_changes(state, set, &owned, &adopted, now)?;
-    if let Some(to) = rollback_to {
-        let with_new_data = versions::keep_stable_versions(state, &set.owner, to, &mut changes);
-        super::strategy::skip_canaries(state, &mut changes, &with_new_data);
+    let (mut changes, ungated) = plan_changes(state, set, &owned, &adopted, options, now)?;
+    if let Some(target) = target {
+        rollback::mark_reversals(state, target, options, &mut changes);
     }
-    let (mut changes, after) = gate::apply(state, ungated, set, changes, gating, now)?;
+    let has_served = target.is_some_and(|target| target.standing != Standing::NeverServed);
+    let gating = if set.ignores_dependencies {
+        DependencyGating::None
+    } else if has_served || state.feature_level() < level::ROLLOUTS {
+        DependencyGating::NewServices
+    } else {
+        DependencyGating::All
+    };
+    let (mut changes, after) = gate::apply(state, ungated, set, changes, gating, options, now)?;
     let after = super::autoscale::apply_declared_policies(state, after, set, &mut changes, now)?;
     changes.extend(synced::resume_autoscaling(&after, set));
     if rollback_to.is_none() {
-        changes.extend(super::strategy::end_undeclared_canaries(state, &after, set, now));
+        changes.extend(super::strategy::end_undeclared_canaries(state, &changes, set, now)?);
     }
     // If the set changes a service's dependencies but omits the service, its pending update is obsolete. Cancel it.
     let declared_names: BTreeSet<&str> =
@@ -158,12 +149,8 @@ fn plan_release(
     changes.extend(super::pending::cancel_dependents(&after, changed, |it| {
         !declared_names.contains(it.spec.name.as_str())
     }));
-    if rollback_to.is_some() {
-        changes.extend(manifests::restore(
-            state,
-            &set.owner,
-            &find_release(state, &set.owner, rollback_to)?.manifests,
-        )?);
+    if let Some(target) = target {
+        changes.extend(manifests::restore(state, &set.owner, &target.entry.manifests)?);
     }
     let is_change = changes.iter().any(|change| !compose::is_adoption_only(state, change))
         || source::is_edited(state, set);
@@ -181,13 +168,14 @@ fn plan_changes(
     set: &DeclaredSet,
     owned: &OwnedObjects,
     adopted: &[adoption::AdoptedObject],
+    options: RequestOptions,
     now: Timestamp,
 ) -> Result<(Vec<Change>, State), Rejection> {
     // All changed objects get the same version: the index of the log entry that will hold these changes.
     let mut transaction = Transaction::new(state.clone(), state.applied_index() + 1, now);
     let mut changes = Vec::new();
     let mut steps = step::ordered_steps(set, owned, adopted);
-    let context = step::ApplyContext::new(state, set);
+    let context = step::ApplyContext::new(state, set, options);
     // An object may need something that another object releases, such as a port or a name. So a failed step is retried after
     // the other steps.
     while !steps.is_empty() {

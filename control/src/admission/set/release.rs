@@ -1,51 +1,16 @@
 //! Releases: each apply set that changes something is recorded, so that the cluster can roll back to it.
 
-use super::super::Rejection;
-use super::{DeclaredSet, Done, OwnedObjects, object_outcomes, rotation};
+use super::{DeclaredSet, Done, OwnedObjects, find_release, object_outcomes, rotation};
 use crate::ids::{ContentId, PayloadId};
-use crate::model::{ContentKind, DeclaredService, Release, ReleaseOutcome, ServiceSpec, same_namespace};
+use crate::model::{
+    ContentKind, DeclaredService, Release, ReleaseOutcome, Service, ServiceSpec, same_namespace,
+};
+use crate::orchestrator::one_shot;
 use crate::state::State;
 use crate::time::Timestamp;
 use crate::{hidden, level};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-
-/// Finds the owner's release number `to`. By default, finds the latest earlier release that did not fail; a
-/// superseded release is chosen only if none has succeeded.
-pub fn find_release<'a>(
-    state: &'a State,
-    owner: &str,
-    to: Option<u64>,
-) -> Result<&'a Arc<Release>, Rejection> {
-    let releases = state.releases_of(owner);
-    let Some(current) = releases.last() else {
-        return Err(Rejection::NotFound(format!("{owner} has no releases to roll back to")));
-    };
-    let Some(to) = to else {
-        let earlier_releases = || releases.iter().copied().rev().skip(1);
-        let last = |outcomes: [Option<ReleaseOutcome>; 2]| {
-            earlier_releases().find(|release| outcomes.contains(&release.outcome))
-        };
-        let last_good = last([Some(ReleaseOutcome::Succeeded), None]);
-        return last_good.or_else(|| last([Some(ReleaseOutcome::Superseded), Some(ReleaseOutcome::InProgress)])).ok_or_else(|| {
-            Rejection::FailedPrecondition(match earlier_releases().next() {
-                None => format!("{owner} has no release before {}", current.number),
-                Some(_) => format!(
-                    "all releases of {owner} before {} have failed\nhelp: choose one of `rswarm stack history {owner}` \
-                     with --to",
-                    current.number
-                ),
-            })
-        });
-    };
-    releases.iter().copied().find(|release| release.number == to).ok_or_else(|| {
-        let available: Vec<_> = releases.iter().map(|release| release.number.to_string()).collect();
-        Rejection::NotFound(format!(
-            "{owner} has no release {to}; available releases: {}",
-            available.join(", ")
-        ))
-    })
-}
 
 /// The release record for an apply set that changes the state from `before` to `after`.
 pub(super) fn record(
@@ -71,13 +36,20 @@ pub(super) fn record(
     let last = before.releases_of(&set.owner).pop();
     if let Some(last) = last {
         add_omitted_objects(&mut set, &last.set, after);
-        revert_failed_specs(&mut set.services[declared_count..], before, last);
     }
+    let mut versions = inherit_specs(&mut set.services[declared_count..], before, &set.owner);
     if let Some(target_release) = rollback_to.and_then(|to| find_release(before, &set.owner, Some(to)).ok()) {
         set.contents = rotation::recorded_contents(before, target_release, set.contents);
     }
     let overwritten = rotation::overwritten_contents(before, after, &set);
     let unnamed = set.services[declared_count..].iter().map(|service| service.spec.name.clone()).collect();
+    // An orphaned migration is still one after a rollback to this release.
+    let omitted = set.services[declared_count..]
+        .iter()
+        .filter_map(|declared| before.service_by_name(&declared.spec.name));
+    let one_shots = omitted.filter(|service| one_shot::is_one_shot(before, service));
+    set.awaited
+        .extend(one_shots.filter(|service| service.may_complete()).map(|service| service.spec.name.clone()));
     let contents: BTreeSet<(ContentKind, String)> =
         set.contents.iter().map(|content| (content.kind, content.name.clone())).collect();
     for service in &mut set.services {
@@ -87,6 +59,12 @@ pub(super) fn record(
             let _ = hidden::restore_redacted(&mut service.spec, Some(applied));
         }
     }
+    if let Some(last) = last {
+        versions.extend(unchanged_versions(&set.services[..declared_count], before, after, last));
+    }
+    // A rollback deploys manifests as they are now, even for the services that this release omits.
+    let is_inherited = before.stores_history() && before.manifests_of(&set.owner).next().is_none();
+    versions.retain(|_, _| is_inherited);
     let number = last.map_or(0, |last| last.number) + 1;
     let (outcome, changes, unnamed, (adopted, adopted_contents), overwritten_contents) =
         match before.feature_level() >= level::ROLLOUTS {
@@ -109,6 +87,8 @@ pub(super) fn record(
         adopted,
         adopted_contents,
         overwritten_contents,
+        versions,
+        withdrawn_services: BTreeSet::new(),
     }
 }
 
@@ -151,30 +131,71 @@ fn add_omitted_objects(set: &mut DeclaredSet, last: &DeclaredSet, after: &State)
     set.contents.extend(contents.cloned());
 }
 
-/// For services that the `last` release failed to update, substitutes their specs from the last good release. A new
-/// release that omits these services then does not inherit the failed change, and can succeed.
-fn revert_failed_specs(unnamed: &mut [DeclaredService], state: &State, last: &Release) {
-    let Ok(last_good) = find_release(state, &last.set.owner, None) else { return };
-    let has_failed = matches!(last.outcome, Some(ReleaseOutcome::Failed | ReleaseOutcome::RolledBack));
-    let is_service =
-        |name: &str| !last.set.cron_jobs.contains_key(name) && !last_good.set.cron_jobs.contains_key(name);
-    for service in
-        unnamed.iter_mut().filter(|it| is_service(&it.spec.name) && has_changed(last, &it.spec.name))
-    {
-        let is_pending = state.service_by_name(&service.spec.name).is_some_and(|it| it.pending.is_some());
-        let previous = last_good.set.services.iter().find(|it| it.spec.name == service.spec.name);
-        if let Some(previous) = previous.filter(|_| has_failed || is_pending) {
-            service.clone_from(previous);
+/// Gives the services that a release omits their last declaration that has not failed and is not withdrawn or pending,
+/// so that a rollback to this release deploys none of those. Returns their versions.
+fn inherit_specs(unnamed: &mut [DeclaredService], state: &State, owner: &str) -> BTreeMap<String, u64> {
+    let releases = state.releases_of(owner);
+    let mut versions = BTreeMap::new();
+    for declared in unnamed {
+        let Some(service) = state.service_by_name(&declared.spec.name) else { continue };
+        let name = &service.spec.name;
+        let sound = releases.iter().rev().filter(|release| has_sound_version(release, service));
+        let mut sources = sound.chain(releases.last());
+        if let Some((release, source)) =
+            sources.find_map(|release| Some((release, declaration_in(release, name)?)))
+        {
+            declared.clone_from(source);
+            versions.extend(release.version_of(service).map(|version| (name.clone(), version)));
         }
     }
+    versions
+}
+
+fn has_sound_version(release: &Release, service: &Service) -> bool {
+    let name = &service.spec.name;
+    if release.withdrawn_services.contains(name) || release.set.cron_jobs.contains_key(name) {
+        return false;
+    }
+    let version = release.version_of(service);
+    version.and_then(|version| service.has_served(version)).unwrap_or_else(|| match release.outcome {
+        None | Some(ReleaseOutcome::Succeeded) => true,
+        Some(ReleaseOutcome::Failed | ReleaseOutcome::RolledBack) => false,
+        Some(ReleaseOutcome::InProgress | ReleaseOutcome::Superseded) => {
+            version == Some(service.current_record().version)
+        }
+    })
+}
+
+/// The versions of the services that a release leaves as the `last` one declared them. Changes by hand to their other
+/// fields are not part of the release, so undoing those does not withdraw it.
+fn unchanged_versions(
+    named: &[DeclaredService],
+    before: &State,
+    after: &State,
+    last: &Release,
+) -> Vec<(String, u64)> {
+    let declared_before: BTreeMap<_, _> =
+        last.set.services.iter().map(|declared| (&declared.spec.name, declared)).collect();
+    let unchanged = named.iter().filter_map(|declared| {
+        let name = &declared.spec.name;
+        let is_unchanged = declared_before.get(name) == Some(&declared)
+            && OwnedObjects::declared_spec(before, name) == OwnedObjects::declared_spec(after, name)
+            && !last.withdrawn_services.contains(name);
+        Some((name.clone(), *last.versions.get(name).filter(|_| is_unchanged)?))
+    });
+    unchanged.collect()
+}
+
+fn declaration_in<'a>(release: &'a Release, name: &str) -> Option<&'a DeclaredService> {
+    release.set.services.iter().find(|declared| declared.spec.name == name)
 }
 
 fn has_changed(release: &Release, service: &str) -> bool {
     ["service", "cron job"].iter().any(|kind| release.changes.contains_key(&format!("{kind} {service}")))
 }
 
-/// Builds the apply set for a rollback to `target_release`. Anything that no later release changed is left as it is: services
-/// that `target_release` omitted, and secrets and configs that were updated manually.
+/// Builds the apply set for a rollback to `target_release`. Services that it omitted, and that no later release has
+/// changed, are left as they are.
 pub(super) fn build_rollback_set(state: &State, target_release: &Release) -> DeclaredSet {
     let releases = state.releases_of(&target_release.set.owner);
     let later_releases = || releases.iter().filter(|release| release.number > target_release.number);
@@ -187,9 +208,6 @@ pub(super) fn build_rollback_set(state: &State, target_release: &Release) -> Dec
     set.services.retain(|service| !keep.contains(&service.spec.name));
     set.autoscale.retain(|name, _| !keep.contains(name));
     set.cron_jobs.retain(|name, _| !keep.contains(name));
-    for content in &mut set.contents {
-        content.payload = rotation::rollback_payload(state, target_release, content);
-    }
     DeclaredSet { keep, ..set }
 }
 

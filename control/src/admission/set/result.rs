@@ -1,7 +1,7 @@
 //! The per-object results of deploying an apply set.
 
 use super::OwnedObjects;
-use crate::model::{DeclaredSet, Meta, Service};
+use crate::model::{Declaration, DeclaredSet, Meta, Service};
 use crate::state::State;
 use std::collections::BTreeSet;
 
@@ -77,24 +77,18 @@ pub fn object_outcomes(before: &State, after: &State, set: &DeclaredSet) -> Vec<
         Some(ObjectOutcome::new("service", name, now.id, done))
     });
     let owned = OwnedObjects::for_owner(before, &set.owner);
-    let gone_services = owned.services.iter().filter(|service| after.service(service.id).is_none());
-    let gone_services = gone_services
-        .map(|service| ObjectOutcome::new("service", &service.spec.name, service.id, Done::Removed));
+    let gone_services = owned.services.iter().filter_map(|service| {
+        let done = removal(after.service(service.id).map(|remaining| &remaining.declaration))?;
+        Some(ObjectOutcome::new("service", &service.spec.name, service.id, done))
+    });
     let gone_networks = owned.networks.iter().filter_map(|network| {
-        let done = match after.network(network.id) {
-            None => Done::Removed,
-            Some(remaining)
-                if remaining.declaration.as_ref().is_some_and(|remaining| remaining.abandoned) =>
-            {
-                Done::Leaving
-            }
-            Some(_) => return None,
-        };
+        let done = removal(after.network(network.id).map(|remaining| &remaining.declaration))?;
         Some(ObjectOutcome::new("network", &network.name, network.id, done))
     });
-    let gone_contents = owned.contents.iter().filter(|content| after.content(content.id).is_none());
-    let gone_contents = gone_contents
-        .map(|content| ObjectOutcome::new(content.kind.word(), &content.name, content.id, Done::Removed));
+    let gone_contents = owned.contents.iter().filter_map(|content| {
+        let done = removal(after.content(content.id).map(|remaining| &remaining.declaration))?;
+        Some(ObjectOutcome::new(content.kind.word(), &content.name, content.id, done))
+    });
     networks
         .chain(contents)
         .chain(services)
@@ -103,6 +97,14 @@ pub fn object_outcomes(before: &State, after: &State, set: &DeclaredSet) -> Vec<
         .chain(gone_contents)
         .chain(gone_networks)
         .collect()
+}
+
+/// How far the removal of an object has come, given its declaration if it still exists.
+fn removal(remaining: Option<&Option<Declaration>>) -> Option<Done> {
+    match remaining {
+        None => Some(Done::Removed),
+        Some(declaration) => Declaration::is_abandoned(declaration.as_ref()).then_some(Done::Leaving),
+    }
 }
 
 /// The results for cron jobs and backup policies. Their runs change them too, so only their settings are compared.

@@ -26,7 +26,8 @@ pub(super) fn overwritten_contents(before: &State, after: &State, set: &Declared
 
 /// Returns the data to deploy for a secret or config when rolling back to the release `former`.
 pub(super) fn rollback_payload(state: &State, former: &Release, content: &ContentSpec) -> PayloadId {
-    payload_preserving_manual_update(state, former, content)
+    recreated_payload(state, content)
+        .or_else(|| payload_preserving_manual_update(state, former, content))
         .or_else(|| overwritten_payload(state, former, content))
         .unwrap_or(content.payload)
 }
@@ -38,22 +39,26 @@ pub(super) fn recorded_contents(
     former: &Release,
     mut applied: Vec<ContentSpec>,
 ) -> Vec<ContentSpec> {
-    for content in
-        applied.iter_mut().filter(|it| payload_preserving_manual_update(state, former, it).is_none())
-    {
+    for content in applied.iter_mut().filter(|it| {
+        recreated_payload(state, it).is_some()
+            || payload_preserving_manual_update(state, former, it).is_none()
+    }) {
         content.payload = payload_in(&former.set.contents, content).unwrap_or(content.payload);
     }
     applied
 }
 
-/// Finds the latest manual update that replaced the secret or config value of release `former`, and that a later
-/// release overwrote.
+/// Finds the latest manual update of a secret or config that a release after `former` overwrote.
 fn overwritten_payload(state: &State, former: &Release, content: &ContentSpec) -> Option<PayloadId> {
-    let releases = state.releases_of(&former.set.owner);
-    releases.windows(2).rev().take_while(|pair| pair[0].number >= former.number).find_map(|pair| {
-        payload_in(&pair[0].set.contents, content).filter(|it| state.has_same_data(*it, content.payload))?;
-        payload_in(&pair[1].overwritten_contents, content)
-    })
+    let releases = state.releases_of(&former.set.owner).into_iter().rev();
+    let mut later = releases.take_while(|release| release.number > former.number);
+    later.find_map(|release| payload_in(&release.overwritten_contents, content))
+}
+
+/// The data of a secret or config that was pruned, and that a user has created again.
+fn recreated_payload(state: &State, content: &ContentSpec) -> Option<PayloadId> {
+    let existing = state.content_by_name(content.kind, &content.name)?;
+    existing.declaration.is_none().then(|| existing.current_version().1.payload)
 }
 
 /// Returns the most recently deployed data of a secret or config if its current value comes from a manual update since

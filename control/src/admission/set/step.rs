@@ -1,7 +1,8 @@
 //! Admits a single object of an apply set.
 
 use super::super::{
-    Rejection, RequestResult, attachment, backup, content, cron, network, service, uploads, validate,
+    Rejection, RequestOptions, RequestResult, attachment, backup, content, cron, network, service, uploads,
+    validate,
 };
 use super::adoption::AdoptedObject;
 use super::declaration::{
@@ -9,19 +10,21 @@ use super::declaration::{
 };
 use super::fields::three_way_merge;
 use super::owned::resolve_owner;
-use super::{OwnedObjects, compose, scheduled};
-use crate::allocator;
+use super::{OwnedObjects, compose, removal, scheduled};
 use crate::ids::{ContentId, NetworkId, ServiceId};
-use crate::model::{BackupSpec, Condition, CronSpec, Endpoint, Release, ServiceSpec, dependency_order};
+use crate::model::{BackupSpec, CronSpec, Endpoint, Release, Service, ServiceSpec, dependency_order};
 use crate::model::{ContentSpec, Declaration, DeclaredService, DeclaredSet, Network, NetworkSpec};
+use crate::orchestrator::one_shot;
 use crate::state::{Change, Object, State};
 use crate::time::Timestamp;
+use crate::{allocator, history};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// An apply set, with the context that all of its steps share.
 pub(super) struct ApplyContext<'a> {
     set: &'a DeclaredSet,
+    options: RequestOptions,
     /// The cluster state before any part of the apply set is applied.
     before: &'a State,
     /// The stack's existing releases, oldest first.
@@ -33,17 +36,15 @@ pub(super) struct ApplyContext<'a> {
 }
 
 impl<'a> ApplyContext<'a> {
-    pub(super) fn new(state: &'a State, set: &'a DeclaredSet) -> Self {
-        let dependencies = set.services.iter().flat_map(|service| &service.spec.depends_on);
-        let awaited =
-            dependencies.filter(|(_, it)| **it == Condition::Completed).map(|(name, _)| name.as_str());
+    pub(super) fn new(state: &'a State, set: &'a DeclaredSet, options: RequestOptions) -> Self {
         let joined = set.services.iter().flat_map(|service| &service.networks);
         let static_addresses = joined.filter_map(|joined| joined.address).collect();
         Self {
             set,
             before: state,
             releases: state.releases_of(&set.owner),
-            awaited_services: awaited.collect(),
+            awaited_services: one_shot::awaited_in(set).collect(),
+            options,
             static_addresses,
         }
     }
@@ -143,8 +144,7 @@ impl ApplyStep<'_> {
         let set = context.set;
         match *self {
             Self::RemoveService(id) => {
-                let service = service::remove(state, &id.to_string());
-                service.map(|(changes, _)| changes)
+                removal::remove_service(context.before, state, set, id, context.options)
             }
             Self::Network(spec) => {
                 let object = format!("network {}", spec.name);
@@ -168,11 +168,8 @@ impl ApplyStep<'_> {
             Self::Disown(adopted) => adopted.plan_changes(state),
             Self::RemoveCronJob(name) => cron::remove(state, name).map(|(changes, _)| changes),
             Self::RemoveBackup(volume) => backup::remove(state, volume).map(|(changes, _)| changes),
-            Self::RemoveContent(id) => {
-                let Some(content) = state.content(id) else { return Ok(Vec::new()) };
-                content::remove(state, content.kind, &id.to_string()).map(|(changes, _)| changes)
-            }
-            Self::RemoveNetwork(id) => Ok(remove_network(state, id)),
+            Self::RemoveContent(id) => removal::remove_content(state, id),
+            Self::RemoveNetwork(id) => Ok(vec![removal::remove_network(state, id)]),
         }
     }
 }
@@ -240,7 +237,7 @@ fn immutable_conflict(network: &Network, spec: &NetworkSpec) -> Option<(&'static
 
 fn declare_content(
     state: &State,
-    ApplyContext { set, releases, .. }: &ApplyContext<'_>,
+    ApplyContext { set, releases, options, .. }: &ApplyContext<'_>,
     spec: &ContentSpec,
     now: Timestamp,
 ) -> Result<Vec<Change>, Rejection> {
@@ -267,7 +264,8 @@ fn declare_content(
     let last = earlier_versions
         .flat_map(|it| &it.set.contents)
         .find(|it| (it.kind, &it.name) == (spec.kind, &spec.name));
-    let is_repeated = last.is_some_and(|it| bytes(it.payload) == bytes(spec.payload));
+    let is_repeated =
+        !options.restores_secrets && last.is_some_and(|it| bytes(it.payload) == bytes(spec.payload));
     let (id, payload) = (content.id.to_string(), Some(spec.payload).filter(|_| !is_repeated));
     let (mut changes, _) = content::update(state, spec.kind, &id, None, Some(&spec.labels), payload)?;
     push_declaration(&mut changes, Object::Content(content.id), content.declaration.as_ref(), declaration);
@@ -313,6 +311,13 @@ fn declare_service(
     content::reuse_versions(state, context.before.service(service.id).unwrap_or(service), &mut spec);
     let update = |spec: &ServiceSpec| service::update(state, &service.id.to_string(), None, spec, &[]);
     let (mut changes, _) = update(&spec)?;
+    let is_awaited = context.awaited_services.contains(spec.name.as_str());
+    let is_rerun_requested = context.options.reruns && (is_awaited || spec.mode.is_job());
+    let is_recreated = set.recreates.contains(&spec.name) || renews_anonymous_volumes(set);
+    if !(is_rerun_requested || is_recreated) && only_rotates_run(context.before, state, service, &changes) {
+        spec.copy_data_from(&service.spec, |_| true);
+        (changes, _) = update(&spec)?;
+    }
     let is_replaced =
         matches!(changes.first(), Some(Change::UpdateService { spec, .. }) if spec.task != service.spec.task);
     if !is_replaced
@@ -324,9 +329,9 @@ fn declare_service(
         spec.optional_dependencies.clone_from(&service.spec.optional_dependencies);
         (changes, _) = update(&spec)?;
     }
-    let should_rerun = !is_replaced
-        && compose::should_rerun(state, set, service, context.awaited_services.contains(spec.name.as_str()));
-    if set.recreates.contains(&spec.name) || renews_anonymous_volumes(set) || should_rerun {
+    let should_rerun =
+        !is_replaced && (is_rerun_requested || compose::should_rerun(state, set, service, is_awaited));
+    if is_recreated || should_rerun {
         Arc::make_mut(&mut spec.task).force += 1;
         (changes, _) = update(&spec)?;
     }
@@ -342,6 +347,7 @@ fn declare_service(
             endpoint,
             author,
             rollback: None,
+            reversal: None,
         });
     }
     if let Some(Change::UpdateService { endpoint, .. }) = changes.first_mut() {
@@ -349,6 +355,16 @@ fn declare_service(
     }
     push_declaration(&mut changes, Object::Service(service.id), service.declaration.as_ref(), declaration);
     Ok(changes)
+}
+
+/// Whether an update would interrupt or repeat the run of a one-shot service only to give it rotated data.
+fn only_rotates_run(before: &State, state: &State, service: &Service, changes: &[Change]) -> bool {
+    let Some(Change::UpdateService { spec, .. }) = changes.first() else { return false };
+    let mut unrotated = ServiceSpec::clone(spec);
+    unrotated.copy_data_from(&service.spec, |file| history::is_rotated(state, service, file));
+    spec.task != service.spec.task
+        && unrotated.task == service.spec.task
+        && one_shot::keeps_its_data(before, service)
 }
 
 /// Reallocates any virtual IP that a service in the set (possibly not yet created) requests as a static address.
@@ -370,18 +386,6 @@ fn avoid_static_addresses(
         own_vips.push(*vip);
     }
     Ok(())
-}
-
-/// Removes a network once it is unused. Tasks of a service that was just removed may still be running on it.
-fn remove_network(state: &State, id: NetworkId) -> Vec<Change> {
-    let declaration = state.network(id).and_then(|network| network.declaration.clone());
-    match state.describe_network_user(id) {
-        None => vec![Change::RemoveNetwork { network: id }],
-        Some(_) => {
-            let declaration = Declaration { abandoned: true, ..declaration.unwrap_or_default() };
-            vec![Change::Declare { object: Object::Network(id), declaration }]
-        }
-    }
 }
 
 /// Adds the declaration to the changes. Skips it if only the origin differs, so that an unchanged object is not

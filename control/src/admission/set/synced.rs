@@ -1,8 +1,8 @@
-//! Stack operations for GitOps syncs: comparing releases with new apply sets, detecting drift, pruning and rolling
-//! back.
+//! Stack operations for GitOps syncs: comparing releases with new apply sets, detecting drift and pruning.
 
-use super::super::{AdmissionResult, Rejection, autoscale, references, uploads};
-use super::{DependencyGating, Done, OwnedObjects, object_outcomes, plan_changes, plan_release, release};
+use super::super::{AdmissionResult, Rejection, RequestOptions, autoscale, references};
+use super::{Done, OwnedObjects, object_outcomes, plan_changes, plan_release, release};
+use crate::history::{self, Selector};
 use crate::model::{ContentSpec, DeclaredSet, Release, Service, ServiceSpec};
 use crate::state::{Change, State};
 use crate::time::Timestamp;
@@ -38,7 +38,7 @@ pub(crate) fn unchanged_release(state: &State, set: &DeclaredSet, now: Timestamp
 /// The objects whose declared fields differ from a release, such as `service shop_web`.
 pub(crate) fn drifted_objects(state: &State, release: &Release, now: Timestamp) -> BTreeSet<String> {
     let set = set_to_restore(state, release);
-    let planned = plan_changes(state, &set, &OwnedObjects::default(), &[], now);
+    let planned = plan_changes(state, &set, &OwnedObjects::default(), &[], RequestOptions::default(), now);
     let Ok(restored) = planned
         .and_then(|(mut changes, it)| autoscale::apply_declared_policies(state, it, &set, &mut changes, now))
     else {
@@ -90,7 +90,7 @@ pub(in crate::admission) fn prune(
     let mut owned = OwnedObjects::for_owner(state, &release.set.owner).only_declared();
     retain_objects(&mut owned, |kind, name| is_dropped_by(release, kind, name));
     let empty = DeclaredSet { owner: release.set.owner.clone(), ..DeclaredSet::default() };
-    Ok(plan_changes(state, &empty, &owned, &[], now)?.0)
+    Ok(plan_changes(state, &empty, &owned, &[], RequestOptions::default(), now)?.0)
 }
 
 /// Keeps a rollback to release `to` from removing the objects whose pruning has waited for another stack since then.
@@ -120,27 +120,6 @@ fn retain_objects(owned: &mut OwnedObjects, keep: impl Fn(&str, &str) -> bool) {
     owned.backups.retain(|policy| keep("backup policy", &policy.volume));
 }
 
-/// Rolls back to a release. Unlike `stack rollback`, this keeps the current data of external secrets and configs: no
-/// commit has changed it, and the earlier data may have been revoked.
-pub(in crate::admission) fn roll_back(state: &State, release: &Release, now: Timestamp) -> AdmissionResult {
-    let mut set = super::rollback_set(state, release);
-    for service in &mut set.services {
-        uploads::keep_container_files(state, &mut service.spec);
-        // A job keeps the secret and config versions that it already uses, because new data would rerun it.
-        let job = state.service_by_name(&service.spec.name).filter(|it| it.spec.mode.is_job());
-        let containers = &mut Arc::make_mut(&mut service.spec.task).containers;
-        for (kind, file) in containers.iter_mut().flat_map(|it| it.options.content_files_mut()) {
-            if file.version != 0
-                && let Some(content) = state.content_by_name(kind, &file.name)
-                && job.is_none_or(|it| it.spec.task.matching_content_file(file) != Some(file))
-            {
-                (file.content, file.version, file.payload) = (content.id, 0, Default::default());
-            }
-        }
-    }
-    plan_release(state, &set, Some(release.number), DependencyGating::NewServices, now)
-}
-
 /// Removes a stack that has never run. Existing objects that it adopted are restored and detached instead of removed.
 pub(in crate::admission) fn undo_first_deployment(
     state: &State,
@@ -150,7 +129,7 @@ pub(in crate::admission) fn undo_first_deployment(
     let empty = DeclaredSet { owner: owner.to_owned(), ..DeclaredSet::default() };
     let mut owned = OwnedObjects::for_owner(state, owner).only_declared();
     let adopted = super::adoption::extract_adopted(state, &empty, 0, &mut owned);
-    let (mut changes, _) = plan_changes(state, &empty, &owned, &adopted, now)?;
+    let (mut changes, _) = plan_changes(state, &empty, &owned, &adopted, RequestOptions::default(), now)?;
     super::super::strategy::skip_canaries(state, &mut changes, &BTreeSet::new());
     changes.push(Change::DropReleases { owner: owner.to_owned() });
     Ok(changes)
@@ -159,7 +138,8 @@ pub(in crate::admission) fn undo_first_deployment(
 /// Applies a release again. Unlike a rollback, this removes nothing and keeps rotated secrets.
 pub(in crate::admission) fn restore(state: &State, release: &Release, now: Timestamp) -> AdmissionResult {
     let set = set_to_restore(state, release);
-    plan_release(state, &set, Some(release.number), DependencyGating::NewServices, now)
+    let target = history::release_target(state, &set.owner, Selector::Named(release.number))?;
+    plan_release(state, &set, Some(&target), RequestOptions::default(), now)
 }
 
 fn set_to_restore(state: &State, release: &Release) -> DeclaredSet {

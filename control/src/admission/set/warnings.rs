@@ -1,13 +1,19 @@
 //! Warnings about a stack deployment or rollback as a whole.
 
 use super::{Done, OwnedObjects};
+use crate::history::{self, Selector};
 use crate::model::{ContentKind, DeclaredSet};
 use crate::state::State;
 
-/// The [`stack_warnings`] of a rollback to `set`, plus one for each secret that returns to the value in that release's
+/// The [`stack_warnings`] of a rollback, plus one for each secret that returns to the value in that release's
 /// files, which may have been revoked since.
-pub fn rollback_warnings(before: &State, after: &State, set: &DeclaredSet) -> Vec<String> {
+pub fn rollback_warnings(before: &State, after: &State, owner: &str, to: Option<u64>) -> Vec<String> {
+    let Ok(target) = history::release_target(before, owner, Selector::for_stack(to)) else {
+        return Vec::new();
+    };
+    let set = &target.entry.set;
     let mut warnings = stack_warnings(after, set);
+    warnings.extend(target.standing.warning(&format!("release {} of {owner}", target.entry.number)));
     for secret in set.contents.iter().filter(|it| it.kind == ContentKind::Secret) {
         let has_declared_data = |state: &State| {
             let content = state.content_by_name(secret.kind, &secret.name);

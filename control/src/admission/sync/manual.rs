@@ -16,7 +16,7 @@ pub(in crate::admission) fn record_manual_changes(
 ) -> Vec<Change> {
     match request {
         _ if state.sync_map().is_empty() => Vec::new(),
-        Request::By { request, .. } | Request::WithData { request, .. } => {
+        Request::By { request, .. } | Request::WithOptions { request, .. } => {
             record_manual_changes(state, request, changes, now)
         }
         Request::ChangeSync { .. } => Vec::new(),
@@ -32,6 +32,7 @@ fn pause(state: &State, owner: &str, is_removed: bool) -> Option<Change> {
     let mut sync = state.sync_of(owner)?.0.clone();
     let stack = sync.stacks.get_mut(owner)?;
     stack.paused = true;
+    stack.held_release = 0;
     stack.clear_progress();
     stack.set_release(0);
     if is_removed {
@@ -61,6 +62,7 @@ fn record_drift(state: &State, changes: &[Change], now: Timestamp) -> Vec<Change
             stack.drift = drift.unwrap_or_default();
             // Restart the drift grace period on every manual change.
             stack.drift_since = (!stack.drift.is_empty()).then_some(now);
+            super::holds::hold_if_withdrawn(&after.state, name, stack, now);
         }
         sync.into_change(state)
     });

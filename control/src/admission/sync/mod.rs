@@ -1,5 +1,6 @@
 //! Admits the commands that manage GitOps syncs. Commits are deployed by [`crate::sync`].
 
+pub(crate) mod holds;
 mod manual;
 mod rollback;
 mod settings;
@@ -7,7 +8,7 @@ mod settings;
 pub(super) use manual::record_manual_changes;
 pub use rollback::sync_rollback_targets;
 
-use super::{AdmissionResult, Rejection, RequestResult, set};
+use super::{AdmissionResult, Rejection, RequestOptions, RequestResult, set};
 use crate::access::{Action, Caller};
 use crate::host_access::{HostAccess, check_kind};
 use crate::lookup::name_hint;
@@ -118,6 +119,7 @@ pub(super) fn apply_action(
     state: &State,
     name: &str,
     action: &SyncAction,
+    options: RequestOptions,
     now: Timestamp,
 ) -> AdmissionResult {
     let mut sync = match action {
@@ -148,6 +150,7 @@ pub(super) fn apply_action(
             {
                 stack.failed_commits.retain(|commit| *commit != stack.commit);
                 stack.failed_release = 0;
+                stack.held_release = 0;
                 stack.set_state("", SyncState::Waiting, "a retry was requested".into(), now);
             }
         }
@@ -158,7 +161,7 @@ pub(super) fn apply_action(
             sync.confirmation.clear();
             sync.confirmed_commit = std::mem::take(&mut sync.commit);
         }
-        SyncAction::Rollback { to } => changes = rollback::roll_back(state, &mut sync, to, now)?,
+        SyncAction::Rollback { to } => changes = rollback::roll_back(state, &mut sync, to, options, now)?,
         SyncAction::RevertDrift { stack } => {
             if let Some(record) = sync.stacks.get_mut(stack)
                 && let Some(release) = state.release(stack, record.release)
@@ -171,7 +174,7 @@ pub(super) fn apply_action(
             changes = set::synced::undo_first_deployment(state, stack, now)?;
         }
         SyncAction::Restore { stack, release } if sync.stacks.contains_key(stack) => {
-            changes = set::synced::roll_back(state, set::find_release(state, stack, Some(*release))?, now)?.0;
+            changes = set::rollback(state, stack, Some(*release), options, now)?.0;
         }
         SyncAction::Restore { stack, .. } => {
             return Err(Rejection::NotFound(format!("sync {} has no stack {stack}", sync.name)));

@@ -1,8 +1,9 @@
 //! Returns a sync's stacks to the releases that they had at an earlier commit.
 
 use super::admit_each;
-use crate::admission::{Rejection, set};
-use crate::model::{GitSync, Release, ReleaseOutcome, SyncState, SyncedStack, short_commit};
+use crate::admission::{Rejection, RequestOptions, set};
+use crate::history;
+use crate::model::{GitSync, Release, SyncState, SyncedStack, short_commit};
 use crate::spelling::sanitize_for_display;
 use crate::state::{Change, State};
 use crate::time::Timestamp;
@@ -22,16 +23,13 @@ pub fn sync_rollback_targets<'a>(
     }
     let mut targets = Vec::new();
     for (name, stack) in &stacks {
-        let (releases, current) = (state.releases_of(name), current_release(state, name, stack));
-        let earlier_releases = releases.iter().filter(|it| match index {
-            Some(index) => it.index <= index && it.rollback_to.is_none(),
-            None => current.is_some_and(|current| it.number < current.number),
-        });
-        // Treat an earlier rollback as the release that it restored, which skips the release that it undid.
-        match earlier_releases
-            .map(|it| original_release(state, it))
-            .rfind(|it| is_safe_rollback_target(stack, it))
-        {
+        let releases = state.releases_of(name);
+        let current = current_release(state, name);
+        let target = match index {
+            Some(index) => history::last_served_release(state, name, index),
+            None => set::find_release(state, name, None).ok(),
+        };
+        match target.map(|target| history::original_release(state, target)) {
             Some(release) if stack.release == 0 || current.is_none_or(|it| it.number != release.number) => {
                 targets.push(release)
             }
@@ -55,22 +53,30 @@ pub fn sync_rollback_targets<'a>(
 }
 
 /// Narrows `stacks` to those changed by the most recently deployed commit. A repeated rollback considers only the
-/// stacks that are already rolled back (`Held`).
+/// stacks that were rolled back since the last deployment.
 fn retain_last_changed(
     state: &State,
     sync: &GitSync,
     stacks: &mut Vec<(&String, &SyncedStack)>,
 ) -> Result<(), Rejection> {
-    let is_repeated = stacks.iter().any(|(_, it)| it.state == SyncState::Held);
+    let deployed_at = |name: &str| {
+        let deployment = state.releases_of(name).into_iter().rfind(|release| release.rollback_to.is_none());
+        deployment.map_or(0, |release| release.index)
+    };
+    let last_deployment = stacks.iter().map(|(name, _)| deployed_at(name)).max().unwrap_or(0);
+    let is_rolled_back = |&(name, stack): &(&String, &SyncedStack)| {
+        stack.state == SyncState::Held
+            && state.releases_of(name).pop().is_some_and(|last| last.index > last_deployment)
+    };
+    let is_repeated = stacks.iter().any(is_rolled_back);
     if is_repeated {
-        stacks.retain(|(_, it)| it.state == SyncState::Held);
+        stacks.retain(is_rolled_back);
     }
-    let index_of =
-        |name: &str, stack: &SyncedStack| current_release(state, name, stack).map_or(0, |it| it.index);
-    let latest = stacks.iter().map(|&(name, stack)| index_of(name, stack)).max().unwrap_or(0);
+    let index_of = |name: &str| current_release(state, name).map_or(0, |release| release.index);
+    let latest = stacks.iter().map(|(name, _)| index_of(name)).max().unwrap_or(0);
     let read_at =
         sync.history.iter().rfind(|it| it.index < latest).map_or(latest.saturating_sub(1), |it| it.index);
-    stacks.retain(|&(name, stack)| index_of(name, stack) > read_at);
+    stacks.retain(|(name, _)| index_of(name) > read_at);
     if is_repeated {
         return Ok(());
     }
@@ -94,33 +100,8 @@ fn retain_last_changed(
     Ok(())
 }
 
-fn current_release<'a>(state: &'a State, name: &str, stack: &SyncedStack) -> Option<&'a Release> {
-    let release = state.release(name, stack.release).or_else(|| state.release(name, stack.failed_release))?;
-    Some(original_release(state, release))
-}
-
-/// Resolves a rollback release to the release that it restored, if that is still in the history. Otherwise returns
-/// `release` itself.
-fn original_release<'a>(state: &'a State, release: &'a Release) -> &'a Release {
-    let target = release.rollback_to.filter(|to| *to < release.number);
-    target
-        .and_then(|to| state.release(&release.set.owner, to))
-        .map_or(release, |it| original_release(state, it))
-}
-
-fn is_safe_rollback_target(stack: &SyncedStack, release: &Release) -> bool {
-    let has_canary =
-        release.set.services.iter().any(|it| it.spec.strategy.is_some_and(|it| it.canary.is_some()));
-    let is_unproven = match release.outcome {
-        Some(ReleaseOutcome::Failed | ReleaseOutcome::RolledBack) => true,
-        // An unfinished release with a canary is not a safe rollback target, because the unpromoted canary would get
-        // all traffic.
-        Some(ReleaseOutcome::Superseded | ReleaseOutcome::InProgress) => has_canary,
-        Some(ReleaseOutcome::Succeeded) | None => false,
-    };
-    let has_failed = release.number == stack.failed_release
-        || stack.failed_commits.iter().any(|commit| release.set.origin.ends_with(commit));
-    release.number == stack.good_release || !(is_unproven || has_failed)
+fn current_release<'a>(state: &'a State, name: &str) -> Option<&'a Release> {
+    state.releases_of(name).pop().map(|last| history::original_release(state, last))
 }
 
 /// Returns the last Raft log index at which commit `to` was the sync's newest commit.
@@ -143,21 +124,25 @@ pub(super) fn roll_back(
     state: &State,
     sync: &mut GitSync,
     to: &str,
+    options: RequestOptions,
     now: Timestamp,
 ) -> Result<Vec<Change>, Rejection> {
     let targets = sync_rollback_targets(state, sync, to)?;
     let newest = sync.history.last().map_or("", |commit| &commit.id);
     for release in &targets {
         let Some(stack) = sync.stacks.get_mut(&release.set.owner) else { continue };
-        let commit = release.set.origin.strip_prefix(&sync.spec.origin("")).unwrap_or("manual");
-        stack.set_release(release.number);
-        (stack.good_release, stack.good_commit, stack.applied_commit) =
-            (release.number, commit.into(), commit.into());
+        let commit = sync.spec.commit_of(release);
         let message = format!(
-            "rolled back to release {} until the next commit; database migrations are not undone",
+            "rolled back to release {} until a commit changes the stack; database migrations are not undone",
             release.number
         );
-        stack.set_state(newest, SyncState::Held, message, now);
+        super::holds::hold(state, &release.set.owner, stack, newest, message, now);
+        stack.set_release(release.number);
+        stack.good_release = release.number;
+        stack.good_commit = commit.into();
+        stack.applied_commit = commit.into();
     }
-    admit_each(state, targets, now, |state, it| set::synced::roll_back(state, it, now))
+    admit_each(state, targets, now, |state, release| {
+        set::rollback(state, &release.set.owner, Some(release.number), options, now)
+    })
 }

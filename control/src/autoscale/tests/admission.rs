@@ -25,7 +25,7 @@ fn updates_rollbacks_and_disabling_keep_the_count() {
         assert_eq!((it.count(), it.service().revision), (8, 1));
     }
     it.bed.update(web(5));
-    it.bed.submit(&Request::RollbackService { service: "web".into(), to: None }).unwrap();
+    it.bed.submit(&Request::RollbackService { service: "web".into(), version: None, to: None }).unwrap();
     assert_eq!(it.count(), 5);
     it.bed.submit(&set_policy("web", None)).unwrap();
     assert_eq!((it.count(), &it.service().autoscale), (5, &None));

@@ -66,7 +66,7 @@ pub(crate) fn set_policy(testbed: &mut Testbed, volume: &str, last_stored: Optio
 
 fn remove_home(testbed: &mut Testbed, policy: DataPolicy) {
     let request = Box::new(Request::RemoveNode { node: "n1".into(), force: true });
-    testbed.submit(&Request::WithData { policy, request }).expect("a worker");
+    testbed.submit(&request.with_data_policy(policy)).expect("a worker");
     testbed.tick();
 }
 

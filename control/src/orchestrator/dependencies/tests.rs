@@ -209,14 +209,16 @@ fn deploy(testbed: &mut Testbed, owner: &str, specs: Vec<ServiceSpec>) {
 fn a_rollback_blocks_only_the_services_that_were_deployed_with_the_dependency() {
     let mut testbed = testbed();
     deploy(&mut testbed, "shop", vec![spec("db", 1)]);
-    testbed.settle();
+    testbed.roll_out();
 
     let newer = with_task(spec("db", 1), |task| task.containers[0].image = "newer".into());
     let dependent = |name| after("db", Condition::Started, spec(name, 1));
     deploy(&mut testbed, "shop", vec![newer, dependent("web")]);
     deploy(&mut testbed, "blog", vec![dependent("comments")]);
     testbed.service(dependent("report"));
-    testbed.submit(&Request::RollbackService { service: "db".into(), to: None }).expect("it was updated");
+    testbed
+        .submit(&Request::RollbackService { service: "db".into(), version: None, to: None })
+        .expect("it was updated");
     testbed.tick();
 
     let blocked_reason = |name| {

@@ -3,15 +3,14 @@
 use super::{awaits_first_start, awaits_recovery, is_current};
 use crate::ids::TaskId;
 use crate::model::{
-    Endpoint, FailureAction, Observed, Service, ServiceSpec, Slot, Step, Task, Transition, UpdateState,
-    UpdateStatus,
+    FailureAction, Observed, Service, Slot, Step, Task, Transition, UpdateState, UpdateStatus,
 };
 use crate::orchestrator::slots::{Slots, has_exited_early};
-use crate::orchestrator::{data, global};
+use crate::orchestrator::{AdmitRollback, data, global};
 use crate::plan::{PlanBuilder, WaitReason, WaitSubject};
+use crate::stability;
 use crate::state::{Change, Rollback, State};
 use crate::time::Timestamp;
-use crate::{allocator, stability};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -178,29 +177,18 @@ pub(super) fn pause_or_roll_back(
     service: &Service,
     status: UpdateStatus,
     problem: UpdateFailure,
+    admit_rollback: AdmitRollback,
 ) {
     let UpdateFailure { reason: why, failed_task, timed_out } = problem;
     let should_roll_back = status.state == UpdateState::Updating
-        && service.spec.update.failure_action == FailureAction::Rollback;
+        && service.spec.update.failure_action == FailureAction::Rollback
+        && !(service.record.is_some() && service.has_returned());
     let mut rollback_note = String::new();
     if should_roll_back {
-        match rollback_target(builder.state(), service) {
-            Ok((spec, endpoint)) => {
-                let message = format!("update rolled back {why}");
-                let rollback = Some(Rollback { message, failed_task, automatic: true });
-                let (id, version, author) =
-                    (service.id, service.meta.version, AUTO_ROLLBACK_AUTHOR.to_owned());
-                let spec = Box::new(spec);
-                builder.propose(Change::UpdateService {
-                    service: id,
-                    version,
-                    spec,
-                    endpoint,
-                    author,
-                    rollback,
-                });
-                return;
-            }
+        let rollback =
+            Rollback { message: format!("update rolled back {why}"), failed_task, automatic: true };
+        match admit_rollback(builder.state(), service, rollback, builder.now) {
+            Ok(changes) => return changes.into_iter().for_each(|change| builder.propose(change)),
             Err(reason) => rollback_note = format!("; it cannot be rolled back: {reason}"),
         }
     }
@@ -210,22 +198,6 @@ pub(super) fn pause_or_roll_back(
     };
     let message = format!("{operation} paused {why}{rollback_note}");
     propose_status(builder, service, UpdateStatus { state, message, failed_task, timed_out, ..status });
-}
-
-/// The spec and endpoint for a rollback, if it is still possible.
-fn rollback_target(state: &State, service: &Service) -> Result<(ServiceSpec, Endpoint), String> {
-    let last_good = service.last_good_revision().ok_or("the service has no previous spec")?;
-    if let Some(network) = state.unusable_network(&last_good.spec) {
-        return Err(format!("its network {network} is gone"));
-    }
-    let endpoint = allocator::allocate_endpoint(
-        state,
-        service.id,
-        service.meta.number,
-        &last_good.spec,
-        &service.endpoint,
-    )?;
-    Ok((last_good.spec.clone(), endpoint))
 }
 
 /// Completes an update that has nothing left to replace, after the monitor period of the last new tasks.

@@ -42,12 +42,13 @@ impl Transaction {
         version: u64,
         labels: &Labels,
         payload: Option<PayloadId>,
+        rotated: bool,
     ) -> Result<(), StaleProposal> {
         let mut content = self.content_at_version(id, version)?;
         content.labels.clone_from(labels);
         if let Some(payload) = payload {
             let next = content.next_version();
-            content.versions.insert(next, self.content_version(payload)?);
+            content.versions.insert(next, ContentVersion { rotated, ..self.content_version(payload)? });
         }
         self.put_content(content);
         Ok(())
@@ -108,6 +109,7 @@ impl Transaction {
             size: existing.bytes.0.len() as u64,
             created_at: self.proposed_at,
             rejected: false,
+            rotated: false,
         })
     }
 }

@@ -10,6 +10,7 @@ mod clock;
 mod contents;
 mod cron;
 mod gateways;
+mod history;
 mod manifests;
 mod namespaces;
 mod nodes;
@@ -184,8 +185,13 @@ impl Transaction {
             }
             Change::Reseat { node, lost } => self.reassign_raft_id(*node, *lost),
             Change::CreateService(service) => self.create_service(service),
-            Change::UpdateService { service, version, spec, endpoint, author, rollback } => {
-                self.update_service(*service, *version, spec, endpoint, author, rollback.as_ref())
+            Change::UpdateService { service, version, spec, endpoint, author, rollback, reversal } => {
+                let old = self.service_at_version(*service, *version)?;
+                self.update_service(&old, spec, endpoint, author, rollback.as_ref(), *reversal)
+            }
+            Change::SetRevisionOutcome { service, spec_version, outcome } => {
+                self.set_revision_outcome(*service, *spec_version, *outcome);
+                Ok(())
             }
             Change::SetUpdateStatus { service, spec_version, was, status } => {
                 self.set_update_status(*service, *spec_version, *was, status)
@@ -222,8 +228,8 @@ impl Transaction {
             Change::SetGateway { node, network, address } => self.set_gateway(*node, *network, *address),
             Change::AddPayload(payload) => self.add_payload(payload),
             Change::CreateContent(content) => self.create_content(content),
-            Change::UpdateContent { content, version, labels, payload } => {
-                self.update_content(*content, *version, labels, *payload)
+            Change::UpdateContent { content, version, labels, payload, is_rotation } => {
+                self.update_content(*content, *version, labels, *payload, *is_rotation)
             }
             Change::RemoveContent { content, version } => self.remove_content(*content, *version),
             Change::DropPayloads => {

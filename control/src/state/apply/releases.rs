@@ -15,10 +15,18 @@ impl Transaction {
         let index = if release.outcome.is_none() { 0 } else { self.index };
         let mut manifests = Vec::from_iter(self.state.manifests_of(owner).map(|it| (**it).clone()));
         manifests.iter_mut().for_each(|it| it.truncate_history(0));
+        let mut versions = release.versions.clone();
+        if self.state.stores_history() {
+            let declared = release.set.services.iter();
+            for service in declared.filter_map(|declared| self.state.service_by_name(&declared.spec.name)) {
+                versions.entry(service.spec.name.clone()).or_insert_with(|| service.desired_version());
+            }
+        }
         self.state.put_release(Arc::new(Release {
             at: self.proposed_at,
             index,
             manifests,
+            versions,
             ..release.clone()
         }));
         self.state.truncate_releases(owner, Release::KEPT_MAX);

@@ -4,7 +4,7 @@ use super::Transaction;
 use crate::ids::{NetworkId, ServiceId, TaskId};
 use crate::model::{
     Canary, CanaryPhase, Content, Declaration, Desired, Endpoint, Labels, Network, PendingSpec, PortMode,
-    Rebalance, Revision, Rollout, Service, ServiceSpec, UpdateState, UpdateStatus, describe_for,
+    Rebalance, Reversal, Revision, Rollout, Service, ServiceSpec, UpdateState, UpdateStatus, describe_for,
     namespace_of, same_namespace,
 };
 use crate::state::{EventKind, Object, Owner, Rollback, StaleProposal, stale_error};
@@ -35,6 +35,7 @@ impl Transaction {
             held: !service.spec.depends_on.is_empty(),
             rollout: self.new_rollout(),
             pending: None,
+            record: self.first_record(),
             ..service.clone()
         };
         self.record_event(Object::Service(service.id), EventKind::Created);
@@ -44,25 +45,26 @@ impl Transaction {
 
     pub(super) fn update_service(
         &mut self,
-        id: ServiceId,
-        version: u64,
+        old: &Arc<Service>,
         spec: &ServiceSpec,
         endpoint: &Endpoint,
         author: &str,
         rollback: Option<&Rollback>,
+        reversal: Option<Reversal>,
     ) -> Result<(), StaleProposal> {
-        let old = self.service_at_version(id, version)?;
+        let id = old.id;
         self.check_service(id, spec, endpoint)?;
         // An endpoint-only change, such as moving a cluster IP between services, creates no new revision.
         let moves_address = *endpoint != old.endpoint && *spec == old.spec && rollback.is_none();
         if moves_address && self.state.feature_level() >= crate::level::NAMED_ENDPOINTS {
-            let service = Service { endpoint: endpoint.clone(), ..Service::clone(&old) };
-            self.state.unindex_service(&old);
+            let service = Service { endpoint: endpoint.clone(), ..Service::clone(old) };
+            self.state.unindex_service(old);
             self.state.index_service(&service);
             self.put_service(service);
             return Ok(());
         }
-        let canary = old.next_canary(spec, rollback.is_some(), self.state.feature_level());
+        let skips_strategy = Reversal::skips_strategy(reversal, rollback.is_some());
+        let canary = old.next_canary(spec, skips_strategy, self.state.feature_level());
         let has_options = spec.strategy.is_some_and(|it| it.once != Default::default());
         let spec = &spec.without_update_options();
         // Create no revision if the new spec is equivalent to the old one; otherwise the next rollback would be a
@@ -70,13 +72,13 @@ impl Transaction {
         let is_equivalent =
             spec.differs_only_in_submitted_form(&old.spec) || has_options && *spec == old.spec;
         if is_equivalent && *endpoint == old.endpoint && rollback.is_none() {
-            let mut service = Service { spec: spec.clone(), ..Service::clone(&old) };
-            self.update_strategy(&old, &mut service, canary);
+            let mut service = Service { spec: spec.clone(), ..Service::clone(old) };
+            self.update_strategy(old, &mut service, canary);
             self.put_service(service);
             return Ok(());
         }
-        self.state.unindex_service(&old);
-        let mut service = Service::clone(&old);
+        self.state.unindex_service(old);
+        let mut service = Service::clone(old);
         service.previous.push(Revision {
             number: old.revision,
             author: old.author.clone(),
@@ -84,6 +86,7 @@ impl Transaction {
             replaced_at: self.proposed_at,
             settled: old.is_settled(),
             unpromoted: old.active_canary().is_some(),
+            record: None,
             spec: old.spec.clone(),
         });
         service.revision += 1;
@@ -101,7 +104,8 @@ impl Transaction {
         // Start a rolling update, except for a job (which is rerun instead) or a service that has no tasks yet because
         // it waits for dependencies.
         if spec.task != old.spec.task && !spec.mode.is_job() && !old.held {
-            let state = if rollback.is_some() { UpdateState::RollbackStarted } else { UpdateState::Updating };
+            let is_rollback = rollback.is_some() && canary.is_none();
+            let state = if is_rollback { UpdateState::RollbackStarted } else { UpdateState::Updating };
             service.update_status = Some(UpdateStatus {
                 state,
                 started_at: self.proposed_at,
@@ -119,16 +123,17 @@ impl Transaction {
         service.spec_since = self.proposed_at;
         service.spec = spec.clone();
         service.endpoint = endpoint.clone();
-        self.update_strategy(&old, &mut service, canary);
-        while service.previous.len() > Service::PREVIOUS_MAX {
-            let is_stable = service.stable().is_some_and(|it| it.revision == service.previous[0].number);
-            service.previous.remove(usize::from(is_stable));
+        self.update_strategy(old, &mut service, canary);
+        if self.state.stores_history() {
+            let is_automatic = rollback.is_some_and(|rollback| rollback.automatic);
+            self.record_revision(old, &mut service, reversal, is_automatic);
         }
+        super::history::prune_revisions(&mut service);
         self.state.index_service(&service);
         self.put_service(service);
         let new = self.require_service(id)?;
-        self.reject_canary_data(&old, &new);
-        self.stop_discarded_tasks(&old, &new)
+        self.reject_canary_data(old, &new);
+        self.stop_discarded_tasks(old, &new)
     }
 
     pub(super) fn set_pending(
@@ -140,8 +145,17 @@ impl Transaction {
         let old = version.map_or_else(|| self.require_service(id), |it| self.service_at_version(id, it))?;
         let mut service = Service { pending: pending.cloned().map(Box::new), ..Service::clone(&old) };
         self.check_references(service.desired_spec())?;
-        if service.desired_spec().task != old.desired_spec().task {
+        let mut continues_version = false;
+        if let Some(pending) = service.pending.as_mut().filter(|_| self.state.stores_history()) {
+            pending.version = self.pending_version(&old, pending);
+            continues_version = pending.version == old.desired_version();
+        }
+        let begins_wait = self.state.stores_history() && pending.is_some() && old.pending.is_none();
+        if begins_wait || service.desired_spec().task != old.desired_spec().task {
             service.rollout = self.new_rollout();
+            if continues_version && old.rollout.index != self.index {
+                service.rollout.continues = old.rollout.version_index();
+            }
         }
         self.put_service(service);
         Ok(())
@@ -151,7 +165,7 @@ impl Transaction {
     /// too low.
     fn new_rollout(&self) -> Rollout {
         match self.state.feature_level() >= crate::level::ROLLOUTS {
-            true => Rollout { index: self.index, at: self.proposed_at },
+            true => Rollout { index: self.index, at: self.proposed_at, continues: 0 },
             false => Rollout::default(),
         }
     }

@@ -40,6 +40,7 @@ fn a_decision_on_an_older_version_is_stale() {
         endpoint: service.endpoint.clone(),
         author: String::new(),
         rollback: None,
+        reversal: None,
     };
     testbed.commit(vec![update.clone()]).expect("the first is in time");
     testbed.commit(vec![update]).expect_err("the second is not");
@@ -187,6 +188,7 @@ fn former_specs_are_kept_up_to_a_limit() {
             endpoint,
             author: String::new(),
             rollback: None,
+            reversal: None,
         };
         testbed.commit(vec![update]).expect("in time");
     }

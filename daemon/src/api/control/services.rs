@@ -7,9 +7,10 @@ use rswarm_base::background::{INLINE_OBJECTS_MAX, build_list};
 use rswarm_base::rpc::Reply;
 use rswarm_control::admission::{
     Rejection, Request as AdmissionRequest, RequestResult, TaskSelection, find_service,
+    service_rollback_warnings,
 };
 use rswarm_control::model::{Service, Task};
-use rswarm_control::{NodeId, ServiceId, convergence, service_warnings, volumes};
+use rswarm_control::{NodeId, ServiceId, convergence, service_warnings};
 use rswarm_proto::convert::{brief_service, brief_tasks};
 use rswarm_proto::v1::planned_request::What;
 use rswarm_proto::{shared_view, v1 as pb};
@@ -61,12 +62,13 @@ impl Control {
     ) -> Reply<pb::UpdateServiceResponse> {
         let view = self.read_linearizable().await?;
         let before = find_service(&view, &request.get_ref().service).map_err(rejected)?;
+        let to = super::version(request.get_ref().to);
         let prepared = self.prepare_call(&view, request.map(What::RollbackService)).await?;
         let committed = self.commit(&prepared).await?;
 
         let mut warnings = service_warnings(&*self.unrestricted_state()?, before.id);
         if let Some(service) = committed.state.service(before.id) {
-            warnings.extend(volumes::switch_warnings(&view, None, service.desired_spec()));
+            warnings.extend(service_rollback_warnings(&view, service, to));
         }
         Ok(Response::new(update_service_response(&committed, &before, prepared.is_repeated, warnings)))
     }

@@ -3,7 +3,7 @@
 use super::Submitted;
 use crate::api::control::{parse_node_update, parse_spec, version, with_author};
 use crate::api::{contents, set};
-use rswarm_control::admission::Request;
+use rswarm_control::admission::{DataPolicy, Request, RequestOptions};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::planned_request::What;
 use std::mem::take;
@@ -23,16 +23,27 @@ pub(in crate::api) fn parse(message: What) -> Result<Submitted, Status> {
                 spec: parse_spec(update.spec)?,
                 networks: update.networks,
             };
-            with_author(update.author, request.with_abandon_data(update.abandon_data))
+            let one_shots = pb::OneShotOptions { interrupt: update.interrupt, rerun: false };
+            with_author(
+                update.author,
+                request.with_options(deploy_options(update.abandon_data, Some(one_shots))),
+            )
         }
-        What::RollbackService(pb::RollbackServiceRequest { service, to, author, abandon_data }) => {
-            let request = Request::RollbackService { service, to: version(to) };
-            with_author(author, request.with_abandon_data(abandon_data))
+        What::RollbackService(rollback) => {
+            let request = Request::RollbackService {
+                service: rollback.service,
+                version: version(rollback.version),
+                to: version(rollback.to),
+            };
+            with_author(
+                rollback.author,
+                request.with_options(rollback_options(rollback.abandon_data, rollback.options)),
+            )
         }
         What::ApplySet(set) => return parse_set(set),
-        What::RollbackSet(pb::RollbackSetRequest { owner, to, author, abandon_data }) => {
+        What::RollbackSet(pb::RollbackSetRequest { owner, to, author, abandon_data, options }) => {
             let request = Request::RollbackSet { owner, to: version(to) };
-            with_author(author, request.with_abandon_data(abandon_data))
+            with_author(author, request.with_options(rollback_options(abandon_data, options)))
         }
         What::PromoteCanary(pb::PromoteCanaryRequest { service }) => Request::PromoteCanary { service },
         What::RemoveService(service) => Request::RemoveService { service },
@@ -59,6 +70,7 @@ pub(in crate::api) fn planned_message(request: pb::PlannedRequest) -> Result<Wha
     let mut message = request.what.ok_or_else(|| Status::invalid_argument(missing))?;
     match &mut message {
         What::UpdateService(update) => update.version = 0,
+        What::RollbackService(rollback) => rollback.version = 0,
         What::UpdateContent(update) => update.version = 0,
         What::UpdateNode(update) => update.version = 0,
         _ => {}
@@ -88,20 +100,37 @@ pub(in crate::api) fn copy_resolved(request: &Request, message: &mut What) {
             *wire = pb::DeclaredSet {
                 author: take(&mut wire.author),
                 abandon_data: wire.abandon_data,
+                one_shots: wire.one_shots,
                 ..set.into()
             };
-        }
-        (Request::RollbackSet { to, .. }, What::RollbackSet(rollback)) => {
-            rollback.to = to.unwrap_or_default()
         }
         _ => {}
     }
 }
 
+pub(in crate::api) fn rollback_options(
+    abandon_data: bool,
+    options: Option<pb::RollbackOptions>,
+) -> RequestOptions {
+    let pb::RollbackOptions { one_shots, with_secrets, no_canary } = options.unwrap_or_default();
+    RequestOptions {
+        restores_secrets: with_secrets,
+        skips_canary: no_canary,
+        ..deploy_options(abandon_data, one_shots)
+    }
+}
+
+fn deploy_options(abandon_data: bool, one_shots: Option<pb::OneShotOptions>) -> RequestOptions {
+    let pb::OneShotOptions { interrupt, rerun } = one_shots.unwrap_or_default();
+    let data = if abandon_data { DataPolicy::Abandon } else { DataPolicy::Protect };
+    RequestOptions { data, interrupts: interrupt, reruns: rerun, ..RequestOptions::default() }
+}
+
 fn parse_set(mut wire: pb::DeclaredSet) -> Result<Submitted, Status> {
     let author = take(&mut wire.author);
     let resolve_image = wire.resolve_image();
-    let pb::DeclaredSet { abandon_data, supports_schedules, .. } = wire;
-    let request = Request::ApplySet(set::parse_declared_set(wire)?).with_abandon_data(abandon_data);
+    let pb::DeclaredSet { abandon_data, supports_schedules, one_shots, .. } = wire;
+    let request = Request::ApplySet(set::parse_declared_set(wire)?)
+        .with_options(deploy_options(abandon_data, one_shots));
     Ok(Submitted { request: with_author(author, request), resolve_image, supports_schedules })
 }

@@ -122,7 +122,7 @@ impl pb::syncs_server::Syncs for Control {
     }
 
     async fn rollback_sync(&self, request: Request<pb::RollbackSyncRequest>) -> Reply<pb::SyncResponse> {
-        let (id, pb::RollbackSyncRequest { name, to, author }) =
+        let (id, pb::RollbackSyncRequest { name, to, author, options }) =
             (request_id(&request)?, request.into_inner());
         let sync = self.sync_to_deploy(&name).await?;
         let (before, mut sets) = (self.unrestricted_state()?, Vec::new());
@@ -136,7 +136,8 @@ impl pb::syncs_server::Syncs for Control {
                 sets.push(release.set.clone());
             }
         }
-        let request = Box::new(AdmissionRequest::ChangeSync { name, action: SyncAction::Rollback { to } });
+        let request = AdmissionRequest::ChangeSync { name, action: SyncAction::Rollback { to } };
+        let request = Box::new(request.with_options(super::requests::wire::rollback_options(false, options)));
         self.change_stacks(id, AdmissionRequest::By { author, request }, &sets).await
     }
 

@@ -59,7 +59,15 @@ fn a_cron_template_and_a_pending_spec_protect_their_volumes() {
     world.submit(&create("shop/agent", "")).unwrap();
     let agent = world.state.service_by_name("shop/agent").unwrap().clone();
     let spec = with(agent.spec.clone(), "privileged volume=shop/data");
-    let pending = PendingSpec { spec, author: String::new(), abandons_data: false, rejection: String::new() };
+    let pending = PendingSpec {
+        spec,
+        author: String::new(),
+        abandons_data: false,
+        version: 0,
+        reversal: None,
+        interrupts: false,
+        rejection: String::new(),
+    };
     world
         .commit(vec![Change::SetPending { service: agent.id, version: None, pending: Some(pending.into()) }])
         .unwrap();
@@ -71,13 +79,13 @@ fn a_cron_template_and_a_pending_spec_protect_their_volumes() {
 #[test]
 fn no_rollback_brings_host_access_back() {
     let mut world = cluster();
-    for settings in ["privileged", ""] {
-        world.submit(&Request::ApplySet(stack(settings))).unwrap();
-    }
+    world.submit(&Request::ApplySet(stack("privileged"))).unwrap();
+    world.run(std::time::Duration::from_secs(10));
+    world.submit(&Request::ApplySet(stack(""))).unwrap();
     let mut undeclared = stack("privileged image=other");
     undeclared.services[0].fields.clear();
     for request in [
-        Request::RollbackService { service: "shop/app_web".into(), to: None },
+        Request::RollbackService { service: "shop/app_web".into(), version: None, to: None },
         Request::RollbackSet { owner: "shop/app".into(), to: Some(1) },
         update("shop/app_web", "image=broken auto-rollback"),
         Request::ApplySet(undeclared),

@@ -44,7 +44,7 @@ fn a_write_needs_its_role_in_its_namespace_even_if_it_changes_nothing() {
         (Operator, update("shop/web", "")),
         (Operator, update("shop/web", "replicas=3 force")),
         (Operator, Request::ScaleService { service: web(), replicas: 1 }),
-        (Operator, Request::RollbackService { service: web(), to: None }),
+        (Operator, Request::RollbackService { service: web(), version: None, to: Some(1) }),
         (Operator, Request::PauseUpdate { service: web(), pause: true }),
         (Operator, job(CronAction::Run)),
         (Operator, job(CronAction::Resume)),

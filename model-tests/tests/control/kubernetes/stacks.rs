@@ -22,7 +22,7 @@ fn a_changed_config_map_rolls_its_consumers_and_a_rollback_restores_it() {
             assert_eq!(cluster.mounted("web"), text);
         }
         assert_eq!([cluster.service("web").revision, cluster.service("db").revision], [2, 1]);
-        cluster.submit(&Request::RollbackSet { owner: "shop".into(), to: None });
+        cluster.submit(&Request::RollbackSet { owner: "shop".into(), to: Some(1) });
         assert_eq!(cluster.mounted("web"), "one");
         assert_eq!(cluster.read(&caller, "ConfigMap", "conf").at("data.key").text(), "one");
         assert_eq!(cluster.write_as(&caller, project("one")), Ok(false));
@@ -51,7 +51,7 @@ fn only_pruning_removes_omitted_objects_and_only_the_stacks_own() {
         stack(&deployment("other", PLAIN)),
         "belongs to the Kubernetes API",
     );
-    cluster.submit(&Request::RollbackSet { owner: "shop".into(), to: None });
+    cluster.submit(&Request::RollbackSet { owner: "shop".into(), to: Some(1) });
     assert_eq!(cluster.mounted("web"), "one");
 }
 

@@ -58,7 +58,7 @@ fn a_violating_service_keeps_running_and_can_only_restart_or_shrink() -> Outcome
         Arc::make_mut(&mut restarted.task).force += 1;
         restarted.scheduling.get_or_insert_default().max_disrupted = 1;
         submit(world, &update(restarted))?;
-        submit(world, &Request::RollbackService { service: "shop/web".into(), to: None })?;
+        submit(world, &Request::RollbackService { service: "shop/web".into(), version: None, to: None })?;
         configure(world, |it| it.policy.only_warns = true);
         assert_eq!(scale(world, 3).is_ok(), rule.starts_with("policy"));
         assert!(service_warnings(&world.state, service(world).id).concat().contains(rule));

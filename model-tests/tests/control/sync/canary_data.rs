@@ -233,9 +233,7 @@ fn a_failed_canary_keeps_an_earlier_rotation() {
 
 #[test]
 fn a_rollback_returns_to_the_standby_tasks() {
-    for (way, status) in
-        [(Ops::roll_back as fn(&mut Ops) -> &mut Ops, "held"), (Ops::roll_back_web, "drifted")]
-    {
+    for way in [Ops::roll_back as fn(&mut Ops) -> &mut Ops, Ops::roll_back_web] {
         let push = |ops: &mut Ops, data| {
             let key = ops.key(data);
             let stacks = canary_shop("web=v1", |set| {
@@ -247,7 +245,7 @@ fn a_rollback_returns_to_the_standby_tasks() {
         let mut ops = Ops::empty();
         let blue = push(&mut ops, "a");
         push(&mut ops, "b");
-        assert_eq!(way(ops.promote().run(30)).run(30).assert(status, "v1", "").world.running(), blue);
+        assert_eq!(way(ops.promote().run(30)).run(30).assert("held", "v1", "").world.running(), blue);
     }
 }
 

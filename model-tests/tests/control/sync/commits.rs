@@ -97,9 +97,11 @@ fn the_deadline_stops_during_a_canary() {
     let stable = ops.world.running();
     ops.push(&with_canary("broken")).run(30).assert("failed", "v2", "release 2 ");
     // Drift correction must not bring back a canary that a user has rejected.
-    ops.push(&with_canary("v3"))
-        .run(10)
-        .submit(&Request::RollbackService { service: "shop_web".into(), to: None });
+    ops.push(&with_canary("v3")).run(10).submit(&Request::RollbackService {
+        service: "shop_web".into(),
+        version: None,
+        to: None,
+    });
     ops.run(3700).assert("failed", "v2", "");
     assert_eq!(ops.world.running(), stable);
 }

@@ -108,15 +108,24 @@ fn an_existing_stack_is_adopted_without_restarts() {
 }
 
 #[test]
-fn a_sync_rollback_holds_until_the_next_commit() {
+fn a_service_rollback_holds_until_a_retry() {
+    let mut ops = Ops::new(&[stack("shop", "web=v1")]);
+    ops.push(&[stack("shop", "web=v2")]).run(60).roll_back_web().run(60).assert("held", "v1", "shop_web");
+    ops.push(&[stack("shop", "web=v2")]).run(60).assert("held", "v1", "shop_web");
+    ops.act(SyncAction::Retry).run(60).assert("synced", "v2", "");
+}
+
+#[test]
+fn a_sync_rollback_holds_until_a_commit_changes_the_stack() {
     let mut ops = Ops::new(&[stack("shop", "web=v1")]);
     let second = ops.push(&[stack("shop", "web=v2")]).run(60).head.id.clone();
     for services in ["web=broken", "web=v3", "web=v3"] {
         ops.push(&[stack("shop", services)]).run(60);
     }
     for (to, image) in [("", "v2"), ("", "v1"), (second.as_str(), "v2")] {
-        ops.act(SyncAction::Rollback { to: to.into() }).run(60).assert("held", image, "next commit");
+        ops.act(SyncAction::Rollback { to: to.into() }).run(60).assert("held", image, "a commit changes");
     }
+    ops.push(&[stack("shop", "web=v3")]).run(60).assert("held", "v2", "a commit changes");
     ops.push(&[stack("shop", "web=v4")]).run(60).assert("synced", "v4", "");
 }
 

@@ -31,6 +31,11 @@ fn apply(testbed: &mut Testbed, set: DeclaredSet) {
     testbed.submit(&Request::ApplySet(set)).expect("it is admitted");
 }
 
+fn deploy(testbed: &mut Testbed, set: DeclaredSet) {
+    apply(testbed, set);
+    testbed.roll_out();
+}
+
 fn rollback(testbed: &mut Testbed, to: Option<u64>) -> String {
     testbed.message(&Request::RollbackSet { owner: "shop".into(), to })
 }
@@ -54,7 +59,7 @@ fn a_rollback_returns_specs_and_configs_and_leaves_what_is_not_declared() {
     let mut testbed = testbed();
     for (value, text) in [("1", "old"), ("2", "new")] {
         let payload = testbed.payload(text.as_bytes());
-        apply(&mut testbed, shop(vec![conf(payload)], vec![web(value)]));
+        deploy(&mut testbed, shop(vec![conf(payload)], vec![web(value)]));
     }
     testbed.scale("web", 5);
     assert_eq!(runs(&testbed), ("2".into(), "new".into(), Some(5)));
@@ -97,11 +102,14 @@ fn a_release_gives_a_service_one_new_revision() {
     let mut testbed = testbed();
     for (value, text) in [("1", "old"), ("2", "new")] {
         let payload = testbed.payload(text.as_bytes());
-        apply(&mut testbed, shop(vec![conf(payload)], vec![web(value)]));
+        deploy(&mut testbed, shop(vec![conf(payload)], vec![web(value)]));
     }
     let service = testbed.state.service_by_name("web").expect("it exists").clone();
     assert_eq!((service.revision, service.previous.len()), (2, 1));
-    assert_eq!(testbed.message(&Request::RollbackService { service: "web".into(), to: None }), "done");
+    assert_eq!(
+        testbed.message(&Request::RollbackService { service: "web".into(), version: None, to: None }),
+        "done"
+    );
     assert_eq!(runs(&testbed), ("1".into(), "old".into(), Some(1)));
 }
 
@@ -109,7 +117,7 @@ fn a_release_gives_a_service_one_new_revision() {
 fn payloads_referenced_only_by_a_release_are_retained() {
     let mut testbed = testbed();
     let payload = testbed.payload(b"old");
-    apply(&mut testbed, shop(vec![conf(payload)], vec![web("1")]));
+    deploy(&mut testbed, shop(vec![conf(payload)], vec![web("1")]));
     apply(&mut testbed, shop(Vec::new(), Vec::new()));
     assert_eq!(testbed.state.contents().count(), 0);
     let unnamed = testbed.payload(b"never named");
@@ -121,11 +129,11 @@ fn payloads_referenced_only_by_a_release_are_retained() {
 }
 
 #[test]
-fn a_rollback_returns_to_the_version_of_a_config_outside_the_set() {
+fn a_rollback_returns_to_the_version_of_a_config_outside_the_set_on_request() {
     let mut testbed = testbed();
     let [old, new] = ["old", "new"].map(|text| testbed.payload(text.as_bytes()));
     testbed.submit(&Request::CreateContent(conf(old))).expect("a free name");
-    apply(&mut testbed, shop(Vec::new(), vec![web("1")]));
+    deploy(&mut testbed, shop(Vec::new(), vec![web("1")]));
     let (kind, content) = (ContentKind::Config, "conf".to_owned());
     testbed
         .submit(&Request::UpdateContent { kind, content, version: None, labels: None, payload: Some(new) })
@@ -133,6 +141,12 @@ fn a_rollback_returns_to_the_version_of_a_config_outside_the_set() {
     apply(&mut testbed, shop(Vec::new(), vec![web("2")]));
     assert_eq!(runs(&testbed), ("2".into(), "new".into(), Some(1)));
     assert_eq!(rollback(&mut testbed, None), "done");
+    assert_eq!(runs(&testbed), ("1".into(), "new".into(), Some(1)));
+    let options = crate::admission::RequestOptions { restores_secrets: true, ..Default::default() };
+    assert_eq!(
+        testbed.message(&Request::RollbackSet { owner: "shop".into(), to: Some(1) }.with_options(options)),
+        "done"
+    );
     assert_eq!(runs(&testbed), ("1".into(), "old".into(), Some(1)));
     let current = testbed.state.contents().next().expect("it exists").current_version().1.payload;
     assert_eq!(current, new, "other services may use it");
@@ -159,7 +173,7 @@ fn the_last_ten_releases_are_kept() {
 fn a_rollback_keeps_objects_that_an_unpruned_release_left_alone() {
     let mut testbed = testbed();
     for services in [vec![plain("a")], vec![plain("b")], vec![plain("c")]] {
-        apply(&mut testbed, DeclaredSet { prune: false, ..shop(Vec::new(), services) });
+        deploy(&mut testbed, DeclaredSet { prune: false, ..shop(Vec::new(), services) });
     }
     assert_eq!(rollback(&mut testbed, None), "done");
     let names: BTreeSet<&str> = testbed.state.services().map(|service| service.spec.name.as_str()).collect();

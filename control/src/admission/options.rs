@@ -1,0 +1,54 @@
+//! The options that apply to one request, and are not stored.
+
+use super::{DataPolicy, Request};
+
+/// The safeguards that a request lifts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RequestOptions {
+    /// What happens to volume data that services would lose access to.
+    pub data: DataPolicy,
+    /// Whether running one-shot services are stopped, instead of being waited for.
+    pub interrupts: bool,
+    /// Whether completed one-shot services run again.
+    pub reruns: bool,
+    /// Whether a rollback also reverts the secrets and configs that were rotated since its target.
+    pub restores_secrets: bool,
+    /// Whether a rollback skips the canary even if its target has never served, or is withdrawn.
+    pub skips_canary: bool,
+}
+
+impl Request {
+    /// Adds options to a request that has none.
+    #[must_use]
+    pub fn with_options(self, options: RequestOptions) -> Self {
+        if options == RequestOptions::default() {
+            return self;
+        }
+        Self::WithOptions { options, request: Box::new(self) }
+    }
+
+    /// Sets what happens to volume data that the request would strand.
+    #[must_use]
+    pub fn with_data_policy(self, data: DataPolicy) -> Self {
+        let options = RequestOptions { data, ..RequestOptions::default() };
+        Self::WithOptions { options, request: Box::new(self) }
+    }
+
+    /// If `abandons` is set, allows the request to abandon volume data that it would strand.
+    #[must_use]
+    pub fn with_abandon_data(self, abandons: bool) -> Self {
+        if abandons { self.with_data_policy(DataPolicy::Abandon) } else { self }
+    }
+
+    /// The request's options.
+    pub fn options(&self) -> RequestOptions {
+        match self {
+            Self::By { request, .. } => request.options(),
+            Self::WithOptions { options, .. } => *options,
+            Self::RemoveNode { force: true, .. } | Self::Leave { force: true, .. } => {
+                RequestOptions { data: DataPolicy::Abandon, ..RequestOptions::default() }
+            }
+            _ => RequestOptions::default(),
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! Removes the objects that an apply set no longer declares. Those that a running task still needs are marked as
+//! abandoned, and the [reaper](crate::reaper) removes them later.
+
+use super::super::{Rejection, RequestOptions, content, service};
+use crate::ids::{ContentId, NetworkId, ServiceId};
+use crate::model::{Declaration, DeclaredSet, Manifest};
+use crate::orchestrator::one_shot;
+use crate::state::{Change, Object, State};
+
+/// `before` is the state before the set, in which the service still has its dependents.
+pub(super) fn remove_service(
+    before: &State,
+    state: &State,
+    set: &DeclaredSet,
+    id: ServiceId,
+    options: RequestOptions,
+) -> Result<Vec<Change>, Rejection> {
+    // Deleting a Kubernetes object is a removal, and no pruning.
+    let interrupts = options.interrupts || set.origin == Manifest::API_ORIGIN;
+    match before.service(id).filter(|service| !interrupts && one_shot::is_running(before, service)) {
+        Some(running) if set.cron_jobs.contains_key(&running.spec.name) => Err(Rejection::Conflict(format!(
+            "service {} cannot become a cron job while it runs\nhelp: wait for it to finish, or deploy with --interrupt",
+            running.spec.name
+        ))),
+        Some(running) => {
+            let cancel = running.pending.as_ref().map(|_| Change::SetPending {
+                service: id,
+                version: None,
+                pending: None,
+            });
+            Ok(cancel
+                .into_iter()
+                .chain([abandon(Object::Service(id), running.declaration.as_ref())])
+                .collect())
+        }
+        None => service::remove(state, &id.to_string()).map(|(changes, _)| changes),
+    }
+}
+
+pub(super) fn remove_content(state: &State, id: ContentId) -> Result<Vec<Change>, Rejection> {
+    let Some(content) = state.content(id) else { return Ok(Vec::new()) };
+    let mut leaving =
+        state.services().filter(|service| Declaration::is_abandoned(service.declaration.as_ref()));
+    if leaving.any(|service| service.spec.uses_content(id)) {
+        return Ok(vec![abandon(Object::Content(id), content.declaration.as_ref())]);
+    }
+    content::remove(state, content.kind, &id.to_string()).map(|(changes, _)| changes)
+}
+
+pub(super) fn remove_network(state: &State, id: NetworkId) -> Change {
+    match state.describe_network_user(id) {
+        None => Change::RemoveNetwork { network: id },
+        Some(_) => {
+            abandon(Object::Network(id), state.network(id).and_then(|network| network.declaration.as_ref()))
+        }
+    }
+}
+
+fn abandon(object: Object, declaration: Option<&Declaration>) -> Change {
+    Change::Declare {
+        object,
+        declaration: Declaration { abandoned: true, ..declaration.cloned().unwrap_or_default() },
+    }
+}

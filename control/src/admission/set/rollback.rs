@@ -1,0 +1,118 @@
+//! Rolls a stack back, for users and syncs alike, by applying the set of an earlier release again.
+
+use super::super::{AdmissionResult, Rejection, RequestOptions, strategy, uploads};
+use super::{OwnedObjects, plan_release, release, rotation, versions};
+use crate::history::{self, Selector, Standing, Target};
+use crate::ids::PayloadId;
+use crate::model::{DeclaredSet, QualifiedName, Release, Reversal, Service};
+use crate::orchestrator::one_shot;
+use crate::state::{Change, State};
+use crate::time::Timestamp;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The release that a rollback with this `--to` returns to.
+pub fn find_release<'a>(
+    state: &'a State,
+    owner: &str,
+    to: Option<u64>,
+) -> Result<&'a Arc<Release>, Rejection> {
+    history::release_target(state, owner, Selector::for_stack(to)).map(|target| target.entry)
+}
+
+pub(in crate::admission) fn rollback(
+    state: &State,
+    owner: &str,
+    to: Option<u64>,
+    options: RequestOptions,
+    now: Timestamp,
+) -> AdmissionResult {
+    let target = history::release_target(state, QualifiedName::normalize(owner), Selector::for_stack(to))?;
+    plan_release(state, &rollback_set(state, target.entry, options), Some(&target), options, now)
+}
+
+/// Marks the updates in `changes` as returns to the versions of `target`.
+pub(super) fn mark_reversals(
+    state: &State,
+    target: &Target<'_, Arc<Release>>,
+    options: RequestOptions,
+    changes: &mut [Change],
+) {
+    let release = target.entry;
+    let with_new_data = versions::keep_stable_versions(state, &release.set.owner, release.number, changes);
+    let skips_strategy = target.standing == Standing::Good || options.skips_canary;
+    if skips_strategy {
+        strategy::skip_canaries(state, changes, &with_new_data);
+    }
+    if !state.stores_history() {
+        return;
+    }
+
+    let awaited: BTreeSet<_> = one_shot::awaited_in(&release.set).collect();
+    let skips_run = |service: &Service| {
+        let name = service.spec.name.as_str();
+        let is_one_shot = service.spec.mode.is_job()
+            || awaited.contains(name)
+            || (release.unnamed.contains(name) && one_shot::is_awaited(state, service));
+        is_one_shot && !options.reruns && has_completed(target, service)
+    };
+    for change in changes {
+        match change {
+            Change::CreateService(service) => service.skips_run = skips_run(service),
+            Change::UpdateService { service, reversal, .. } => {
+                let Some(service) = state.service(*service) else { continue };
+                *reversal = release.version_of(service).map(|version| Reversal {
+                    version,
+                    uses_strategy: !skips_strategy || with_new_data.contains(&service.id),
+                    skips_run: skips_run(service),
+                });
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Whether a one-shot service has completed in the version that it has in `target`.
+fn has_completed(target: &Target<'_, Arc<Release>>, service: &Service) -> bool {
+    let has_served = target.entry.version_of(service).and_then(|version| service.has_served(version));
+    target.standing != Standing::NeverServed || has_served == Some(true)
+}
+
+fn rollback_set(state: &State, target: &Release, options: RequestOptions) -> DeclaredSet {
+    let mut set = uploads::rollback_set(state, release::build_rollback_set(state, target));
+    if !options.restores_secrets {
+        for content in &mut set.contents {
+            content.payload = rotation::rollback_payload(state, target, content);
+        }
+        unpin_external_data(state, &mut set);
+    }
+    if target.index == 0 && set.compose.is_none() {
+        // Earlier versions did not record whether a release came from `rswarm up`.
+        let services = OwnedObjects::for_owner(state, &set.owner).services;
+        set.compose = services.iter().find_map(|service| service.declaration.clone()?.compose);
+        set.compose.iter_mut().for_each(|project| project.anonymous_generation = 0);
+    }
+    set
+}
+
+/// Gives services the current data of external secrets and configs. No release has changed it, and the earlier data may
+/// have been revoked.
+fn unpin_external_data(state: &State, set: &mut DeclaredSet) {
+    for declared in &mut set.services {
+        // New data would rerun a job.
+        let job = state.service_by_name(&declared.spec.name).filter(|service| service.spec.mode.is_job());
+        let job = job.filter(|job| !one_shot::is_one_shot(state, job));
+        let containers = &mut Arc::make_mut(&mut declared.spec.task).containers;
+        for (kind, file) in containers.iter_mut().flat_map(|container| container.options.content_files_mut())
+        {
+            if file.version != 0
+                && let Some(content) = state.content_by_name(kind, &file.name)
+                && job.is_none_or(|job| job.spec.task.matching_content_file(file) != Some(file))
+            {
+                file.content = content.id;
+                file.version = 0;
+                file.payload = PayloadId::default();
+            }
+        }
+    }
+}

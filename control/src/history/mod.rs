@@ -1,0 +1,11 @@
+//! What has run, and what a rollback returns to. Services, stacks and syncs all follow the rules of docs/releases.md
+//! through this module. The choice of targets lives with the model and the state, because pruning spares them.
+
+pub(crate) mod judge;
+mod revert;
+
+pub use crate::model::history::{Selector, Standing, Target, fallback_revision, revision_target};
+pub(crate) use crate::model::history::{fallback_after_update, keep_later_scaling};
+pub(crate) use crate::state::release_history::{has_served_release, last_served_release, original_release};
+pub use crate::state::release_history::{is_withdrawn, release_target};
+pub(crate) use revert::{is_rotated, keep_rotated_data, with_current_data};

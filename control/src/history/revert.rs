@@ -1,0 +1,56 @@
+//! What a rollback keeps: it reverts code and configuration, but not what was rotated since.
+
+use crate::model::{Content, ContentFile, ContentVersion, Revision, Service, ServiceSpec};
+use crate::state::State;
+
+/// Gives `spec`, which restores `target`, the secrets and configs that were rotated since that was replaced.
+pub(crate) fn keep_rotated_data(state: &State, service: &Service, target: &Revision, spec: &mut ServiceSpec) {
+    for file in spec.content_files_mut() {
+        let Some(content) = state.content(file.content) else { continue };
+        let in_use = service.desired_spec().task.matching_content_file(file).map(|used| used.version);
+        let rotation = content.versions.iter().rfind(|(number, version)| {
+            let was_undone = version.rejected || in_use.is_some_and(|in_use| in_use < **number);
+            version.created_at >= target.replaced_at
+                && !was_undone
+                && is_rotation(state, service, content, version)
+        });
+        if let Some((number, version)) = rotation
+            && *number > file.version
+            && !state.has_same_data(version.payload, file.payload)
+        {
+            file.version = *number;
+            file.payload = version.payload;
+        }
+    }
+}
+
+/// Whether a file's data comes from anything but a deployment of the service's own stack.
+pub(crate) fn is_rotated(state: &State, service: &Service, file: &ContentFile) -> bool {
+    let Some(content) = state.content(file.content) else { return false };
+    content.versions.get(&file.version).is_some_and(|version| is_rotation(state, service, content, version))
+}
+
+/// Returns `spec` with the current data of the secrets and configs that it has in common with `old`.
+pub(crate) fn with_current_data(state: &State, old: &ServiceSpec, mut spec: ServiceSpec) -> ServiceSpec {
+    for file in spec.content_files_mut().filter(|file| old.task.matching_content_file(file) == Some(file)) {
+        if let Some((number, current)) = state.content(file.content).map(|content| content.current_version())
+        {
+            file.version = number;
+            file.payload = current.payload;
+        }
+    }
+    spec
+}
+
+fn is_rotation(state: &State, service: &Service, content: &Content, version: &ContentVersion) -> bool {
+    let owners = service.declaration.as_ref().zip(content.declaration.as_ref());
+    let Some((stack, _)) = owners.filter(|(one, other)| one.owner == other.owner) else { return true };
+
+    // Below feature level 8, a rotation shows only in that no release has its data.
+    let releases = state.releases_of(&stack.owner);
+    let is_unmarked =
+        releases.first().is_some_and(|oldest| oldest.versions.is_empty() && oldest.at < version.created_at);
+    let mut declared = releases.iter().flat_map(|release| &release.set.contents);
+    version.rotated
+        || (is_unmarked && !declared.any(|spec| state.has_same_data(spec.payload, version.payload)))
+}

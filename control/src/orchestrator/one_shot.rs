@@ -1,0 +1,106 @@
+//! One-shot services, such as migrations: a run that has started finishes, and a completed one is not repeated.
+//!
+//! A one-shot is a job, or a service that another awaits with `completed`. A restart policy cannot identify one, because
+//! `up` gives servers `on-failure` too.
+
+use super::{completed_slot_count, is_current};
+use crate::model::{
+    Condition, Declaration, DeclaredSet, Desired, Mode, Observed, Service, ServiceSpec, Task, TaskReason,
+};
+use crate::state::State;
+use crate::time::Timestamp;
+use std::sync::Arc;
+
+/// Whether the rules for one-shot services apply. Standalone containers follow Docker's instead.
+pub(crate) fn is_one_shot(state: &State, service: &Service) -> bool {
+    let is_standalone = service.spec.task.containers.iter().any(|container| container.options.standalone);
+    state.stores_history() && !is_standalone && (service.spec.mode.is_job() || is_awaited(state, service))
+}
+
+/// Whether a service has to complete although it is not a job. It stays so if its stack leaves it behind as an orphan.
+pub(crate) fn is_awaited(state: &State, service: &Service) -> bool {
+    if !service.may_complete() {
+        return false;
+    }
+    // No other service outlasts its pruning.
+    if Declaration::is_abandoned(service.declaration.as_ref()) {
+        return true;
+    }
+    let name = &service.spec.name;
+    let releases = service.declaration.iter().flat_map(|declaration| state.releases_of(&declaration.owner));
+    let mut deployed = releases.filter(|release| !release.unnamed.contains(name)).map(|release| &release.set);
+    let last_set = deployed.rfind(|set| set.services.iter().any(|declared| declared.spec.name == *name));
+
+    let of_services = state.services().flat_map(|other| awaited_by(other.desired_spec()));
+    last_set.into_iter().flat_map(awaited_in).chain(of_services).any(|awaited| awaited == name)
+}
+
+/// The services of a set whose completion others wait for.
+pub(crate) fn awaited_in(set: &DeclaredSet) -> impl Iterator<Item = &str> {
+    set.services
+        .iter()
+        .flat_map(|declared| awaited_by(&declared.spec))
+        .chain(set.awaited.iter().map(String::as_str))
+}
+
+/// Whether a change to a service's tasks has to wait for their run to end.
+pub(crate) fn is_running(state: &State, service: &Service) -> bool {
+    let can_complete = service.spec.mode.is_job() || service.may_complete();
+    can_complete && has_unfinished_run(state, service) && is_one_shot(state, service)
+}
+
+/// Whether new data in its secrets and configs would interrupt or repeat a service's run.
+pub(crate) fn keeps_its_data(state: &State, service: &Service) -> bool {
+    let has_completed =
+        || service.skips_run || attempts(state, service).any(|task| task.observed == Observed::Completed);
+    is_one_shot(state, service) && (has_unfinished_run(state, service) || has_completed())
+}
+
+/// Whether a service's pending spec waits for its current run.
+pub(crate) fn blocks_pending_spec(state: &State, service: &Service) -> bool {
+    let Some(pending) = &service.pending else { return false };
+    !pending.interrupts
+        && pending.spec.task != service.spec.task
+        && runs_since(state, service, service.rollout.at)
+        && is_one_shot(state, service)
+}
+
+/// Whether a wait for a run that began at `since` continues. A failed attempt ends it, so retries never block a fix.
+pub(crate) fn runs_since(state: &State, service: &Service, since: Timestamp) -> bool {
+    let failed_at =
+        |task: &Arc<Task>| has_failed(task).then_some(task.status.at).or(task.status.last_restart_at);
+    has_unfinished_run(state, service) && attempts(state, service).filter_map(failed_at).all(|at| at <= since)
+}
+
+fn awaited_by(spec: &ServiceSpec) -> impl Iterator<Item = &str> {
+    let awaited = spec.depends_on.iter().filter(|(_, condition)| **condition == Condition::Completed);
+    awaited.map(|(name, _)| name.as_str())
+}
+
+fn has_unfinished_run(state: &State, service: &Service) -> bool {
+    // A node that was told to run a task may have started it, whatever it has reported so far.
+    let may_run = |task: &Arc<Task>| {
+        task.is_live()
+            && task.desired == Desired::Running
+            && task.node.is_some()
+            && !state.is_lost(task)
+            && task.status.reason != Some(TaskReason::Restarting)
+    };
+    attempts(state, service).any(may_run) || is_between_tasks(state, service)
+}
+
+/// Whether a job has completed some of its tasks without a failure, and has more to run.
+fn is_between_tasks(state: &State, service: &Service) -> bool {
+    let Mode::ReplicatedJob { completions, .. } = service.spec.mode else { return false };
+    (1..completions).contains(&completed_slot_count(state, service))
+        && service.expired_at.is_none()
+        && !attempts(state, service).any(|task| has_failed(task))
+}
+
+fn attempts<'a>(state: &'a State, service: &'a Service) -> impl Iterator<Item = &'a Arc<Task>> {
+    state.tasks_of(service.id).filter(|task| is_current(state, service, task))
+}
+
+fn has_failed(task: &Task) -> bool {
+    matches!(task.observed, Observed::Failed | Observed::Rejected)
+}

@@ -1,0 +1,148 @@
+//! Maintains the records of revisions, and withdraws what a rollback undoes.
+
+use super::Transaction;
+use crate::ids::ServiceId;
+use crate::model::history::{self, Selector};
+use crate::model::{
+    ContentFile, PendingSpec, Release, Reversal, RevisionCause, RevisionOutcome, RevisionRecord, Service,
+    ServiceSpec,
+};
+use std::sync::Arc;
+
+impl Transaction {
+    /// The record of a new service.
+    pub(super) fn first_record(&self) -> Option<RevisionRecord> {
+        let record = RevisionRecord { version: self.index, spec_version: 1, ..RevisionRecord::default() };
+        self.state.stores_history().then_some(record)
+    }
+
+    /// Records the revision with which `new` replaces `old`.
+    pub(super) fn record_revision(
+        &mut self,
+        old: &Service,
+        new: &mut Service,
+        reversal: Option<Reversal>,
+        is_automatic: bool,
+    ) {
+        let mut record = old.current_record();
+        record.cause = match reversal {
+            Some(_) if is_automatic => RevisionCause::AutomaticRollback,
+            Some(_) => RevisionCause::Rollback,
+            None => self.classify(&old.spec, &new.spec),
+        };
+        if let Some(reversal) = reversal {
+            record.version = reversal.version;
+        } else if record.cause == RevisionCause::Deploy {
+            let was_pending = self.classify(old.desired_spec(), &new.spec) != RevisionCause::Deploy;
+            record.version = if was_pending { old.desired_version() } else { self.index };
+        } else if new.rollout.index != old.rollout.index {
+            new.rollout.continues = old.rollout.version_index();
+        }
+
+        let mut earlier = old.records();
+        if new.spec_version != old.spec_version {
+            let ending = if is_automatic { RevisionOutcome::Failed } else { RevisionOutcome::Superseded };
+            let unfinished =
+                earlier.iter_mut().filter(|record| record.outcome == RevisionOutcome::InProgress);
+            unfinished.for_each(|record| record.outcome = ending);
+            record.spec_version = new.spec_version;
+            record.outcome = RevisionOutcome::InProgress;
+            new.skips_run = reversal.is_some_and(|reversal| reversal.skips_run);
+        } else if reversal.is_none() && new.spec.mode.replicas() > old.spec.mode.replicas() {
+            new.skips_run = false;
+        }
+        if let Some(reversal) = reversal {
+            self.withdraw(old, &mut earlier, reversal.version);
+        }
+
+        for (revision, record) in new.previous.iter_mut().zip(earlier) {
+            revision.record = Some(record);
+        }
+        new.record = Some(record);
+    }
+
+    /// The version of a spec that becomes pending in `service`.
+    pub(super) fn pending_version(&self, service: &Service, pending: &PendingSpec) -> u64 {
+        let continues = |spec| self.classify(spec, &pending.spec) != RevisionCause::Deploy;
+        match pending.reversal {
+            Some(reversal) => reversal.version,
+            None if continues(&service.spec) => service.current_record().version,
+            None if continues(service.desired_spec()) => service.desired_version(),
+            None => self.index,
+        }
+    }
+
+    pub(super) fn set_revision_outcome(
+        &mut self,
+        id: ServiceId,
+        spec_version: u64,
+        outcome: RevisionOutcome,
+    ) {
+        let Some(service) = self.state.services.get_mut(&id) else { return };
+        for record in Arc::make_mut(service).records_mut() {
+            if record.spec_version == spec_version && record.outcome != RevisionOutcome::Served {
+                record.outcome = outcome;
+            }
+        }
+    }
+
+    fn classify(&self, old: &ServiceSpec, new: &ServiceSpec) -> RevisionCause {
+        let is_rotated = |file: &ContentFile| {
+            let version =
+                self.state.content(file.content).and_then(|content| content.versions.get(&file.version));
+            version.is_some_and(|version| version.rotated)
+        };
+        RevisionCause::between(old, new, is_rotated)
+    }
+
+    /// Withdraws the versions that a return to `target` undoes, and the releases that have them.
+    fn withdraw(&mut self, service: &Service, records: &mut [RevisionRecord], target: u64) {
+        // A canary is older than its stable revision if a user has named it in a rollback.
+        let canary = service.active_canary().map(|_| service.current_record().version);
+        let is_affected = |version: u64| version >= target || Some(version) == canary;
+        for record in records.iter_mut().filter(|record| is_affected(record.version)) {
+            record.withdrawn = record.version != target;
+        }
+
+        let Some(declaration) = &service.declaration else { return };
+        let name = &service.spec.name;
+        let releases: Vec<_> = self.state.releases_of(&declaration.owner).into_iter().cloned().collect();
+        for release in releases {
+            let Some(version) = release.version_of(service).filter(|version| is_affected(*version)) else {
+                continue;
+            };
+            let is_withdrawn = version != target;
+            if release.withdrawn_services.contains(name) == is_withdrawn {
+                continue;
+            }
+            let key = (declaration.owner.clone(), release.number);
+            // Otherwise each service of a large stack would copy the release again.
+            drop(release);
+            let Some(release) = self.state.releases.get_mut(&key) else { continue };
+            let Release { withdrawn_services, .. } = Arc::make_mut(release);
+            if is_withdrawn {
+                withdrawn_services.insert(name.clone());
+            } else {
+                withdrawn_services.remove(name);
+            }
+        }
+    }
+}
+
+/// Drops the oldest revisions beyond the limit, except the stable one and those that a rollback would return to.
+pub(super) fn prune_revisions(service: &mut Service) {
+    if service.previous.len() <= Service::PREVIOUS_MAX {
+        return;
+    }
+    let mut spared = Vec::from_iter(service.stable().map(|stable| stable.revision));
+    if service.record.is_some() {
+        let target = history::revision_target(service, Selector::Default).ok().map(|target| target.entry);
+        spared.extend(
+            target.into_iter().chain(history::fallback_revision(service)).map(|revision| revision.number),
+        );
+    }
+    while service.previous.len() > Service::PREVIOUS_MAX {
+        let oldest = service.previous.iter().position(|revision| !spared.contains(&revision.number));
+        service.previous.remove(oldest.unwrap_or_default());
+    }
+}

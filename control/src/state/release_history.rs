@@ -1,0 +1,102 @@
+//! A stack's releases as candidates for a rollback. A release's version is the number of its original.
+
+use crate::model::history::target::{Candidate, Selector, Standing, Target, rollback_target};
+use crate::model::{Release, ReleaseOutcome, Service};
+use crate::rejection::Rejection;
+use crate::state::State;
+use std::sync::Arc;
+
+/// The release that a stack's rollback returns to.
+pub fn release_target<'a>(
+    state: &'a State,
+    owner: &str,
+    selector: Selector,
+) -> Result<Target<'a, Arc<Release>>, Rejection> {
+    rollback_target(candidates(state, owner), selector).ok_or_else(|| {
+        let numbers: Vec<_> =
+            state.releases_of(owner).iter().map(|release| release.number.to_string()).collect();
+        match (selector, numbers.as_slice()) {
+            (_, []) => Rejection::NotFound(format!("{owner} has no releases to roll back to")),
+            (Selector::Named(number), _) => Rejection::NotFound(format!(
+                "{owner} has no release {number}; available releases: {}",
+                numbers.join(", ")
+            )),
+            (_, [only]) => Rejection::FailedPrecondition(format!("{owner} has no release before {only}")),
+            _ => Rejection::FailedPrecondition(format!(
+                "{owner} has no earlier release that succeeded and was not rolled back\nhelp: choose one of \
+                 `rswarm stack history {owner}` with --to"
+            )),
+        }
+    })
+}
+
+/// Whether a rollback of the stack, or of one of its services, has undone a release.
+pub fn is_withdrawn(state: &State, release: &Release) -> bool {
+    let own_version = version(state, release);
+    let releases = state.releases_of(&release.set.owner);
+    let rollbacks =
+        releases.iter().filter(|later| later.number > release.number && later.rollback_to.is_some());
+    let last_return =
+        rollbacks.map(|rollback| version(state, rollback)).rfind(|target| *target <= own_version);
+    last_return.is_some_and(|target| target < own_version) || !release.withdrawn_services.is_empty()
+}
+
+/// The last release that was deployed up to a log index and has served, which is what a commit of that time names.
+pub(crate) fn last_served_release<'a>(state: &'a State, owner: &str, index: u64) -> Option<&'a Arc<Release>> {
+    let mut releases = state.releases_of(owner).into_iter();
+    releases.rfind(|release| {
+        release.index <= index && release.rollback_to.is_none() && has_served(state, release)
+    })
+}
+
+/// Whether any retained release of a stack has served.
+pub(crate) fn has_served_release(state: &State, owner: &str) -> bool {
+    state.releases_of(owner).iter().any(|release| has_served(state, release))
+}
+
+/// The release that a rollback has restored, if that is retained, and otherwise `release` itself.
+pub(crate) fn original_release<'a>(state: &'a State, release: &'a Release) -> &'a Release {
+    let target = release.rollback_to.filter(|to| *to < release.number);
+    let target = target.and_then(|to| state.release(&release.set.owner, to));
+    target.map_or(release, |target| original_release(state, target))
+}
+
+fn version(state: &State, release: &Release) -> u64 {
+    let original = original_release(state, release);
+    original.rollback_to.unwrap_or(original.number)
+}
+
+fn has_served(state: &State, release: &Release) -> bool {
+    let has_succeeded = release.outcome.is_none_or(|outcome| outcome == ReleaseOutcome::Succeeded);
+    // Before releases had versions, a sync judged its own.
+    match state.sync_of(&release.set.owner).filter(|_| release.versions.is_empty()) {
+        Some((_, stack)) => {
+            let has_failed = release.number == stack.failed_release
+                || stack.failed_commits.iter().any(|commit| release.set.origin.ends_with(commit));
+            release.number == stack.good_release || (has_succeeded && !has_failed)
+        }
+        None => has_succeeded && !has_unserved_manifest(state, release),
+    }
+}
+
+/// Whether a release has the manifest of a rollout that never served, and that its own outcome ignores.
+fn has_unserved_manifest(state: &State, release: &Release) -> bool {
+    let mut omitted = release.unnamed.iter().filter_map(|name| state.service_by_name(name));
+    let has_served = |service: &Service| service.has_served(release.version_of(service)?);
+    !release.manifests.is_empty() && omitted.any(|service| has_served(service) == Some(false))
+}
+
+fn candidates<'a>(state: &'a State, owner: &str) -> Vec<Candidate<'a, Arc<Release>>> {
+    let releases = state.releases_of(owner);
+    let current = releases.last().map_or(0, |last| version(state, last));
+    let served = releases.iter().filter(|release| has_served(state, release));
+    let served_versions: Vec<_> = served.map(|release| version(state, release)).collect();
+
+    let candidates = releases.into_iter().map(|release| {
+        let version = version(state, release);
+        let standing = Standing::new(served_versions.contains(&version), is_withdrawn(state, release));
+        let target = Target { entry: release, version, standing };
+        Candidate { number: release.number, target, is_earlier: version < current }
+    });
+    candidates.collect()
+}
