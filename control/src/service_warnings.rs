@@ -2,6 +2,7 @@
 
 use crate::ids::ServiceId;
 use crate::model::{Node, Service};
+use crate::orchestrator::one_shot;
 use crate::state::State;
 use crate::{
     api_programs, conditions, convergence, host_network, route_status, unschedulable, volumes, writers,
@@ -36,6 +37,7 @@ fn all_warnings(state: &State, service: ServiceId, route_warnings: Vec<String>) 
     warnings.extend(convergence::paused_nodes_warning(state, service));
     warnings.extend(state.service(service).into_iter().flat_map(|it| crate::canary::warnings(state, it)));
     warnings.extend(state.service(service).and_then(|it| canary_only_warning(it)));
+    warnings.extend(awaited_run_warning(state, service));
     warnings.extend(route_warnings);
     warnings.extend(state.service(service).into_iter().flat_map(|it| crate::namespaces::warnings(state, it)));
     warnings
@@ -55,6 +57,11 @@ pub fn cron_job_warnings(state: &State, name: &str) -> Vec<String> {
     warnings.extend(conditions::unenforced_limit_warnings(&state, run));
     warnings.extend(state.service(run).into_iter().flat_map(|it| crate::namespaces::warnings(&state, it)));
     warnings
+}
+
+fn awaited_run_warning(state: &State, id: ServiceId) -> Option<String> {
+    let name = &state.service(id).filter(|service| one_shot::blocks_pending_spec(state, service))?.spec.name;
+    Some(format!("{name} is running, and changes only once that run has finished; --interrupt would stop it"))
 }
 
 /// A warning if the latest change, such as a restart, was made during a canary and so does not reach the stable tasks.

@@ -272,6 +272,9 @@ fn final_outcome(
                 canary_hint(name)
             ))))
         }
+        State::Settled if progress.completed > 0 && !progress.message.is_empty() => {
+            Some(Ok(progress.message.clone()))
+        }
         State::Settled if progress.job => Some(Ok(match progress.desired {
             1 => "completed, 1 task finished".into(),
             desired => format!("completed, {desired} tasks finished"),

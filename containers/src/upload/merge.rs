@@ -62,12 +62,12 @@ impl MergeTarget {
         serde_json::from_slice(&self.read(LAST_MERGE_FILE).ok()??).ok()
     }
 
-    /// The conflict policy for an upload. A rollback uses the policy of the merge that it undoes.
+    /// The conflict policy for an upload. A rollback never fails: it keeps the volume's files, unless the merge that it
+    /// undoes has replaced them.
     pub fn conflict_policy(&self, upload: &Upload) -> OnConflict {
         match self.read_last_merge().filter(|last| upload.sequence < last.sequence) {
             Some(LastMerge { replaces: true, .. }) => OnConflict::Replace,
-            Some(LastMerge { keeps: true, .. }) => OnConflict::Keep,
-            Some(_) => OnConflict::Reject,
+            Some(_) => OnConflict::Keep,
             None => upload.on_conflict,
         }
     }

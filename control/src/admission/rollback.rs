@@ -2,7 +2,7 @@
 
 use super::{
     AdmissionResult, Rejection, RequestOptions, RequestResult, author, data_guard, find_service,
-    out_of_sequence, pending, service, uploads,
+    out_of_sequence, pending, service,
 };
 use crate::history::{self, Selector, Standing, Target};
 use crate::model::{Reversal, Revision, Service, ServiceSpec};
@@ -129,7 +129,7 @@ fn restored_spec(
     target: &Target<'_, Revision>,
     options: RequestOptions,
 ) -> ServiceSpec {
-    let mut spec = uploads::spec_for_rollback(state, target.entry.spec.clone());
+    let mut spec = target.entry.spec.clone();
     // Within one version, a rotation is itself the change that is undone.
     let is_same_version = target.version == service.current_record().version;
     let stable = service.traffic_split().and(service.stable_revision());

@@ -2,9 +2,10 @@
 //! volume.
 
 use super::{Request, find_release, find_service};
-use crate::model::{DeclaredSet, Mount, OnConflict, ServiceSpec, Upload};
+use crate::level;
+use crate::model::{DeclaredSet, Mount, Node, OnConflict, ServiceSpec, Upload};
 use crate::state::State;
-use crate::uploads::{mounted_uploads, newest_upload, spec_uploads};
+use crate::uploads::{mounted_uploads, newest_upload, nodes_with_copy, spec_uploads};
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
@@ -29,7 +30,7 @@ pub(super) fn assign_uploads(state: &State, set: &DeclaredSet, spec: &mut Servic
 
 /// Prepares a spec for a rollback. Its uploads keep the files that containers have changed, unless the deployment that
 /// is undone has overwritten such files too.
-pub(super) fn spec_for_rollback(state: &State, mut spec: ServiceSpec) -> ServiceSpec {
+fn spec_for_rollback(state: &State, mut spec: ServiceSpec) -> ServiceSpec {
     for (volume, upload) in uploads_mut(&mut spec) {
         let undone = newest_upload(state, volume)
             .filter(|newest| !volume.is_empty() && newest.digest != upload.digest);
@@ -114,7 +115,18 @@ pub fn new_uploads(state: &State, request: &Request) -> Vec<(String, Upload)> {
             let Ok(Some(target)) = super::rollback::requested_target(&service, *to) else {
                 return Vec::new();
             };
-            new_uploads_in_spec(&spec_for_rollback(state, target.entry.spec.clone()))
+            let mut spec = spec_for_rollback(state, target.entry.spec.clone());
+            // The node chooses the policy of a service's rollback, and an older one repeats that of the last merge.
+            for (volume, upload) in uploads_mut(&mut spec) {
+                let is_older =
+                    |node: &&Arc<Node>| level::reported_by_node(&node.description) < level::HISTORY;
+                if let Some(undone) = newest_upload(state, volume)
+                    && nodes_with_copy(state, volume).iter().any(is_older)
+                {
+                    upload.on_conflict = undone.on_conflict;
+                }
+            }
+            new_uploads_in_spec(&spec)
         }
         _ => Vec::new(),
     }

@@ -59,7 +59,7 @@ declare! {
         pub autoscale: Option<Box<super::Autoscale>> [level 7],
         /// The record of the current revision. Read it with [`Service::current_record`].
         pub record: Option<super::RevisionRecord> [level 8],
-        /// Whether a rollback has restored this one-shot service as already completed, so that it gets no tasks.
+        /// Whether a rollback has restored this one-shot service as already completed, so that nothing runs.
         pub skips_run: bool [level 8],
     }
 }
@@ -84,6 +84,13 @@ declare! {
 }
 
 impl Service {
+    /// Whether a Kubernetes manifest declares the service.
+    pub(crate) fn has_manifest(&self) -> bool {
+        self.declaration
+            .as_ref()
+            .is_some_and(|declaration| declaration.origin.starts_with(super::Manifest::ORIGIN_PREFIX))
+    }
+
     /// Whether this is a cron job's run that is only kept for its logs.
     pub fn is_finished_run(&self) -> bool {
         self.run_of.is_some() && self.expired_at.is_some()

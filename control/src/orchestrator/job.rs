@@ -2,9 +2,9 @@
 
 use super::pass_budget::SLOTS_PER_PASS_MAX;
 use super::slots::{Slots, open_slots, will_not_restart};
-use super::{global, update};
+use super::{global, one_shot, update};
 use crate::model::{Desired, Mode, Observed, RestartCondition, Service, Slot, Task};
-use crate::plan::{PlanBuilder, StartSchedule};
+use crate::plan::{OccupiedSlots, PlanBuilder, StartSchedule};
 use crate::state::{Change, State};
 use crate::time::Timestamp;
 use std::collections::BTreeMap;
@@ -43,6 +43,29 @@ pub(super) fn run(builder: &mut PlanBuilder, service: &Service) -> bool {
         _ => scale_slots(builder, service),
     }
     true
+}
+
+/// Gives each slot of a job that was restored as completed a task that says so. Docker's clients wait for those, and a
+/// scale-up then runs only the slots that it adds.
+pub(super) fn complete_without_running(builder: &mut PlanBuilder, service: &Service) {
+    let Mode::ReplicatedJob { completions, .. } = service.spec.mode else { return };
+    let current_task = |state: &State, slot| {
+        let mut tasks = state.tasks_in_slot(service.id, slot);
+        tasks.find(|task| task.spec_version == service.spec_version).map(|task| task.id)
+    };
+    let slots = (1..=completions).map(Slot::Replica);
+    let empty = slots.filter(|slot| current_task(builder.state(), *slot).is_none());
+    for slot in empty.take(SLOTS_PER_PASS_MAX).collect::<Vec<_>>() {
+        let start = StartSchedule { not_before: builder.now, ..StartSchedule::default() };
+        builder.create_task(service, slot, start, &OccupiedSlots::new());
+        if let Some(task) = current_task(builder.state(), slot) {
+            builder.propose(Change::EndTask {
+                task,
+                observed: Observed::Completed,
+                message: one_shot::NOT_RUN_AGAIN.into(),
+            });
+        }
+    }
 }
 
 /// Creates slots, lowest free number first, up to the concurrency limit. Removes slots that the spec no longer

@@ -52,6 +52,7 @@ pub(crate) fn reconcile(builder: &mut PlanBuilder, id: ServiceId, admit_rollback
             return;
         }
         if service.skips_run {
+            job::complete_without_running(builder, &service);
             return update::skip_run(builder, &service);
         }
         let should_continue = match service.effective_mode() {

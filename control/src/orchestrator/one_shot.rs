@@ -11,6 +11,9 @@ use crate::state::State;
 use crate::time::Timestamp;
 use std::sync::Arc;
 
+/// What users are told about a service that [skips its run](Service::skips_run).
+pub(crate) const NOT_RUN_AGAIN: &str = "not run again, because this version has completed before";
+
 /// Whether the rules for one-shot services apply. Standalone containers follow Docker's instead.
 pub(crate) fn is_one_shot(state: &State, service: &Service) -> bool {
     let is_standalone = service.spec.task.containers.iter().any(|container| container.options.standalone);

@@ -201,6 +201,9 @@ fn status_ignoring_other_services(
     if service.is_update_suspended() && !service.is_settled() {
         return end(Stage::Paused, progress, "its spec pauses updates".into());
     }
+    if service.skips_run && progress.is_settled() {
+        return end(Stage::Succeeded, progress, one_shot::NOT_RUN_AGAIN.into());
+    }
     let update = service.update_status.as_ref();
     if let Some(stage) = canary_stage(service, awaited, &progress) {
         return end(stage, progress, update.map(|status| status.message.clone()).unwrap_or_default());

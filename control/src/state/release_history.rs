@@ -83,7 +83,7 @@ fn has_served(state: &State, release: &Release) -> bool {
 fn has_unserved_manifest(state: &State, release: &Release) -> bool {
     let mut omitted = release.unnamed.iter().filter_map(|name| state.service_by_name(name));
     let has_served = |service: &Service| service.has_served(release.version_of(service)?);
-    !release.manifests.is_empty() && omitted.any(|service| has_served(service) == Some(false))
+    omitted.any(|service| service.has_manifest() && has_served(service) == Some(false))
 }
 
 fn candidates<'a>(state: &'a State, owner: &str) -> Vec<Candidate<'a, Arc<Release>>> {

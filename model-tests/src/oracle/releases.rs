@@ -305,9 +305,13 @@ impl Oracle {
     }
 
     pub(super) fn record_serving(&mut self, service: &str) {
+        let paused_nodes = self.ledger.paused.len();
         let record = self.record(service);
         let Some(spec) = record.spec.clone() else { return };
-        let is_alone = !spec.has_canary && record.answers.iter().all(|image| *image == spec.image);
+        // A global service keeps its old tasks on paused nodes.
+        let unreachable = if spec.replicas.is_none() { paused_nodes } else { 0 };
+        let others = record.answers.iter().filter(|image| **image != spec.image).count();
+        let is_alone = !spec.has_canary && others <= unreachable;
         if is_alone && (!record.answers.is_empty() || spec.replicas == Some(0)) {
             let version = record.version(spec.image);
             version.served = version.served.max(Served::Perhaps);

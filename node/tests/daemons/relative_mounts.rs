@@ -294,3 +294,25 @@ fn another_checkout_keeps_owners_modes_and_ignored_files() {
         [0o777, 1000, 1000]
     );
 }
+
+#[test]
+fn every_rollback_keeps_a_file_that_the_container_has_changed() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 1);
+    let shop = Project::new(&nodes[0], &nodes[1], "./conf:/conf");
+    shop.write("conf/settings", "1");
+    shop.write("conf/other", "1");
+    shop.run("up").success();
+    for (file, rollback) in [
+        ("conf/settings", ["service", "rollback", "shop_web"]),
+        ("conf/other", ["stack", "rollback", "shop"]),
+    ] {
+        let mounted = format!("/{file}");
+        shop.write(file, "2");
+        shop.run("up").success();
+        shop.write_inside(&mounted, "container");
+        shop.manager.rswarm(&rollback).success();
+        assert_eq!(shop.read(&mounted), "container");
+        shop.write(file, "1");
+    }
+}

@@ -63,8 +63,9 @@ pub(super) fn record(
         versions.extend(unchanged_versions(&set.services[..declared_count], before, after, last));
     }
     // A rollback deploys manifests as they are now, even for the services that this release omits.
-    let is_inherited = before.stores_history() && before.manifests_of(&set.owner).next().is_none();
-    versions.retain(|_, _| is_inherited);
+    let has_manifest =
+        |name: &str| before.service_by_name(name).is_some_and(|service| service.has_manifest());
+    versions.retain(|name, _| before.stores_history() && !has_manifest(name));
     let number = last.map_or(0, |last| last.number) + 1;
     let (outcome, changes, unnamed, (adopted, adopted_contents), overwritten_contents) =
         match before.feature_level() >= level::ROLLOUTS {

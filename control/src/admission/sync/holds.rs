@@ -16,7 +16,7 @@ pub(crate) fn hold(
 ) {
     if state.stores_history() {
         let held = held_release(state, name, stack).map(|release| release.number);
-        stack.held_release = held.unwrap_or(stack.release);
+        stack.held_release = held.unwrap_or(stack.release.max(stack.failed_release));
     }
     stack.set_state(commit, SyncState::Held, message, now);
 }

@@ -148,3 +148,20 @@ fn a_rotation_reaches_the_next_run() {
     assert_eq!(runs(&shop), completed(&[1, 1]));
     assert_eq!(shop.password_of("migrate"), "new");
 }
+
+#[test]
+fn a_job_that_is_scaled_after_its_rollback_runs_only_the_added_slots() {
+    let job = |mark| {
+        let mode = Mode::ReplicatedJob { completions: 2, max_concurrent: 0, deadline: Duration::ZERO };
+        ServiceSpec { mode, ..project(mark, "work", "app").services.remove(0).spec }
+    };
+    let mut shop = Shop::new();
+    shop.run(Request::CreateService { spec: job(1), networks: Vec::new() }, 15);
+    shop.run(update(job(2)), 15);
+    shop.run(service_rollback("migrate", None), 3);
+    assert_eq!(shop.running("migrate"), [0; 0]);
+    assert_eq!(runs(&shop), completed(&[2, 2, 1, 1]));
+
+    shop.run(Request::ScaleService { service: "migrate".into(), replicas: 3 }, 3);
+    assert_eq!(shop.running("migrate"), [1]);
+}
