@@ -6,6 +6,8 @@ mod revert;
 
 pub use crate::model::history::{Selector, Standing, Target, fallback_revision, revision_target};
 pub(crate) use crate::model::history::{fallback_after_update, keep_later_scaling};
-pub(crate) use crate::state::release_history::{has_served_release, last_served_release, original_release};
+pub(crate) use crate::state::release_history::{
+    has_served_release, is_rollback_waiting, last_served_release, original_release,
+};
 pub use crate::state::release_history::{is_withdrawn, release_target};
 pub(crate) use revert::{is_rotated, keep_rotated_data, with_current_data};

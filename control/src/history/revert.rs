@@ -1,18 +1,20 @@
 //! What a rollback keeps: it reverts code and configuration, but not what was rotated since.
 
 use crate::model::{Content, ContentFile, ContentVersion, Revision, Service, ServiceSpec};
+use crate::orchestrator::one_shot;
 use crate::state::State;
 
 /// Gives `spec`, which restores `target`, the secrets and configs that were rotated since that was replaced.
 pub(crate) fn keep_rotated_data(state: &State, service: &Service, target: &Revision, spec: &mut ServiceSpec) {
+    // A one-shot service gets no revision for a rotation, so it may have missed any.
+    let is_one_shot = one_shot::is_one_shot(state, service);
     for file in spec.content_files_mut() {
         let Some(content) = state.content(file.content) else { continue };
         let in_use = service.desired_spec().task.matching_content_file(file).map(|used| used.version);
         let rotation = content.versions.iter().rfind(|(number, version)| {
-            let was_undone = version.rejected || in_use.is_some_and(|in_use| in_use < **number);
-            version.created_at >= target.replaced_at
-                && !was_undone
-                && is_rotation(state, service, content, version)
+            let was_undone =
+                version.created_at < target.replaced_at || in_use.is_some_and(|in_use| in_use < **number);
+            !version.rejected && (is_one_shot || !was_undone) && is_rotation(state, service, content, version)
         });
         if let Some((number, version)) = rotation
             && *number > file.version

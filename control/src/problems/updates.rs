@@ -32,7 +32,7 @@ pub(super) fn update_problem(state: &State, service: &Service, now: Timestamp) -
 }
 
 fn awaited_run_problem(state: &State, service: &Service) -> Option<(Kind, Timestamp, String)> {
-    let text = "its update waits for the current run to finish; deploy with --interrupt to stop that run";
+    let text = "its update waits for the current run to finish; repeat its command with --interrupt to stop that run";
     one_shot::blocks_pending_spec(state, service).then(|| (Kind::Slow, service.rollout.at, text.to_owned()))
 }
 

@@ -1,7 +1,7 @@
 //! A stack's releases as candidates for a rollback. A release's version is the number of its original.
 
 use crate::model::history::target::{Candidate, Selector, Standing, Target, rollback_target};
-use crate::model::{Release, ReleaseOutcome, Service};
+use crate::model::{DeclaredSet, Release, ReleaseOutcome, Service};
 use crate::rejection::Rejection;
 use crate::state::State;
 use std::sync::Arc;
@@ -49,6 +49,16 @@ pub(crate) fn last_served_release<'a>(state: &'a State, owner: &str, index: u64)
     })
 }
 
+/// Whether a stack's latest release is a rollback that still waits for a run. Repeating it, as with `--interrupt`, keeps
+/// its target.
+pub(crate) fn is_rollback_waiting(state: &State, owner: &str) -> bool {
+    let rollback = state.releases_of(owner).pop().filter(|last| last.rollback_to.is_some());
+    let declared = rollback.into_iter().flat_map(|rollback| &rollback.set.services);
+    let mut pending =
+        declared.filter_map(|declared| state.service_by_name(&declared.spec.name)?.pending.as_ref());
+    pending.any(|pending| pending.reversal.is_some())
+}
+
 /// Whether any retained release of a stack has served.
 pub(crate) fn has_served_release(state: &State, owner: &str) -> bool {
     state.releases_of(owner).iter().any(|release| has_served(state, release))
@@ -86,17 +96,40 @@ fn has_unserved_manifest(state: &State, release: &Release) -> bool {
     omitted.any(|service| service.has_manifest() && has_served(service) == Some(false))
 }
 
+fn declares_the_same(state: &State, one: &Release, other: &Release) -> bool {
+    let mut set = DeclaredSet {
+        origin: other.set.origin.clone(),
+        prune: other.set.prune,
+        source: other.set.source.clone(),
+        ..one.set.clone()
+    };
+    for (declared, counterpart) in set.services.iter_mut().zip(&other.set.services) {
+        declared.spec.copy_data_from(&counterpart.spec, |file| file.version != 0);
+    }
+    for (content, counterpart) in set.contents.iter_mut().zip(&other.set.contents) {
+        if state.has_same_data(content.payload, counterpart.payload) {
+            content.payload = counterpart.payload;
+        }
+    }
+    set == other.set && one.manifests == other.manifests
+}
+
 fn candidates<'a>(state: &'a State, owner: &str) -> Vec<Candidate<'a, Arc<Release>>> {
     let releases = state.releases_of(owner);
     let current = releases.last().map_or(0, |last| version(state, last));
     let served = releases.iter().filter(|release| has_served(state, release));
     let served_versions: Vec<_> = served.map(|release| version(state, release)).collect();
 
+    let last_served = releases.last().copied().filter(|last| has_served(state, last));
+    let is_repeated = is_rollback_waiting(state, owner);
     let candidates = releases.into_iter().map(|release| {
         let version = version(state, release);
         let standing = Standing::new(served_versions.contains(&version), is_withdrawn(state, release));
         let target = Target { entry: release, version, standing };
-        Candidate { number: release.number, target, is_earlier: version < current }
+        // A redeployment of the same files, as with `--rerun`, is no version to undo.
+        let is_redeployed = last_served.is_some_and(|last| declares_the_same(state, release, last));
+        let is_earlier = (version < current && !is_redeployed) || (version == current && is_repeated);
+        Candidate { number: release.number, target, is_earlier }
     });
     candidates.collect()
 }

@@ -152,7 +152,12 @@ fn plan_release(
     if let Some(target) = target {
         changes.extend(manifests::restore(state, &set.owner, &target.entry.manifests)?);
     }
-    let is_change = changes.iter().any(|change| !compose::is_adoption_only(state, change))
+    // If its services have already returned one by one, the rollback still has to count, or the next would not go further.
+    let leaves_withdrawn = state.releases_of(&set.owner).pop().is_some_and(|last| {
+        !last.withdrawn_services.is_empty() && rollback_to.is_some_and(|to| to != last.number)
+    });
+    let is_change = leaves_withdrawn
+        || changes.iter().any(|change| !compose::is_adoption_only(state, change))
         || source::is_edited(state, set);
     if set.origin != Manifest::API_ORIGIN && (is_change || manifests::has_unreleased_changes(state, set)) {
         let record = release::record(state, &after, set, rollback_to, now);

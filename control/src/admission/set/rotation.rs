@@ -80,7 +80,10 @@ fn payload_preserving_manual_update(
         let differs = deployed_payload(pair[0])
             .zip(deployed_payload(pair[1]))
             .is_some_and(|(old, new)| !state.has_same_data(old, new));
-        differs && pair[1].outcome.is_some() && !pair[1].changes.contains_key(&object)
+        // The same holds for a release that follows rejected data, since the earlier data is current again.
+        let follows_rejection =
+            pair[1].rollback_to.is_some() || trim_rejected_releases(state, &pair[..1], content).is_empty();
+        differs && !follows_rejection && pair[1].outcome.is_some() && !pair[1].changes.contains_key(&object)
     });
     (has_caught_up || !state.has_same_data(deployed, current)).then_some(deployed)
 }

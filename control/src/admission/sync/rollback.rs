@@ -24,11 +24,20 @@ pub fn sync_rollback_targets<'a>(
     let mut targets = Vec::new();
     for (name, stack) in &stacks {
         let releases = state.releases_of(name);
-        let current = current_release(state, name);
+        let current = current_release(state, name).filter(|_| !history::is_rollback_waiting(state, name));
         let target = match index {
             Some(index) => history::last_served_release(state, name, index),
             None => set::find_release(state, name, None).ok(),
         };
+        let named = releases.iter().rfind(|release| {
+            index.is_some() && release.rollback_to.is_none() && sync.spec.commit_of(release).starts_with(to)
+        });
+        if let Some(named) = named.filter(|named| target.is_none_or(|target| target.number < named.number)) {
+            return Err(Rejection::FailedPrecondition(format!(
+                "that commit has never succeeded in stack {name}\nhelp: `rswarm stack rollback --to {} {name}` deploys it anyway",
+                named.number
+            )));
+        }
         match target.map(|target| history::original_release(state, target)) {
             Some(release) if stack.release == 0 || current.is_none_or(|it| it.number != release.number) => {
                 targets.push(release)

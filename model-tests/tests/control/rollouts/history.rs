@@ -137,3 +137,50 @@ fn the_history_of_an_older_version_gives_the_same_targets() {
         }
     }
 }
+
+#[test]
+fn a_redeployment_of_the_same_files_is_no_version_to_undo() {
+    let mut shop = released(2);
+    let rerun = RequestOptions { reruns: true, ..RequestOptions::default() };
+    shop.run(Request::ApplySet(project(2, "done", "app")).with_options(rerun), 30);
+    shop.run(stack_rollback(None), 30);
+    assert_eq!(shop.running("web"), [1, 1]);
+}
+
+#[test]
+fn a_stack_whose_services_have_returned_one_by_one_can_go_further_back() {
+    let mut shop = released(3);
+    for request in [
+        service_rollback("web", None),
+        service_rollback("migrate", None),
+        stack_rollback(None),
+        stack_rollback(None),
+    ] {
+        shop.run(request, 30);
+    }
+    assert_eq!(shop.running("web"), [1, 1]);
+}
+
+#[test]
+fn a_waiting_rollback_keeps_its_target_when_it_is_repeated() {
+    let mut shop = released(2);
+    shop.run(Request::ApplySet(project(3, "work", "app")), 2);
+    shop.run(stack_rollback(None), 1);
+    shop.run(
+        stack_rollback(None).with_options(RequestOptions { interrupts: true, ..RequestOptions::default() }),
+        30,
+    );
+    assert_eq!(shop.running("web"), [2, 2]);
+}
+
+#[test]
+fn a_migration_that_a_rollback_reruns_has_the_current_secret() {
+    let mut shop = Shop::new();
+    shop.set_password("old");
+    shop.run(with_password(project(1, "done", "app")), 30);
+    shop.set_password("new");
+    shop.run(with_password(project(2, "done", "app")), 30);
+    let rerun = RequestOptions { reruns: true, ..RequestOptions::default() };
+    shop.run(service_rollback("migrate", None).with_options(rerun), 10);
+    assert_eq!(shop.password_of("migrate"), "new");
+}

@@ -284,3 +284,11 @@ fn renaming_a_stack_with_a_manual_value_needs_confirmation() {
     ops.update_key("b").promote().run(60).push(&[stack("store", "web=v1")]);
     assert!(ops.sync().confirmation.contains("set by hand for secret key"), "{}", ops.sync().confirmation);
 }
+
+#[test]
+fn a_rollback_past_rejected_data_restores_that_of_its_commit() {
+    let mut ops = Ops::with_key("web=v1");
+    ops.push_key("web=v1", "b").crash(true).run(30);
+    ops.push_key("web=v1", "c").promote().run(60);
+    assert_eq!(ops.roll_back().run(60).data(), "a: aa");
+}

@@ -194,3 +194,12 @@ fn suspending_or_changing_a_declared_policy_is_drift() {
         assert_eq!(replicas(ops.submit(&scale(0)).push(&shop("web=v2"))), 2);
     }
 }
+
+#[test]
+fn a_sync_rollback_does_not_substitute_another_commit_for_a_failed_one() {
+    let mut ops = Ops::new(&[stack("shop", "web=v1")]);
+    let failed = ops.push(&[stack("shop", "web=broken")]).run(60).head.id.clone();
+    ops.push(&[stack("shop", "web=v3")]).run(60);
+    let targets = rswarm_control::admission::sync_rollback_targets(&ops.world.state, ops.sync(), &failed);
+    assert!(targets.unwrap_err().to_string().contains("stack rollback --to 2 shop"));
+}
