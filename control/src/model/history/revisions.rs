@@ -20,7 +20,15 @@ pub fn revision_target(service: &Service, selector: Selector) -> Result<Target<'
         (Selector::Default | Selector::Previous, Some(stable)) => Selector::Named(stable),
         _ => selector,
     };
-    rollback_target(candidates(service), selector).ok_or_else(|| match selector {
+    // Undoing a change of labels or replicas deploys no other tasks, so it is safe even if nothing has served.
+    let same_tasks = || {
+        let previous = service
+            .previous
+            .last()
+            .filter(|previous| selector == Selector::Previous && previous.spec.task == service.spec.task)?;
+        rollback_target(candidates(service), Selector::Named(previous.number))
+    };
+    rollback_target(candidates(service), selector).or_else(same_tasks).ok_or_else(|| match selector {
         Selector::Named(number) => no_such_revision(service, number),
         _ if service.previous.is_empty() => {
             Rejection::FailedPrecondition(format!("service {name} does not have a previous spec"))

@@ -184,3 +184,12 @@ fn a_migration_that_a_rollback_reruns_has_the_current_secret() {
     shop.run(service_rollback("migrate", None).with_options(rerun), 10);
     assert_eq!(shop.password_of("migrate"), "new");
 }
+
+#[test]
+fn a_scaling_can_be_undone_before_anything_has_served() {
+    let mut shop = Shop::new();
+    shop.run(Request::CreateService { spec: spec("web", 1, "app"), networks: Vec::new() }, 0);
+    shop.run(Request::ScaleService { service: "web".into(), replicas: 3 }, 0);
+    shop.run(service_rollback("web", None), 0);
+    assert_eq!(shop.service("web").spec.mode.replicas(), Some(1));
+}
