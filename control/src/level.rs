@@ -120,6 +120,9 @@ pub const FINAL_COMPLETIONS: u32 = 8;
 pub const MOVED_SERVICES: u32 = 8;
 /// The feature level from which the [history](crate::history) is stored, and one-shot services are protected.
 pub const HISTORY: u32 = 8;
+/// The feature level from which native changes are written through to Kubernetes objects, and those add to native
+/// settings.
+pub const WRITE_THROUGH: u32 = 8;
 
 /// The lowest feature level at which a daemon supports everything in a task's spec. An older daemon would silently
 /// ignore parts of the spec.

@@ -38,6 +38,7 @@ fn all_warnings(state: &State, service: ServiceId, route_warnings: Vec<String>) 
     warnings.extend(state.service(service).into_iter().flat_map(|it| crate::canary::warnings(state, it)));
     warnings.extend(state.service(service).and_then(|it| canary_only_warning(it)));
     warnings.extend(awaited_run_warning(state, service));
+    warnings.extend(state.service(service).and_then(|service| manifest_warning(state, &service.spec.name)));
     warnings.extend(route_warnings);
     warnings.extend(state.service(service).into_iter().flat_map(|it| crate::namespaces::warnings(state, it)));
     warnings
@@ -52,11 +53,16 @@ pub fn cron_job_warnings(state: &State, name: &str) -> Vec<String> {
     warnings.extend(
         state.cron_job(name).and_then(|it| crate::sync::drift_warning(&state, it.declaration.as_ref())),
     );
+    warnings.extend(manifest_warning(&state, name));
     warnings.extend(api_programs::missing_role_warning(&state, run));
     warnings.extend(api_programs::full_access_warning(&state, run));
     warnings.extend(conditions::unenforced_limit_warnings(&state, run));
     warnings.extend(state.service(run).into_iter().flat_map(|it| crate::namespaces::warnings(&state, it)));
     warnings
+}
+
+fn manifest_warning(state: &State, name: &str) -> Option<String> {
+    state.workload_manifest(name)?.describe_differences()
 }
 
 fn awaited_run_warning(state: &State, id: ServiceId) -> Option<String> {

@@ -30,6 +30,9 @@ pub trait Authenticator: Send + Sync {
     /// Identifies the client by its certificate, or by the `Authorization` header of a request.
     fn authenticate(&self, headers: &HeaderMap) -> Result<Caller, tonic::Status>;
 
+    /// Adds a record to the audit log.
+    fn audit(&self, record: rswarm_control::model::AuditRecord);
+
     /// Connects to the daemon with the permissions of `identity`.
     fn connect(&self, identity: Identity) -> io::Result<UnixStream>;
 }
@@ -65,7 +68,15 @@ impl Session {
     ) -> BoxFuture<'static, Result<Response, Infallible>> {
         Box::pin(async move {
             let (result, warnings) = match self.accept(request).await {
-                Ok(mut call) => (routes::dispatch(&mut call).await, call.warnings),
+                Ok(mut call) => {
+                    let result = routes::dispatch(&mut call).await;
+                    if let Some(record) =
+                        result.as_ref().err().and_then(|error| crate::denials::record(&call, error))
+                    {
+                        self.daemon.audit(record);
+                    }
+                    (result, call.warnings)
+                }
                 Err(error) => (Err(error), Vec::new()),
             };
             let mut response = result.unwrap_or_else(|error| response::json(error.status, &error.to_json()));

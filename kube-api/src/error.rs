@@ -16,6 +16,8 @@ pub(crate) struct ApiError {
     pub message: String,
     /// The `StatusCause` of each conflict of a server-side apply.
     pub causes: Vec<Value>,
+    /// Whether the error comes from a call whose denials the daemon records.
+    pub is_audited: bool,
 }
 
 impl ApiError {
@@ -37,7 +39,7 @@ impl ApiError {
             503 => "ServiceUnavailable",
             _ => "InternalError",
         };
-        Self { status, reason, message: message.into(), causes: Vec::new() }
+        Self { status, reason, message: message.into(), causes: Vec::new(), is_audited: false }
     }
 
     pub fn bad_request(message: impl Into<String>) -> Self {
@@ -114,7 +116,7 @@ impl From<rswarm_client::Error> for ApiError {
             Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
-        Self::new(status, message)
+        Self { is_audited: true, ..Self::new(status, message) }
     }
 }
 

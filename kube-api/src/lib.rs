@@ -7,6 +7,7 @@
 
 mod call;
 mod connection;
+mod denials;
 mod detect;
 mod discovery;
 mod error;

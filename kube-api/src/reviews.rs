@@ -68,7 +68,7 @@ fn check_permission(caller: &Caller, action: Action, namespace: &str) -> Result<
     }
 }
 
-fn required_action(verb: &str, plural: &str, subresource: &str) -> Action {
+pub(crate) fn required_action(verb: &str, plural: &str, subresource: &str) -> Action {
     match (verb, plural, subresource) {
         (_, _, "log") => Action::ReadLogs,
         (_, _, "exec" | "attach") => Action::Exec,

@@ -76,7 +76,8 @@ async fn submit(call: &mut Call, mut request: pb::WriteObjectsRequest) -> Result
     request.dry_run = call.is_dry_run();
     request.author = call.caller.identity.name.clone();
     request.field_validation = call.param("fieldValidation").unwrap_or("Warn").into();
-    let response = call.client.kubernetes.write_objects(request).await?.into_inner();
+    let written = call.client.kubernetes.write_objects(request).await;
+    let response = written.map_err(|status| ApiError { is_audited: false, ..status.into() })?.into_inner();
     if !response.conflicts.is_empty() {
         return Err(ApiError::apply_conflict(&response.conflicts));
     }

@@ -1,16 +1,19 @@
 //! Converts between objects and their stored form, which keeps the values of ConfigMaps and Secrets in payloads.
 
 use crate::json::{Json, items_mut, object_mut, remove};
-use crate::object::{Object, ObjectKey};
+use crate::names::service_name;
+use crate::object::{Field, Object, ObjectKey};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use rswarm_control::hidden::REDACTED;
-use rswarm_control::model::Manifest;
+use rswarm_control::model::{Manifest, TemplateRevision, qualify};
 use rswarm_control::state::State;
 use rswarm_control::time::Timestamp;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 pub(crate) const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+pub(crate) const CHANGE_CAUSE: &str = "kubernetes.io/change-cause";
+pub(crate) const REVISION_ANNOTATION: &str = "deployment.kubernetes.io/revision";
 /// The prefix of the placeholder that replaces a redacted Secret value. Its length is a multiple of three, so that
 /// base64-encoded placeholders also share a fixed prefix.
 pub(crate) const PLACEHOLDER: &str = "rswarm-write-only:";
@@ -37,13 +40,14 @@ pub fn stored_object(view: &State, manifest: &Manifest) -> Object {
     metadata["creationTimestamp"] = time(manifest.created_at).into();
     if let Some(at) = manifest.deleted_at {
         metadata["deletionTimestamp"] = time(at).into();
-        // Alter the last-applied annotation so that `kubectl apply` sees a difference and sends a write, which cancels
-        // the pending deletion.
-        if let Some(Value::String(applied)) =
-            metadata.get_mut("annotations").and_then(|it| it.get_mut(LAST_APPLIED))
-        {
-            applied.push('\n');
-        }
+    }
+    // Alter the last-applied annotation so that `kubectl apply` sends a write even for an unchanged file. That cancels a
+    // pending deletion, and resets native settings.
+    if (manifest.deleted_at.is_some() || !manifest.differences.is_empty())
+        && let Some(Value::String(applied)) =
+            metadata.get_mut("annotations").and_then(|annotations| annotations.get_mut(LAST_APPLIED))
+    {
+        applied.push('\n');
     }
     if has_spec {
         metadata["generation"] = manifest.generation.into();
@@ -53,6 +57,41 @@ pub fn stored_object(view: &State, manifest: &Manifest) -> Object {
 
 pub(crate) fn parse(manifest: &Manifest) -> Object {
     Object(manifest.json.parse().unwrap_or_default())
+}
+
+/// Stores an object without values in its manifest.
+pub(crate) fn store(manifest: &mut Manifest, object: &Object) {
+    manifest.json = object.0.to_string();
+    manifest.masked_json = masked_json(&object.0);
+}
+
+/// Makes a workload's pod template the latest revision of its manifest.
+pub(crate) fn push_template(
+    state: &State,
+    manifest: &mut Manifest,
+    template: &Field<'_>,
+    hash: String,
+    now: Timestamp,
+) {
+    let object = template.object;
+    manifest.push_revision(TemplateRevision {
+        number: 0,
+        json: template.to_string(),
+        masked_json: masked_json(template),
+        hash,
+        change_cause: object.annotation(CHANGE_CAUSE).unwrap_or_default().into(),
+        created_at: now,
+    });
+    let service = state.service_by_name(&service_of(manifest));
+    manifest.prune_history(
+        object.at("spec.revisionHistoryLimit").integer().unwrap_or(Manifest::HISTORY_MAX),
+        &service.map(|service| state.templates_in_use(service)).unwrap_or_default(),
+    );
+}
+
+/// The qualified name of a workload's service or cron job.
+pub(crate) fn service_of(workload: &Manifest) -> String {
+    qualify(&workload.namespace, &service_name(&workload.name))
 }
 
 /// Parses a stored object and restores its ConfigMap or Secret values, which are stored separately.

@@ -108,6 +108,10 @@ kinds! {
         Request::ChangeBackup { action: BackupAction::RecordDamage(..), .. },
         Request::ChangeBackup { action: BackupAction::RecordLoss(..), .. },
     }
+    exempt "needs ResourceQuotas, budgets or changed labels; see kubernetes/through.rs" {
+        Request::AdjustService { .. },
+        Request::ChangeNamespace { action: NamespaceAction::Declare { .. }, .. },
+    }
     exempt "only the sync itself sends it" {
         Request::ChangeSync { action: SyncAction::RevertDrift { .. }, .. },
         Request::ChangeSync { action: SyncAction::Restore { .. }, .. },

@@ -155,6 +155,10 @@ impl Authenticator for DaemonAuthenticator {
 }
 
 impl rswarm_kube_api::Authenticator for DaemonAuthenticator {
+    fn audit(&self, record: rswarm_control::model::AuditRecord) {
+        rswarm_base::audit_queue::push(record);
+    }
+
     fn authenticate(&self, headers: &tonic::codegen::http::HeaderMap) -> Result<Caller, tonic::Status> {
         self.0.authenticate(headers)
     }

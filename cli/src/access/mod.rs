@@ -40,7 +40,7 @@ impl GrantOptions {
                     .unwrap_or_else(|| DEFAULT_NAMESPACE.into())
             }
         };
-        Ok(Grant { namespace, role: self.role, excludes_logs: self.no_logs })
+        Ok(Grant { namespace, role: self.role, excludes_logs: self.no_logs, is_bound: false })
     }
 }
 

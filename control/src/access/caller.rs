@@ -49,7 +49,7 @@ impl fmt::Display for Identity {
 impl Grant {
     /// Creates a grant of `role` in `namespace`, including access to logs.
     pub fn new(role: AccessRole, namespace: &str) -> Self {
-        Self { namespace: namespace.to_owned(), role, excludes_logs: false }
+        Self { namespace: namespace.to_owned(), role, excludes_logs: false, is_bound: false }
     }
 
     fn allows(&self, action: Action) -> bool {

@@ -12,7 +12,7 @@ use crate::state::{Change, State};
 pub fn changes_for_removed_namespace(state: &State, name: &str) -> Vec<Change> {
     let affected =
         state.accounts().filter(|account| account.grants.iter().any(|grant| grant.namespace == name));
-    affected.map(|account| without_grant(Account::clone(account), name)).collect()
+    affected.map(|account| without_grants(Account::clone(account), |grant| grant.namespace == name)).collect()
 }
 
 pub(super) fn grant(
@@ -37,7 +37,7 @@ pub(super) fn grant(
     if account.grants.contains(grant) {
         return Ok(Vec::new());
     }
-    account.grants.retain(|other| other.namespace != grant.namespace);
+    account.grants.retain(|other| other.namespace != grant.namespace || other.is_bound != grant.is_bound);
     account.grants.push(grant.clone());
     account.grants.sort();
     Ok(vec![put(account)])
@@ -45,7 +45,11 @@ pub(super) fn grant(
 
 pub(super) fn revoke(state: &State, kind: AccountKind, name: &str, grant: &Grant) -> Changes {
     let Grant { namespace, role, .. } = grant;
-    let has_role = |it: &Account| it.grants.iter().any(|it| it.namespace == *namespace && it.role == *role);
+    // A user revokes a role wherever it comes from, but a RoleBinding takes back only its own.
+    let is_revoked = |held: &Grant| {
+        held.namespace == *namespace && held.role == *role && (held.is_bound || !grant.is_bound)
+    };
+    let has_role = |account: &Account| account.grants.iter().any(is_revoked);
     let account = find(state, kind, name).ok().filter(has_role).ok_or_else(|| {
         Rejection::NotFound(format!(
             "{} {} has no grant of the {role} role in namespace {}; see `rswarm role grants`",
@@ -54,11 +58,11 @@ pub(super) fn revoke(state: &State, kind: AccountKind, name: &str, grant: &Grant
             sanitize_for_display(namespace)
         ))
     })?;
-    Ok(vec![without_grant(account, namespace)])
+    Ok(vec![without_grants(account, is_revoked)])
 }
 
-fn without_grant(mut account: Account, namespace: &str) -> Change {
-    account.grants.retain(|grant| grant.namespace != namespace);
+fn without_grants(mut account: Account, is_removed: impl Fn(&Grant) -> bool) -> Change {
+    account.grants.retain(|grant| !is_removed(grant));
     let is_placeholder = !account.issuer.is_empty() && account.last_login_at.is_none() && !account.disabled;
     let exists_for_grants = is_placeholder || !account.is(AccountKind::User);
     if account.grants.is_empty() && exists_for_grants { delete(&account) } else { put(account) }

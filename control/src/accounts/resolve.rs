@@ -117,7 +117,19 @@ fn user_grants(state: &State, identity: &Identity, now: WallTime) -> Result<Vec<
 
 pub(super) fn session_grants(state: &State, user: &Account, session: &LoginSession) -> Vec<Grant> {
     let groups = session.groups.iter().filter_map(|group| state.account(&Group.key(group)));
-    user.grants.iter().chain(groups.flat_map(|group| &group.grants)).cloned().collect()
+    let grants: Vec<_> = user.grants.iter().chain(groups.flat_map(|group| &group.grants)).collect();
+
+    // A RoleBinding cannot express `--no-logs`, and must not lift it.
+    let is_restricted = |namespace: &str| {
+        grants.iter().any(|grant| {
+            grant.excludes_logs && [ALL_NAMESPACES, namespace].contains(&grant.namespace.as_str())
+        })
+    };
+    let restrict = |grant: &&Grant| Grant {
+        excludes_logs: grant.excludes_logs || (grant.is_bound && is_restricted(&grant.namespace)),
+        ..Grant::clone(grant)
+    };
+    grants.iter().map(restrict).collect()
 }
 
 /// Returns the single namespace that all the grants apply to, or an empty string if they do not name exactly one.

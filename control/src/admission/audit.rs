@@ -1,5 +1,7 @@
 //! Builds audit records for write requests. Records contain object names, but no values that may be secret.
 
+mod objects;
+
 use crate::access::Caller;
 use crate::admission::{BackupAction, CronAction, NodeUpdate, Request, VolumeAction};
 use crate::autolock::AutolockAction;
@@ -9,13 +11,26 @@ use crate::model::{
 };
 use crate::state::{Change, State};
 
-/// Returns the change that adds a request to the audit log. `changes` are the request's admitted changes.
-pub fn record_write(state: &State, caller: &Caller, request: &Request, changes: &[Change]) -> Option<Change> {
+/// Returns the changes that add a request to the audit log. `changes` are the request's admitted changes.
+pub fn record_write(state: &State, caller: &Caller, request: &Request, changes: &[Change]) -> Vec<Change> {
     if changes.is_empty() || state.feature_level() < crate::audit::LEVEL {
-        return None;
+        return Vec::new();
     }
-    let record = AuditRecordBuilder { state, caller, changes }.describe(request)?;
-    Some(Change::Audit(Box::new(record.sanitized())))
+    let builder = AuditRecordBuilder { state, caller, changes };
+    let claimed_name =
+        claimed_name(request).filter(|_| caller.identity.kind == IdentityKind::Socket).unwrap_or_default();
+
+    let records = builder.describe_objects(request).into_iter().chain(builder.describe(request));
+    let records = records.map(|record| AuditRecord { claimed_name: claimed_name.to_owned(), ..record });
+    records.map(|record| Change::Audit(Box::new(record.sanitized()))).collect()
+}
+
+fn claimed_name(request: &Request) -> Option<&str> {
+    match request {
+        Request::By { author, .. } => Some(author),
+        Request::WithOptions { request, .. } => claimed_name(request),
+        _ => None,
+    }
 }
 
 struct AuditRecordBuilder<'a> {
@@ -29,9 +44,6 @@ impl AuditRecordBuilder<'_> {
     /// that precedes a new secret.
     fn describe(&self, request: &Request) -> Option<AuditRecord> {
         Some(match request {
-            Request::By { author, request } if self.caller.identity.kind == IdentityKind::Socket => {
-                AuditRecord { claimed_name: author.clone(), ..self.describe(request)? }
-            }
             Request::By { request, .. } | Request::WithOptions { request, .. } => self.describe(request)?,
             Request::CreateService { spec, .. } => {
                 let created = self.changes.iter().find_map(|change| match change {
@@ -72,11 +84,8 @@ impl AuditRecordBuilder<'_> {
             },
             // Each request in a batch gets its own audit record.
             Request::Batch(_) => return None,
-            Request::WriteManifests { namespace, put, remove } => {
-                let names = join(put.iter().chain(remove).map(|it| Some(format!("{}/{}", it.kind, it.name))));
-                let action = if remove.is_empty() { "manifest.write" } else { "manifest.remove" };
-                AuditRecord { namespace: namespace.clone(), ..self.cluster_record(action, "", names) }
-            }
+            // These only complete another request, or have a record for each object.
+            Request::AdjustService { .. } | Request::WriteManifests { .. } => return None,
             Request::ApplySet(set) => self.object_record("stack.deploy", &set.owner, self.release_summary()),
             Request::RollbackSet { owner, .. } => {
                 self.object_record("stack.rollback", owner, self.release_summary())
@@ -200,13 +209,7 @@ impl AuditRecordBuilder<'_> {
     fn update_summary(&self) -> String {
         let description = self.changes.iter().find_map(|change| {
             let Change::UpdateService { service, spec, .. } = change else { return None };
-            let before = &self.state.service(*service)?.spec;
-            let replicas = spec.mode.replicas().filter(|_| spec.mode != before.mode);
-            Some(join([
-                (image_summary(spec) != image_summary(before)).then(|| image_summary(spec)),
-                replicas.map(|replicas| format!("replicas={replicas}")),
-                (spec.task.force != before.task.force).then(|| "restart".into()),
-            ]))
+            Some(summarize_update(&self.state.service(*service)?.spec, spec))
         });
         description.unwrap_or_default()
     }
@@ -217,6 +220,15 @@ impl AuditRecordBuilder<'_> {
             _ => None,
         }))
     }
+}
+
+fn summarize_update(before: &ServiceSpec, spec: &ServiceSpec) -> String {
+    let replicas = spec.mode.replicas().filter(|_| spec.mode != before.mode);
+    join([
+        (image_summary(spec) != image_summary(before)).then(|| image_summary(spec)),
+        replicas.map(|replicas| format!("replicas={replicas}")),
+        (spec.task.force != before.task.force).then(|| "restart".into()),
+    ])
 }
 
 fn join(parts: impl IntoIterator<Item = Option<String>>) -> String {

@@ -18,15 +18,27 @@ const RESTRICTED_HELP: &str = "help: an editor has written this workload, so it 
 pub struct BatchStep {
     /// The request.
     pub request: Request,
-    /// If set, a cluster admin acts only as an editor of this namespace, because someone else wrote the request's specs.
-    pub as_editor_of: Option<String>,
+    /// Whose permissions apply.
+    pub authority: Authority,
     /// Whether the batch still succeeds if this step fails.
     pub is_optional: bool,
 }
 
+/// The permissions with which a step is admitted. Only the leader builds batches, so no client can choose them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Authority {
+    /// Those of the caller.
+    Caller,
+    /// Those of an editor of this namespace: an editor has written the specs that a cluster admin deploys, or an
+    /// operator's request was authorized by its effect.
+    EditorOf(String),
+    /// Those of the cluster itself, for a step that only records what was authorized before. It is not audited.
+    Cluster,
+}
+
 impl From<Request> for BatchStep {
     fn from(request: Request) -> Self {
-        Self { request, as_editor_of: None, is_optional: false }
+        Self { request, authority: Authority::Caller, is_optional: false }
     }
 }
 
@@ -41,9 +53,11 @@ impl BatchStep {
 
     /// Returns `caller` with the permissions that apply to this step of the batch.
     pub fn caller(&self, caller: &Caller) -> Caller {
-        let editor = self.as_editor_of.as_ref().filter(|_| caller.is_cluster_admin());
-        let grants =
-            editor.map_or_else(|| caller.grants().to_vec(), |it| vec![Grant::new(AccessRole::Editor, it)]);
+        let grants = match &self.authority {
+            Authority::Caller => caller.grants().to_vec(),
+            Authority::EditorOf(namespace) => vec![Grant::new(AccessRole::Editor, namespace)],
+            Authority::Cluster => Caller::root().grants().to_vec(),
+        };
         Caller::new(caller.identity.clone(), grants)
     }
 }
@@ -105,18 +119,27 @@ fn admit_steps(
                         failed.push((step, error));
                         continue;
                     }
-                    Err(Rejection::Denied(why)) if step.as_editor_of.is_some() => {
+                    Err(Rejection::Denied(why))
+                        if caller.is_cluster_admin() && step.authority != Authority::Caller =>
+                    {
                         return Err(Rejection::Denied(format!("{why}\n{RESTRICTED_HELP}")));
                     }
                     Err(error) => return Err(error),
                 };
-            changes.extend(audit::record_write(&transaction.state, caller, &step.request, &changes));
+            if step.authority != Authority::Cluster {
+                changes.extend(audit::record_write(&transaction.state, caller, &step.request, &changes));
+            }
             for mut change in changes {
                 // The step was planned on a preview, which may have assumed another index.
                 if let Change::PutManifest(manifest) = &mut change
                     && merge::find_manifest(&mut all_changes, manifest).is_some()
                 {
                     manifest.version = index;
+                }
+                if let Change::RemoveService { service, .. } = &change
+                    && let Some(service) = transaction.state.service(*service)
+                {
+                    merge::forget_service(&mut all_changes, &service.spec.name);
                 }
                 transaction.apply(&change).map_err(|stale| Rejection::Conflict(stale.to_string()))?;
                 // Replace the assumed Raft index with a placeholder, because the log entry may be committed at a later

@@ -76,6 +76,7 @@ pub(super) fn apply_action(state: &State, name: &str, action: &CronAction, now: 
         CronAction::Create { .. } if existing.is_ok() => return Err(name_taken(name)),
         CronAction::Create { spec, job, networks } => {
             let (mut changes, _) = put(state, spec, job, networks, None)?;
+            super::workloads::check_name_is_free(state, name)?;
             changes.push(schedule_from_now(CronJob::new(
                 spec.clone(),
                 ServiceSpec { name: name.to_owned(), ..ServiceSpec::clone(job) },

@@ -47,6 +47,7 @@ mod sync;
 mod uploads;
 mod validate;
 mod volume;
+mod workloads;
 
 pub use crate::address_pools::DEFAULT_NETWORK;
 pub use crate::lookup::{
@@ -64,7 +65,7 @@ pub use audit::record_write;
 pub use author::is_verified_author;
 pub use authorization::{admit_as, authorize};
 pub use backup::BackupAction;
-pub use batch::{BatchStep, preview_batch};
+pub use batch::{Authority, BatchStep, preview_batch};
 pub use cluster::{ClusterInit, bootstrap_ids, init};
 pub use cron::{CronAction, apply_cron_defaults};
 pub(crate) use cron::{check_run, queue_run};
@@ -86,10 +87,11 @@ pub(crate) use sync::holds;
 pub use sync::{SyncAction, find_sync, sync_rollback_targets};
 pub use uploads::new_uploads as introduced_uploads;
 pub use volume::VolumeAction;
+pub use workloads::resolve_declared;
 
 pub use set::{
-    Done, ObjectOutcome, OwnedObjects, check_older_client, field_names, find_release, limit_created_paths,
-    object_outcomes, objects_by_owner, rollback_warnings, stack_warnings,
+    Done, ObjectOutcome, OwnedObjects, check_older_client, copy_field, field_names, find_release,
+    limit_created_paths, object_outcomes, objects_by_owner, rollback_warnings, stack_warnings,
 };
 
 use crate::ids::{NodeId, PayloadId, RaftId};
@@ -117,6 +119,9 @@ pub enum Request {
     },
     /// Change a service's spec.
     UpdateService { service: String, version: Option<u64>, spec: ServiceSpec, networks: Vec<String> },
+    /// Copy some [fields](field_names) outside the task from `spec`, because an earlier step of the batch has changed
+    /// what Kubernetes objects derive for the service.
+    AdjustService { spec: ServiceSpec, fields: Vec<&'static str> },
     /// Change a service's number of replicas.
     ScaleService { service: String, replicas: u32 },
     /// Set or remove a service's autoscaling policy.
@@ -277,7 +282,11 @@ fn dispatch_request(
         Request::ChangeAlerts(action) => alerts::apply_action(state, action, now),
         Request::ChangeSync { name, action } => sync::apply_action(state, name, action, options, now),
         Request::ChangeCronJob { name, action, now } => cron::apply_action(state, name, action, *now),
-        Request::CreateService { spec, networks } => service::create(state, spec, networks, now),
+        Request::CreateService { spec, networks } => {
+            let admitted = service::create(state, spec, networks, now)?;
+            workloads::check_name_is_free(state, &spec.name).map(|()| admitted)
+        }
+        Request::AdjustService { spec, fields } => workloads::adjust(state, spec, fields),
         Request::UpdateService { service, version, spec, networks } => {
             let old = find_service(state, service)?;
             strategy::check_no_canary(&old, spec)?;

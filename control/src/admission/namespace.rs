@@ -35,7 +35,7 @@ pub(super) fn apply_action(
         NamespaceAction::Create(settings) => {
             check_new_name(state, name)?;
             [
-                vec![put(&state.namespace_or_default(name), settings, now)?],
+                vec![update(&state.namespace_or_default(name), settings, now)?],
                 create_default_network(state, name, now)?,
             ]
             .concat()
@@ -45,7 +45,11 @@ pub(super) fn apply_action(
             if settings.version != old.version {
                 return Err(out_of_sequence("namespace", name));
             }
-            vec![put(&old, settings, now)?]
+            vec![update(&old, settings, now)?]
+        }
+        NamespaceAction::Declare { declared, inherited } => {
+            let old = find_namespace(state, name)?;
+            vec![put(&old, &namespaces::limits::declare(&old, declared, inherited), now)?]
         }
         NamespaceAction::Remove => remove(state, name)?,
     };
@@ -68,6 +72,11 @@ fn check_new_name(state: &State, name: &str) -> Result<(), Rejection> {
     }
     // Even a new name may have leftover objects, because a node can join with volumes from a removed namespace.
     check_empty(state, name, "would inherit")
+}
+
+fn update(old: &Namespace, settings: &Namespace, now: Timestamp) -> Result<Change, Rejection> {
+    check_settings(settings, now)?;
+    put(old, &namespaces::limits::update(old, settings)?, now)
 }
 
 fn put(old: &Namespace, settings: &Namespace, now: Timestamp) -> Result<Change, Rejection> {

@@ -15,6 +15,8 @@ pub struct RequestOptions {
     pub restores_secrets: bool,
     /// Whether a rollback skips the canary even if its target has never served, or is withdrawn.
     pub skips_canary: bool,
+    /// Whether the deployment of an earlier pod template is a rollback, as for `kubectl rollout undo`.
+    pub restores_template: bool,
 }
 
 impl Request {

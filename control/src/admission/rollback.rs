@@ -129,7 +129,7 @@ fn restored_spec(
     target: &Target<'_, Revision>,
     options: RequestOptions,
 ) -> ServiceSpec {
-    let mut spec = target.entry.spec.clone();
+    let mut spec = service.restored_spec(target.entry);
     // Within one version, a rotation is itself the change that is undone.
     let is_same_version = target.version == service.current_record().version;
     let stable = service.traffic_split().and(service.stable_revision());

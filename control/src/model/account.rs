@@ -34,7 +34,7 @@ declare! {
         pub key: String,
         /// Index of the log entry that last changed the account.
         pub version: u64,
-        /// At most one grant per namespace, sorted. An API token has exactly one.
+        /// Per namespace, at most one native and one bound grant, sorted. An API token has exactly one.
         pub grants: Vec<Grant>,
         /// When the account was created.
         pub created_at: WallTime [wire created_at_ms],

@@ -27,6 +27,8 @@ declare! {
         pub role: AccessRole,
         /// Whether the grant excludes access to logs.
         pub excludes_logs: bool,
+        /// Whether the grant comes from RoleBindings.
+        pub is_bound: bool [level 8],
     }
 }
 

@@ -53,6 +53,12 @@ declare! {
         pub deleted_at: Option<Timestamp> [wire deleted_at_ms],
         /// The qualified name of the claim that a PersistentVolume is bound to, even after that claim's deletion.
         pub claim: String,
+        /// Whether the object accounts for the native changes from before feature level 8.
+        pub is_reconciled: bool [level 8],
+        /// The settings of a workload that were changed natively, to values that the object cannot express.
+        pub differences: BTreeSet<String> [level 8],
+        /// Whether an automatic rollback has restored the workload's template, and nothing has changed it since.
+        pub is_reverted: bool [level 8],
     }
 }
 
@@ -63,6 +69,16 @@ impl Manifest {
     pub const API_ORIGIN: &str = "kubernetes:api";
     /// The maximum number of previous pod templates to keep.
     pub const HISTORY_MAX: usize = 10;
+
+    /// Describes the workload's [differences](Self::differences), if it has any.
+    pub(crate) fn describe_differences(&self) -> Option<String> {
+        let Self { namespace, kind, name, differences, .. } = self;
+        let settings = differences.iter().cloned().reduce(|list, next| format!("{list}, {next}"))?;
+        Some(format!(
+            "{kind}/{name} in namespace {namespace} runs with settings that its manifest does not show ({settings}); \
+             applying the manifest resets them"
+        ))
+    }
 
     /// Makes `revision` the current pod template. It gets the next revision number, unless it is already current.
     pub fn push_revision(&mut self, revision: TemplateRevision) {

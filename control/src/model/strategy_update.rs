@@ -99,7 +99,7 @@ impl Service {
 
 impl TaskSpec {
     /// The secrets and configs of all containers.
-    pub(crate) fn content_files(&self) -> impl Iterator<Item = &ContentFile> {
+    pub fn content_files(&self) -> impl Iterator<Item = &ContentFile> {
         self.containers.iter().flat_map(|it| it.options.content_files()).map(|(_, file)| file)
     }
 

@@ -9,6 +9,13 @@ pub enum NamespaceAction {
     Create(Box<Namespace>),
     /// Replaces the namespace's settings, provided that `version` is still current.
     Update(Box<Namespace>),
+    /// Sets the limits that the namespace's Kubernetes objects declare.
+    Declare {
+        /// The new limits.
+        declared: super::Limits,
+        /// Those that the objects had declared below feature level 8, and so had stored as native ones.
+        inherited: super::Limits,
+    },
     /// Removes the namespace with its grants, tokens and default network. It must contain no other objects.
     Remove,
 }
@@ -19,6 +26,10 @@ impl NamespaceAction {
         match self {
             Self::Create(namespace) => ("namespace.create", describe_settings(namespace)),
             Self::Update(namespace) => ("namespace.update", describe_settings(namespace)),
+            Self::Declare { declared, inherited } => (
+                "namespace.update",
+                describe_settings(&super::limits::declare(&Namespace::default(), declared, inherited)),
+            ),
             Self::Remove => ("namespace.remove", String::new()),
         }
     }

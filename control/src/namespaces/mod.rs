@@ -6,6 +6,7 @@
 mod action;
 mod demand;
 mod hosts;
+pub(crate) mod limits;
 mod policy;
 mod removal;
 
@@ -14,6 +15,7 @@ pub use action::NamespaceAction;
 pub use demand::{check_new_volume, demand, record_volume_bytes};
 pub(crate) use demand::{exhausted_quotas, volume_names};
 pub use hosts::check_certificates;
+pub use limits::Limits;
 pub use policy::check_image;
 pub(crate) use policy::validate_policy;
 pub use removal::{describe_removal_blockers, remaining_objects};

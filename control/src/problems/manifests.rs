@@ -11,7 +11,8 @@ use std::time::Duration;
 const DEFERRAL_MAX: Duration = Duration::from_secs(30);
 
 pub(super) fn manifest_problems(state: &State, now: Timestamp) -> impl Iterator<Item = Problem> {
-    state.manifests().filter_map(move |it| {
+    let differences = state.manifests().filter_map(|manifest| difference(manifest));
+    let ineffective = state.manifests().filter_map(move |it| {
         if let Some(problem) = pending_deletion(state, it, now) {
             return Some(problem);
         }
@@ -31,6 +32,22 @@ pub(super) fn manifest_problems(state: &State, now: Timestamp) -> impl Iterator<
             ),
             command: format!("kubectl describe -n {} {}/{}", it.namespace, it.kind.to_lowercase(), it.name),
         })
+    });
+    ineffective.chain(differences)
+}
+
+fn difference(manifest: &Manifest) -> Option<Problem> {
+    let message = manifest.describe_differences()?;
+    let noun = if manifest.kind == "CronJob" { "cron" } else { "service" };
+    let command =
+        format!("rswarm {noun} inspect {}", crate::model::qualify(&manifest.namespace, &manifest.name));
+    Some(Problem {
+        severity: Severity::Warning,
+        kind: Kind::Manifest,
+        subject: subject(manifest),
+        since: None,
+        message,
+        command,
     })
 }
 

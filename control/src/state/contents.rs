@@ -98,7 +98,7 @@ impl State {
     }
 
     /// Whether a file has the current data of its secret or config.
-    pub(crate) fn is_current_data(&self, file: &ContentFile) -> bool {
+    pub fn is_current_data(&self, file: &ContentFile) -> bool {
         self.content(file.content)
             .is_some_and(|it| self.has_same_data(it.current_version().1.payload, file.payload))
     }

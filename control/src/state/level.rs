@@ -18,6 +18,11 @@ impl State {
         self.feature_level() >= level::HISTORY
     }
 
+    /// Whether the cluster has reached [`level::WRITE_THROUGH`].
+    pub fn writes_through(&self) -> bool {
+        self.feature_level() >= level::WRITE_THROUGH
+    }
+
     /// The feature level that these changes need, if the cluster has not reached it. An older manager would skip such
     /// changes, and its state would diverge from the other managers'.
     pub fn unmet_feature_level(&self, changes: &[Change]) -> Option<u32> {

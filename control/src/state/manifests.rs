@@ -16,6 +16,13 @@ impl State {
         from.map(|(_, it)| it).take_while(move |it| it.namespace == namespace)
     }
 
+    /// The workload that declares the service or cron job with this name.
+    pub(crate) fn workload_manifest<'a>(&'a self, name: &'a str) -> Option<&'a Arc<Manifest>> {
+        let mut workloads =
+            self.manifests_in(namespace_of(name)).filter(|manifest| !manifest.revisions.is_empty());
+        workloads.find(|manifest| manifest.name == crate::model::local_name(name))
+    }
+
     /// The objects of a stack, by kind and name.
     pub fn manifests_of<'a>(&'a self, owner: &'a str) -> impl Iterator<Item = &'a Arc<Manifest>> {
         self.manifests_in(namespace_of(owner)).filter(move |it| !owner.is_empty() && it.owner == owner)

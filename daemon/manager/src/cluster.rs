@@ -328,7 +328,9 @@ impl Cluster {
                     }
                 }
                 changes.extend(
-                    caller.and_then(|caller| admission::record_write(&state, caller, request, &changes)),
+                    caller
+                        .map(|caller| admission::record_write(&state, caller, request, &changes))
+                        .unwrap_or_default(),
                 );
                 if let Some(index) = self.commit(changes, now).await? {
                     return Ok((response, index));

@@ -1,10 +1,10 @@
 //! The status of Deployments, StatefulSets, DaemonSets and Jobs, in the terms that kubectl and Helm wait for.
 
 use super::meta::{self, condition};
-use super::revisions::REVISION_ANNOTATION;
 use super::workload::{Workload, revision_name, template_hash_of};
 use crate::json::Json;
 use crate::object::Object;
+use crate::stored::REVISION_ANNOTATION;
 use crate::translate::labels;
 use rswarm_control::convergence;
 use serde_json::{Value, json};
@@ -76,7 +76,7 @@ fn deployment_conditions(workload: &Workload<'_>, ready: usize, is_complete: boo
         crate::quantity::number_or_percentage(&tolerance, desired as u32, false).unwrap_or(0) as usize;
     let is_available = ready + tolerated >= desired && (ready > 0 || desired == 0);
     let failure = workload.service.and_then(|service| match &service.update_status {
-        Some(status) => (status.state.is_paused() || status.automatic).then(|| status.message.clone()),
+        Some(status) => (status.state.is_paused() || workload.is_reverted()).then(|| status.message.clone()),
         None if ready > 0 => None,
         None => convergence::deadline_exceeded_message(state, service.id, state.cluster_time()),
     });
@@ -87,7 +87,9 @@ fn deployment_conditions(workload: &Workload<'_>, ready: usize, is_complete: boo
             paused["status"] = "Unknown".into();
             paused
         }
-        _ if is_complete => condition("Progressing", true, "NewReplicaSetAvailable", "", since),
+        _ if is_complete && !workload.is_reverted() => {
+            condition("Progressing", true, "NewReplicaSetAvailable", "", since)
+        }
         // Report every failure as `ProgressDeadlineExceeded`, the only reason that makes clients stop waiting.
         Some(message) => condition("Progressing", false, "ProgressDeadlineExceeded", &message, since),
         None => condition("Progressing", true, "ReplicaSetUpdated", "", since),

@@ -3,9 +3,8 @@
 use super::meta::{self, non_empty};
 use super::workload::{Revision, Workload, revision_name};
 use crate::object::Object;
+use crate::stored::{CHANGE_CAUSE, LAST_APPLIED, REVISION_ANNOTATION};
 use serde_json::json;
-
-pub(super) const REVISION_ANNOTATION: &str = "deployment.kubernetes.io/revision";
 
 pub(super) fn replica_sets(workload: &Workload<'_>) -> Vec<Object> {
     let replica_set = |(age, revision): (usize, &Revision<'_>)| {
@@ -14,12 +13,19 @@ pub(super) fn replica_sets(workload: &Workload<'_>) -> Vec<Object> {
         let ready = workload.count(|task| revision.matches_task(task) && workload.is_ready(task));
         // Report the latest ReplicaSet as unobserved until all its pods are updated. Otherwise Helm would not wait for
         // a rollout caused by a ConfigMap change, which keeps the same template.
-        let is_observed = age > 0 || workload.count(|task| workload.is_updated(task)) == pods;
+        let is_observed =
+            age > 0 || (workload.count(|task| workload.is_updated(task)) == pods && !workload.is_reverted());
         let replicas = if age == 0 { workload.desired_count() } else { pods };
         let spec = json!({"replicas": replicas, "selector": workload.object.0["spec"]["selector"], "template": revision.template});
         meta::set_section(&mut object, "spec", spec);
         for path in ["metadata.labels", "spec.selector.matchLabels", "spec.template.metadata.labels"] {
             meta::set(&mut object, path, "pod-template-hash", non_empty(&revision.hash));
+        }
+        // `kubectl rollout undo` replaces the Deployment's annotations with these.
+        for (name, value) in workload.object.at("metadata.annotations").map() {
+            if ![LAST_APPLIED, CHANGE_CAUSE].contains(&name) {
+                meta::set(&mut object, "metadata.annotations", name, value.text());
+            }
         }
         meta::set(&mut object, "metadata.annotations", REVISION_ANNOTATION, revision.number.to_string());
         meta::set(&mut object, "metadata", "generation", 1);
@@ -51,12 +57,7 @@ fn revision_object(workload: &Workload<'_>, kind: &str, revision: &Revision<'_>)
     let mut object =
         workload.child(kind, &revision_name(workload.object.name(), &revision.hash), revision.created_at);
     meta::set(&mut object, "metadata", "labels", revision.template["metadata"]["labels"].clone());
-    meta::set(
-        &mut object,
-        "metadata.annotations",
-        "kubernetes.io/change-cause",
-        non_empty(revision.change_cause),
-    );
+    meta::set(&mut object, "metadata.annotations", CHANGE_CAUSE, non_empty(revision.change_cause));
     meta::set_controller(&mut object, &workload.object);
     object
 }

@@ -2,11 +2,10 @@
 
 use super::meta::{self, Scope};
 use super::native;
+pub(super) use crate::names::template_hash_of;
 use crate::object::Object;
-use crate::translate::{self, TEMPLATE_HASH_LABEL};
-use rswarm_control::model::{
-    Manifest, Observed, Service, Slot, Task, TaskSpec, local_name, namespace_of, qualify,
-};
+use crate::translate::{self};
+use rswarm_control::model::{Manifest, Observed, Service, Slot, Task, local_name, namespace_of, qualify};
 use rswarm_control::state::State;
 use rswarm_control::{Timestamp, convergence};
 use serde_json::Value;
@@ -103,6 +102,21 @@ impl<'a> Workload<'a> {
         meta::non_empty(&self.manifest?.blocked)
     }
 
+    /// Whether an automatic rollback has undone the latest write, so that the clients that wait for it must fail.
+    pub(super) fn is_reverted(&self) -> bool {
+        let Some((manifest, service)) = self.manifest.zip(self.service) else { return false };
+        let is_automatic = service.update_status.as_ref().is_some_and(|status| status.automatic);
+        let is_ahead =
+            self.revisions.last().map(|latest| latest.hash.as_str()) != template_hash_of(&service.spec.task);
+
+        // A later `helm rollback` finds the workload as it wants it, and writes only its own record.
+        let is_later_record = |other: &Arc<Manifest>| other.is_readable && other.version > manifest.version;
+        is_automatic
+            && (is_ahead
+                || (manifest.is_reverted
+                    && !self.state.manifests_in(&manifest.namespace).any(is_later_record)))
+    }
+
     /// The number of pods that should run.
     pub(super) fn desired_count(&self) -> usize {
         let declared = self.object.0["spec"]["replicas"].as_u64().map(|count| count as usize);
@@ -153,11 +167,6 @@ impl Revision<'_> {
     pub(super) fn matches_task(&self, task: &Task) -> bool {
         template_hash_of(&task.spec).unwrap_or_default() == self.hash
     }
-}
-
-/// The hash of the pod template that `spec` was translated from; `None` if it did not come from Kubernetes.
-pub(super) fn template_hash_of(spec: &TaskSpec) -> Option<&str> {
-    spec.containers.first()?.labels.get(TEMPLATE_HASH_LABEL).map(String::as_str)
 }
 
 /// The name of a workload's ReplicaSet or ControllerRevision.

@@ -13,8 +13,10 @@ mod workloads;
 
 pub use crate::names::{TEMPLATE_HASH_LABEL, service_name, template_hash};
 pub use context::{Content, Context, Workload};
+pub(crate) use workloads::NATIVE_FIELDS;
 
 use crate::diagnostic::Diagnostics;
+use crate::object::Object;
 use crate::support::Support;
 use std::collections::BTreeMap;
 
@@ -44,13 +46,26 @@ pub fn translate<'a>(context: &Context<'a>, diagnostics: &mut Diagnostics) -> Tr
                 );
             }
         }
-        pod::translate(context, workload, diagnostics);
-        workloads::finish(context, workload, diagnostics);
-        placement::translate(context, workload, diagnostics);
+        fill_workload(context, workload, diagnostics);
     }
     scaling::translate(context, &mut workloads, diagnostics);
     pod::check_claims(context, diagnostics);
     let mut contents = pod::contents(context, diagnostics);
     let network = network::translate(context, &mut workloads, &mut contents, diagnostics);
     Translation { workloads, contents, network }
+}
+
+/// Translates one workload, without what Services, routes and policies add to it.
+pub(crate) fn translate_workload<'a>(context: &Context<'a>, object: &'a Object) -> Option<Workload<'a>> {
+    let diagnostics = &mut Diagnostics::default();
+    let mut workload = workloads::begin(object)?;
+    fill_workload(context, &mut workload, diagnostics);
+    scaling::translate(context, std::slice::from_mut(&mut workload), diagnostics);
+    Some(workload)
+}
+
+fn fill_workload(context: &Context<'_>, workload: &mut Workload<'_>, diagnostics: &mut Diagnostics) {
+    pod::translate(context, workload, diagnostics);
+    workloads::finish(context, workload, diagnostics);
+    placement::translate(context, workload, diagnostics);
 }

@@ -56,6 +56,13 @@ impl Settings {
         settings
     }
 
+    /// The quotas and container limits.
+    pub(crate) fn limits(&self) -> rswarm_control::namespaces::Limits {
+        let mut namespace = Namespace::default();
+        self.update(&Self::default(), &mut namespace);
+        namespace.limits()
+    }
+
     /// Writes only the settings that differ from `old` to `namespace`, which preserves those that an admin set
     /// directly.
     pub(crate) fn update(&self, old: &Self, namespace: &mut Namespace) {

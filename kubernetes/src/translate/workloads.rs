@@ -3,7 +3,8 @@
 use super::context::{Context, Workload};
 use crate::diagnostic::Diagnostics;
 use crate::json::Json;
-use crate::names::{TEMPLATE_HASH_LABEL, service_name, template_hash};
+use crate::names::revision_hash;
+use crate::names::{TEMPLATE_HASH_LABEL, service_name};
 use crate::object::{Field, Object};
 use crate::quantity::number_or_percentage;
 use crate::support::{Support, applied, rejected, warned, whole};
@@ -45,6 +46,10 @@ pub(super) const FIELDS: &[Support] = &[
     applied("CronJobSpec", "successfulJobsHistoryLimit failedJobsHistoryLimit"),
 ];
 
+/// The fields of a service that no Kubernetes object can express.
+pub(crate) const NATIVE_FIELDS: [&str; 7] =
+    ["depends-on", "canary", "endpoint-mode", "on-node-loss", "max-per-node", "filling", "on-unhealthy"];
+
 /// The first restart delay, which doubles while a container keeps failing.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
@@ -75,7 +80,8 @@ pub(super) fn begin(object: &Object) -> Option<Workload<'_>> {
         });
     }
     let is_declared = |field: &&str| *field != "replicas" || replicas.is_some() || service.mode.is_job();
-    let fields = field_names().filter(is_declared).map(str::to_owned).collect();
+    let expressible = field_names().filter(|field| !NATIVE_FIELDS.contains(field));
+    let fields = expressible.filter(is_declared).map(str::to_owned).collect();
     let service = DeclaredService { spec: service, fields, networks: Vec::new() };
     Some(Workload { object, template, service, cron: None, autoscale: None, pods: Vec::new() })
 }
@@ -88,7 +94,7 @@ pub(super) fn finish(context: &Context<'_>, workload: &mut Workload<'_>, diagnos
         if object.kind() != "Pod" {
             main.labels.extend(template.at("metadata.labels").string_map());
         }
-        main.labels.insert(TEMPLATE_HASH_LABEL.to_owned(), template_hash(template));
+        main.labels.insert(TEMPLATE_HASH_LABEL.to_owned(), revision_hash(context.state, template));
     }
     task.restart = restart_policy(template);
     if service.mode.is_job() {

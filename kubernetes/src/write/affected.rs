@@ -1,10 +1,11 @@
 //! Decides which workloads a write deploys, by comparing their translations before and after it. Both come from this
 //! binary, so a change to the translator affects no workload by itself.
 
+use super::through::{Scope, has_failed_template};
 use super::{Planner, Write, selects_other_namespaces};
 use crate::diagnostic::Diagnostics;
 use crate::object::{Object, ObjectKey};
-use crate::translate::{Content, Context, Workload, translate};
+use crate::translate::{Context, Workload, translate};
 use rswarm_control::access::Caller;
 use rswarm_control::admission::{OwnedObjects, Rejection};
 use rswarm_control::model::{Allow, EndpointSpec, QualifiedName};
@@ -69,12 +70,12 @@ impl Planner<'_> {
         Ok(PreviousObjects { objects, blocked, absent })
     }
 
-    /// Compares a workload with its `previous` translation. `contents` are those whose data the write may change.
+    /// Compares a workload with its `previous` translation.
     pub(super) fn find_outdated(
         &self,
         workload: &Workload<'_>,
         previous: Option<&Workload<'_>>,
-        contents: &[&Content<'_>],
+        has_new_data: bool,
     ) -> Outdated {
         let key = workload.object.key();
         let name = &workload.service.spec.name;
@@ -97,10 +98,12 @@ impl Planner<'_> {
         let is_current = *endpoint == previous.service.spec.endpoint
             && self
                 .deployed_spec(&key)
+                // A native request must not fail because of a workload that it does not affect.
+                .filter(|_| self.write.native_change.is_none())
                 .is_none_or(|spec| self.selects_the_same(&key.namespace, &spec.endpoint, endpoint));
         if is_current {
             Outdated::Nothing
-        } else if contents.iter().any(|content| content.is_mounted_by(&workload.service.spec)) {
+        } else if has_new_data {
             // Its deployed template pins the old data.
             Outdated::Everything
         } else {
@@ -108,9 +111,41 @@ impl Planner<'_> {
         }
     }
 
+    /// Decides whether the write resets a workload to its manifest, or changes only some of it.
+    pub(super) fn find_scope<'w, 'o>(
+        &self,
+        workload: &Workload<'_>,
+        previous: Option<&'w Workload<'o>>,
+        outdated: Outdated,
+        has_new_data: bool,
+    ) -> Scope<'w, 'o> {
+        let key = workload.object.key();
+        let is_applied = self.submitted.contains(&key) && self.write.applies();
+        let is_rolled_back = self.write.stack_change.is_some() && outdated == Outdated::Everything;
+        let Some(previous) =
+            previous.filter(|_| !is_applied && !is_rolled_back && self.state.writes_through())
+        else {
+            return Scope::Everything;
+        };
+
+        let is_deployed = self
+            .stored(&key)
+            .is_some_and(|stored| stored.blocked.is_empty() && !stored.fingerprint.is_empty());
+        let has_failed = self.stored(&key).is_some_and(|stored| has_failed_template(self.state, stored))
+            && previous.template.value == workload.template.value;
+        let keeps_tasks =
+            is_deployed && !has_new_data && previous.service.spec.task == workload.service.spec.task;
+        Scope::Changes { previous, keeps_tasks: keeps_tasks || has_failed }
+    }
+
     /// Compares what label selectors have matched. That changes without a write to the namespace, when the pods of an
     /// earlier template end or another namespace relabels its own.
-    fn selects_the_same(&self, namespace: &str, deployed: &EndpointSpec, translated: &EndpointSpec) -> bool {
+    pub(super) fn selects_the_same(
+        &self,
+        namespace: &str,
+        deployed: &EndpointSpec,
+        translated: &EndpointSpec,
+    ) -> bool {
         let [deployed, translated] =
             [deployed, translated].map(|endpoint| with_qualified_clients(namespace, endpoint));
         let mut manifests = self.manifests.values().filter(|manifest| manifest.namespace == namespace);

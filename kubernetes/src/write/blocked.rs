@@ -7,7 +7,8 @@ use super::deploy::is_translated;
 use crate::json::object_mut;
 use crate::object::{Object, ObjectKey};
 use crate::translate::{TEMPLATE_HASH_LABEL, service_name};
-use rswarm_control::model::{ServiceSpec, qualify};
+use rswarm_control::model::{ServiceSpec, namespace_of, qualify};
+use rswarm_control::state::State;
 use std::sync::Arc;
 
 impl<'a> Planner<'a> {
@@ -50,12 +51,15 @@ impl<'a> Planner<'a> {
     /// The deployed spec of a workload's service or cron job; `None` if this write deletes and recreates it.
     pub(super) fn deployed_spec(&self, key: &ObjectKey) -> Option<&'a ServiceSpec> {
         let name = qualify(&key.namespace, &service_name(&key.name));
-        let service = self.state.service_by_name(&name).map(|it| (it.desired_spec(), &it.declaration));
-        let (spec, declaration) =
-            service.or(self.state.cron_job(&name).map(|it| (&it.job, &it.declaration)))?;
-        (is_translated(declaration.as_ref(), &key.namespace) && !self.replaced.contains(&name))
-            .then_some(spec)
+        translated_spec(self.state, &name).filter(|_| !self.replaced.contains(&name))
     }
+}
+
+/// The desired spec of the service or cron job with this name, if it comes from a manifest.
+pub(super) fn translated_spec<'a>(state: &'a State, name: &str) -> Option<&'a ServiceSpec> {
+    let service = state.service_by_name(name).map(|service| (service.desired_spec(), &service.declaration));
+    let (spec, declaration) = service.or(state.cron_job(name).map(|job| (&job.job, &job.declaration)))?;
+    is_translated(declaration.as_ref(), namespace_of(name)).then_some(spec)
 }
 
 /// Copies the parts that come from the pod template (task spec and priority) from `deployed` into `spec`.

@@ -2,11 +2,15 @@
 
 use super::affected::{Outdated, Translations};
 use super::blocked::keep_template;
+use super::through::Scope;
 use super::{Planner, stored};
 use crate::json::Json;
 use crate::names::PLACEHOLDER_LABEL;
+use crate::operation::Effect;
 use crate::translate::{Content, TEMPLATE_HASH_LABEL, Workload};
-use rswarm_control::admission::{BatchStep, CronAction, OwnedObjects, Rejection, Request};
+use rswarm_control::admission::{
+    Authority, BatchStep, CronAction, DataPolicy, OwnedObjects, Rejection, Request, RequestOptions,
+};
 use rswarm_control::model::{
     ContentKind, ContentSpec, Declaration, DeclaredSet, Manifest, ServiceSpec, namespace_of, qualify,
 };
@@ -43,8 +47,18 @@ impl Planner<'_> {
         for workload in workloads {
             let previous =
                 previous.get(&workload.service.spec.name).copied().filter(|_| !has_inherited_deferral);
-            let outdated = self.find_outdated(&workload, previous, &changed_contents);
-            self.declare_workload(workload, outdated, is_deferring, &mut sets, &mut last);
+            if let Some(changed) = self.written_through.remove(&workload.service.spec.name) {
+                last.extend(self.finish_write_through(&workload, previous, &changed));
+                continue;
+            }
+            let has_new_data =
+                changed_contents.iter().any(|content| content.is_mounted_by(&workload.service.spec));
+            if has_new_data {
+                self.forget_old_data(&workload.object.key());
+            }
+            let outdated = self.find_outdated(&workload, previous, has_new_data);
+            let scope = self.find_scope(&workload, previous, outdated, has_new_data);
+            self.declare_workload(workload, outdated, scope, is_deferring, &mut sets, &mut last);
         }
         for content in changed_contents {
             self.declare_content(content, &mut sets)?;
@@ -65,8 +79,15 @@ impl Planner<'_> {
                 true => (Manifest::API_ORIGIN.into(), qualify(namespace, API_OWNER)),
                 false => (format!("{} {source}", Manifest::ORIGIN_PREFIX), owner),
             };
-            let step = self.step(Request::ApplySet(set).with_abandon_data(self.write.abandons_data));
-            steps.push(BatchStep { as_editor_of: is_restricted.then(|| namespace.into()), ..step });
+            let options = RequestOptions {
+                data: if self.write.abandons_data { DataPolicy::Abandon } else { DataPolicy::default() },
+                restores_template: self.effect == Some(Effect::RollBack),
+                ..RequestOptions::default()
+            };
+            let step = self.step(Request::ApplySet(set).with_options(options));
+            let authority =
+                if is_restricted { Authority::EditorOf(namespace.into()) } else { Authority::Caller };
+            steps.push(BatchStep { authority, ..step });
         }
         let desired = BTreeSet::from_iter(contents.iter().map(|it| (it.kind, qualify(namespace, &it.name))));
         for content in self.state.contents().filter(|it| is_translated(it.declaration.as_ref(), namespace)) {
@@ -113,14 +134,16 @@ impl Planner<'_> {
 
     fn declare_workload(
         &mut self,
-        workload: Workload<'_>,
+        mut workload: Workload<'_>,
         outdated: Outdated,
+        scope: Scope<'_, '_>,
         is_deferring: bool,
         sets: &mut ApplySets,
         last: &mut Vec<BatchStep>,
     ) {
-        let Workload { object, template, mut service, cron, autoscale, .. } = workload;
-        let (key, name, state) = (object.key(), service.spec.name.clone(), self.state);
+        let object = workload.object;
+        let template = workload.template.clone();
+        let (key, name, state) = (object.key(), workload.service.spec.name.clone(), self.state);
         let manifest = self.manifests[&key].clone();
         let is_submitted = self.submitted.contains(&key);
         let baseline = self.baseline.manifest(&key.namespace, &key.kind, &key.name);
@@ -138,7 +161,8 @@ impl Planner<'_> {
             (manifest.blocked.is_empty() || blocked_spec.is_some()) && (is_submitted || is_affected);
         let (suspends, job) = (object.at("spec.suspend").is_true(), state.cron_job(&name));
         let is_changed = is_submitted || baseline.is_none_or(|it| it.json != manifest.json);
-        if cron.is_some() && job.map_or(is_declared && suspends, |it| is_changed && it.suspended != suspends)
+        if workload.cron.is_some()
+            && job.map_or(is_declared && suspends, |it| is_changed && it.suspended != suspends)
         {
             last.push(self.cron_step(&name, if suspends { CronAction::Suspend } else { CronAction::Resume }));
         }
@@ -159,6 +183,12 @@ impl Planner<'_> {
                 "a service or cron job without a manifest has this name; rename one",
             );
         }
+        if !template.is_null() {
+            self.keep_native_settings(&mut workload, scope);
+        }
+        let Workload { mut service, cron, autoscale, .. } = workload;
+        let native_networks = service.spec.task.networks.clone();
+
         let hash = |it: &Arc<Manifest>| it.revisions.last().map(|it| it.hash.clone());
         let is_new_template = baseline.and_then(hash) != hash(&manifest);
         let mut pulls =
@@ -191,6 +221,9 @@ impl Planner<'_> {
             let ServiceSpec { endpoint, mode, .. } = service.spec;
             service.spec = ServiceSpec { endpoint, mode, ..deployed.as_submitted().into_owned() };
             keep_template(&mut service.spec, deployed);
+        }
+        if !native_networks.is_empty() {
+            Arc::make_mut(&mut service.spec.task).networks = native_networks;
         }
         let set = sets
             .entry((manifest.owner.clone(), manifest.is_restricted && self.caller.is_cluster_admin()))

@@ -2,13 +2,14 @@
 //! timestamps in the manifests, so it survives a leader change.
 
 use super::deletion::find_storage_consumer;
+use super::through::{NativeChange, is_behind};
 use super::{Write, key_of};
 use rswarm_control::admission::Request;
 use rswarm_control::model::Manifest;
 use rswarm_control::namespaces::{NamespaceAction, remaining_objects};
 use rswarm_control::state::State;
 use rswarm_control::time::Timestamp;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// How long the rollout of a changed ConfigMap or Secret waits for further writes.
@@ -27,17 +28,42 @@ pub enum FollowUp {
     Request(Box<Request>),
 }
 
-/// Whether any manifest has a deferred rollout or a pending deletion.
+/// Whether any manifest has a deferred rollout or a pending deletion, or has missed a native change.
 pub fn has_follow_ups(state: &State) -> bool {
-    state.manifests().any(|it| it.deferred_at.or(it.deleted_at).is_some())
+    state
+        .manifests()
+        .any(|manifest| manifest.deferred_at.or(manifest.deleted_at).is_some() || is_behind(state, manifest))
 }
 
 /// The deferred rollouts and deletions that are due at `now`, keyed by a unique description.
 pub fn due_follow_ups(state: &State, now: Timestamp) -> BTreeMap<String, FollowUp> {
+    let namespaces_with = |is_selected: &dyn Fn(&Manifest) -> bool| -> BTreeSet<_> {
+        state
+            .manifests()
+            .filter(|manifest| is_selected(manifest))
+            .map(|manifest| &manifest.namespace)
+            .collect()
+    };
+    let deferred = namespaces_with(&|manifest| manifest.deferred_at.is_some());
+    let behind = namespaces_with(&|manifest| {
+        is_behind(state, manifest) && (manifest.is_reconciled || !deferred.contains(&manifest.namespace))
+    });
+
     let mut due = BTreeMap::new();
+    for &namespace in &behind {
+        let write = Write {
+            namespace: namespace.clone(),
+            native_change: Some(NativeChange::Past),
+            may_defer: true,
+            ..leader_write()
+        };
+        due.insert(format!("update the manifests of {namespace}"), FollowUp::Write(Box::new(write)));
+    }
     for manifest in state.manifests() {
         let Manifest { namespace, kind, name, .. } = &**manifest;
-        if manifest.deferred_at.is_some_and(|at| has_passed(at, ROLLOUT_DELAY, now)) {
+        if manifest.deferred_at.is_some_and(|at| has_passed(at, ROLLOUT_DELAY, now))
+            && !behind.contains(namespace)
+        {
             let write = Write { namespace: namespace.clone(), ..leader_write() };
             due.insert(format!("roll out the values of {namespace}"), FollowUp::Write(Box::new(write)));
         }

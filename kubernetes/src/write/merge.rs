@@ -4,20 +4,21 @@ use super::node_ports::release_node_ports;
 use super::{Planner, key_of, secrets, stored};
 use crate::claims::CLAIM;
 use crate::diagnostic::Diagnostics;
-use crate::json::{Json, object_mut, remove};
+use crate::json::{object_mut, remove};
+use crate::names::revision_hash;
 use crate::object::{Object, ObjectKey};
 use crate::ownership::Ownership;
 use crate::prepare::prepare;
 use crate::resource::Resource;
 use crate::status;
-use crate::translate::{namespace::granted_roles, service_name, template_hash};
+use crate::translate::{namespace::granted_roles, service_name};
 use rswarm_control::admission::{Done, Rejection};
-use rswarm_control::model::{DEFAULT_NAMESPACE, Manifest, TemplateRevision, local_name, qualify};
+use rswarm_control::model::{DEFAULT_NAMESPACE, Manifest, local_name, qualify};
 use rswarm_control::spelling::sanitize_for_display;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-const OBJECT_BYTES_MAX: usize = 512 << 10;
+pub(super) const OBJECT_BYTES_MAX: usize = 512 << 10;
 const VALUES_BYTES_MAX: usize = 1 << 20;
 const KEYS_MAX: usize = 1_000;
 
@@ -145,11 +146,13 @@ impl Planner<'_> {
             owner: owner.unwrap_or_default(),
             created_at: self.now,
             is_readable,
+            is_reconciled: self.state.writes_through(),
             ..Manifest::default()
         };
         let mut manifest = before.map_or(new, |it| Manifest::clone(it));
         (manifest.json, manifest.masked_json) = (json, stored::masked_json(&bare.0));
         manifest.deleted_at = None;
+        manifest.is_reverted = false;
         manifest.grants_roles = !granted_roles(&object).is_empty();
         let previous_values = std::mem::take(&mut manifest.values);
         for (name, bytes) in values {
@@ -260,7 +263,7 @@ impl Planner<'_> {
 
     fn record_template(&self, object: &Object, manifest: &mut Manifest) {
         let Some(template) = object.pod_template() else { return };
-        let hash = template_hash(&template);
+        let hash = revision_hash(self.state, &template);
         // Track whether the workload is limited to an editor's permissions. Only an admin applying a new template from
         // a stack's files lifts the limit, because a patch keeps the rest of what an editor wrote. A non-admin sets it
         // by changing the template, or by changing a blocked workload, which has not been authorized yet.
@@ -270,19 +273,7 @@ impl Planner<'_> {
         } else {
             manifest.is_restricted |= is_new || !manifest.blocked.is_empty();
         }
-        manifest.push_revision(TemplateRevision {
-            number: 0,
-            json: template.to_string(),
-            masked_json: stored::masked_json(&template),
-            hash,
-            change_cause: object.annotation("kubernetes.io/change-cause").unwrap_or_default().into(),
-            created_at: self.now,
-        });
-        let service = self.state.service_by_name(&qualify(object.namespace(), &service_name(object.name())));
-        manifest.prune_history(
-            object.at("spec.revisionHistoryLimit").integer().unwrap_or(Manifest::HISTORY_MAX),
-            &service.map(|it| self.state.templates_in_use(it)).unwrap_or_default(),
-        );
+        stored::push_template(self.state, manifest, &template, hash, self.now);
     }
 }
 

@@ -14,30 +14,39 @@ mod node_ports;
 mod policies;
 mod response;
 mod secrets;
+mod settings;
+mod through;
 
 pub use crate::stored::{is_read_only, stored_object};
 pub use due::{FollowUp, due_follow_ups, has_follow_ups};
 pub use response::{dry_run_result, written_object};
+pub use through::NativeChange;
 
 use crate::FieldValidation;
 use crate::diagnostic::Diagnostics;
 use crate::json::object_mut;
 use crate::object::{Object, ObjectKey};
+use crate::operation::Effect;
 use crate::ownership::{Conflict, FieldManager};
 use crate::resource::Resource;
 use crate::stored::{self, key_of};
 use rswarm_control::PayloadId;
 use rswarm_control::access::{Action, Caller};
 use rswarm_control::admission::{
-    BatchStep, DataPolicy, Done, Rejection, Request, RequestResult, admit_as, find_release, preview_batch,
+    Authority, BatchStep, DataPolicy, Done, Rejection, Request, RequestResult, admit_as, find_release,
+    preview_batch,
 };
-use rswarm_control::model::{ALL_NAMESPACES, Manifest, QualifiedName, RedactedBytes, namespace_of};
+use rswarm_control::model::{
+    ALL_NAMESPACES, AccessRole, Grant, Manifest, QualifiedName, RedactedBytes, namespace_of,
+};
 use rswarm_control::state::State;
 use rswarm_control::time::{Timestamp, WallTime};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 const OBJECTS_MAX: usize = 2_000;
+/// The clients that apply files without server-side apply.
+const APPLYING_MANAGERS: [&str; 3] = ["kubectl-client-side-apply", "kubectl-replace", "helm"];
 /// Payloads are batched into one Raft log entry until it reaches this size.
 const PAYLOAD_BATCH_BYTES: usize = 1 << 20;
 
@@ -74,8 +83,10 @@ pub struct Write {
     pub is_saved: bool,
     /// Whether a rollout caused only by ConfigMap or Secret changes may be delayed to wait for further writes.
     pub may_defer: bool,
-    /// A stack's rollback or removal, which becomes the first step. The others bring `namespace` in line with it.
+    /// A stack's rollback, pruning or removal, which becomes the first step. The others bring `namespace` in line.
     pub stack_change: Option<Box<Request>>,
+    /// A change that the manifests of `namespace` have to follow.
+    pub native_change: Option<NativeChange>,
 }
 
 /// The result of planning a write: the steps to commit, diagnostics, and the outcome for each object.
@@ -98,8 +109,8 @@ pub struct Plan {
     pub deferred: BTreeSet<String>,
     /// The submitted objects without the values of Secrets, for a plan file.
     pub saved_objects: Vec<Object>,
-    /// A preview of the state after [`Write::stack_change`], on which the other steps are based.
-    pub after_stack_change: Option<Arc<State>>,
+    /// A preview of the state after a stack change or a native one, on which the other steps are based.
+    pub preview: Option<Arc<State>>,
 }
 
 impl Plan {
@@ -118,10 +129,20 @@ impl Plan {
 }
 
 impl Write {
-    /// The write that carries out a stack's rollback or removal, if that concerns Kubernetes objects.
-    pub fn for_stack_change(state: &State, request: &Request) -> Option<Self> {
-        let (Request::RollbackSet { owner, .. } | Request::RemoveSet { owner }) = request.inner() else {
-            return None;
+    /// The write that carries out a native request, if that concerns Kubernetes objects.
+    pub fn for_request(state: &State, request: &Request) -> Option<Self> {
+        let Some(namespace) = through::affected_namespace(state, request) else {
+            return Self::for_stack_change(state, request);
+        };
+        let native_change = Some(NativeChange::Request(Box::new(request.clone())));
+        Some(Self { namespace, native_change, may_defer: true, ..Self::default() })
+    }
+
+    fn for_stack_change(state: &State, request: &Request) -> Option<Self> {
+        let owner = match request.inner() {
+            Request::RollbackSet { owner, .. } | Request::RemoveSet { owner } => owner,
+            Request::ApplySet(set) if set.prune => &set.owner,
+            _ => return None,
         };
         let owner = QualifiedName::normalize(owner);
         let restores_manifests = match request.inner() {
@@ -137,7 +158,8 @@ impl Write {
         })
     }
 
-    /// Fills in the namespace of each object, and checks that the caller may write to it.
+    /// Fills in the namespace of each object, and checks that the caller may write to it. [`plan`] checks an
+    /// operator's write by its effect.
     pub fn authorize(&mut self, caller: &Caller) -> Result<(), Rejection> {
         if self.objects.len() + self.deletions.len() > OBJECTS_MAX {
             return Err(Rejection::Invalid(format!(
@@ -150,11 +172,15 @@ impl Write {
                 self.stack
             )));
         }
+        let may_be_operation = self.native_change.is_some() || self.single_object().is_some();
         let complete = |key: &ObjectKey| {
             if Resource::for_kind(&key.kind).is_some_and(|it| !it.is_namespaced) {
                 return caller.require(Action::ManageNamespaces, ALL_NAMESPACES).map(|()| String::new());
             }
             let namespace = if key.namespace.is_empty() { &self.namespace } else { &key.namespace };
+            if may_be_operation && caller.role_in(namespace) == Some(AccessRole::Operator) {
+                return Ok(namespace.clone());
+            }
             caller.require(Action::WriteStack, namespace).map(|()| namespace.clone())
         };
         if self.covers_own_namespace() {
@@ -183,6 +209,19 @@ impl Write {
                 .map(|it| it.namespace.clone()),
         );
         namespaces
+    }
+
+    /// Whether the objects come from files, rather than from a command that changes some of their fields.
+    fn applies(&self) -> bool {
+        let applies =
+            |manager: &FieldManager| manager.applies || APPLYING_MANAGERS.contains(&manager.name.as_str());
+        !self.stack.is_empty() || self.field_manager.as_ref().is_none_or(applies)
+    }
+
+    /// The object of a write that creates or replaces exactly one through the Kubernetes API.
+    fn single_object(&self) -> Option<&Object> {
+        let [(object, _)] = &self.objects[..] else { return None };
+        (self.deletions.is_empty() && !self.prune && !self.abandons_data && !self.applies()).then_some(object)
     }
 
     fn named_namespaces(&self) -> BTreeSet<String> {
@@ -222,14 +261,29 @@ pub fn plan(
     wall: WallTime,
 ) -> Result<Plan, Rejection> {
     let mut plan = Plan::default();
+    let mut written_through = BTreeMap::new();
     if let Some(request) = &write.stack_change {
         plan.steps.push(Request::clone(request).into());
-        plan.after_stack_change = Some(Arc::new(preview_batch(state, caller, &plan.steps, now)?));
+    } else if let Some(change) = &write.native_change {
+        let reflection = through::reflect(state, caller, &write.namespace, change, now)?;
+        plan.steps = reflection.steps;
+        written_through = reflection.services;
     }
-    let preview = plan.after_stack_change.clone();
-    let planner = Planner::new(preview.as_deref().unwrap_or(state), caller, write, now, wall);
-    let mut planner = Planner { baseline: state, plan, ..planner };
+    let own_steps = plan.steps.len();
+    if own_steps > 0 {
+        plan.preview = Some(Arc::new(preview_batch(state, caller, &plan.steps, now)?));
+    }
 
+    let effect = write.single_object().and_then(|object| Effect::of_write(state, object));
+    let operated = operated_namespace(caller, write, effect)?;
+    let editor = operated.map(|namespace| {
+        Caller::new(caller.identity.clone(), vec![Grant::new(AccessRole::Editor, namespace)])
+    });
+    let caller = editor.as_ref().unwrap_or(caller);
+
+    let preview = plan.preview.clone();
+    let planner = Planner::new(preview.as_deref().unwrap_or(state), caller, write, now, wall);
+    let mut planner = Planner { baseline: state, plan, written_through, effect, ..planner };
     let namespaces = write.namespaces(state, caller);
     let mut objects = planner.merge(&namespaces)?;
     if !planner.plan.diagnostics.has_errors() {
@@ -238,12 +292,36 @@ pub fn plan(
     if !planner.plan.diagnostics.has_errors() {
         planner.translate_all(&namespaces, &objects)?;
     }
+
+    if let Some(namespace) = operated {
+        let steps =
+            planner.plan.steps[own_steps..].iter_mut().filter(|step| step.authority == Authority::Caller);
+        steps.for_each(|step| step.authority = Authority::EditorOf(namespace.into()));
+    }
     Ok(planner.plan)
+}
+
+/// The namespace of a write that the caller may make only because of its effect.
+fn operated_namespace<'w>(
+    caller: &Caller,
+    write: &'w Write,
+    effect: Option<Effect>,
+) -> Result<Option<&'w str>, Rejection> {
+    let namespace = match write.single_object() {
+        Some(object) => {
+            caller.require(effect.map_or(Action::WriteStack, Effect::action), object.namespace())?;
+            object.namespace()
+        }
+        // Admission authorizes the request itself.
+        None if write.native_change.is_some() => &write.namespace,
+        None => return Ok(None),
+    };
+    Ok((!caller.can(Action::WriteStack, namespace)).then_some(namespace))
 }
 
 struct Planner<'a> {
     state: &'a State,
-    /// The state before a stack's rollback or removal; otherwise the same as `state`.
+    /// The state before a stack change or a native one; otherwise the same as `state`.
     baseline: &'a State,
     caller: &'a Caller,
     write: &'a Write,
@@ -254,6 +332,10 @@ struct Planner<'a> {
     submitted: BTreeSet<ObjectKey>,
     /// The services that are removed even if the write declares their names again.
     replaced: BTreeSet<String>,
+    /// The services that a native change has already updated, with the settings that it has changed.
+    written_through: BTreeMap<String, through::Names>,
+    /// What the write does, if that is no more than an operator may do.
+    effect: Option<Effect>,
     plan: Plan,
 }
 
@@ -269,6 +351,8 @@ impl<'a> Planner<'a> {
             manifests: BTreeMap::new(),
             submitted: BTreeSet::new(),
             replaced: BTreeSet::new(),
+            written_through: BTreeMap::new(),
+            effect: None,
             plan: Plan::default(),
         }
     }

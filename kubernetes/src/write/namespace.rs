@@ -1,15 +1,14 @@
 //! Translates each affected namespace, and orders the steps: settings and networks, manifests, then deployments.
 
-use super::{Planner, key_of, stored};
+use super::{Planner, key_of};
 use crate::diagnostic::{Diagnostics, Severity};
 use crate::object::{Object, ObjectKey};
 use crate::translate::namespace::Settings;
 use crate::translate::network::NetworkPlan;
 use crate::translate::{Context, Workload, translate};
-use rswarm_control::accounts::{AccountAction, AccountOperation};
 use rswarm_control::admission::{BatchStep, Rejection, Request, preview_batch};
-use rswarm_control::model::{AccountKind, Grant, Manifest, Namespace, namespace_of, qualify};
-use rswarm_control::namespaces::{NamespaceAction, find_namespace};
+use rswarm_control::model::{Manifest, namespace_of, qualify};
+use rswarm_control::namespaces::find_namespace;
 use rswarm_control::state::State;
 use rswarm_formats::terminal::escape;
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,7 +55,7 @@ impl Planner<'_> {
                 let context = Context::new(name, self.state, present.into_iter().chain(&deployed));
                 translation.workloads = translate(&context, &mut Diagnostics::default()).workloads;
             }
-            let steps = self.settings_steps(&prepared, baseline, name, &settings);
+            let steps = self.settings_steps(&prepared, &context, &settings);
             self.prepare(&mut prepared, steps)?;
 
             let mut previous = previous_objects.translate(name, baseline);
@@ -125,47 +124,6 @@ impl Planner<'_> {
                 *manifest = Arc::new(Manifest { blocked, warnings, ..Manifest::clone(manifest) });
             }
         }
-    }
-
-    fn settings_steps(
-        &self,
-        prepared: &State,
-        baseline: &State,
-        name: &str,
-        new: &Settings,
-    ) -> Vec<BatchStep> {
-        let previous = baseline
-            .manifests_in(name)
-            .filter(|it| ["ResourceQuota", "LimitRange", "RoleBinding"].contains(&it.kind.as_str()));
-        let previous = Vec::from_iter(previous.map(|it| stored::parse(it)));
-        let old = Settings::new(&Context::new(name, baseline, &previous), &mut Diagnostics::default());
-        let current = prepared.namespace_or_default(name);
-        let mut namespace = Box::new(Namespace::clone(&current));
-        new.update(&old, &mut namespace);
-        let action = match prepared.has_namespace(name) {
-            true => (*namespace != *current).then_some(NamespaceAction::Update(namespace)),
-            false => Some(NamespaceAction::Create(namespace)),
-        };
-        let mut steps = Vec::from_iter(
-            action.map(|action| self.step(Request::ChangeNamespace { name: name.into(), action })),
-        );
-        let revoked = old.roles.iter().filter(|(subject, _)| !new.roles.contains_key(subject));
-        let granted = new.roles.iter().filter(|(subject, role)| old.roles.get(subject) != Some(role));
-        for (subject, role) in revoked.chain(granted) {
-            let kind = if subject.0 == "User" { AccountKind::User } else { AccountKind::Group };
-            let (grant, name, is_revoked) =
-                (Grant::new(*role, name), subject.1.clone(), !new.roles.contains_key(subject));
-            let operation = if is_revoked {
-                AccountOperation::Revoke { kind, name, grant }
-            } else {
-                AccountOperation::Grant { kind, name, grant }
-            };
-            let request =
-                Request::ChangeAccounts(AccountAction::new(operation, &self.caller.identity, self.wall));
-            // A revocation is optional, because the grant may already have been revoked by other means.
-            steps.push(BatchStep { is_optional: is_revoked, ..self.step(request) });
-        }
-        steps
     }
 
     fn manifest_steps(&self) -> Vec<BatchStep> {

@@ -18,7 +18,7 @@ use crate::known::KnownFailure;
 use crate::law::{Cause, Law, Verdicts, Violation};
 use crate::meetings::{Meetings, object_of};
 use crate::observation::{Event, Exit, Reply, Snapshot, Spec};
-use crate::verb::{Feature, Target, Verb};
+use crate::verb::{Target, Verb};
 use ledger::{Ledger, Record};
 use rswarm_control::model::{local_name, namespace_of, qualify};
 use scope::Change;
@@ -28,8 +28,6 @@ use std::time::Duration;
 /// How long a cluster may take to recover once its machines are back.
 const RECOVERY_TIME: Duration = Duration::from_secs(30);
 
-/// The word for a workload whose service something other than a write of manifests has removed or created.
-const BYPASSED_MANIFEST: &str = "bypassed-manifest";
 /// How long the rollout of a changed ConfigMap may wait for other writes.
 const DEFERRAL_TIME: Duration = Duration::from_secs(5);
 
@@ -175,11 +173,6 @@ impl Oracle {
         self.check_views(step, snapshot);
         self.check_backup_places(step, reply, snapshot);
         self.check_kept_fields(step, snapshot);
-        for workload in snapshot.workloads.keys().filter(|_| step.uses_kubectl()) {
-            if self.ledger.services.get(workload).is_some_and(|record| record.is_handmade) {
-                self.meetings.mark(workload, BYPASSED_MANIFEST);
-            }
-        }
         self.check_routes(step, snapshot);
         self.check_policies(step, snapshot);
         self.previous = snapshot.clone();
@@ -337,15 +330,6 @@ impl Oracle {
             let was_broken = old.as_ref().is_some_and(|old| !old.image.is_good());
             self.command.has_broken_image |=
                 is_in_named_stack && was_broken && !self.command.named.contains(service);
-        }
-        let is_of_manifests = |step: &Step| {
-            step.verb.facts().features.contains(&Feature::Kubernetes) || step.verb == Verb::StackRm
-        };
-        if old.is_some() != new.is_some()
-            && self.previous.workloads.contains_key(service)
-            && request.map_or(new.is_none(), |step| !is_of_manifests(step))
-        {
-            self.meetings.mark(service, BYPASSED_MANIFEST);
         }
         self.record(service).is_at_rest = false;
         match new {

@@ -21,7 +21,8 @@ impl World {
 
     /// Adds a request's effects on the Kubernetes objects of its namespace.
     pub fn prepare(&mut self, caller: &Caller, request: Request) -> Result<Request, Rejection> {
-        match Write::for_stack_change(&self.state, &request) {
+        rswarm_control::admission::authorize(&self.state, caller, &request)?;
+        match Write::for_request(&self.state, &request) {
             Some(write) => Ok(Request::Batch(self.plan_write(caller, write)?.steps)),
             None => Ok(request),
         }

@@ -26,7 +26,9 @@ pub(super) fn authorize(state: &State, caller: &Caller, request: &Request) -> Au
             Ok(action
                 .map(|action| if options.data == DataPolicy::Abandon { Action::WriteVolume } else { action }))
         }
-        Request::CreateService { spec, .. } => authorize_name(Action::WriteService, &spec.name),
+        Request::CreateService { spec, .. } | Request::AdjustService { spec, .. } => {
+            authorize_name(Action::WriteService, &spec.name)
+        }
         // Clients also restart and scale by sending the whole spec, so require only the restart permission here. The
         // per-change check requires the editor role for other edits.
         Request::UpdateService { service, .. } => authorize_service(Action::RestartService, service),

@@ -26,6 +26,18 @@ pub(super) fn push(changes: &mut Vec<Change>, mut change: Change) {
     changes.push(change);
 }
 
+/// Takes a service that a step removes out of the releases of the earlier ones.
+pub(super) fn forget_service(changes: &mut [Change], name: &str) {
+    for change in changes {
+        if let Change::AddRelease(release) = change {
+            release.set.services.retain(|declared| declared.spec.name != name);
+            release.set.autoscale.remove(name);
+            release.unnamed.remove(name);
+            release.versions.remove(name);
+        }
+    }
+}
+
 /// Finds an earlier step's write of the same object.
 pub(super) fn find_manifest<'a>(changes: &'a mut [Change], manifest: &Manifest) -> Option<&'a mut Manifest> {
     let is_same = |other: &Manifest| {

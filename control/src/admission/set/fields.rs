@@ -128,6 +128,13 @@ pub fn names() -> impl Iterator<Item = &'static str> {
     FIELDS.iter().map(|(name, _)| *name)
 }
 
+/// Copies the field with one of these [`names`].
+pub fn copy(name: &str, from: &ServiceSpec, into: &mut ServiceSpec) {
+    if let Some((_, take)) = FIELDS.iter().find(|(known, _)| *known == name) {
+        take(from, into);
+    }
+}
+
 /// Three-way merge. A field declared in neither this apply set nor the owner's previous set keeps the service's current
 /// value. A field that is no longer declared returns to its default.
 pub(super) fn three_way_merge(

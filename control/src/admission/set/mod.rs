@@ -26,7 +26,7 @@ mod versions;
 mod warnings;
 
 pub use created_paths::limit_created_paths;
-pub use fields::names as field_names;
+pub use fields::{copy as copy_field, names as field_names};
 pub use owned::{OwnedObjects, objects_by_owner};
 pub use result::{Done, ObjectOutcome, object_outcomes};
 pub use rollback::find_release;
@@ -124,6 +124,8 @@ fn plan_release(
     let (mut changes, ungated) = plan_changes(state, set, &owned, &adopted, options, now)?;
     if let Some(target) = target {
         rollback::mark_reversals(state, target, options, &mut changes);
+    } else if options.restores_template && state.stores_history() {
+        super::workloads::mark_restored_templates(state, &mut changes);
     }
     let has_served = target.is_some_and(|target| target.standing != Standing::NeverServed);
     let gating = if set.ignores_dependencies {
@@ -151,6 +153,9 @@ fn plan_release(
     }));
     if let Some(target) = target {
         changes.extend(manifests::restore(state, &set.owner, &target.entry.manifests)?);
+    } else if set.prune {
+        // Sets from manifests never prune, so the stack no longer has any.
+        changes.extend(manifests::restore(state, &set.owner, &[])?);
     }
     // If its services have already returned one by one, the rollback still has to count, or the next would not go further.
     let leaves_withdrawn = state.releases_of(&set.owner).pop().is_some_and(|last| {

@@ -128,7 +128,7 @@ impl RevisionCause {
 
 impl ServiceSpec {
     /// The secrets and configs of all containers.
-    pub(crate) fn content_files_mut(&mut self) -> impl Iterator<Item = &mut ContentFile> {
+    pub fn content_files_mut(&mut self) -> impl Iterator<Item = &mut ContentFile> {
         // A task spec without any stays shared.
         let has_files = self.task.content_files().next().is_some();
         let task = has_files.then_some(&mut self.task).map(Arc::make_mut);
@@ -152,6 +152,20 @@ impl Service {
     pub fn records(&self) -> Vec<RevisionRecord> {
         let stored = self.previous.iter().map(|revision| revision.record).chain([self.record]);
         stored.collect::<Option<_>>().unwrap_or_else(|| legacy::revision_records(self))
+    }
+
+    /// The spec that a rollback to `revision` restores. A workload keeps what its Services, Ingresses, policies and
+    /// disruption budgets declare.
+    pub(crate) fn restored_spec(&self, revision: &super::Revision) -> ServiceSpec {
+        let mut spec = revision.spec.clone();
+        if self.has_manifest() {
+            spec.endpoint =
+                super::EndpointSpec { aliases: spec.endpoint.aliases, ..self.spec.endpoint.clone() };
+            if let Some((restored, current)) = spec.scheduling.as_mut().zip(self.spec.scheduling) {
+                restored.max_disrupted = current.max_disrupted;
+            }
+        }
+        spec
     }
 
     /// The record of the current revision.

@@ -20,15 +20,20 @@ pub fn revision_target(service: &Service, selector: Selector) -> Result<Target<'
         (Selector::Default | Selector::Previous, Some(stable)) => Selector::Named(stable),
         _ => selector,
     };
+    // A workload also gets a revision when another object changes it, which its own rollback does not undo.
+    let choices = || {
+        let mut choices = candidates(service);
+        if service.has_manifest() && !matches!(selector, Selector::Named(_)) {
+            choices.retain(|choice| service.restored_spec(choice.target.entry) != service.spec);
+        }
+        choices
+    };
     // Undoing a change of labels or replicas deploys no other tasks, so it is safe even if nothing has served.
     let same_tasks = || {
-        let previous = service
-            .previous
-            .last()
-            .filter(|previous| selector == Selector::Previous && previous.spec.task == service.spec.task)?;
-        rollback_target(candidates(service), Selector::Named(previous.number))
+        let previous = choices().pop()?.target;
+        (selector == Selector::Previous && previous.entry.spec.task == service.spec.task).then_some(previous)
     };
-    rollback_target(candidates(service), selector).or_else(same_tasks).ok_or_else(|| match selector {
+    rollback_target(choices(), selector).or_else(same_tasks).ok_or_else(|| match selector {
         Selector::Named(number) => no_such_revision(service, number),
         _ if service.previous.is_empty() => {
             Rejection::FailedPrecondition(format!("service {name} does not have a previous spec"))

@@ -27,9 +27,11 @@ use super::{
     ApplyResult, Change, EventKind, Object, ObjectEvent, Proposal, StaleProposal, State, stale_error,
 };
 use crate::ids::ClusterId;
+use crate::ids::ServiceId;
 use crate::model::{Cluster, Meta, Node, Role};
 use crate::state::events;
 use crate::time::Timestamp;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl State {
@@ -70,11 +72,19 @@ pub(crate) struct Transaction {
     index: u64,
     proposed_at: Timestamp,
     applied: ApplyResult,
+    /// The services that have a new revision.
+    revised: BTreeSet<ServiceId>,
 }
 
 impl Transaction {
     pub(crate) fn new(state: State, index: u64, at: Timestamp) -> Self {
-        Self { state, index, proposed_at: at, applied: ApplyResult { index, ..ApplyResult::default() } }
+        Self {
+            state,
+            index,
+            proposed_at: at,
+            applied: ApplyResult { index, ..ApplyResult::default() },
+            revised: BTreeSet::new(),
+        }
     }
 
     pub(crate) fn apply(&mut self, change: &Change) -> Result<(), StaleProposal> {

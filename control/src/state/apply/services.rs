@@ -56,8 +56,17 @@ impl Transaction {
         self.check_service(id, spec, endpoint)?;
         // An endpoint-only change, such as moving a cluster IP between services, creates no new revision.
         let moves_address = *endpoint != old.endpoint && *spec == old.spec && rollback.is_none();
-        if moves_address && self.state.feature_level() >= crate::level::NAMED_ENDPOINTS {
-            let service = Service { endpoint: endpoint.clone(), ..Service::clone(old) };
+        // Nor does a later step of the same request, which a rollback has to undo as a whole.
+        let amends = self.state.writes_through()
+            && old.has_manifest()
+            && self.revised.contains(&id)
+            && spec.task == old.spec.task;
+        if amends || (moves_address && self.state.feature_level() >= crate::level::NAMED_ENDPOINTS) {
+            let service = Service {
+                spec: spec.without_update_options(),
+                endpoint: endpoint.clone(),
+                ..Service::clone(old)
+            };
             self.state.unindex_service(old);
             self.state.index_service(&service);
             self.put_service(service);
@@ -90,6 +99,7 @@ impl Transaction {
             spec: old.spec.clone(),
         });
         service.revision += 1;
+        self.revised.insert(id);
         if spec.task != old.spec.task {
             service.spec_version += 1;
             service.version_since = self.proposed_at;

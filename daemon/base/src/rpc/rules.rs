@@ -146,7 +146,8 @@ fn cluster_action(call: (&str, &str)) -> Option<Action> {
         ("Insight", "LookUpImage") | ("Registries", "LookUp") => WriteImage,
         ("Insight", "Doctor") => ManageNodes,
         ("Kubernetes", "GetView") => ReadObjects,
-        ("Kubernetes", "WriteObjects") => WriteStack,
+        // The handler requires the editor role, unless the write has the effect of an operator's command.
+        ("Kubernetes", "WriteObjects") => RestartService,
         ("Namespaces", "ListNamespaces") => ReadObjects,
         ("Namespaces", "GetNamespaceUsage") => ReadMetrics,
         ("Namespaces", "ChangeNamespace" | "SetClusterPolicy") => ManageNamespaces,

@@ -15,27 +15,32 @@ use rswarm_proto::secret::random_bytes;
 use rswarm_proto::v1 as pb;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, MutexGuard};
 use tonic::{Response, Status};
 
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 const LIFETIME_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
-/// Commits an account change, and returns the unfiltered state after it. Changes are serialized, because otherwise two
-/// admins could remove each other.
+/// Commits a login, and returns the unfiltered state after it.
 pub(super) async fn submit_action(
     cluster: &Cluster,
     id: Option<RequestId>,
     action: AccountAction,
 ) -> Result<Arc<State>, Status> {
-    static QUEUE: Mutex<()> = Mutex::const_new(());
-    let guard = tokio::time::timeout(QUEUE_TIMEOUT, QUEUE.lock()).await;
-    let _guard =
-        guard.map_err(|_| Status::unavailable("too many changes to accounts are waiting; try again"))?;
-    // Do a linearizable read first, because a new leader may not have applied all log entries yet.
-    cluster.unrestricted().read_linearizable().await?;
+    let _guard = lock_accounts(cluster).await?;
     cluster.admit_once(id, &Request::ChangeAccounts(action)).await?;
     Ok(cluster.unrestricted().state())
+}
+
+/// Serializes changes to accounts, because otherwise two admins could remove each other.
+async fn lock_accounts(cluster: &Cluster) -> Result<MutexGuard<'static, ()>, Status> {
+    static QUEUE: Mutex<()> = Mutex::const_new(());
+    let guard = tokio::time::timeout(QUEUE_TIMEOUT, QUEUE.lock()).await;
+    let guard =
+        guard.map_err(|_| Status::unavailable("too many changes to accounts are waiting; try again"))?;
+    // A new leader may not have applied all log entries yet.
+    cluster.unrestricted().read_linearizable().await?;
+    Ok(guard)
 }
 
 impl Control {
@@ -46,7 +51,9 @@ impl Control {
         force: bool,
     ) -> Result<Arc<State>, Status> {
         let action = AccountAction { force, ..AccountAction::new(operation, &self.caller().identity, now()) };
-        submit_action(&self.cluster()?, id, action).await
+        let _guard = lock_accounts(&self.cluster()?).await?;
+        Box::pin(self.submit(id, Request::ChangeAccounts(action))).await?;
+        self.unrestricted_state()
     }
 
     pub(super) async fn change_and_warn(

@@ -133,8 +133,10 @@ impl Control {
             Some(stop_grace) => AdmissionRequest::RemoveServiceWithin { service: id, stop_grace },
         };
         let (response, _) = self.admit(request_id, operation).await?;
-        let RequestResult::Service(id) = response else {
-            return Err(Status::internal("no service was removed"));
+        let id = match response {
+            RequestResult::Service(id) => id,
+            // A workload is removed in a batch, together with its manifest.
+            _ => find_service(&state, &name).map_err(rejected)?.id,
         };
         let declaration = state.service(id).and_then(|it| it.declaration.as_ref());
         let warnings =

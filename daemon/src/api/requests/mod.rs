@@ -118,7 +118,7 @@ impl Control {
             admission::authorize(&state, self.caller(), &request).map_err(rejected)?;
             self.check_images_and_uploads(&state, &mut request, purpose).await?;
             self.check_uploads(&state, &request).await?;
-            batch = self.plan_stack_change(&state, &request).await?;
+            batch = self.plan_manifest_changes(&state, &request).await?;
         }
         Ok(Prepared { id, request, batch, is_repeated, resolved: ResolvedImages::default() })
     }

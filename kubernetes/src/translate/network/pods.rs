@@ -5,9 +5,10 @@
 use super::{Context, Workload};
 use crate::diagnostic::Diagnostics;
 use crate::json::Json;
+use crate::names::revision_hash;
 use crate::object::{Field, Object};
 use crate::translate::labels::{self, JOB_NAME, LEGACY_JOB_NAME, OPAQUE_LABELS, POD_INDEX, POD_NAME};
-use crate::translate::{service_name, template_hash};
+use crate::translate::service_name;
 use rswarm_control::model::{SlotSelector, TaskSelector, TaskSubset, qualify};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -93,7 +94,7 @@ impl NamedPods {
 /// Groups an object's pods into the classes that selectors can tell apart; empty if it is not a workload.
 pub(super) fn classes(context: &Context<'_>, named_pods: &NamedPods, object: &Object) -> Vec<PodClass> {
     let Some(current) = object.pod_template() else { return Vec::new() };
-    let (kind, name, hash) = (object.kind(), object.name(), template_hash(&current));
+    let (kind, name, hash) = (object.kind(), object.name(), revision_hash(context.state, &current));
     let earlier = earlier_templates(context, object, &hash);
     let workload_pods = named_pods.by_workload.get(name).into_iter().flatten();
     let ordinals = BTreeSet::from_iter(

@@ -20,6 +20,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 const SERVICE_UPDATE_METHODS: [&str; 3] =
     ["/rswarm.v1.Control/UpdateService", "/rswarm.v1.Insight/Rehearse", "/rswarm.v1.Insight/ApplyPlan"];
 
+const WRITE_OBJECTS: &str = "/rswarm.v1.Kubernetes/WriteObjects";
+
 /// Writes an audit record if a call is denied, whether by the access layer or by the call's handler.
 #[derive(Clone)]
 pub(super) struct DenialRecorder {
@@ -30,7 +32,11 @@ pub(super) struct DenialRecorder {
 
 impl DenialRecorder {
     pub(super) fn new(caller: Arc<Caller>, action: Action, path: &str) -> Self {
-        let action = if SERVICE_UPDATE_METHODS.contains(&path) { "service.update" } else { action.word() };
+        let action = match path {
+            WRITE_OBJECTS => Action::WriteStack.word(),
+            _ if SERVICE_UPDATE_METHODS.contains(&path) => "service.update",
+            _ => action.word(),
+        };
         Self { caller, action, target: Arc::new(Target::new(path)) }
     }
 
@@ -60,6 +66,10 @@ impl DenialRecorder {
     fn record(&self, message: &str) {
         // Do not audit this denial: `docker system df` routinely requests the build cache, and succeeds without it.
         if self.target.path == "/rswarm.v1.Builds/ListCache" {
+            return;
+        }
+        // The Kubernetes API records this one, with the object's name.
+        if self.target.path == WRITE_OBJECTS && self.caller.identity.front_end == "kubernetes" {
             return;
         }
         let action = self.target.stream_action().map_or(self.action, |action| action.word());
@@ -109,7 +119,10 @@ pub(super) fn permission_denied_with_help(
     action: Action,
     path: &str,
 ) -> Status {
-    let mut message = rejection.to_string();
+    // Few writes of Kubernetes objects are open to operators, so name the role that the others need.
+    let action = if path == WRITE_OBJECTS { Action::WriteStack } else { action };
+    let usual = caller.require_in_scope(action).err().filter(|_| path == WRITE_OBJECTS);
+    let mut message = usual.as_ref().unwrap_or(rejection).to_string();
     let is_update = SERVICE_UPDATE_METHODS.contains(&path);
     if is_update {
         message.push_str("; changes other than scaling, restarting and rolling back need the editor role");

@@ -20,21 +20,24 @@ use tonic::{Code, Status};
 const STOP_TIMEOUT: Duration = Duration::from_secs(40);
 
 impl Control {
-    /// Extends a stack's rollback or removal to a batch that also updates the quotas, grants, isolation and workloads
-    /// of its namespace. Returns `None` unless the request concerns Kubernetes objects.
-    pub(in crate::api) fn plan_stack_change<'a>(
+    /// Extends a native request to a batch that also updates the manifests of its namespace, and what they declare.
+    /// Returns `None` unless the request concerns Kubernetes objects.
+    pub(in crate::api) fn plan_manifest_changes<'a>(
         &'a self,
         state: &'a State,
         request: &'a Request,
     ) -> BoxFuture<'a, Result<Option<(Request, NamespaceLocks)>, Status>> {
         Box::pin(async move {
-            let Some(mut write) = Write::for_stack_change(state, request) else { return Ok(None) };
+            let Some(mut write) = Write::for_request(state, request) else { return Ok(None) };
             let locks = self.lock_namespaces(&mut write).await?;
             let control = self.without_scope();
             let mut plan = control.plan_write(&write).await?;
             check_diagnostics(&wire::response(&write, &plan, None))?;
+            // The first step is the request, whose images are already resolved.
+            let mut steps: Vec<_> = plan.steps.drain(..1).collect();
             control.pin_images(&(self.local_node_id)(), &mut plan).await?;
-            Ok(Some((Request::Batch(plan.steps), locks)))
+            steps.append(&mut plan.steps);
+            Ok(Some((Request::Batch(steps), locks)))
         })
     }
 

@@ -152,7 +152,7 @@ impl Control {
     /// Resolves new and refreshed images, and returns the warnings.
     pub(super) async fn pin_images(&self, origin_node: &str, plan: &mut Plan) -> Result<Vec<String>, Status> {
         // A rolled-back workload keeps the digests of its release.
-        let state = plan.after_stack_change.clone().map_or_else(|| self.unrestricted_state(), Ok)?;
+        let state = plan.preview.clone().map_or_else(|| self.unrestricted_state(), Ok)?;
         let mut warnings = Vec::new();
         for step in &mut plan.steps {
             let control = Self { caller: Arc::new(step.caller(self.caller())), ..self.clone() };
@@ -172,7 +172,7 @@ impl Control {
                 Err(error) => return Err(error),
             }
             // `prepare` checks the other steps, whose caller and state it knows.
-            if step.as_editor_of.is_some() || plan.after_stack_change.is_some() {
+            if step.authority != admission::Authority::Caller || plan.preview.is_some() {
                 control.check_images_and_uploads(&state, &mut step.request, Purpose::Commit(None)).await?;
             }
         }
