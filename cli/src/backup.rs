@@ -54,7 +54,7 @@ enum PolicyCommand {
     Suspend,
     /// Make scheduled backups of the cluster again
     Resume {
-        /// Also resume the backups of all volumes, as is needed after a restore
+        /// Also resume the backups of all volumes, and lift the holds of a restored cluster
         #[arg(long)]
         all: bool,
     },
@@ -122,7 +122,10 @@ impl PolicyCommand {
                 let policies = cx.client().await?.backup_policies().await?.policies.into_iter();
                 let suspended =
                     Vec::from_iter(policies.filter(|it| !it.suspended.is_empty()).map(|it| it.volume));
-                if suspended.is_empty() {
+                let lifted = policy::lift_holds(cx).await?;
+                if !lifted.is_empty() {
+                    writeln!(cx.err, "The cluster no longer holds {}.", lifted.join(", "))?;
+                } else if suspended.is_empty() {
                     writeln!(cx.err, "No backup policy is suspended.")?;
                 }
                 change_each(cx, &suspended, Action::Resume).await

@@ -46,6 +46,12 @@ pub struct Restore {
     /// Availability of the node
     #[arg(long, value_enum, default_value_t)]
     availability: AvailabilityArg,
+    /// For a practice run, also hold cron jobs, unfinished one-shot services, certificate orders and alerts
+    #[arg(long, conflicts_with = "resume")]
+    isolated: bool,
+    /// Let syncs and deferred deletions continue at once; backups stay suspended
+    #[arg(long)]
+    resume: bool,
     #[command(flatten)]
     daemon: DaemonOptions,
 }
@@ -108,7 +114,7 @@ impl Restore {
                 return Err(failure_from_status(&status)).with_context(error_context);
             }
         };
-        cx.print(&render(&response, units::now_ms()))
+        self.report(cx, &response)
     }
 
     async fn restore_snapshot(&self, cx: &mut Context, credentials: &Path) -> Result<()> {
@@ -140,7 +146,19 @@ impl Restore {
             started.stop_unused_daemon(&mut client).await;
         }
         let response = restored.with_context(|| format!("cannot restore from {}", self.file.display()))?;
-        cx.print(&render(&response, units::now_ms()))
+        self.report(cx, &response)
+    }
+
+    fn report(&self, cx: &mut Context, response: &pb::RestoreResponse) -> Result<()> {
+        cx.print(&render(response, units::now_ms()))?;
+        if self.isolated && response.holds.is_empty() {
+            let failure =
+                Failure::general("the cluster is not isolated, because the daemon is too old for --isolated");
+            return Err(failure
+                .with_help("run `rswarm leave --force`, restart the daemon, and restore again")
+                .into());
+        }
+        Ok(())
     }
 
     fn settings(&self) -> pb::RestoreHead {
@@ -149,6 +167,8 @@ impl Restore {
             listen_addr: self.listen_addr.clone(),
             availability: pb::Availability::from(self.availability).into(),
             key: bytes::Bytes::new(),
+            resume: self.resume,
+            isolated: self.isolated,
         }
     }
 
@@ -246,10 +266,24 @@ fn render(response: &pb::RestoreResponse, now_ms: u64) -> String {
     if response.has_volume_backups {
         step("Then restore their volumes", "rswarm volume restore --all");
     }
-    if response.has_backup_policies {
+    if !response.holds.is_empty() {
+        step(
+            &format!(
+                "The cluster holds {}. Unless this is a test restore, resume it",
+                response.holds.join(", ")
+            ),
+            "rswarm backup resume --all",
+        );
+    } else if response.has_backup_policies {
         step(
             "Backups are suspended. Unless this is a test restore, resume them",
             "rswarm backup resume --all",
+        );
+    }
+    if !response.held_syncs.is_empty() {
+        step(
+            "Syncs then deploy newer commits. If services wait for volumes that those add, repeat",
+            "rswarm volume restore --all\n    rswarm backup resume --all",
         );
     }
     text + &crate::autolock::unlock_instructions(&response.unlock_key)

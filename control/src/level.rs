@@ -120,6 +120,8 @@ pub const FINAL_COMPLETIONS: u32 = 8;
 pub const MOVED_SERVICES: u32 = 8;
 /// The feature level from which the [history](crate::history) is stored, and one-shot services are protected.
 pub const HISTORY: u32 = 8;
+/// The feature level from which a restored cluster has [holds](crate::model::RestoreHolds).
+pub const RESTORE_HOLDS: u32 = 8;
 /// The feature level from which native changes are written through to Kubernetes objects, and those add to native
 /// settings.
 pub const WRITE_THROUGH: u32 = 8;

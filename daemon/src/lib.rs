@@ -6,6 +6,7 @@ pub mod api;
 pub mod api_listener;
 mod cluster_backup;
 pub mod daemon;
+mod leader_runner;
 pub mod member;
 mod membership;
 mod oidc;

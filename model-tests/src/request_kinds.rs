@@ -67,6 +67,7 @@ kinds! {
         Request::UpdateNode(..),
         Request::RemoveNode { .. },
         Request::RotateToken { .. },
+        Request::ResumeCluster { .. },
         Request::UpdateSettings { .. },
         Request::ChangeVolume { action: VolumeAction::Move { .. }, .. },
         Request::ChangeVolume { action: VolumeAction::CancelMove, .. },

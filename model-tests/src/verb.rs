@@ -194,6 +194,7 @@ verbs! {
     Clock "clock": Cluster, Nobody, Other, 4, [Clock];
     ClusterBackup "cluster-backup": Cluster, Nobody, Other, 3, [Restore];
     Restore "restore": Cluster, Nobody, Other, 3, [Restore];
+    ClusterResume "cluster-resume": Cluster, Root, Other, 2, [Restore];
     Load "load": Cluster, Nobody, Other, 4, [Autoscale];
     Wait "wait": Cluster, Nobody, Other, 10, [];
 }

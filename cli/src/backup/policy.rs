@@ -74,6 +74,15 @@ pub async fn set(
     Ok(())
 }
 
+/// Resumes a restored cluster, and returns what it has held.
+pub async fn lift_holds(cx: &mut Context) -> Result<Vec<String>> {
+    match cx.client().await?.backups.resume_cluster(pb::ResumeClusterRequest {}).await {
+        // An older cluster holds nothing.
+        Err(status) if status.code() == tonic::Code::Unimplemented => Ok(Vec::new()),
+        response => Ok(response.into_message()?.lifted),
+    }
+}
+
 /// Applies an action to each policy, and prints its name.
 pub async fn change_each(cx: &mut Context, volumes: &[String], action: fn(Plain) -> Action) -> Result<()> {
     let mut client = cx.client().await?;

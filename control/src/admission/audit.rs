@@ -118,6 +118,7 @@ impl AuditRecordBuilder<'_> {
             Request::RotateToken { role, .. } => {
                 self.cluster_record("join-token.rotate", &lowercase(role), "")
             }
+            Request::ResumeCluster { .. } => self.cluster_record("cluster.resume", "", ""),
             Request::RotateRoot(_) => self.cluster_record("ca.rotate", "", ""),
             Request::EndRotation => self.cluster_record("ca.finish-rotation", "", ""),
             Request::RenewCertificates { hosts } => {

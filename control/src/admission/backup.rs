@@ -85,7 +85,7 @@ pub(super) fn apply_action(
                 policy.command("cancel")
             )));
         }
-        Run if policy.suspended == runs::SUSPENDED_BY_RESTORE => {
+        Run if policy.suspended == BackupPolicy::SUSPENDED_BY_RESTORE => {
             return Err(Rejection::FailedPrecondition(
                 "backups are suspended because the cluster was restored\nhelp: unless this is a rehearsal, run \
                  `rswarm backup resume --all`"
@@ -138,7 +138,12 @@ pub(super) fn set(
     declaration: Option<&Declaration>,
 ) -> AdmissionResult {
     support::require_feature_level(state, level::VOLUME_OBJECTS, "backup policies")?;
-    store(state, policy_with_spec(state, volume, spec, declaration, WallTime(state.cluster_time().0))?)
+    let mut policy = policy_with_spec(state, volume, spec, declaration, WallTime(state.cluster_time().0))?;
+    // The original cluster may have deployed the same stack after its backup.
+    if state.holds(crate::model::Activity::Backups) && state.backup_policy(volume).is_none() {
+        policy.suspended = BackupPolicy::SUSPENDED_BY_RESTORE.into();
+    }
+    store(state, policy)
 }
 
 pub(super) fn remove(state: &State, volume: &str) -> AdmissionResult {

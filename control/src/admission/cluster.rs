@@ -83,6 +83,7 @@ pub fn init(state: &State, init: &ClusterInit, now: Timestamp) -> AdmissionResul
         unlock_key: None,
         unlock_key_id: String::new(),
         manager_locks: Default::default(),
+        holds: None,
     };
     let join = JoinRequest {
         secret: init.tokens.manager.clone(),

@@ -38,6 +38,7 @@ mod pod_options;
 mod profile;
 mod references;
 mod restore;
+mod restore_holds;
 mod rollback;
 mod service;
 mod set;
@@ -78,7 +79,9 @@ pub use offline::EmptyCluster;
 pub use options::RequestOptions;
 pub(crate) use pending::activate_pending_spec;
 pub use profile::{LOG_BYTES_MIN, LOG_FILES_MAX, log_options, parse_log_size};
-pub use restore::{BootstrapNode, RESTORE_INDEX_OFFSET, RestoredCluster, restore, restore_number_offset};
+pub use restore::{
+    BootstrapNode, RESTORE_INDEX_OFFSET, RestoreMode, RestoredCluster, restore, restore_number_offset,
+};
 pub(crate) use rollback::roll_back_failed_update;
 pub use rollback::service_rollback_warnings;
 pub use set::synced::qualified_set;
@@ -140,6 +143,8 @@ pub enum Request {
     ChangeVolume { name: String, action: VolumeAction },
     /// Manage the backups of a volume, or of the cluster if the name is empty.
     ChangeBackup { volume: String, action: BackupAction, now: WallTime },
+    /// Lift the holds of a restored cluster.
+    ResumeCluster { now: WallTime },
     /// Manage a namespace.
     ChangeNamespace { name: String, action: crate::namespaces::NamespaceAction },
     /// Manage the receivers and silences of alerts.
@@ -280,7 +285,15 @@ fn dispatch_request(
         Request::ChangeBackup { volume, action, now } => backup::apply_action(state, volume, action, *now),
         Request::ChangeNamespace { name, action } => namespace::apply_action(state, name, action, now),
         Request::ChangeAlerts(action) => alerts::apply_action(state, action, now),
-        Request::ChangeSync { name, action } => sync::apply_action(state, name, action, options, now),
+        Request::ChangeSync { name, action } => {
+            let (mut changes, response) = sync::apply_action(state, name, action, options, now)?;
+            if matches!(action, SyncAction::Pause(_) | SyncAction::Resume | SyncAction::Remove { .. }) {
+                changes
+                    .extend(restore_holds::release_sync(state, crate::model::QualifiedName::normalize(name)));
+            }
+            Ok((changes, response))
+        }
+        Request::ResumeCluster { now } => restore_holds::resume_cluster(state, *now),
         Request::ChangeCronJob { name, action, now } => cron::apply_action(state, name, action, *now),
         Request::CreateService { spec, networks } => {
             let admitted = service::create(state, spec, networks, now)?;

@@ -1,12 +1,17 @@
 //! Restores a cluster from a backup, on a machine that was not part of it.
 
+use super::cron_recovery::after_restore as end_cron_runs;
 use super::node::{self, JoinRequest};
 use super::{Rejection, no_cluster_error};
+use crate::backups::runs::suspend_after_restore as suspend_backups;
 use crate::ids::{NodeId, RaftId};
+use crate::level;
 use crate::membership;
+use crate::model::Activity::{self, Alerts, Backups, Certificates, CronJobs, Deletions, OneShots, Syncs};
 use crate::model::{Availability, Description, NodeStatus, Role};
 use crate::state::{Change, Proposal, State};
-use crate::time::Timestamp;
+use crate::time::{Timestamp, WallTime};
+use Policy::{Hold, Keep, Reset};
 
 /// The offset added to the log index and to the next object number. Objects created after the backup can still exist
 /// on nodes, so their IDs and versions must not be reused.
@@ -20,6 +25,47 @@ const RAFT_ID_OFFSET: u64 = 1000;
 pub fn restore_number_offset(backup: &State, now: Timestamp) -> u64 {
     const NUMBERS_PER_MS: u64 = 64;
     RESTORE_INDEX_OFFSET + now.0.saturating_sub(backup.cluster_time().0).min(u64::MAX >> 20) * NUMBERS_PER_MS
+}
+
+/// What a restore does with the objects of a table.
+enum Policy {
+    /// Their work continues.
+    Keep,
+    /// What they say about work in progress is no longer true.
+    Reset(fn(&State, WallTime) -> Vec<Change>),
+    /// Their work can wait until the cluster is resumed.
+    Hold(Activity),
+}
+
+macro_rules! policies {
+    ($(
+        $(#[$doc:meta])*
+        $table:ident: $key:ty => $kind:ident $([record $record:ident])? $([key $field:ident])? $([put $put:ident])?
+        [restore $($policy:expr),+],
+    )+) => {
+        const POLICIES: &[Policy] = &[$($($policy,)+)+];
+    };
+}
+crate::each_table!(policies);
+
+/// How much a restored cluster does before it is resumed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RestoreMode {
+    /// Everything, except for the backups of the restored policies.
+    Resume,
+    /// It deploys, deletes and backs up nothing by itself. A forgotten hold on anything else would be an outage.
+    Recover,
+    /// For a practice run, it does not act on the outside world either.
+    Isolate,
+}
+
+impl RestoreMode {
+    fn holds(self, activity: Activity) -> bool {
+        match activity {
+            Syncs | Backups | Deletions => self != Self::Resume,
+            CronJobs | OneShots | Certificates | Alerts => self == Self::Isolate,
+        }
+    }
 }
 
 /// The machine on which the cluster is restored.
@@ -55,6 +101,7 @@ pub fn restore(
     backup: &State,
     bootstrap_node: &BootstrapNode,
     epoch: u64,
+    mode: RestoreMode,
     now: Timestamp,
 ) -> Result<RestoredCluster, Rejection> {
     let cluster = backup.cluster().ok_or_else(no_cluster_error)?;
@@ -80,27 +127,44 @@ pub fn restore(
     let new_epoch = membership::begin_epoch(&state, epoch, node, &bootstrap_node.addr).ok_or_else(|| {
         Rejection::FailedPrecondition("a restored cluster must have a later epoch than its backup".into())
     })?;
-    let changes = std::iter::once(new_epoch).chain(mark_former_nodes_suspect(&state));
-    let changes = changes.chain(crate::backups::runs::suspend_after_restore(&state)).collect();
-    apply(&mut state, &Proposal { changes, proposed_at: at })?;
-    let changes = super::cron_recovery::after_restore(&state, crate::time::WallTime(now.0));
-    if !changes.is_empty() {
+    apply(&mut state, &Proposal { changes: vec![new_epoch], proposed_at: at })?;
+    // The former managers no longer vote, so they do not limit the level.
+    let level = level::reported_by_node(&bootstrap_node.description).min(level::LATEST);
+    if let Some(cluster) =
+        state.cluster().filter(|cluster| level >= level::RESTORE_HOLDS && cluster.level < level)
+    {
+        let changes = vec![Change::SetLevel { version: cluster.meta.version, level }];
         apply(&mut state, &Proposal { changes, proposed_at: at })?;
     }
+
+    let mut changes = Vec::new();
+    let mut held = Vec::new();
+    for policy in POLICIES {
+        match *policy {
+            Keep => {}
+            Reset(reset) => changes.extend(reset(&state, WallTime(now.0))),
+            Hold(activity) => held.extend(mode.holds(activity).then_some(activity)),
+        }
+    }
+    changes.extend(super::restore_holds::impose(&state, &held, at));
+    apply(&mut state, &Proposal { changes, proposed_at: at })?;
+
     let raft_id = state.node(node).and_then(|node| node.raft).ok_or_else(no_cluster_error)?;
     Ok(RestoredCluster { state, node, member_id: raft_id })
 }
 
 /// Marks the former nodes as suspect, because none of them knows the new manager. New connections then prefer nodes
 /// that have rejoined, even before the remaining nodes are declared lost.
-fn mark_former_nodes_suspect(state: &State) -> impl Iterator<Item = Change> {
+fn mark_former_nodes_suspect(state: &State, _: WallTime) -> Vec<Change> {
     let ready = state.nodes().filter(|node| node.status == NodeStatus::Ready);
-    ready.map(|node| Change::SetNodeStatus {
-        node: node.id,
-        was: node.status,
-        status: NodeStatus::Suspect,
-        message: "not heard from since the cluster was restored".into(),
-    })
+    ready
+        .map(|node| Change::SetNodeStatus {
+            node: node.id,
+            was: node.status,
+            status: NodeStatus::Suspect,
+            message: "not heard from since the cluster was restored".into(),
+        })
+        .collect()
 }
 
 fn apply(state: &mut State, proposal: &Proposal) -> Result<(), Rejection> {
@@ -134,7 +198,8 @@ mod tests {
         testbed.tick();
         let before = testbed.state.clone();
         let RestoredCluster { state, node, member_id: raft_id } =
-            restore(&before, &bootstrap_node(), 1 << 32, testbed.now).expect("a cluster");
+            restore(&before, &bootstrap_node(), 1 << 32, RestoreMode::Recover, testbed.now)
+                .expect("a cluster");
 
         assert_eq!(state.service(service), before.service(service));
         assert_eq!(state.tasks().collect::<Vec<_>>(), before.tasks().collect::<Vec<_>>());
@@ -158,7 +223,8 @@ mod tests {
         testbed.service(web);
         testbed.settle();
         let RestoredCluster { mut state, node, .. } =
-            restore(&testbed.state, &bootstrap_node(), 1 << 32, testbed.now).expect("a cluster");
+            restore(&testbed.state, &bootstrap_node(), 1 << 32, RestoreMode::Recover, testbed.now)
+                .expect("a cluster");
         let backends = |state: &State| {
             let table = endpoints::table_for_node(state, node);
             table.ports[0].backends.iter().map(|backend| backend.node).collect::<Vec<_>>()
@@ -177,7 +243,8 @@ mod tests {
         let mut testbed = Testbed::new();
         let backup = testbed.state.clone();
         let later: Vec<NodeId> = (0..5).map(|n| testbed.node(&format!("w{n}"), 64)).collect();
-        let restored = restore(&backup, &bootstrap_node(), 1 << 32, Timestamp(0)).expect("a cluster");
+        let restored = restore(&backup, &bootstrap_node(), 1 << 32, RestoreMode::Recover, Timestamp(0))
+            .expect("a cluster");
         assert!(!later.contains(&restored.node));
         assert!(
             restored.state.applied_index() > testbed.state.applied_index()
@@ -188,11 +255,13 @@ mod tests {
 
     #[test]
     fn a_restored_cluster_needs_a_backup_and_a_later_epoch() {
-        let nothing = restore(&State::default(), &bootstrap_node(), 1 << 32, Timestamp(0));
+        let nothing =
+            restore(&State::default(), &bootstrap_node(), 1 << 32, RestoreMode::Recover, Timestamp(0));
         assert!(matches!(nothing, Err(Rejection::FailedPrecondition(_))), "{nothing:?}");
-        let same = restore(&Testbed::new().state, &bootstrap_node(), 1, Timestamp(0));
+        let same = restore(&Testbed::new().state, &bootstrap_node(), 1, RestoreMode::Recover, Timestamp(0));
         assert!(matches!(same, Err(Rejection::FailedPrecondition(_))), "{same:?}");
         let invalid_node = BootstrapNode { addr: "nowhere".into(), ..bootstrap_node() };
-        restore(&Testbed::new().state, &invalid_node, 1 << 32, Timestamp(0)).expect_err("no address");
+        restore(&Testbed::new().state, &invalid_node, 1 << 32, RestoreMode::Recover, Timestamp(0))
+            .expect_err("no address");
     }
 }

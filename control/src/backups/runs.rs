@@ -12,8 +12,6 @@ use crate::volume_use::VolumeIndex;
 use std::cell::OnceCell;
 use std::time::Duration;
 
-/// The suspension reason stored in backup policies after a cluster restore. This suspension also forbids manual runs.
-pub(crate) const SUSPENDED_BY_RESTORE: &str = "the cluster was restored from a backup";
 /// The number of concurrent backup runs on a node at which further scheduled runs wait.
 const RUNS_PER_NODE_MAX: usize = 2;
 /// The longest that a scheduled backup waits for running cron jobs. A backup with consistency `stop` waits
@@ -156,14 +154,18 @@ pub(crate) fn finish(policy: &mut BackupPolicy, result: BackupResult, now: WallT
 }
 
 /// Forgets the runs of a restored cluster and suspends its policies, because the original may still be running.
-pub(crate) fn suspend_after_restore(state: &State) -> impl Iterator<Item = Change> {
-    state.backup_policies().map(|policy| {
-        let suspended = SUSPENDED_BY_RESTORE.to_owned();
-        // Reset the last result to the last stored backup: a recorded failure may have been followed by backups that
-        // the restored state does not know about.
-        let last = policy.last_stored.clone();
-        BackupPolicy { suspended, last, next: None, run: None, ..BackupPolicy::clone(policy) }.into_change()
-    })
+pub(crate) fn suspend_after_restore(state: &State, _: WallTime) -> Vec<Change> {
+    state
+        .backup_policies()
+        .map(|policy| {
+            let suspended = BackupPolicy::SUSPENDED_BY_RESTORE.to_owned();
+            // Reset the last result to the last stored backup: a recorded failure may have been followed by backups that
+            // the restored state does not know about.
+            let last = policy.last_stored.clone();
+            BackupPolicy { suspended, last, next: None, run: None, ..BackupPolicy::clone(policy) }
+                .into_change()
+        })
+        .collect()
 }
 
 /// Converts an error message, which may quote a hook or a server, to a single line of bounded length that is safe to

@@ -71,6 +71,8 @@ pub fn due_work(state: &State, covered: &BTreeSet<String>, now: Timestamp, lag: 
         let record: Option<&HostCertificate> = state.certificate(host).map(AsRef::as_ref);
         let next_order_at = if issuer_for_host(state, host) == Some(Issuer::Internal) {
             Timestamp::default()
+        } else if state.holds(crate::model::Activity::Certificates) {
+            continue;
         } else {
             next_order_at
         };

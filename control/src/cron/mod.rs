@@ -43,6 +43,7 @@ pub(crate) fn reconcile(builder: &mut PlanBuilder, starts_left: &mut usize) {
     let Some(now) = builder.wall_now else { return };
     jobs.sort_by_cached_key(|job| job.next.map(|next| next.after(job.offset())));
     times::forget_removed(builder);
+    let is_held = builder.state().holds(crate::model::Activity::CronJobs);
     for before in jobs {
         let mut step = |step: &mut dyn FnMut(&mut PlanBuilder, &CronJob)| {
             if let Some(job) = builder.state().cron_job(&before.name).cloned() {
@@ -53,7 +54,7 @@ pub(crate) fn reconcile(builder: &mut PlanBuilder, starts_left: &mut usize) {
         // Start already queued runs first, so that they do not block a run that is due now.
         step(&mut |builder, job| runs::start_queued(builder, job, now, starts_left));
         step(&mut |builder, job| times::correct_next_run_time(builder, job, now));
-        if *starts_left > 0 {
+        if *starts_left > 0 && !is_held {
             step(&mut |builder, job| times::queue_due_run(builder, job, now));
             step(&mut |builder, job| runs::start_queued(builder, job, now, starts_left));
         }

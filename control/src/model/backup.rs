@@ -39,6 +39,9 @@ declare! {
 }
 
 impl BackupPolicy {
+    /// The reason for the suspension after a cluster restore, which also forbids manual runs.
+    pub(crate) const SUSPENDED_BY_RESTORE: &str = "the cluster was restored from a backup";
+
     /// The last known status of the backup repository in `destination`.
     pub fn repository(&self, destination: &str) -> Option<&BackupRepository> {
         self.repositories.iter().find(|it| it.destination == destination)

@@ -46,6 +46,8 @@ declare! {
         pub unlock_key_id: String [level 7],
         /// The fingerprint of the key that protects each manager's disk, by node ID.
         pub manager_locks: super::Labels [level 7],
+        /// What waits until the restored cluster is resumed.
+        pub holds: Option<super::RestoreHolds> [level 8],
     }
 }
 

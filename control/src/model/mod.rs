@@ -21,6 +21,7 @@ mod endpoint;
 mod generic;
 mod health;
 pub(crate) mod history;
+mod holds;
 mod http;
 mod identity;
 mod image_volumes;
@@ -91,6 +92,7 @@ pub use generic::{
 };
 pub use health::{GrpcProbe, Health, HealthCheck, HealthSpec, HealthTest, HttpProbe, Probe, Readiness};
 pub use history::{Reversal, RevisionCause, RevisionOutcome, RevisionRecord};
+pub use holds::{Activity, RestoreHolds};
 pub use http::{
     EXPOSE_LABEL, HttpReference, HttpRoute, HttpSettings, InternalCa, ParseHttpRouteError, auth_host,
 };
@@ -152,7 +154,7 @@ macro_rules! each_declared {
             Transition Ulimit UpdateConfig UpdateOrder UpdateState UpdateStatus Userns VolumeSpec
             OnConflict Upload PendingSpec ReleaseOutcome Rollout HttpSettings InternalCa Spelling
             ComposeProject CopyLocation MoveStage StaleCopy Volume VolumeCopy VolumeKind VolumeMove VolumeOrigin
-            Reversal RevisionCause RevisionOutcome RevisionRecord
+            Reversal RevisionCause RevisionOutcome RevisionRecord RestoreHolds
             DiskCounter VolumeReport VolumeScope VolumeState PendingReason TaskReason
             Canary CanaryConfig CanaryPhase RolloutStrategy SkewLimit SlotOrdering StableRevision UpdateOptions
             Schedule CronJob CronRun CronRunState CronSpec Overlap

@@ -19,6 +19,8 @@ declare! {
         pub secrets: SyncSecrets,
         /// Whether deployments, rollbacks and drift correction are suspended.
         pub paused: bool,
+        /// Whether the sync has yet to deploy what was committed since the backup that the cluster was restored from.
+        pub is_catching_up: bool [level 8],
         /// When a paused sync resumes automatically.
         pub resume_at: Option<Timestamp> [wire resume_at_ms],
         /// The commit that was read last; empty if the repository must be read again.

@@ -1,7 +1,6 @@
 //! One-shot services, such as migrations: a run that has started finishes, and a completed one is not repeated.
-//!
-//! A one-shot is a job, or a service that another awaits with `completed`. A restart policy cannot identify one, because
-//! `up` gives servers `on-failure` too.
+
+pub(crate) use crate::state::one_shots::{awaited_in, is_awaited, is_one_shot};
 
 use super::{completed_slot_count, is_current};
 use crate::model::{
@@ -13,38 +12,6 @@ use std::sync::Arc;
 
 /// What users are told about a service that [skips its run](Service::skips_run).
 pub(crate) const NOT_RUN_AGAIN: &str = "not run again, because this version has completed before";
-
-/// Whether the rules for one-shot services apply. Standalone containers follow Docker's instead.
-pub(crate) fn is_one_shot(state: &State, service: &Service) -> bool {
-    let is_standalone = service.spec.task.containers.iter().any(|container| container.options.standalone);
-    state.stores_history() && !is_standalone && (service.spec.mode.is_job() || is_awaited(state, service))
-}
-
-/// Whether a service has to complete although it is not a job. It stays so if its stack leaves it behind as an orphan.
-pub(crate) fn is_awaited(state: &State, service: &Service) -> bool {
-    if !service.may_complete() {
-        return false;
-    }
-    // No other service outlasts its pruning.
-    if Declaration::is_abandoned(service.declaration.as_ref()) {
-        return true;
-    }
-    let name = &service.spec.name;
-    let releases = service.declaration.iter().flat_map(|declaration| state.releases_of(&declaration.owner));
-    let mut deployed = releases.filter(|release| !release.unnamed.contains(name)).map(|release| &release.set);
-    let last_set = deployed.rfind(|set| set.services.iter().any(|declared| declared.spec.name == *name));
-
-    let of_services = state.services().flat_map(|other| awaited_by(other.desired_spec()));
-    last_set.into_iter().flat_map(awaited_in).chain(of_services).any(|awaited| awaited == name)
-}
-
-/// The services of a set whose completion others wait for.
-pub(crate) fn awaited_in(set: &DeclaredSet) -> impl Iterator<Item = &str> {
-    set.services
-        .iter()
-        .flat_map(|declared| awaited_by(&declared.spec))
-        .chain(set.awaited.iter().map(String::as_str))
-}
 
 /// Whether a change to a service's tasks has to wait for their run to end.
 pub(crate) fn is_running(state: &State, service: &Service) -> bool {
@@ -73,11 +40,6 @@ pub(crate) fn runs_since(state: &State, service: &Service, since: Timestamp) -> 
     let failed_at =
         |task: &Arc<Task>| has_failed(task).then_some(task.status.at).or(task.status.last_restart_at);
     has_unfinished_run(state, service) && attempts(state, service).filter_map(failed_at).all(|at| at <= since)
-}
-
-fn awaited_by(spec: &ServiceSpec) -> impl Iterator<Item = &str> {
-    let awaited = spec.depends_on.iter().filter(|(_, condition)| **condition == Condition::Completed);
-    awaited.map(|(name, _)| name.as_str())
 }
 
 fn has_unfinished_run(state: &State, service: &Service) -> bool {

@@ -13,7 +13,26 @@ use std::time::Duration;
 const DAMAGE_REPORT_PERIOD: Duration = Duration::from_secs(7 * 24 * 3600);
 
 pub(super) fn backup_problems(state: &State, now: Timestamp) -> Vec<Problem> {
-    state.backup_policies().flat_map(|policy| policy_problems(policy, WallTime(now.0))).collect()
+    state
+        .backup_policies()
+        .flat_map(|policy| policy_problems(policy, WallTime(now.0)))
+        .chain(hold_problem(state))
+        .collect()
+}
+
+fn hold_problem(state: &State) -> Option<Problem> {
+    let holds = state.restore_holds()?;
+    Some(Problem {
+        severity: Severity::Warning,
+        kind: Kind::Backup,
+        subject: Subject::Cluster,
+        since: Some(holds.since),
+        message: format!(
+            "until it is resumed, the restored cluster holds: {}",
+            Vec::from_iter(holds.activities.clone()).join(", ")
+        ),
+        command: "rswarm backup resume --all".into(),
+    })
 }
 
 fn policy_problems(policy: &BackupPolicy, now: WallTime) -> Vec<Problem> {

@@ -19,7 +19,9 @@ pub(crate) fn sync_problems(state: &State, sync: &GitSync, now: Timestamp) -> Ve
         });
     };
     if sync.paused {
-        add(Severity::Warning, None, "paused, so commits are not deployed");
+        let is_held = state.restore_holds().is_some_and(|holds| holds.syncs.contains(name));
+        let cause = if is_held { " by the restore" } else { "" };
+        add(Severity::Warning, None, &format!("paused{cause}, so commits are not deployed"));
         return problems;
     }
     if !sync.error.is_empty() {

@@ -36,6 +36,9 @@ pub(crate) fn for_task(state: &State, task: &Task) -> Option<BoundNodes> {
     let volume_uses = volume_use::task_volume_uses(state, task);
     let volumes: Vec<(&VolumeUse, &Arc<Volume>)> =
         volume_uses.iter().filter_map(|used| Some((used, state.volume(&used.name)?))).collect();
+    if let Some(reason) = super::holds::reason_to_wait(state, task, &volume_uses) {
+        return Some(BoundNodes::restricted_to([], reason, String::new()));
+    }
     let is_stopped = |volume: &Volume| {
         volume.is_finalizing()
             && task.slot.node().is_none_or(|it| volume.home_and_target().any(|end| end == it))

@@ -134,6 +134,8 @@ declare! {
         /// Sets the cluster time back to the proposal's time, because it came from a clock that was ahead. Later
         /// timestamps in the state are clamped to that time, and deadlines keep their remaining time. Never stale.
         SetClockBack [level 6],
+        /// Sets or lifts the holds of a restored cluster.
+        SetHolds { version: u64, holds: Option<crate::model::RestoreHolds> } [level 8],
         /// Records an idempotency key, so that a retry of the request gets the same response. Stale if the request was
         /// already applied.
         Once { request: RequestId, answer: RequestResult } [level 2],

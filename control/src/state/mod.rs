@@ -13,10 +13,12 @@ mod contents;
 mod cron;
 pub mod events;
 mod gateways;
+mod holds;
 mod indexes;
 mod level;
 mod manifests;
 mod namespaces;
+pub(crate) mod one_shots;
 pub(crate) mod release_history;
 mod releases;
 mod requests;
@@ -47,7 +49,8 @@ use std::sync::Arc;
 macro_rules! define {
     ($(
         $(#[$doc:meta])+
-        $table:ident: $key:ty => $kind:ident $([record $record:ident])? $([key $field:ident])? $([put $put:ident])?,
+        $table:ident: $key:ty => $kind:ident $([record $record:ident])? $([key $field:ident])? $([put $put:ident])?
+        [restore $($policy:expr),+],
     )+) => {
         /// The state that all managers share.
         ///

@@ -13,7 +13,8 @@ use std::sync::Arc;
 macro_rules! define {
     ($(
         $(#[$doc:meta])+
-        $table:ident: $key:ty => $kind:ident $([record $record:ident])? $([key $field:ident])? $([put $put:ident])?,
+        $table:ident: $key:ty => $kind:ident $([record $record:ident])? $([key $field:ident])? $([put $put:ident])?
+        [restore $($policy:expr),+],
     )+) => {
         /// Everything needed to rebuild a [`State`]. Tasks with the same service and `spec_version` share one spec,
         /// which need only be written once.

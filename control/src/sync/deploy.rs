@@ -94,6 +94,8 @@ pub fn deploy(state: &State, name: &str, commit: &Commit, now: Timestamp) -> Vec
             record_blocker(stack, &commit.id, blocker, now);
         }
     }
+    sync.is_catching_up &=
+        sync.stacks.values().any(|stack| stack.state == SyncState::Waiting && !stack.paused);
     proposal(state, sync, Vec::new())
 }
 

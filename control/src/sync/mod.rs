@@ -86,8 +86,11 @@ impl StackSource {
 
 /// Whether a sync has work to do for the commit that a poll returned.
 pub fn needs_commit(sync: &GitSync, commit: &str) -> bool {
-    let has_work =
-        || sync.confirmation.is_empty() && sync.stacks.keys().any(|it| stack_needs_deploy(sync, it, commit));
+    let has_work = || {
+        sync.confirmation.is_empty()
+            && (sync.is_catching_up
+                || sync.stacks.keys().any(|stack| stack_needs_deploy(sync, stack, commit)))
+    };
     !sync.paused && (sync.commit != commit || has_work())
 }
 
@@ -124,6 +127,16 @@ fn admit(state: &State, sync: &GitSync, request: &Request, now: Timestamp) -> Re
     let caller = caller(sync);
     let (mut changes, _) = admit_as(state, &caller, None, request, now)?;
     changes.retain(|change| !matches!(change, Change::SetSync { .. }));
+    if sync.is_catching_up {
+        // The original cluster may have deployed this commit too, and backed up its new volumes.
+        for change in &mut changes {
+            if let Change::SetBackupPolicy { volume, policy: Some(policy), .. } = change
+                && state.backup_policy(volume).is_none()
+            {
+                policy.suspended = crate::model::BackupPolicy::SUSPENDED_BY_RESTORE.into();
+            }
+        }
+    }
     changes.extend(record_write(state, &caller, request, &changes));
     Ok(changes)
 }

@@ -382,6 +382,9 @@ impl VolumeContext<'_> {
             self.copies.iter().any(|it| it.0 == node && it.1.generation == generation && !is_removed(it))
         };
         volume.stale.retain(|copy| is_there(copy.node, copy.generation));
+        if self.state.holds(crate::model::Activity::Deletions) {
+            return None;
+        }
         let is_healthy = || {
             let is_serving = |unit: &VolumeSlot| {
                 unit.service.spec.mode.is_job()

@@ -10,7 +10,7 @@ use rswarm_base::address;
 use rswarm_base::clock;
 use rswarm_base::identity::{Identity, ManagerAddr, ca};
 use rswarm_base::rpc::{Sink, Stream, listen, stream_from_channel};
-use rswarm_control::admission::{BootstrapNode, RestoredCluster, restore};
+use rswarm_control::admission::{BootstrapNode, RestoreMode, RestoredCluster, restore};
 use rswarm_control::state::State;
 use rswarm_control::{WallTime, cron};
 use rswarm_manager::{self as manager, cluster};
@@ -188,6 +188,12 @@ impl Local {
         self.require_no_cluster()?;
         let host_services = self.daemon.host_services.clone();
         let state_dir = host_services.config.state_dir.clone();
+        let mode = match (head.resume, head.isolated) {
+            (false, false) => RestoreMode::Recover,
+            (true, false) => RestoreMode::Resume,
+            (false, true) => RestoreMode::Isolate,
+            (true, true) => anyhow::bail!("a restore cannot be both resumed and isolated"),
+        };
         let availability = local::availability(head.availability())?;
         let (listen_addr, advertise) =
             local::addresses(&host_services, &head.listen_addr, &head.advertise_addr)?;
@@ -209,7 +215,7 @@ impl Local {
         let backup_epoch = ClusterEpoch(backup.cluster().map_or(1, |cluster| cluster.epoch));
         let epoch = backup_epoch.restored(clock::now().0 / 1000, tail);
         let RestoredCluster { state, node, member_id } =
-            restore(&backup, &bootstrap_node, epoch.0, clock::now())?;
+            restore(&backup, &bootstrap_node, epoch.0, mode, clock::now())?;
         let nodes = backup.nodes().map(|node| node.hostname.clone()).collect();
         let services = u32::try_from(state.services().count()).unwrap_or(u32::MAX);
         let cluster = state.cluster().context("the backup contains no cluster")?.clone();
@@ -276,7 +282,10 @@ impl Local {
         local::wait_for_leader_session(&member).await.with_context(|| {
             format!("the cluster was restored, but did not respond within {} s", READY_TIMEOUT.as_secs())
         })?;
+        let holds = cluster.holds.clone().unwrap_or_default();
         Ok(pb::RestoreResponse {
+            holds: holds.activities.into_iter().collect(),
+            held_syncs: holds.syncs.into_iter().collect(),
             node_id: node,
             cluster_id,
             cluster_name: cluster.name.clone(),
@@ -289,7 +298,11 @@ impl Local {
             services,
             node_ids: backup.nodes().map(|node| node.id.to_string()).collect(),
             missing,
-            missed: cron::missed_since_backup(&backup, WallTime(clock::now().0)),
+            missed: if head.isolated {
+                Vec::new()
+            } else {
+                cron::missed_since_backup(&backup, WallTime(clock::now().0))
+            },
             has_volume_backups: backup
                 .backup_policies()
                 .any(|policy| !policy.volume.is_empty() || backup.cluster_volumes().next().is_some()),

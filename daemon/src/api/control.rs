@@ -7,7 +7,7 @@ mod kubernetes;
 mod per_call;
 mod services;
 
-pub(super) use kubernetes::NamespaceLocks;
+pub(super) use kubernetes::{ManifestController, NamespaceLocks};
 
 use super::certificates;
 use super::contents;

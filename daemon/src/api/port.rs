@@ -1,7 +1,10 @@
 //! The node's control port, which serves RPCs from other nodes.
 
-use super::backups::driver::drive_backups;
+use super::backups::driver::BackupController;
+use super::control::{Control, ManifestController};
+use crate::leader_runner;
 use crate::member::Member;
+use crate::sync::SyncController;
 use anyhow::{Context, Result};
 use rswarm_base::blobs::Blobs;
 use rswarm_base::identity::tls;
@@ -56,21 +59,12 @@ pub fn serve(member: &Arc<Member>, listener: TcpListener) -> Result<()> {
     };
     member.tracker().spawn_on(serving, port);
     let (this, stop) = (member.clone(), member.stop_token().clone());
-    let driver =
-        rswarm_base::supervisor::supervise("backups", stop.clone(), move || drive_backups(this.clone()));
-    member.tracker().spawn(stop.run_until_cancelled_owned(driver));
-    let (this, stop) = (member.clone(), member.stop_token().clone());
-    let checks = Arc::new(super::control::Control::for_member(&this));
-    let syncs = rswarm_base::supervisor::supervise("syncs", stop.clone(), move || {
-        crate::sync::run(this.clone(), checks.clone())
+    leader_runner::spawn(member, "backups", |_| BackupController);
+    leader_runner::spawn(member, "syncs", |term| {
+        SyncController::new(term, Arc::new(Control::for_member(&term.member)))
     });
-    member.tracker().spawn(stop.run_until_cancelled_owned(syncs));
-    let (this, stop) = (member.clone(), member.stop_token().clone());
-    let manifests = rswarm_base::supervisor::supervise("manifests", stop.clone(), move || {
-        super::control::Control::for_member(&this).drive_manifests()
-    });
-    member.tracker().spawn(stop.run_until_cancelled_owned(manifests));
-    let (this, stop) = (member.clone(), member.stop_token().clone());
+    leader_runner::spawn(member, "manifests", |term| ManifestController(Control::for_member(&term.member)));
+    leader_runner::spawn(member, "alerts", |_| super::alerts::AlertController);
     let audit =
         rswarm_base::supervisor::supervise("audit", stop.clone(), move || super::audit::run(this.clone()));
     member.tracker().spawn(stop.run_until_cancelled_owned(audit));

@@ -9,62 +9,42 @@ pub mod webhook;
 
 pub(crate) use reader::{ApplySetChecks, Reader};
 
-use crate::member::Member;
-use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
+use crate::leader_runner::{Controller, Due, Term};
 use rswarm_base::clock;
-use rswarm_base::timer::sleep_coalesced;
 use rswarm_control::model::GitSync;
 use rswarm_control::state::{Change, State};
 use rswarm_control::time::Timestamp;
 use rswarm_manager::Leadership;
 use rswarm_manager::cluster::{Cluster, WriteError};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 const EVALUATION_INTERVAL: Duration = Duration::from_millis(500);
-/// The time between checks whether this node has become a manager.
-const ROLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs all Git syncs whenever this node is the leader. Never returns.
-pub(crate) async fn run(member: Arc<Member>, checks: Arc<dyn ApplySetChecks>) {
-    loop {
-        if let Some(mut terms) = member.manager().map(|manager| manager.watch_leadership()) {
-            loop {
-                let term = terms.borrow_and_update().clone();
-                if let Some((leadership, manager)) = term.zip(member.manager()) {
-                    let reader = Reader::new(&member, manager.cluster().clone(), checks.clone());
-                    leadership.stop.run_until_cancelled(run_term(&reader, &leadership)).await;
-                }
-                if terms.changed().await.is_err() {
-                    break;
-                }
-            }
-        }
-        sleep_coalesced(ROLE_CHECK_INTERVAL).await;
+/// Runs each sync.
+pub(crate) struct SyncController(Reader);
+
+impl SyncController {
+    pub(crate) fn new(term: &Term, checks: Arc<dyn ApplySetChecks>) -> Self {
+        Self(Reader::new(&term.member, term.manager.cluster().clone(), checks))
     }
 }
 
-async fn run_term(reader: &Reader, leadership: &Leadership) {
-    let mut applied = reader.cluster.view().watch();
-    let (mut names, mut running) = (BTreeSet::new(), FuturesUnordered::new());
-    loop {
-        for sync in reader.cluster.state().syncs() {
-            if names.insert(sync.name.clone()) {
-                running.push(run_sync(reader, leadership, sync.clone()));
-            }
-        }
-        tokio::select! {
-            Some(name) = running.next() => { names.remove(&name); }
-            changed = applied.changed() => if changed.is_err() { return },
-        }
+impl Controller for SyncController {
+    type Work = Arc<GitSync>;
+
+    fn due(state: &State, _: Timestamp) -> Due<Self::Work> {
+        Due { work: state.syncs().map(|sync| (sync.name.clone(), sync.clone())).collect(), wake_at: None }
+    }
+
+    async fn execute(&self, term: &Term, _: &str, sync: Self::Work) {
+        run_sync(&self.0, &term.leadership, sync).await;
     }
 }
 
 /// Runs one Git sync until it is removed, paused, resumed or reconfigured, which cancels any fetch or build in
-/// progress. Returns the sync's name.
-async fn run_sync(reader: &Reader, leadership: &Leadership, sync: Arc<GitSync>) -> String {
+/// progress.
+async fn run_sync(reader: &Reader, leadership: &Leadership, sync: Arc<GitSync>) {
     let (cluster, name, polls) = (&reader.cluster, &sync.name, &leadership.sync_polls);
     let is_same =
         |now: &GitSync| (&now.spec, &now.secrets, now.paused) == (&sync.spec, &sync.secrets, sync.paused);
@@ -77,7 +57,6 @@ async fn run_sync(reader: &Reader, leadership: &Leadership, sync: Arc<GitSync>) 
     if cluster.state().sync(name).is_none_or(|sync| sync.paused) {
         polls.remove(name);
     }
-    name.clone()
 }
 
 async fn evaluate(cluster: &Cluster, name: &str) {

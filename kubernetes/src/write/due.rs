@@ -77,6 +77,9 @@ pub fn due_follow_ups(state: &State, now: Timestamp) -> BTreeMap<String, FollowU
 
 fn deletion_follow_up(state: &State, manifest: &Manifest, now: Timestamp) -> Option<FollowUp> {
     let (since, key) = (manifest.deleted_at?, key_of(manifest));
+    if state.holds_work_from(rswarm_control::model::Activity::Deletions, since) {
+        return None;
+    }
     let request = |request| Some(FollowUp::Request(Box::new(request)));
     if key.kind == "Namespace" {
         if !has_passed(since, NAMESPACE_DELETION_DELAY, now) {

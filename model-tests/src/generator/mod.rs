@@ -273,10 +273,11 @@ fn follow_up(step: &Step) -> Option<Verb> {
         Verb::SecretRm => Some(Verb::SecretCreate),
         Verb::CronSuspend => Some(Verb::CronResume),
         Verb::BackupSuspend => Some(Verb::BackupResume),
+        Verb::Restore => Some(Verb::ClusterResume),
         Verb::BackupSet => Some(Verb::ClusterBackup),
         Verb::ServicePromote => Some(Verb::ServiceRollback),
         Verb::ServiceRollback => Some(Verb::ServiceRestart),
-        Verb::Restore => Some(Verb::BackupRun),
+        Verb::ClusterResume => Some(Verb::BackupRun),
         Verb::NodeActivate => Some(Verb::ServiceRebalance),
         _ => None,
     }

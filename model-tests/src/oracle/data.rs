@@ -35,9 +35,7 @@ impl Volumes {
             Verb::KubectlDeleteClaim => drop(self.terminating.insert(format!("{}-data", step.target))),
             Verb::VolumeMove if step.has(Key::Detach) => self.moving_until = now + MOVE_TIME,
             Verb::Restore => self.are_backups_held = true,
-            Verb::BackupSet | Verb::BackupResume | Verb::Up | Verb::StackDeploy | Verb::StackRollback => {
-                self.are_backups_held = false
-            }
+            Verb::BackupSet | Verb::BackupResume | Verb::ClusterResume => self.are_backups_held = false,
             _ => {}
         }
     }

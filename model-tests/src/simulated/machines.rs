@@ -56,6 +56,7 @@ impl Simulated {
             }
             Verb::ClusterBackup => self.backup = Some(self.world.state.clone()),
             Verb::Restore => self.restore(step)?,
+            Verb::ClusterResume => self.send(step, Request::ResumeCluster { now: self.world.wall_time() })?,
             Verb::RotateToken => {
                 let secret = SecretString(format!("{:016}", self.world.state.applied_index()));
                 self.send(step, Request::RotateToken { role: Role::Worker, secret })?;

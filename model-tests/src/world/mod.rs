@@ -289,8 +289,8 @@ impl World {
             availability: Availability::Drain,
             description: Description { level: level::LATEST, ..Description::default() },
         };
-        let restored =
-            admission::restore(backup, &manager, epoch, self.now).expect("a backup can be restored");
+        let restored = admission::restore(backup, &manager, epoch, admission::RestoreMode::Recover, self.now)
+            .expect("a backup can be restored");
         self.state = restored.state;
         self.index = self.state.applied_index();
         self.followers = [1, 7, 60].map(Follower::new);

@@ -310,7 +310,9 @@ fn a_restored_cluster_has_no_runs_and_suspended_policies() {
     let (hostname, addr) = ("new".into(), "10.9.1.1:2377".into());
     let description = Description { level: rswarm_control::level::LATEST, ..Description::default() };
     let node = BootstrapNode { hostname, addr, availability: Availability::Active, description };
-    world.state = admission::restore(&world.state, &node, 99, world.now).unwrap().state;
+    world.state = admission::restore(&world.state, &node, 99, admission::RestoreMode::Recover, world.now)
+        .unwrap()
+        .state;
     assert_eq!(run_id(&world), None);
     assert!(!status(&world).contains("canceled"));
     assert_contains(status(&world), "suspended (the cluster was restored");

@@ -22,6 +22,13 @@ impl pb::backups_server::Backups for FakeBackups {
         ok(Default::default())
     }
 
+    async fn resume_cluster(
+        &self,
+        _: Request<pb::ResumeClusterRequest>,
+    ) -> RpcResult<pb::ResumeClusterResponse> {
+        ok(Default::default())
+    }
+
     async fn watch_backup(
         &self,
         request: Request<pb::WatchBackupRequest>,

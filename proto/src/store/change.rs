@@ -12,7 +12,7 @@ use rswarm_control::{RequestId, level};
 messages! {
     Cluster = disk::Cluster {
         id, meta, name, id_seed, ca_cert_pem, ca_key_pem, tokens, settings, default_network, epoch,
-        level, rotation, unlock_key, unlock_key_id, manager_locks;
+        level, rotation, unlock_key, unlock_key_id, manager_locks, holds;
         |cluster| {
             cluster.level = cluster.level.max(level::OLDEST);
             Ok(())

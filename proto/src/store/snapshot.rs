@@ -143,7 +143,8 @@ pub fn read_snapshot(from: &mut dyn Read) -> Result<State, SnapshotError> {
 macro_rules! records {
     ($(
         $(#[$doc:meta])+
-        $table:ident: $key:ty => $kind:ident $([record $record:ident])? $([key $field:ident])? $([put $put:ident])?,
+        $table:ident: $key:ty => $kind:ident $([record $record:ident])? $([key $field:ident])? $([put $put:ident])?
+        [restore $($policy:expr),+],
     )+) => {
         /// Writes one record per object, for each table that declares a record type.
         fn write_objects(snapshot: &Snapshot, to: &mut RecordWriter) -> io::Result<()> {

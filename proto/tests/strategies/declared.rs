@@ -37,7 +37,8 @@ each_declared!(sample);
 macro_rules! snapshots {
     ($(
         $(#[$doc:meta])+
-        $table:ident: $key:ty => $kind:ident $([record $record:ident])? $([key $field:ident])? $([put $put:ident])?,
+        $table:ident: $key:ty => $kind:ident $([record $record:ident])? $([key $field:ident])? $([put $put:ident])?
+        [restore $($policy:expr),+],
     )+) => {
         samples! {
             Snapshot = fields!(Snapshot {

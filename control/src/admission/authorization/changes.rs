@@ -40,6 +40,8 @@ fn authorize_change(guard: &Guard<'_>, action: Action, change: &mut Change) -> R
     };
     match change {
         Change::Once { .. } | Change::AddPayload(_) | Change::TouchNamespace { .. } => Ok(()),
+        // Unless a cluster admin lifts them, this only notes that a user has taken over a sync.
+        Change::SetHolds { holds: Some(_), .. } => Ok(()),
         Change::SetDesired { task, .. } if action == Action::SignalTask => {
             state.task(*task).map_or(Ok(()), |task| authorize_name(&task.service_name))
         }
@@ -159,6 +161,7 @@ fn authorize_change(guard: &Guard<'_>, action: Action, change: &mut Change) -> R
         | Change::NoteHost { .. }
         | Change::SetLevel { .. }
         | Change::SetClockBack
+        | Change::SetHolds { holds: None, .. }
         | Change::CreateNode(_)
         | Change::UpdateNode { .. }
         | Change::OpenSession { .. }

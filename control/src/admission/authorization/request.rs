@@ -104,6 +104,7 @@ pub(super) fn authorize(state: &State, caller: &Caller, request: &Request) -> Au
         }
         Request::ChangeAccounts(action) => accounts::authorize(state, caller, action).map(|()| None),
         Request::ChangeAlerts(action) => action.authorize(state, caller).map(|()| None),
+        Request::ResumeCluster { .. } => cluster(Action::BackUpCluster),
         Request::ChangeNamespace { .. } => cluster(Action::ManageNamespaces),
         Request::UpdateSettings { .. } | Request::ReplaceDefaultNetwork { .. } => {
             cluster(Action::ManageSettings)

@@ -95,6 +95,9 @@ impl Transaction {
             Change::RemoveManifest { namespace, kind, name, version } => {
                 self.remove_manifest(namespace, kind, name, *version)
             }
+            Change::SetHolds { version, holds } => {
+                self.update_cluster(*version, |cluster| cluster.holds.clone_from(holds))
+            }
             Change::SetTokens { version, tokens } => {
                 self.update_cluster(*version, |cluster| cluster.tokens = tokens.clone())
             }

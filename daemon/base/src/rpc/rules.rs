@@ -104,7 +104,7 @@ fn cluster_action(call: (&str, &str)) -> Option<Action> {
         ("Audit", "ListAuditRecords") => ReadAudit,
         ("Autolock", "GetUnlockKey" | "ChangeAutolock" | "ListPendingManagers") => ManageAutolock,
         ("Backups", "ListBackupPolicies" | "WatchBackup" | "ListBackupSnapshots") => ReadObjects,
-        ("Backups", "ChangeBackupPolicy") => RunBackup,
+        ("Backups", "ChangeBackupPolicy" | "ResumeCluster") => RunBackup,
         ("Backups", "RestoreVolumeBackup" | "VerifyVolumeBackup") => WriteBackup,
         ("Control", "GetCluster" | "ListNodes" | "GetInternalCa") => ReadNodes,
         ("Control", "ListServices" | "ListTasks" | "ListNetworks" | "ListContents") => ReadObjects,

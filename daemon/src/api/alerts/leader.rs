@@ -18,11 +18,11 @@ const IDLE_OBSERVATION_INTERVAL: Duration = Duration::from_secs(10);
 const OBSERVATION_INTERVAL_MIN: Duration = Duration::from_millis(900);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs the leader's loop that evaluates and delivers alerts. Never returns.
+/// Runs the leader's loop that evaluates and delivers alerts, until there are no receivers.
 pub(super) async fn run(member: &Arc<Member>, manager: &Arc<Manager>) {
     let (cluster, mut notifier) = (manager.cluster(), AlertSender::default());
     let (mut observed, mut last) = (Observation::default(), None::<(u64, Instant)>);
-    loop {
+    while super::sends_alerts(&cluster.state()) {
         // Pause without a quorum: a partitioned leader keeps its term, but must send neither outdated alerts nor
         // heartbeats.
         if leader_hint(&cluster.log().status()).is_none() {

@@ -7,42 +7,48 @@ mod payload;
 mod quorum;
 mod webhook;
 
+use crate::leader_runner::{Controller, Due, Term};
 use crate::member::Member;
 use rswarm_base::timer::sleep_coalesced;
-use rswarm_manager::Manager;
+use rswarm_control::{State, Timestamp};
 use std::sync::Arc;
 use std::time::Duration;
 
 const EVALUATION_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Sends alerts while this member is a manager and the cluster has receivers. Never returns.
+/// Sends alerts about quorum loss while this member is a manager. Never returns.
 pub(super) async fn run(member: Arc<Member>) {
     loop {
         if let Some(view) = member.manager().map(|manager| manager.cluster().view().clone()) {
-            let has_receivers = || view.state().alert_receivers().next().is_some();
+            let has_receivers = || sends_alerts(&view.state());
             // Wait until the cluster has an alert receiver. The wait fails if the manager stops.
             let is_needed = view.watch().wait_for(|_| has_receivers()).await.is_ok();
             if let Some(manager) = member.manager().filter(|_| is_needed) {
-                tokio::select! {
-                    () = Box::pin(quorum::run(&member, &manager)) => {}
-                    () = Box::pin(run_while_leader(&member, &manager)) => {}
-                }
+                Box::pin(quorum::run(&member, &manager)).await;
             }
         }
         sleep_coalesced(EVALUATION_INTERVAL).await;
     }
 }
 
-/// Runs the leader's alert loop during each term in which this manager leads. Never returns.
-async fn run_while_leader(member: &Arc<Member>, manager: &Arc<Manager>) {
-    let mut terms = manager.watch_leadership();
-    loop {
-        let term = terms.borrow_and_update().clone();
-        if let Some(leadership) = term {
-            leadership.stop.run_until_cancelled(leader::run(member, manager)).await;
-        }
-        if terms.changed().await.is_err() {
-            std::future::pending::<()>().await;
+/// Sends all other alerts, while the cluster has receivers.
+pub(super) struct AlertController;
+
+impl Controller for AlertController {
+    type Work = ();
+
+    fn due(state: &State, _: Timestamp) -> Due<()> {
+        Due {
+            work: sends_alerts(state).then(|| ("alerts".to_owned(), ())).into_iter().collect(),
+            wake_at: None,
         }
     }
+
+    async fn execute(&self, term: &Term, _: &str, (): ()) {
+        leader::run(&term.member, &term.manager).await;
+    }
+}
+
+fn sends_alerts(state: &State) -> bool {
+    state.alert_receivers().next().is_some() && !state.holds(rswarm_control::model::Activity::Alerts)
 }

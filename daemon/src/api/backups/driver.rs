@@ -2,58 +2,39 @@
 //! leader reattaches to volume backups in progress, but restarts a backup of the cluster state.
 
 use super::volume_run;
+use crate::leader_runner::{Controller, Due, Term};
 use crate::member::Member;
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
 use rswarm_base::backups::resolve;
-use rswarm_base::timer::sleep_coalesced;
 use rswarm_control::admission::{BackupAction, Request};
 use rswarm_control::backups::check_backup_is_off_node;
 use rswarm_control::model::{BackupPolicy, BackupResult, BackupRun};
+use rswarm_control::{State, Timestamp};
 use rswarm_manager::{Leadership, Manager};
 use rswarm_proto::v1 as pb;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::Status;
 
-/// The delay after a failed write or call, and between checks whether this node has become a manager.
+/// The delay after a failed write or call.
 pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Executes pending backups whenever this node is the leader. Never returns.
-pub async fn drive_backups(member: Arc<Member>) {
-    loop {
-        if let Some(mut terms) = member.manager().map(|manager| manager.watch_leadership()) {
-            loop {
-                let term = terms.borrow_and_update().clone();
-                if let Some((leadership, manager)) = term.zip(member.manager()) {
-                    leadership.stop.run_until_cancelled(drive_term(&member, &manager, &leadership)).await;
-                }
-                if terms.changed().await.is_err() {
-                    break;
-                }
-            }
-        }
-        sleep_coalesced(RETRY_DELAY).await;
-    }
-}
+/// Executes pending backups. A volume's next one does not start until its node has heard of any cancellation.
+pub(crate) struct BackupController;
 
-async fn drive_term(member: &Arc<Member>, manager: &Manager, leadership: &Arc<Leadership>) {
-    let mut applied = manager.cluster().view().watch();
-    // The volumes with an active backup driver. Each stays in the set until its node has been notified of any
-    // cancellation, so that its next backup cannot start before that.
-    let mut volumes = BTreeSet::new();
-    let mut drivers = FuturesUnordered::new();
-    loop {
-        for policy in manager.cluster().state().backup_policies() {
-            if let Some(run) = policy.run.clone().filter(|_| volumes.insert(policy.volume.clone())) {
-                drivers.push(RunDriver { member, manager, leadership, policy: policy.clone(), run }.drive());
-            }
+impl Controller for BackupController {
+    type Work = (Arc<BackupPolicy>, BackupRun);
+
+    fn due(state: &State, _: Timestamp) -> Due<Self::Work> {
+        let runs = state.backup_policies().filter_map(|policy| Some((policy.clone(), policy.run.clone()?)));
+        Due {
+            work: runs.map(|(policy, run)| (policy.volume.clone(), (policy, run))).collect(),
+            wake_at: None,
         }
-        tokio::select! {
-            Some(volume) = drivers.next() => { volumes.remove(&volume); }
-            changed = applied.changed() => if changed.is_err() { return },
-        }
+    }
+
+    async fn execute(&self, term: &Term, _: &str, (policy, run): Self::Work) {
+        let Term { member, manager, leadership } = term;
+        RunDriver { member, manager, leadership, policy, run }.drive().await;
     }
 }
 
@@ -90,8 +71,8 @@ impl RunDriver<'_> {
         })
     }
 
-    /// Executes the backup until it finishes or is canceled, records any result, and returns the volume's name.
-    async fn drive(self) -> String {
+    /// Executes the backup until it finishes or is canceled, and records any result.
+    async fn drive(self) {
         let volume = self.policy.volume.clone();
         let result = tokio::select! {
             result = self.execute() => Some(result),
@@ -105,7 +86,6 @@ impl RunDriver<'_> {
         if may_be_running && let Some(node) = self.run.node {
             volume_run::cancel(&self, node).await;
         }
-        volume
     }
 
     async fn wait_until_ended(&self) {

@@ -29,6 +29,13 @@ impl pb::backups_server::Backups for Control {
         view.respond(pb::ListBackupPoliciesResponse { policies, unprotected_volumes })
     }
 
+    async fn resume_cluster(
+        &self,
+        request: Request<pb::ResumeClusterRequest>,
+    ) -> Reply<pb::ResumeClusterResponse> {
+        policies::resume_cluster(self, request).await.map(Response::new)
+    }
+
     async fn change_backup_policy(
         &self,
         request: Request<pb::ChangeBackupPolicyRequest>,

@@ -67,6 +67,21 @@ pub(super) async fn change(
     Ok(pb::ChangeBackupPolicyResponse { policy: policy.map(|policy| policy.as_ref().into()), warnings, run })
 }
 
+pub(super) async fn resume_cluster(
+    control: &Control,
+    request: Request<pb::ResumeClusterRequest>,
+) -> Result<pb::ResumeClusterResponse, Status> {
+    let holds = control.read_linearizable().await?.restore_holds().cloned();
+    // A call for one namespace resumes only its backup policies, one by one.
+    let caller = control.caller();
+    let Some(holds) = holds.filter(|_| caller.is_cluster_admin() && caller.sees_everything()) else {
+        return Ok(Default::default());
+    };
+    let now = control.manager()?.wall_time().await?;
+    control.admit(request_id(&request)?, admission::Request::ResumeCluster { now }).await?;
+    Ok(pb::ResumeClusterResponse { lifted: holds.activities.into_iter().collect() })
+}
+
 pub(super) async fn watch(
     control: &Control,
     request: pb::WatchBackupRequest,

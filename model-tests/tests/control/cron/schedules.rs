@@ -35,7 +35,9 @@ fn restore_at(world: &mut World, now: Timestamp) -> String {
         description: Description { level: level::LATEST, ..Description::default() },
     };
     let missed = cron::missed_since_backup(&world.state, WallTime(now.0));
-    world.state = restore(&world.state, &node, 9, now).expect("a later epoch").state;
+    world.state = restore(&world.state, &node, 9, rswarm_control::admission::RestoreMode::Recover, now)
+        .expect("a later epoch")
+        .state;
     missed.concat()
 }
 

@@ -10,6 +10,7 @@ const LEADER_CALLS: &[(&str, Option<Idempotency>)] = &[
     ("/rswarm.v1.Audit/", None),
     ("/rswarm.v1.Autolock/", Some(Idempotency::RequestId)),
     ("/rswarm.v1.Autoscaling/", Some(Idempotency::RequestId)),
+    ("/rswarm.v1.Backups/ResumeCluster", Some(Idempotency::RequestId)),
     ("/rswarm.v1.Backups/ChangeBackupPolicy", Some(Idempotency::RequestId)),
     ("/rswarm.v1.Backups/ListBackupSnapshots", Some(Idempotency::ReadOnly)),
     ("/rswarm.v1.Backups/", None),

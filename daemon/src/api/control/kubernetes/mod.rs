@@ -5,6 +5,7 @@ mod follow_up;
 mod wire;
 mod write;
 
+pub(in crate::api) use driver::ManifestController;
 pub(in crate::api) use write::NamespaceLocks;
 
 use super::{Control, request_id};

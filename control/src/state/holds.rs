@@ -1,0 +1,23 @@
+//! Queries about the holds of a restored cluster.
+
+use super::State;
+use crate::model::{Activity, RestoreHolds};
+use crate::time::Timestamp;
+
+impl State {
+    /// The holds, if the cluster was restored and has not been resumed.
+    pub fn restore_holds(&self) -> Option<&RestoreHolds> {
+        self.cluster()?.holds.as_ref()
+    }
+
+    /// Whether an activity waits for the cluster to be resumed.
+    pub fn holds(&self, activity: Activity) -> bool {
+        self.holds_work_from(activity, Timestamp::default())
+    }
+
+    /// Like [`Self::holds`], but work that a user has requested since the restore goes ahead.
+    pub fn holds_work_from(&self, activity: Activity, requested_at: Timestamp) -> bool {
+        self.restore_holds()
+            .is_some_and(|holds| requested_at <= holds.since && holds.activities.contains(activity.word()))
+    }
+}
