@@ -14,6 +14,8 @@ pub struct SetReport {
     pub release: Option<u64>,
     /// What happened to each object.
     pub objects: Vec<ObjectOutcome>,
+    /// The objects that are removed once the release has succeeded.
+    pub deferred: Vec<ObjectOutcome>,
     /// Warnings, such as those about volumes that several services write to.
     pub warnings: Vec<String>,
 }
@@ -45,6 +47,15 @@ impl SetReport {
                 warnings.extend(volumes::switch_warnings(before, Some(set), &cron_job.job));
             }
         }
-        Self { release: release.map(|release| release.number), objects, warnings }
+        let deferred = release.and_then(|release| deferred_outcomes(after, release)).unwrap_or_default();
+        Self { release: release.map(|release| release.number), objects, deferred, warnings }
     }
+}
+
+fn deferred_outcomes(state: &State, release: &crate::model::Release) -> Option<Vec<ObjectOutcome>> {
+    let now = state.cluster_time();
+    let removals = crate::admission::deferred_removals(state, release, now);
+    removals.first()?;
+    let stack = DeclaredSet { owner: release.set.owner.clone(), ..DeclaredSet::default() };
+    Some(object_outcomes(state, &state.after(&removals, now).ok()?, &stack))
 }

@@ -13,6 +13,7 @@ mod authorization;
 mod autoscale;
 mod backup;
 mod batch;
+mod checks;
 mod cluster;
 mod containers;
 mod content;
@@ -23,6 +24,7 @@ mod defaults;
 mod dependencies;
 mod eviction;
 mod files;
+mod handover;
 mod http;
 mod manifests;
 mod names;
@@ -72,6 +74,7 @@ pub use cron::{CronAction, apply_cron_defaults};
 pub(crate) use cron::{check_run, queue_run};
 pub use data_guard::DataPolicy;
 pub use defaults::{apply_job_defaults, downgrade_to_on_failure, generate_name};
+pub(crate) use handover::shares_data_or_host_ports;
 pub use network_sharing::ShareAction;
 pub(crate) use network_sharing::{create_default_network, remove_namespace_networks};
 pub use node::{JoinRequest, NodeUpdate, SessionRequest, joined_node};
@@ -84,6 +87,7 @@ pub use restore::{
 };
 pub(crate) use rollback::roll_back_failed_update;
 pub use rollback::service_rollback_warnings;
+pub(crate) use set::pruning::{deferred_removals, prune_after_success};
 pub use set::synced::qualified_set;
 pub(crate) use set::synced::{drifted_objects, matches_release, unchanged_release};
 pub(crate) use sync::holds;
@@ -234,15 +238,15 @@ pub fn admit(state: &State, request: &Request, now: Timestamp) -> AdmissionResul
     if let Request::Batch(steps) = request {
         return batch::admit(state, &crate::access::Caller::root(), None, steps, now);
     }
-    let (mut changes, response) = dispatch_request(state, request, request.options(), now)?;
-    changes.extend(strategy::check_updates(state, &changes, now)?);
-    autoscale::check_policy_conflicts(state, &changes, now)?;
-    let volume_changes = data_guard::apply_data_policy(state, &changes, request.options().data, now)?;
-    changes.extend(volume_changes);
-    changes.extend(crate::namespaces::check(state, &changes)?);
-    changes.extend(sync::record_manual_changes(state, request, &changes, now));
-    changes.extend(crate::history::judge::final_outcomes(state, &changes, now));
-    Ok((changes, response))
+    let Some(at_once) = request.pruning_at_once() else { return admit_single(state, request, now) };
+    // The final state has to be valid. Until then, the old objects stay if there is room for them.
+    let admitted = admit_single(state, &at_once, now)?;
+    Ok(admit_single(state, request, now).unwrap_or(admitted))
+}
+
+fn admit_single(state: &State, request: &Request, now: Timestamp) -> AdmissionResult {
+    let (changes, response) = dispatch_request(state, request, request.options(), now)?;
+    Ok((checks::finish(state, changes, checks::Actor::Client(request), now)?, response))
 }
 
 impl Request {

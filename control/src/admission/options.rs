@@ -15,6 +15,8 @@ pub struct RequestOptions {
     pub restores_secrets: bool,
     /// Whether a rollback skips the canary even if its target has never served, or is withdrawn.
     pub skips_canary: bool,
+    /// Whether a deployment prunes before its release has succeeded.
+    pub prunes_at_once: bool,
     /// Whether the deployment of an earlier pod template is a rollback, as for `kubectl rollout undo`.
     pub restores_template: bool,
 }
@@ -40,6 +42,13 @@ impl Request {
     #[must_use]
     pub fn with_abandon_data(self, abandons: bool) -> Self {
         if abandons { self.with_data_policy(DataPolicy::Abandon) } else { self }
+    }
+
+    /// For a deployment that prunes once it has succeeded, the one that prunes at once.
+    pub(crate) fn pruning_at_once(&self) -> Option<Self> {
+        let options = self.options();
+        let defers = matches!(self.inner(), Self::ApplySet(set) if set.prune) && !options.prunes_at_once;
+        defers.then(|| self.clone().with_options(RequestOptions { prunes_at_once: true, ..options }))
     }
 
     /// The request's options.

@@ -1,8 +1,9 @@
 //! [Pending specs](PendingSpec), which wait for dependencies or for a run: how they are activated, and how requests
 //! affect them.
 
+use super::checks::{self, Actor};
+use super::handover;
 use super::{DataPolicy, Rejection, RequestOptions, RequestResult, addresses, data_guard, service};
-use crate::history::judge;
 use crate::model::{PendingSpec, Reversal, Service, ServiceSpec, dependency_order};
 use crate::orchestrator::{one_shot, was_rolled_back};
 use crate::state::{Change, State};
@@ -20,20 +21,19 @@ pub(crate) fn activate_pending_spec(
     pending: &PendingSpec,
     now: Timestamp,
 ) -> Result<Vec<Change>, Rejection> {
-    addresses::check_static_addresses(state, &pending.spec)?;
-    let (mut changes, _) = service::update_spec(state, service, pending.spec.clone())?;
+    let handed_over = handover::for_activation(state, service, &pending.spec, now);
+    let cleared = state.after(&handed_over, now)?;
+    addresses::check_static_addresses(&cleared, &pending.spec)?;
+    let (mut changes, _) = service::update_spec(&cleared, service, pending.spec.clone())?;
     for change in &mut changes {
         if let Change::UpdateService { author, reversal, .. } = change {
             *reversal = pending.reversal;
             author.clone_from(&pending.author);
         }
     }
-    changes.extend(super::strategy::check_updates(state, &changes, now)?);
     changes.push(set_pending_change(service, &changes, None));
     let policy = if pending.abandons_data { DataPolicy::Abandon } else { DataPolicy::Protect };
-    changes.extend(data_guard::apply_data_policy(state, &changes, policy, now)?);
-    changes.extend(judge::final_outcomes(state, &changes, now));
-    Ok(changes)
+    checks::finish(state, [handed_over, changes].concat(), Actor::Cluster(policy), now)
 }
 
 /// Extends a manual service update with its effect on pending specs. A pending spec survives scaling and restarts.

@@ -1,8 +1,8 @@
 //! Rolls a service back, on request or because its update has failed.
 
 use super::{
-    AdmissionResult, Rejection, RequestOptions, RequestResult, author, data_guard, find_service,
-    out_of_sequence, pending, service,
+    AdmissionResult, Rejection, RequestOptions, RequestResult, author, checks, find_service, out_of_sequence,
+    pending, service,
 };
 use crate::history::{self, Selector, Standing, Target};
 use crate::model::{Reversal, Revision, Service, ServiceSpec};
@@ -64,9 +64,8 @@ pub(crate) fn roll_back_failed_update(
     if changes.is_empty() {
         return Err(reject("the last good version has the same spec"));
     }
-    changes.extend(data_guard::apply_data_policy(state, &changes, options.data, now)?);
     author::set_author(&mut changes, AUTO_ROLLBACK_AUTHOR);
-    Ok(changes)
+    checks::finish(state, changes, checks::Actor::Cluster(options.data), now)
 }
 
 /// The warnings about a rollback that has turned the state `before` into one with the service `after`.

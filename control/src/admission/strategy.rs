@@ -3,7 +3,6 @@
 use super::validate::invalid;
 use super::{AdmissionResult, Rejection, RequestResult, VolumeAction, find_service, volume};
 use crate::http::HttpSource;
-use crate::ids::ServiceId;
 use crate::model::{
     CanaryConfig, CanaryPhase, DeclaredSet, EndpointMode, Mode, PortMode, Reversal, RolloutStrategy, Service,
     ServiceSpec, Slot, SlotOrdering, UpdateOptions, UpdateOrder,
@@ -14,7 +13,6 @@ use crate::state::{Change, State, Transaction};
 use crate::time::Timestamp;
 use crate::volume_use::{self, VolumeIndex};
 use crate::{level, support, writers};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -96,21 +94,6 @@ pub(super) fn check_updates(
         }
     }
     Ok(added)
-}
-
-/// Prevents the service updates in `changes` from starting a canary, except for the services in `except`.
-pub(super) fn skip_canaries(state: &State, changes: &mut [Change], except: &BTreeSet<ServiceId>) {
-    for change in changes {
-        if let Change::UpdateService { service, spec, .. } = change
-            && !except.contains(service)
-            && state.service(*service).is_some_and(|current| {
-                current.spec.task != spec.task
-                    && current.next_canary(spec, false, state.feature_level()).is_some()
-            })
-        {
-            spec.strategy.get_or_insert_default().once.skips_canary = true;
-        }
-    }
 }
 
 /// Rejects `--no-canary` while a canary runs. The new spec builds on the canary's, which would get all traffic untested.

@@ -5,7 +5,7 @@ use super::{
 };
 use crate::history::{self, Selector, Standing};
 use crate::model::{DeclaredService, Reversal, Service, ServiceSpec, TaskSpec};
-use crate::state::{Change, State};
+use crate::state::State;
 
 /// The spec that would be stored for a declared service, with its references resolved.
 pub fn resolve_declared(state: &State, declared: &DeclaredService) -> Result<ServiceSpec, Rejection> {
@@ -41,16 +41,8 @@ pub(super) fn adjust(state: &State, from: &ServiceSpec, fields: &[&str]) -> Admi
     Ok((changes, response))
 }
 
-/// Marks the updates that restore an earlier pod template as rollbacks to its latest revision.
-pub(super) fn mark_restored_templates(state: &State, changes: &mut [Change]) {
-    for change in changes {
-        if let Change::UpdateService { service, spec, reversal, .. } = change {
-            *reversal = state.service(*service).and_then(|service| reversal_to(service, &spec.task));
-        }
-    }
-}
-
-fn reversal_to(service: &Service, task: &TaskSpec) -> Option<Reversal> {
+/// Makes the deployment of an earlier pod template a rollback to its latest revision.
+pub(super) fn reversal_to(service: &Service, task: &TaskSpec) -> Option<Reversal> {
     let hash = Some(task.template_hash()).filter(|hash| *hash != service.spec.task.template_hash())?;
     let revision = service.previous.iter().rfind(|revision| revision.spec.task.template_hash() == hash)?;
     let target = history::revision_target(service, Selector::Named(revision.number)).ok()?;

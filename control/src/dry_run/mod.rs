@@ -104,7 +104,9 @@ pub fn simulate_as(
     request: &Request,
     now: Timestamp,
 ) -> Result<(DryRunOutcome, RequestResult), Rejection> {
-    let (changes, response) = admit_as(state, caller, None, request, now)?;
+    // A plan lists what will be pruned, even behind a canary or a migration whose end it cannot predict.
+    let at_once = request.pruning_at_once();
+    let (changes, response) = admit_as(state, caller, None, at_once.as_ref().unwrap_or(request), now)?;
     let mut simulation = Simulation::new(state, now);
     if !changes.is_empty() {
         simulation.commit(changes).map_err(|stale| {

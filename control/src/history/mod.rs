@@ -10,4 +10,4 @@ pub(crate) use crate::state::release_history::{
     has_served_release, is_rollback_waiting, last_served_release, original_release,
 };
 pub use crate::state::release_history::{is_withdrawn, release_target};
-pub(crate) use revert::{is_rotated, keep_rotated_data, with_current_data};
+pub(crate) use revert::{CanaryReversion, is_rotated, keep_rotated_data, revert_canary, with_current_data};

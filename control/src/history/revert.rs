@@ -1,8 +1,10 @@
 //! What a rollback keeps: it reverts code and configuration, but not what was rotated since.
 
-use crate::model::{Content, ContentFile, ContentVersion, Revision, Service, ServiceSpec};
+use crate::ids::ContentId;
+use crate::model::{Content, ContentFile, ContentVersion, Revision, Service, ServiceSpec, TaskSpec};
 use crate::orchestrator::one_shot;
 use crate::state::State;
+use std::sync::Arc;
 
 /// Gives `spec`, which restores `target`, the secrets and configs that were rotated since that was replaced.
 pub(crate) fn keep_rotated_data(state: &State, service: &Service, target: &Revision, spec: &mut ServiceSpec) {
@@ -24,6 +26,44 @@ pub(crate) fn keep_rotated_data(state: &State, service: &Service, target: &Revis
             file.payload = version.payload;
         }
     }
+}
+
+/// What a stack's rollback does with a service whose canary it undoes.
+pub(crate) enum CanaryReversion {
+    /// The stable tasks stay, even if the release has older secrets and configs.
+    Stable(Arc<TaskSpec>),
+    /// They lack a later rotation, which needs its own canary.
+    Rotated,
+}
+
+/// Returns `None` unless `task` is the service's stable one, apart from data that the rollback has not `restored`.
+pub(crate) fn revert_canary(
+    state: &State,
+    service: &Service,
+    task: &TaskSpec,
+    restored: &[ContentId],
+) -> Option<CanaryReversion> {
+    let stable = match service.active_canary().and(service.stable_revision()) {
+        _ if *service.spec.task == *task => return None,
+        Some(stable) => &stable.spec.task,
+        None if service.has_rejected_canary() => &service.spec.task,
+        None => return None,
+    };
+
+    // A restart during the canary has replaced only the canary's tasks.
+    let mut task = TaskSpec { force: stable.force, ..task.clone() };
+    let mut is_rotated = false;
+    for (_, file) in task.containers.iter_mut().flat_map(|container| container.options.content_files_mut()) {
+        if let Some(running) =
+            stable.matching_content_file(file).filter(|running| !restored.contains(&running.content))
+        {
+            is_rotated |= state.is_current_data(file) && !state.is_current_data(running);
+            file.version = running.version;
+            file.payload = running.payload;
+        }
+    }
+    (task == **stable)
+        .then(|| if is_rotated { CanaryReversion::Rotated } else { CanaryReversion::Stable(stable.clone()) })
 }
 
 /// Whether a file's data comes from anything but a deployment of the service's own stack.

@@ -33,6 +33,7 @@ mod named_endpoint;
 mod namespace;
 mod network;
 mod node;
+mod object_ref;
 mod placement;
 mod pod_options;
 pub(crate) mod problem_kind;
@@ -104,6 +105,7 @@ pub use named_endpoint::{EndpointKind, InvalidEndpoint, NamedEndpoint, PoolRole}
 pub use namespace::*;
 pub use network::{CLUSTER_NETWORK, HOST_NETWORK, Network};
 pub use node::{Availability, Description, HTTP_LABEL, Node, NodeCondition, NodeStatus, Role};
+pub use object_ref::{Done, ObjectKind, ObjectRef};
 pub(crate) use placement::canonical_arch;
 pub use placement::{
     Affinity, AffinityRule, Effect, ParsePlacementError, Placement, PlacementPreference, PlacementStrategy,

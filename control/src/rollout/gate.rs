@@ -24,7 +24,9 @@ pub(super) enum DependencyFailure {
 /// Activates the pending specs whose dependencies are met.
 pub(crate) fn activate_pending_specs(builder: &mut PlanBuilder) {
     let pending = builder.state().services().filter(|service| service.pending.is_some());
-    for service in pending.cloned().collect::<Vec<_>>() {
+    for id in pending.map(|service| service.id).collect::<Vec<_>>() {
+        // An earlier activation may have taken the service's port.
+        let Some(service) = builder.state().service(id).cloned() else { continue };
         let Some(pending) = &service.pending else { continue };
         if unmet_dependencies(builder.state(), &service).next().is_some()
             || one_shot::blocks_pending_spec(builder.state(), &service)

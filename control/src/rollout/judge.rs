@@ -68,6 +68,10 @@ pub(crate) fn record_release_outcomes(builder: &mut PlanBuilder) {
             Some(change) => builder.propose(change),
             None => judgment.next.into_iter().for_each(|at| builder.wake_at(at)),
         }
+        if judgment.verdict == Verdict::Succeeded {
+            let removals = crate::admission::prune_after_success(builder.state(), &release, builder.now);
+            removals.into_iter().for_each(|removal| builder.propose(removal));
+        }
     }
 }
 

@@ -134,6 +134,8 @@ declare! {
         /// Sets the cluster time back to the proposal's time, because it came from a clock that was ahead. Later
         /// timestamps in the state are clamped to that time, and deadlines keep their remaining time. Never stale.
         SetClockBack [level 6],
+        /// Takes ports and routes from a service ahead of the update that drops them. This creates no revision.
+        YieldEndpoint { service: ServiceId, version: u64, spec: Box<ServiceSpec>, endpoint: Endpoint } [level 8],
         /// Sets or lifts the holds of a restored cluster.
         SetHolds { version: u64, holds: Option<crate::model::RestoreHolds> } [level 8],
         /// Records an idempotency key, so that a retry of the request gets the same response. Stale if the request was
@@ -321,6 +323,7 @@ impl Change {
             ($change:expr) => {
                 match $change {
                     Self::UpdateService { version, .. }
+                    | Self::YieldEndpoint { version, .. }
                     | Self::RemoveService { version, .. }
                     | Self::SetPending { version: Some(version), .. }
                     | Self::SetAutoscale { version: Some(version), .. }
@@ -367,6 +370,7 @@ impl Change {
         match self {
             Self::UpdateNode { node, .. } | Self::RemoveNode { node, .. } => Some(node.0),
             Self::UpdateService { service, .. }
+            | Self::YieldEndpoint { service, .. }
             | Self::SetAutoscale { service, .. }
             | Self::SetReplicas { service, .. }
             | Self::SetPending { service, .. }
@@ -377,6 +381,7 @@ impl Change {
             | Self::SetUnlockKey { .. }
             | Self::SetSettings { .. }
             | Self::SetLevel { .. }
+            | Self::SetHolds { .. }
             | Self::BeginRotation { .. }
             | Self::TurnRotation { .. }
             | Self::EndRotation { .. } => Some(0),

@@ -19,6 +19,7 @@ mod level;
 mod manifests;
 mod namespaces;
 pub(crate) mod one_shots;
+mod preview;
 pub(crate) mod release_history;
 mod releases;
 mod requests;

@@ -6,6 +6,11 @@ use imbl::OrdMap;
 use std::sync::Arc;
 
 impl State {
+    /// Whether a set comes from the sync that deploys its stack.
+    pub(crate) fn is_from_sync(&self, set: &crate::model::DeclaredSet) -> bool {
+        self.sync_of(&set.owner).is_some_and(|(sync, _)| set.origin.starts_with(&sync.spec.origin("")))
+    }
+
     /// Looks up a Git sync by name.
     pub fn sync(&self, name: &str) -> Option<&Arc<GitSync>> {
         self.syncs.get(name)

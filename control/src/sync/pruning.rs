@@ -1,11 +1,11 @@
 //! Decides what a commit removes, and when.
 
 use super::{Commit, StackSource, admit, sanitize, stack_needs_deploy};
+use crate::admission::shares_data_or_host_ports;
 use crate::admission::{Done, Rejection, Request, SyncAction};
-use crate::model::{DeclaredService, DeclaredSet, GitSync, Mount, PortMode, ServiceSpec, SyncState};
-use crate::state::{Change, State, Transaction};
+use crate::model::{DeclaredSet, GitSync, SyncState};
+use crate::state::{Change, State};
 use crate::time::Timestamp;
-use crate::writers::may_share_volume;
 use std::collections::BTreeSet;
 
 /// The stacks that a commit removes from the cluster.
@@ -99,7 +99,9 @@ pub(super) fn needs_removal(
     let is_admitted = |state| admit(state, sync, &request, now).is_ok();
     let mut removed = state.services().filter(|service| pruned.service(service.id).is_none());
     is_admitted(pruned)
-        && (!is_admitted(state) || removed.any(|old| shares_data_or_host_ports(&old.spec, &set.services)))
+        && (!is_admitted(state)
+            || removed
+                .any(|old| set.services.iter().any(|new| shares_data_or_host_ports(&old.spec, &new.spec))))
 }
 
 /// Returns the removals that a stack's release has deferred.
@@ -117,10 +119,8 @@ pub(super) fn prune(
     admit(state, sync, &Request::ChangeSync { name: sync.name.clone(), action }, now)
 }
 
-/// Runs admission for one stack of a commit, and defers pruning: running tasks may still need the omitted objects, and
-/// a rollback cannot restore a manually set value. The release only lists the removals, and
-/// [`evaluate`](super::evaluate) performs them once it has succeeded. Services are removed immediately only if other
-/// services need their ports, routes or volumes.
+/// Runs admission for one stack of a commit. [`evaluate`](super::evaluate) prunes once the release has succeeded,
+/// unless another stack needs the ports, routes or volumes of the old services.
 pub(super) fn admit_set(
     state: &State,
     sync: &GitSync,
@@ -128,85 +128,63 @@ pub(super) fn admit_set(
     set: &DeclaredSet,
     now: Timestamp,
 ) -> Result<Vec<Change>, Rejection> {
-    let mut pruning = admit(state, sync, &Request::ApplySet(set.clone()), now)?;
-    if !set.prune {
-        return Ok(pruning);
-    }
-    let removed = Vec::from_iter(pruning.iter().filter_map(|change| match change {
-        Change::RemoveService { service, .. } => Some(&state.service(*service)?.spec),
-        _ => None,
-    }));
-    let other_sets =
-        || commit.stacks.iter().filter_map(|it| it.set.as_ref()).filter(|it| it.owner != set.owner);
-    let is_new = |it: &&DeclaredService| state.service_by_name(&it.spec.name).is_none();
-    let new = || set.services.iter().filter(is_new).chain(other_sets().flat_map(|it| &it.services));
-    let needed = |message: String| Err(Rejection::FailedPrecondition(message));
-    let deferred = match removed
-        .iter()
-        .find(|it| !set.cron_jobs.contains_key(&it.name) && shares_data_or_host_ports(it, new()))
-    {
-        Some(old) => {
-            needed(format!("a new service needs a volume, path or host port of service {}", old.name))
-        }
-        None => admit(state, sync, &Request::ApplySet(DeclaredSet { prune: false, ..set.clone() }), now),
+    let request = Request::ApplySet(set.clone());
+    let mut changes = admit(state, sync, &request, now)?;
+    let Some(at_once) = request.pruning_at_once() else { return Ok(changes) };
+
+    let pruning = admit(state, sync, &at_once, now)?;
+    let pruned = state.after(&pruning, now)?;
+    let unpruned = state.after(&changes, now)?;
+    let kept: Vec<_> = state
+        .services()
+        .filter(|old| pruned.service(old.id).is_none() && unpruned.service(old.id).is_some())
+        .collect();
+    let is_admitted =
+        |state, other: &DeclaredSet| admit(state, sync, &Request::ApplySet(other.clone()), now).is_ok();
+    let takes_over = |other: &DeclaredSet| {
+        other
+            .services
+            .iter()
+            .any(|new| kept.iter().any(|old| shares_data_or_host_ports(&old.spec, &new.spec)))
+            || (stack_needs_deploy(sync, &other.owner, &commit.id)
+                && !is_admitted(&unpruned, other)
+                && is_admitted(&pruned, other))
     };
-    let deferred = deferred.and_then(|changes| {
-        let states = (!removed.is_empty())
-            .then(|| state_after(state, &pruning, now).zip(state_after(state, &changes, now)));
-        let Some((pruned, unpruned)) = states.flatten() else { return Ok(changes) };
-        let mut waiting = other_sets().filter(|it| stack_needs_deploy(sync, &it.owner, &commit.id));
-        let is_admitted =
-            |state, set: &DeclaredSet| admit(state, sync, &Request::ApplySet(set.clone()), now).is_ok();
-        match waiting.find(|it| !is_admitted(&unpruned, it) && is_admitted(&pruned, it)) {
-            Some(other) => {
-                needed(format!("stack {} needs a port or route of a removed service", other.owner))
-            }
-            None => Ok(changes),
-        }
-    });
-    match deferred {
-        Ok(mut changes) => {
-            let is_release = |change: &Change| matches!(change, Change::AddRelease(_));
-            changes.retain(|change| !is_release(change));
-            changes.extend(pruning.into_iter().filter(is_release));
-            Ok(changes)
-        }
-        Err(error) if has_canary_after(state, set, &pruning, now) => {
-            Err(Rejection::FailedPrecondition(format!(
-                "{error}\nhelp: nothing is pruned until the canary is promoted, so remove the old objects in a commit of \
-             their own"
-            )))
-        }
-        Err(_) => {
-            pruning.retain(|change| !matches!(change, Change::RemoveContent { .. }));
-            Ok(pruning)
-        }
+    let mut other_sets = commit
+        .stacks
+        .iter()
+        .filter_map(|source| source.set.as_ref())
+        .filter(|other| other.owner != set.owner);
+    if !kept.is_empty() && other_sets.any(takes_over) {
+        changes = pruning;
     }
+
+    let removed = changes.iter().find_map(|change| match change {
+        Change::RemoveService { service, .. } => state
+            .service(*service)
+            .filter(|old| old.run_of.is_none() && !set.cron_jobs.contains_key(&old.spec.name)),
+        _ => None,
+    });
+    if let Some(old) = removed.filter(|_| has_canary_after(state, set, &changes, now)) {
+        return Err(Rejection::FailedPrecondition(format!(
+            "the commit needs a port, route, volume or the quota of service {}\nhelp: nothing is pruned until the canary is \
+             promoted, so remove the old objects in a commit of their own",
+            old.spec.name
+        )));
+    }
+    // A rollback could not restore a value that was set by hand.
+    changes.retain(|change| !matches!(change, Change::RemoveContent { .. }));
+    Ok(changes)
 }
 
 /// Whether any of the sync's stacks other than `except` is about to remove services.
 pub(super) fn is_pruning(state: &State, sync: &GitSync, except: &str) -> bool {
     let deploying =
         sync.stacks.iter().filter(|(name, it)| *name != except && !it.paused && it.deadline.is_some());
-    let mut changes =
-        deploying.filter_map(|(name, it)| state.release(name, it.release)).flat_map(|it| &it.changes);
-    changes.any(|(object, done)| object.starts_with("service ") && done == Done::Removed.word())
-}
-
-/// Whether a new service would write to the data of an old one, or listen on its host ports.
-fn shares_data_or_host_ports<'a>(
-    old: &ServiceSpec,
-    new: impl IntoIterator<Item = &'a DeclaredService>,
-) -> bool {
-    let uses_host_ports = |spec: &ServiceSpec| {
-        spec.task.uses_host_network() || spec.endpoint.ports.iter().any(|it| it.mode == PortMode::Host)
-    };
-    new.into_iter().map(|it| &it.spec).any(|new| {
-        let is_shared = |path| new.task.mounts().any(|it| it.writable_data_path() == Some(path));
-        may_share_volume(&old.task, &new.task)
-            || old.task.mounts().filter_map(Mount::writable_data_path).any(is_shared)
-            || uses_host_ports(old) && uses_host_ports(new)
-    })
+    let mut changes = deploying
+        .filter_map(|(name, it)| state.release(name, it.release))
+        .flat_map(|release| release.changed_objects());
+    changes.any(|(object, done)| object.kind == crate::model::ObjectKind::Service && done == Done::Removed)
 }
 
 /// Whether a canary runs or waits for its dependencies after these changes.
@@ -220,6 +198,5 @@ fn has_canary_after(state: &State, set: &DeclaredSet, changes: &[Change], now: T
 }
 
 pub(super) fn state_after(state: &State, changes: &[Change], now: Timestamp) -> Option<State> {
-    let mut after = Transaction::new(state.clone(), state.applied_index() + 1, now);
-    changes.iter().all(|change| after.apply(change).is_ok()).then_some(after.state)
+    state.after(changes, now).ok()
 }

@@ -101,6 +101,7 @@ pub(super) fn apply_set_response(
         owner: set.owner.clone(),
         release: report.release.unwrap_or_default(),
         objects: objects.collect(),
+        deferred: report.deferred.iter().map(Into::into).collect(),
         warnings: report.warnings,
         ..Default::default()
     }

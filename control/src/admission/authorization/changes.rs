@@ -69,11 +69,11 @@ fn authorize_change(guard: &Guard<'_>, action: Action, change: &mut Change) -> R
                 None => specs::authorize_deploy(guard, &mut pending.spec, None),
             }
         }
-        Change::RemoveService { service, .. } | Change::Declare { object: Object::Service(service), .. } => {
-            state
-                .service(*service)
-                .map_or(Ok(()), |it| control(&it.spec).and_then(|()| control(it.desired_spec())))
-        }
+        Change::RemoveService { service, .. }
+        | Change::YieldEndpoint { service, .. }
+        | Change::Declare { object: Object::Service(service), .. } => state
+            .service(*service)
+            .map_or(Ok(()), |it| control(&it.spec).and_then(|()| control(it.desired_spec()))),
         Change::SetPending { service, pending: None, .. }
         | Change::SetUpdateStatus { service, .. }
         | Change::SetRevisionOutcome { service, .. }

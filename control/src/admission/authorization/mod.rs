@@ -30,6 +30,10 @@ pub fn admit_as(
             return payload_owners::add(state, caller, bytes, now);
         }
         payload_owners::check_uploaded_by_caller(state, caller, request)?;
+        // The cluster prunes later, and checks no permissions then.
+        if let Some(at_once) = request.pruning_at_once() {
+            admit_as(state, caller, id, &at_once, now)?;
+        }
     }
     let verified = author::verified_name(caller);
     let request = match request {

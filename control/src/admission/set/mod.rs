@@ -8,9 +8,11 @@ mod adoption;
 mod compose;
 mod created_paths;
 mod declaration;
+mod draft;
+mod emit;
 mod fields;
-mod gate;
 mod owned;
+pub(super) mod pruning;
 mod release;
 mod removal;
 mod result;
@@ -36,14 +38,14 @@ pub use warnings::{rollback_warnings, stack_warnings};
 
 use super::{AdmissionResult, Rejection, RequestOptions, RequestResult, manifests, validate};
 use crate::history::{Standing, Target};
-use crate::ids::ServiceId;
 use crate::model::{Declaration, DeclaredService, DeclaredSet, Manifest, QualifiedName, Release, local_name};
 use crate::spelling::sanitize_for_display;
-use crate::state::{Change, State, Transaction};
+use crate::state::{Change, State};
 use crate::time::Timestamp;
 use crate::{level, support};
-use gate::DependencyGating;
-use std::collections::{BTreeMap, BTreeSet};
+use draft::{DependencyGating, Draft};
+use emit::Pruning;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Maximum number of objects in an apply set.
@@ -98,7 +100,7 @@ pub(super) fn remove(state: &State, owner: &str, now: Timestamp) -> AdmissionRes
     }
     let set = DeclaredSet { owner: owner.to_owned(), prune: true, ..DeclaredSet::default() };
     let options = RequestOptions { interrupts: true, ..RequestOptions::default() };
-    let (mut changes, _) = plan_changes(state, &set, &owned, &[], options, now)?;
+    let (mut changes, _) = Draft::new(state, &set, &owned, &[], options, now)?.emit(Pruning::AtOnce)?;
     changes.extend(manifests::restore(state, owner, &[])?);
     if is_released {
         changes.push(Change::DropReleases { owner: owner.to_owned() });
@@ -117,15 +119,19 @@ fn plan_release(
     let rollback_to = target.map(|target| target.entry.number);
     let mut owned = OwnedObjects::removable_by(state, set);
     if let Some(to) = rollback_to {
-        synced::spare_moved_objects(state, &set.owner, to, &mut owned);
+        pruning::spare_unpruned_objects(state, &set.owner, to, &mut owned);
     }
     let adopted =
         rollback_to.map(|to| adoption::extract_adopted(state, set, to, &mut owned)).unwrap_or_default();
-    let (mut changes, ungated) = plan_changes(state, set, &owned, &adopted, options, now)?;
+    let mut draft = Draft::new(state, set, &owned, &adopted, options, now)?;
     if let Some(target) = target {
-        rollback::mark_reversals(state, target, options, &mut changes);
+        rollback::mark_reversals(&mut draft, target);
     } else if options.restores_template && state.stores_history() {
-        super::workloads::mark_restored_templates(state, &mut changes);
+        for (id, intent) in &mut draft.intents {
+            intent.reversal = state
+                .service(*id)
+                .and_then(|service| super::workloads::reversal_to(service, &intent.spec.task));
+        }
     }
     let has_served = target.is_some_and(|target| target.standing != Standing::NeverServed);
     let gating = if set.ignores_dependencies {
@@ -135,7 +141,14 @@ fn plan_release(
     } else {
         DependencyGating::All
     };
-    let (mut changes, after) = gate::apply(state, ungated, set, changes, gating, options, now)?;
+    draft.gate(set, gating);
+
+    // The release describes the stack as it will be, whenever it is pruned.
+    let (mut changes, after) = draft.emit(Pruning::AtOnce)?;
+    let is_pruning_deferred = target.is_none() && pruning::can_wait(&draft, set);
+    if is_pruning_deferred {
+        changes = draft.emit(Pruning::AfterSuccess)?.0;
+    }
     let after = super::autoscale::apply_declared_policies(state, after, set, &mut changes, now)?;
     changes.extend(synced::resume_autoscaling(&after, set));
     if rollback_to.is_none() {
@@ -162,6 +175,7 @@ fn plan_release(
         !last.withdrawn_services.is_empty() && rollback_to.is_some_and(|to| to != last.number)
     });
     let is_change = leaves_withdrawn
+        || is_pruning_deferred
         || changes.iter().any(|change| !compose::is_adoption_only(state, change))
         || source::is_edited(state, set);
     if set.origin != Manifest::API_ORIGIN && (is_change || manifests::has_unreleased_changes(state, set)) {
@@ -169,75 +183,6 @@ fn plan_release(
         changes.push(Change::AddRelease(Box::new(record)));
     }
     Ok((changes, RequestResult::Done))
-}
-
-/// Plans the object changes for an apply set, and returns them with the resulting state. Objects in `owned` that the
-/// set does not declare are removed.
-fn plan_changes(
-    state: &State,
-    set: &DeclaredSet,
-    owned: &OwnedObjects,
-    adopted: &[adoption::AdoptedObject],
-    options: RequestOptions,
-    now: Timestamp,
-) -> Result<(Vec<Change>, State), Rejection> {
-    // All changed objects get the same version: the index of the log entry that will hold these changes.
-    let mut transaction = Transaction::new(state.clone(), state.applied_index() + 1, now);
-    let mut changes = Vec::new();
-    let mut steps = step::ordered_steps(set, owned, adopted);
-    let context = step::ApplyContext::new(state, set, options);
-    // An object may need something that another object releases, such as a port or a name. So a failed step is retried after
-    // the other steps.
-    while !steps.is_empty() {
-        let (tried, mut waiting, mut first_error) = (steps.len(), Vec::new(), None);
-        for step in steps {
-            match step.plan_changes(&transaction.state, &context, now) {
-                Ok(decided) => {
-                    for change in &decided {
-                        transaction.apply(change).map_err(|stale| Rejection::Conflict(stale.to_string()))?;
-                    }
-                    changes.extend(decided);
-                }
-                Err(
-                    error @ (Rejection::FailedPrecondition(_)
-                    | Rejection::NotFound(_)
-                    | Rejection::AlreadyExists(_)),
-                ) => {
-                    first_error.get_or_insert(error);
-                    waiting.push(step);
-                }
-                Err(error) => return Err(error),
-            }
-        }
-        if let Some(first_error) = first_error.filter(|_| waiting.len() == tried) {
-            return Err(first_error);
-        }
-        steps = waiting;
-    }
-    Ok((coalesce_updates(state, changes), transaction.state))
-}
-
-/// Keeps only the last update of each service. A service can be updated twice, first for new config data and then by
-/// the set itself, and the intermediate spec would become a revision that never ran.
-fn coalesce_updates(before: &State, changes: Vec<Change>) -> Vec<Change> {
-    let mut last = BTreeMap::<ServiceId, usize>::new();
-    for (at, change) in changes.iter().enumerate() {
-        if let Change::UpdateService { service, .. } = change {
-            last.insert(*service, at);
-        }
-    }
-    let retained = changes.into_iter().enumerate().filter_map(|(at, mut change)| {
-        match &mut change {
-            Change::UpdateService { service, .. } if last[service] != at => return None,
-            // Expect the version that the service had before any of the dropped updates.
-            Change::UpdateService { service, version, .. } => {
-                *version = before.service(*service)?.meta.version
-            }
-            _ => {}
-        }
-        Some(change)
-    });
-    retained.collect()
 }
 
 fn validate_set(state: &State, set: &DeclaredSet) -> Result<(), Rejection> {

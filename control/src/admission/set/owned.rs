@@ -1,8 +1,8 @@
 //! Groups objects by the stack or other apply set that owns them.
 
 use crate::model::{
-    BackupPolicy, Content, ContentKind, CronJob, Declaration, DeclaredSet, Labels, Network, STACK_LABEL,
-    Service, ServiceSpec, sibling,
+    BackupPolicy, Content, ContentKind, CronJob, Declaration, DeclaredSet, Labels, Network, ObjectKind,
+    ObjectRef, STACK_LABEL, Service, ServiceSpec, sibling,
 };
 use crate::state::State;
 use std::collections::{BTreeMap, BTreeSet};
@@ -116,6 +116,14 @@ impl OwnedObjects {
         self.networks.retain(|network| !specs().any(|spec| spec.task.networks.contains(&network.id)));
         self.contents.retain(|content| !specs().any(|spec| spec.uses_content(content.id)));
         self
+    }
+
+    pub(super) fn retain(&mut self, keep: impl Fn(ObjectRef<'_>) -> bool) {
+        self.services.retain(|service| keep(ObjectRef::new(ObjectKind::Service, &service.spec.name)));
+        self.networks.retain(|network| keep(ObjectRef::new(ObjectKind::Network, &network.name)));
+        self.contents.retain(|content| keep(ObjectRef::new(content.kind.into(), &content.name)));
+        self.cron_jobs.retain(|job| keep(ObjectRef::new(ObjectKind::CronJob, &job.name)));
+        self.backups.retain(|policy| keep(ObjectRef::new(ObjectKind::BackupPolicy, &policy.volume)));
     }
 
     pub(super) fn is_empty(&self) -> bool {

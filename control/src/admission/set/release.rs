@@ -3,7 +3,8 @@
 use super::{DeclaredSet, Done, OwnedObjects, find_release, object_outcomes, rotation};
 use crate::ids::{ContentId, PayloadId};
 use crate::model::{
-    ContentKind, DeclaredService, Release, ReleaseOutcome, Service, ServiceSpec, same_namespace,
+    ContentKind, DeclaredService, ObjectKind, ObjectRef, Release, ReleaseOutcome, Service, ServiceSpec,
+    same_namespace,
 };
 use crate::orchestrator::one_shot;
 use crate::state::State;
@@ -192,7 +193,9 @@ fn declaration_in<'a>(release: &'a Release, name: &str) -> Option<&'a DeclaredSe
 }
 
 fn has_changed(release: &Release, service: &str) -> bool {
-    ["service", "cron job"].iter().any(|kind| release.changes.contains_key(&format!("{kind} {service}")))
+    [ObjectKind::Service, ObjectKind::CronJob]
+        .into_iter()
+        .any(|kind| release.change_of(ObjectRef::new(kind, service)).is_some())
 }
 
 /// Builds the apply set for a rollback to `target_release`. Services that it omitted, and that no later release has

@@ -1,25 +1,10 @@
 //! The per-object results of deploying an apply set.
 
 use super::OwnedObjects;
+pub use crate::model::Done;
 use crate::model::{Declaration, DeclaredSet, Meta, Service};
 use crate::state::State;
 use std::collections::BTreeSet;
-
-named_enum! {
-    /// What a deployment did to an object.
-    Done {
-        /// The object is new.
-        Created = "created",
-        /// The object was changed.
-        Updated = "updated",
-        /// The object already matched its declaration.
-        Unchanged = "unchanged",
-        /// The object was removed.
-        Removed = "removed",
-        /// The object is still in use, and will be removed once it is not.
-        Leaving = "leaving",
-    }
-}
 
 /// The deployment result for one object of an apply set.
 #[derive(Clone, Debug, PartialEq, Eq)]

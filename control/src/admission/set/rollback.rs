@@ -1,10 +1,11 @@
 //! Rolls a stack back, for users and syncs alike, by applying the set of an earlier release again.
 
-use super::super::{AdmissionResult, Rejection, RequestOptions, strategy, uploads};
-use super::{OwnedObjects, plan_release, release, rotation, versions};
-use crate::history::{self, Selector, Standing, Target};
+use super::super::{AdmissionResult, Rejection, RequestOptions, uploads};
+use super::draft::{Draft, Entry};
+use super::{OwnedObjects, plan_release, release, rotation};
+use crate::history::{self, CanaryReversion, Selector, Standing, Target};
 use crate::ids::PayloadId;
-use crate::model::{DeclaredSet, QualifiedName, Release, Reversal, Service};
+use crate::model::{DeclaredSet, QualifiedName, Release, ReleaseOutcome, Reversal, Service};
 use crate::orchestrator::one_shot;
 use crate::state::{Change, State};
 use crate::time::Timestamp;
@@ -31,23 +32,10 @@ pub(in crate::admission) fn rollback(
     plan_release(state, &rollback_set(state, target.entry, options), Some(&target), options, now)
 }
 
-/// Marks the updates in `changes` as returns to the versions of `target`.
-pub(super) fn mark_reversals(
-    state: &State,
-    target: &Target<'_, Arc<Release>>,
-    options: RequestOptions,
-    changes: &mut [Change],
-) {
+/// Marks a draft's updates as returns to the versions of `target`.
+pub(super) fn mark_reversals(draft: &mut Draft<'_>, target: &Target<'_, Arc<Release>>) {
+    let Draft { before: state, options, .. } = *draft;
     let release = target.entry;
-    let with_new_data = versions::keep_stable_versions(state, &release.set.owner, release.number, changes);
-    let skips_strategy = target.standing == Standing::Good || options.skips_canary;
-    if skips_strategy {
-        strategy::skip_canaries(state, changes, &with_new_data);
-    }
-    if !state.stores_history() {
-        return;
-    }
-
     let awaited: BTreeSet<_> = one_shot::awaited_in(&release.set).collect();
     let skips_run = |service: &Service| {
         let name = service.spec.name.as_str();
@@ -56,19 +44,38 @@ pub(super) fn mark_reversals(
             || (release.unnamed.contains(name) && one_shot::is_awaited(state, service));
         is_one_shot && !options.reruns && has_completed(target, service)
     };
-    for change in changes {
-        match change {
-            Change::CreateService(service) => service.skips_run = skips_run(service),
-            Change::UpdateService { service, reversal, .. } => {
-                let Some(service) = state.service(*service) else { continue };
-                *reversal = release.version_of(service).map(|version| Reversal {
-                    version,
-                    uses_strategy: !skips_strategy || with_new_data.contains(&service.id),
-                    skips_run: skips_run(service),
-                });
+
+    let mut restored = Vec::new();
+    for entry in &mut draft.entries {
+        match entry {
+            Entry::Change(Change::CreateService(service)) => {
+                service.skips_run = state.stores_history() && skips_run(service)
             }
+            Entry::Change(Change::UpdateContent { content, payload: Some(_), .. }) => restored.push(*content),
             _ => {}
         }
+    }
+
+    let is_last_served = !state.releases_of(&release.set.owner).iter().any(|later| {
+        later.number > release.number
+            && later.rollback_to != Some(release.number)
+            && later.outcome == Some(ReleaseOutcome::Succeeded)
+    });
+    for (id, intent) in &mut draft.intents {
+        let Some(service) = state.service(*id) else { continue };
+        intent.skips_strategy = target.standing == Standing::Good || options.skips_canary;
+        match history::revert_canary(state, service, &intent.spec.task, &restored).filter(|_| is_last_served)
+        {
+            Some(CanaryReversion::Stable(task)) => intent.spec.task = task,
+            Some(CanaryReversion::Rotated) => intent.skips_strategy = false,
+            None => {}
+        }
+        let version = release.version_of(service).filter(|_| state.stores_history());
+        intent.reversal = version.map(|version| Reversal {
+            version,
+            uses_strategy: !intent.skips_strategy,
+            skips_run: skips_run(service),
+        });
     }
 }
 

@@ -75,7 +75,7 @@ fn payload_preserving_manual_update(
     let (deployed, current) =
         (since.iter().rev().find_map(|it| deployed_payload(it))?, current_payload(state, content)?);
     // If the project file was edited to match a manual update, the next release has a new value but records no change.
-    let object = format!("{} {}", content.kind, content.name);
+    let object = crate::model::ObjectRef::new(content.kind.into(), &content.name);
     let has_caught_up = since.windows(2).any(|pair| {
         let differs = deployed_payload(pair[0])
             .zip(deployed_payload(pair[1]))
@@ -83,7 +83,7 @@ fn payload_preserving_manual_update(
         // The same holds for a release that follows rejected data, since the earlier data is current again.
         let follows_rejection =
             pair[1].rollback_to.is_some() || trim_rejected_releases(state, &pair[..1], content).is_empty();
-        differs && !follows_rejection && pair[1].outcome.is_some() && !pair[1].changes.contains_key(&object)
+        differs && !follows_rejection && pair[1].outcome.is_some() && pair[1].change_of(object).is_none()
     });
     (has_caught_up || !state.has_same_data(deployed, current)).then_some(deployed)
 }

@@ -135,6 +135,27 @@ fn in_dependency_order(set: &DeclaredSet) -> Vec<&DeclaredService> {
 }
 
 impl ApplyStep<'_> {
+    /// Whether the step removes an object that nothing in the set replaces.
+    pub(super) fn prunes(&self, state: &State, set: &DeclaredSet) -> bool {
+        let mut specs = set.services.iter().map(|declared| &declared.spec);
+        match *self {
+            Self::RemoveService(id) => {
+                state.service(id).is_some_and(|service| !set.cron_jobs.contains_key(&service.spec.name))
+            }
+            Self::RemoveCronJob(name) => specs.all(|spec| spec.name != name),
+            Self::RemoveBackup(volume) => {
+                specs.all(|spec| spec.task.volumes().all(|mounted| mounted != volume))
+            }
+            Self::RemoveContent(_) | Self::RemoveNetwork(_) => true,
+            Self::Network(_)
+            | Self::Content(_)
+            | Self::Service(_)
+            | Self::CronJob(..)
+            | Self::Backup(..)
+            | Self::Disown(_) => false,
+        }
+    }
+
     pub(super) fn plan_changes(
         &self,
         state: &State,
@@ -306,6 +327,14 @@ fn declare_service(
     check_ownership(resolve_owner(&spec.name, service.declaration.as_ref(), &service.spec.labels), set)?;
     attachment::attach_declared(state, networks, &mut spec)?;
     let mut spec = three_way_merge(&spec, fields, service, &set.owner);
+    if !fields.contains("depends-on") {
+        // Nothing could ever meet a dependency on a service that the stack prunes.
+        let is_kept = |name: &String| {
+            state.service_by_name(name).is_some() || context.before.service_by_name(name).is_none()
+        };
+        spec.depends_on.retain(|name, _| is_kept(name));
+        spec.optional_dependencies.retain(is_kept);
+    }
     super::super::autoscale::keep_replica_count(set, fields, service, &mut spec);
     content::resolve_files(state, &mut spec)?;
     content::reuse_versions(state, context.before.service(service.id).unwrap_or(service), &mut spec);

@@ -1,7 +1,7 @@
 //! Stack operations for GitOps syncs: comparing releases with new apply sets, detecting drift and pruning.
 
 use super::super::{AdmissionResult, Rejection, RequestOptions, autoscale, references};
-use super::{Done, OwnedObjects, object_outcomes, plan_changes, plan_release, release};
+use super::{Done, Draft, OwnedObjects, Pruning, object_outcomes, plan_release, release};
 use crate::history::{self, Selector};
 use crate::model::{ContentSpec, DeclaredSet, Release, Service, ServiceSpec};
 use crate::state::{Change, State};
@@ -38,9 +38,9 @@ pub(crate) fn unchanged_release(state: &State, set: &DeclaredSet, now: Timestamp
 /// The objects whose declared fields differ from a release, such as `service shop_web`.
 pub(crate) fn drifted_objects(state: &State, release: &Release, now: Timestamp) -> BTreeSet<String> {
     let set = set_to_restore(state, release);
-    let planned = plan_changes(state, &set, &OwnedObjects::default(), &[], RequestOptions::default(), now);
+    let planned = Draft::new(state, &set, &OwnedObjects::default(), &[], RequestOptions::default(), now);
     let Ok(restored) = planned
-        .and_then(|(mut changes, it)| autoscale::apply_declared_policies(state, it, &set, &mut changes, now))
+        .and_then(|draft| autoscale::apply_declared_policies(state, draft.end, &set, &mut Vec::new(), now))
     else {
         return BTreeSet::from([format!("stack {}", set.owner)]);
     };
@@ -75,49 +75,9 @@ pub(super) fn resume_autoscaling(state: &State, set: &DeclaredSet) -> Vec<Change
 
 /// The services whose autoscaling policy comes from git but was suspended by manual scaling.
 fn suspended_services<'a>(state: &'a State, set: &'a DeclaredSet) -> impl Iterator<Item = &'a Arc<Service>> {
-    let is_synced =
-        state.sync_of(&set.owner).is_some_and(|(sync, _)| set.origin.starts_with(&sync.spec.origin("")));
+    let is_synced = state.is_from_sync(set);
     let services = set.autoscale.keys().filter_map(move |name| state.service_by_name(name));
     services.filter(move |it| is_synced && it.autoscale.as_ref().is_some_and(|it| it.is_suspended))
-}
-
-/// Removes the objects whose pruning was deferred until `release` succeeded.
-pub(in crate::admission) fn prune(
-    state: &State,
-    release: &Release,
-    now: Timestamp,
-) -> Result<Vec<Change>, Rejection> {
-    let mut owned = OwnedObjects::for_owner(state, &release.set.owner).only_declared();
-    retain_objects(&mut owned, |kind, name| is_dropped_by(release, kind, name));
-    let empty = DeclaredSet { owner: release.set.owner.clone(), ..DeclaredSet::default() };
-    Ok(plan_changes(state, &empty, &owned, &[], RequestOptions::default(), now)?.0)
-}
-
-/// Keeps a rollback to release `to` from removing the objects whose pruning has waited for another stack since then.
-pub(super) fn spare_moved_objects(state: &State, owner: &str, to: u64, removable: &mut OwnedObjects) {
-    let Some((_, stack)) = state.sync_of(owner) else { return };
-    if !stack.prune_after.is_empty()
-        && let Some(target) = state.release(owner, to)
-        && let Some(current) = state.release(owner, stack.release)
-    {
-        retain_objects(removable, |kind, name| {
-            !(is_dropped_by(target, kind, name) && is_dropped_by(current, kind, name))
-        });
-    }
-}
-
-fn is_dropped_by(release: &Release, kind: &str, name: &str) -> bool {
-    let change = release.changes.get(&format!("{kind} {name}"));
-    change.is_some_and(|done| [Done::Removed.word(), Done::Leaving.word()].contains(&done.as_str()))
-}
-
-/// Filters objects by the kind and name under which releases list them.
-fn retain_objects(owned: &mut OwnedObjects, keep: impl Fn(&str, &str) -> bool) {
-    owned.services.retain(|service| keep("service", &service.spec.name));
-    owned.networks.retain(|network| keep("network", &network.name));
-    owned.contents.retain(|content| keep(content.kind.word(), &content.name));
-    owned.cron_jobs.retain(|job| keep("cron job", &job.name));
-    owned.backups.retain(|policy| keep("backup policy", &policy.volume));
 }
 
 /// Removes a stack that has never run. Existing objects that it adopted are restored and detached instead of removed.
@@ -129,8 +89,9 @@ pub(in crate::admission) fn undo_first_deployment(
     let empty = DeclaredSet { owner: owner.to_owned(), ..DeclaredSet::default() };
     let mut owned = OwnedObjects::for_owner(state, owner).only_declared();
     let adopted = super::adoption::extract_adopted(state, &empty, 0, &mut owned);
-    let (mut changes, _) = plan_changes(state, &empty, &owned, &adopted, RequestOptions::default(), now)?;
-    super::super::strategy::skip_canaries(state, &mut changes, &BTreeSet::new());
+    let mut draft = Draft::new(state, &empty, &owned, &adopted, RequestOptions::default(), now)?;
+    draft.intents.values_mut().for_each(|intent| intent.skips_strategy = true);
+    let (mut changes, _) = draft.emit(Pruning::AtOnce)?;
     changes.push(Change::DropReleases { owner: owner.to_owned() });
     Ok(changes)
 }

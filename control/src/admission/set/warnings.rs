@@ -71,8 +71,7 @@ pub fn stack_warnings(state: &State, set: &DeclaredSet) -> Vec<String> {
 /// Warns if a deployment prunes a service while a canary is still running. GitOps syncs are exempt, because they defer
 /// pruning until after the canary.
 fn early_prune_warning(state: &State, set: &DeclaredSet) -> Option<String> {
-    let is_synced =
-        state.sync_of(&set.owner).is_some_and(|(sync, _)| set.origin.starts_with(&sync.spec.origin("")));
+    let is_synced = state.is_from_sync(set);
     let mut services = set.services.iter().filter_map(|it| state.service_by_name(&it.spec.name));
     let name = &services.find(|it| !is_synced && it.active_canary().is_some())?.spec.name;
     let mut changes = state.releases_of(&set.owner).pop()?.changes.iter();

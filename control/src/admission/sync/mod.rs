@@ -182,7 +182,7 @@ pub(super) fn apply_action(
         SyncAction::Prune { stack, release } => {
             if let Some(release) = state.release(stack, *release).filter(|_| sync.stacks.contains_key(stack))
             {
-                changes = set::synced::prune(state, release, now)?;
+                changes = set::pruning::prune(state, release, now)?;
             }
         }
         SyncAction::Remove { with_stacks } => {

@@ -86,6 +86,49 @@ impl Transaction {
         }
     }
 
+    /// When the last service that uses a rotated value is rolled back from it, the earlier value becomes current again.
+    /// The next deployment would otherwise bring it back. A return to that value reinstates it.
+    pub(super) fn reject_undone_rotations(&mut self, old: &Service, new: &Service) {
+        for restored in new.spec.task.content_files() {
+            let Some(undone) = old
+                .spec
+                .task
+                .matching_content_file(restored)
+                .filter(|undone| undone.version != restored.version)
+            else {
+                continue;
+            };
+            let Ok(mut content) = self.require_content(restored.content) else { continue };
+            let current = content.current_version().0;
+            let has_other_user =
+                self.state.services().filter(|other| other.id != new.id && !other.spec.mode.is_job()).any(
+                    |other| {
+                        other
+                            .spec
+                            .task
+                            .content_files()
+                            .any(|file| file.content == content.id && file.version > restored.version)
+                    },
+                );
+            let is_undone = undone.version == current
+                && !has_other_user
+                && !content.is_certificate()
+                && content.versions.contains_key(&restored.version);
+
+            for (number, version) in content
+                .versions
+                .range_mut(restored.version..)
+                .rev()
+                .take_while(|(_, version)| version.rotated)
+            {
+                version.rejected = *number > restored.version && (version.rejected || is_undone);
+            }
+            if content.current_version().0 != current {
+                self.put_content(content);
+            }
+        }
+    }
+
     fn classify(&self, old: &ServiceSpec, new: &ServiceSpec) -> RevisionCause {
         let is_rotated = |file: &ContentFile| {
             let version =

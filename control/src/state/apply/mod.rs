@@ -31,7 +31,7 @@ use crate::ids::ServiceId;
 use crate::model::{Cluster, Meta, Node, Role};
 use crate::state::events;
 use crate::time::Timestamp;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 impl State {
@@ -74,6 +74,8 @@ pub(crate) struct Transaction {
     applied: ApplyResult,
     /// The services that have a new revision.
     revised: BTreeSet<ServiceId>,
+    /// The services that have yielded ports or routes, as they were before.
+    yielded: BTreeMap<ServiceId, std::sync::Arc<crate::model::Service>>,
 }
 
 impl Transaction {
@@ -84,6 +86,7 @@ impl Transaction {
             proposed_at: at,
             applied: ApplyResult { index, ..ApplyResult::default() },
             revised: BTreeSet::new(),
+            yielded: BTreeMap::new(),
         }
     }
 
@@ -201,6 +204,9 @@ impl Transaction {
             Change::UpdateService { service, version, spec, endpoint, author, rollback, reversal } => {
                 let old = self.service_at_version(*service, *version)?;
                 self.update_service(&old, spec, endpoint, author, rollback.as_ref(), *reversal)
+            }
+            Change::YieldEndpoint { service, version, spec, endpoint } => {
+                self.yield_endpoint(*service, *version, spec, endpoint)
             }
             Change::SetRevisionOutcome { service, spec_version, outcome } => {
                 self.set_revision_outcome(*service, *spec_version, *outcome);

@@ -54,6 +54,13 @@ impl Transaction {
     ) -> Result<(), StaleProposal> {
         let id = old.id;
         self.check_service(id, spec, endpoint)?;
+        // The history keeps what the service has yielded for this update.
+        let unyielded = self.yielded.remove(&id);
+        if let Some(unyielded) = &unyielded {
+            self.state.unindex_service(old);
+            self.state.index_service(unyielded);
+        }
+        let old = unyielded.as_ref().unwrap_or(old);
         // An endpoint-only change, such as moving a cluster IP between services, creates no new revision.
         let moves_address = *endpoint != old.endpoint && *spec == old.spec && rollback.is_none();
         // Nor does a later step of the same request, which a rollback has to undo as a whole.
@@ -143,7 +150,29 @@ impl Transaction {
         self.put_service(service);
         let new = self.require_service(id)?;
         self.reject_canary_data(old, &new);
+        if reversal.is_some() {
+            self.reject_undone_rotations(old, &new);
+        }
         self.stop_discarded_tasks(old, &new)
+    }
+
+    pub(super) fn yield_endpoint(
+        &mut self,
+        id: ServiceId,
+        version: u64,
+        spec: &ServiceSpec,
+        endpoint: &Endpoint,
+    ) -> Result<(), StaleProposal> {
+        let old = self.service_at_version(id, version)?;
+        let mut service = Service::clone(&old);
+        service.spec.endpoint.ports.clone_from(&spec.endpoint.ports);
+        service.spec.endpoint.http.clone_from(&spec.endpoint.http);
+        service.endpoint.ports.clone_from(&endpoint.ports);
+        self.state.unindex_service(&old);
+        self.state.index_service(&service);
+        self.put_service(service);
+        self.yielded.entry(id).or_insert(old);
+        Ok(())
     }
 
     pub(super) fn set_pending(
