@@ -3,10 +3,10 @@
 use crate::Context;
 use crate::service::logs::LogOptions;
 use crate::service::ps::{self, PsOptions};
-use crate::stack::build::command::ComposeBuild;
+use crate::stack::build::ComposeBuild;
+use crate::stack::file_flags::FileFlags;
 use crate::stack::project_options::ProjectOptions;
 use crate::stack::ps::print_logs;
-use crate::stack::source::FileOptions;
 use crate::stack::{cron_jobs, short_names};
 use crate::task::exec::{ExecOptions, StreamOptions};
 use anyhow::Result;
@@ -19,7 +19,7 @@ pub struct Compose {
     #[command(flatten)]
     project: ProjectOptions,
     #[command(flatten)]
-    source: FileOptions,
+    source: FileFlags,
     #[command(subcommand)]
     command: Command,
 }

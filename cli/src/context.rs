@@ -8,6 +8,7 @@ use super::output::terminal::Output;
 use super::remote::{DaemonAddress, Target};
 use anyhow::{Context as _, Result};
 use rswarm_client::{Client, SharedResponseAge};
+use rswarm_deploy::{Level, Reporter, Warning};
 use rswarm_proto::headers::Age;
 use std::fmt;
 use std::io::{self, IsTerminal, Write};
@@ -216,5 +217,18 @@ impl Context {
         }
         self.out.flush()?;
         last_error.map_or(Ok(()), Err)
+    }
+}
+
+impl Reporter for Context {
+    fn warn(&mut self, warning: Warning) -> io::Result<()> {
+        match warning.level() {
+            Level::Warning => self.print_warnings(&[warning.to_string()]),
+            Level::Note => {
+                let line = self.colorize(Color::Yellow, "Note:", &format!("Note: {warning}"));
+                writeln!(self.err, "{line}")
+            }
+            Level::Info => writeln!(self.err, "Note: {warning}"),
+        }
     }
 }

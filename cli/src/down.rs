@@ -1,9 +1,9 @@
 //! `rswarm down`, as `docker compose down`
 
 use crate::service::wait;
+use crate::stack::file_flags::FileFlags;
 use crate::stack::project_options::ProjectOptions;
 use crate::stack::rm::remove;
-use crate::stack::source::FileOptions;
 use crate::stack::volumes;
 use crate::{Context, Failure, IntoMessage, pb};
 use anyhow::Result;
@@ -14,7 +14,7 @@ pub struct Down {
     #[command(flatten)]
     project: ProjectOptions,
     #[command(flatten)]
-    source: FileOptions,
+    source: FileFlags,
     /// Also delete the project's volumes and their data on all nodes, and report nodes that are offline
     #[arg(short, long)]
     volumes: bool,

@@ -38,7 +38,7 @@ impl Job {
     pub async fn run(self, connection: Connection, out: Box<dyn Write>, err: Box<dyn Write>) -> Result<()> {
         let (client, options) = (&mut connection.client(None), &WaitOptions::default());
         let cx = &mut Context {
-            target: Target::with_connection(Some(connection)),
+            target: Target::with_connection(connection),
             stale_read_age: matches!(self, Self::StaleRead(_)).then(Default::default),
             out: Output::new(out, false),
             err: Output::new(err, false),

@@ -78,23 +78,18 @@ pub mod for_ui {
     pub use crate::service::inspect::describe_mount as format_mount;
     pub use crate::service::results::format_result as result_line;
     pub use crate::service::update::build_request as update_request;
-    pub use crate::stack::project::validate_name as checked_project_name;
-    pub use crate::stack::request::{ResolveImage, request};
-    pub use crate::stack::stored::StoredSource;
     pub use crate::why::view as why_view;
-    pub use rswarm_formats::files::set::DeployMode;
 }
 
 pub use node::ls::LISTING as NODES;
+pub use rswarm_deploy::change_author;
 pub use service::ls::LISTING as SERVICES;
-pub use stack::unattended;
 
 use anyhow::Result;
 use clap::Subcommand;
 use context::Context;
 use failure::{ExitStatus, Failure, IntoMessage, SilentExit, failure_from_status};
 use futures_util::future::LocalBoxFuture;
-use nix::unistd::Uid;
 use rswarm_client::Client;
 use rswarm_control::model::ContentKind;
 use rswarm_proto::v1 as pb;
@@ -310,20 +305,6 @@ impl Command {
     }
 }
 
-/// The author recorded in the change history, as `user@host`. It is not verified, because the owner of the socket is
-/// trusted.
-pub fn change_author() -> String {
-    let mut names =
-        ["SUDO_USER", "USER", "LOGNAME"].into_iter().filter_map(|variable| std::env::var(variable).ok());
-    let user = names.find(|name| !name.is_empty()).unwrap_or_else(|| fallback_user_name(Uid::current()));
-    format!("{user}@{}", rustix::system::uname().nodename().to_string_lossy())
-}
-
-/// The username to use if the environment has none. Without libc's NSS modules, only root's name can be resolved.
-fn fallback_user_name(id: Uid) -> String {
-    if id.is_root() { "root".into() } else { id.to_string() }
-}
-
 /// Runs a command that talks to a daemon, prints any error, and returns the exit code.
 pub fn run_with_daemon(command: Command, cx: Context) -> ExitCode {
     let only_reads = command.is_read_only();
@@ -395,11 +376,6 @@ fn report_error(result: Result<()>, cx: &mut Context) -> u8 {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn root_has_a_name_without_an_environment() {
-        assert_eq!([0, 1000].map(|id| fallback_user_name(Uid::from_raw(id))), ["root", "1000"]);
-    }
 
     #[test]
     fn a_broken_pipe_is_detected_anywhere_in_the_error_chain() {

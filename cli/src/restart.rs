@@ -3,9 +3,9 @@
 use crate::Context;
 use crate::service::update::{find, send_update};
 use crate::service::wait::{self, WaitTarget};
+use crate::stack::file_flags::FileFlags;
 use crate::stack::project_options::ProjectOptions;
 use crate::stack::short_names;
-use crate::stack::source::FileOptions;
 use anyhow::{Context as _, Result};
 use std::io::Write as _;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ pub struct Restart {
     #[command(flatten)]
     project: ProjectOptions,
     #[command(flatten)]
-    source: FileOptions,
+    source: FileFlags,
     /// Accepted for compatibility: only the named services are restarted
     #[arg(long, hide = true)]
     no_deps: bool,

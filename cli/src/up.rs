@@ -1,11 +1,11 @@
 //! `rswarm up`, the equivalent of `docker compose up`.
 
 use crate::Context;
-use crate::stack::build::BuildPolicy;
 use crate::stack::deploy::{DeployOptions, deploy};
 use crate::stack::project_options::ProjectOptions;
 use anyhow::Result;
 use rswarm_control::model::ComposeProject;
+use rswarm_deploy::stack::build::BuildPolicy;
 use rswarm_formats::compose::service_name;
 use rswarm_formats::files::set::DeployMode;
 use std::time::Duration;

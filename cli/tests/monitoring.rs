@@ -10,8 +10,8 @@ use std::process::Command;
 
 /// The metrics of a small cluster. One of its nodes is down, and two tasks do not run.
 const METRICS: &str = include_str!("../../metrics/src/small_cluster.prom");
-const DASHBOARD: &str = include_str!("../src/stack/builtin/monitoring/cluster.json");
-const RULES: &str = include_str!("../src/stack/builtin/monitoring/rules.yml");
+const DASHBOARD: &str = include_str!("../../deploy/src/stack/builtin/monitoring/cluster.json");
+const RULES: &str = include_str!("../../deploy/src/stack/builtin/monitoring/rules.yml");
 
 /// Series with their values when everything is failing, and when everything is healthy.
 const SERIES: [(&str, u32, u32); 12] = [
@@ -55,7 +55,8 @@ fn names(text: &str) -> BTreeSet<&str> {
 
 /// The output of `promtool test rules` for these series and queries; `None` if it is not installed.
 fn judged(series: &Json, queries: &Json) -> Option<String> {
-    let rules = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/stack/builtin/monitoring/rules.yml");
+    let rules =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/src/stack/builtin/monitoring/rules.yml");
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("test.yml");
     let test = json!({

@@ -8,8 +8,9 @@ use rswarm_base::config::Flags;
 use rswarm_bench as bench;
 use rswarm_chaos::command::{drill, lab, sim};
 use rswarm_cli::remote::{DaemonSelector, dial_stdio};
-use rswarm_cli::{run_without_daemon, unattended};
+use rswarm_cli::run_without_daemon;
 use rswarm_demo::Demo;
+use rswarm_deploy::sync;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -71,8 +72,7 @@ pub fn dispatch() -> Option<ExitCode> {
         dispatched.or_else(rswarm_base::gateway::process::dispatch).or_else(bench::gateway::dispatch);
     let dispatched = dispatched.or_else(rswarm_base::backups::child::dispatch);
     let dispatched = dispatched.or_else(|| rswarm::web_ui::dispatch(rswarm_ui::hosted::server));
-    let dispatched =
-        dispatched.or_else(|| rswarm::sync::source::dispatch(unattended::discover, unattended::prepare));
+    let dispatched = dispatched.or_else(|| rswarm::sync::source::dispatch(sync::discover, sync::prepare));
     dispatched
         .or_else(rswarm::systemd::dispatch)
         .or_else(dial_stdio::run_if_named_docker)

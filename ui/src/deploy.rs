@@ -8,10 +8,11 @@ use axum::extract::State;
 use axum::response::Response;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use rswarm_cli::for_ui::{
-    DeployMode, ResolveImage, StoredSource, checked_project_name, plan_diff, plan_file, request, result_line,
-};
+use rswarm_cli::for_ui::{plan_diff, plan_file, result_line};
 use rswarm_client::Client;
+use rswarm_deploy::stack::project::validate_name;
+use rswarm_deploy::stack::{ResolveImage, StoredSource, request};
+use rswarm_formats::files::set::DeployMode;
 use rswarm_formats::files::{Declared, Outcome};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::planned_request::What;
@@ -43,7 +44,7 @@ pub(super) struct Diagnostic {
 /// Responds with the diagnostics for a file, and with the plan if the file can be deployed.
 pub(super) async fn plan(State(mut client): State<Client>, body: Bytes) -> Result<Response, HttpError> {
     let Draft { name, text, prune } = serde_json::from_slice(&body).map_err(HttpError::invalid)?;
-    let name = checked_project_name(&name).map_err(anyhow::Error::from)?;
+    let name = validate_name(&name).map_err(anyhow::Error::from)?;
     let declared = translate(name, &StoredSource { text, ..Default::default() })?;
     let warnings = warnings(&declared);
     if !declared.is_valid() {

@@ -1,11 +1,11 @@
 //! `rswarm builder du` and `rswarm builder prune`
 
 use super::flags::parse_age_ms;
-use super::session::explain_status;
 use crate::output::{Filter, ListFormat, ListOptions, Struct, Value, filter, units};
 use crate::{Context, Failure, pb};
 use anyhow::Result;
 use pb::build_cache_record::Kind;
+use rswarm_deploy::build::explain_status;
 use std::io::Write as _;
 
 /// Show the disk usage of the build cache

@@ -2,12 +2,13 @@
 
 use super::flags::{self, Environment};
 use super::shell::Shell;
-use super::{Dockerfile, Job, Progress, pinned_reference, run_jobs};
+use super::{Progress, pinned_reference, run_jobs};
 use crate::image::push::upload;
 use crate::output::{ListFormat, ListOptions, Struct, Value};
 use crate::{Context, Failure, pb};
 use anyhow::{Context as _, Result};
 use rswarm_control::model::{Ulimit, Userns};
+use rswarm_deploy::build::{Dockerfile, Job};
 use rswarm_formats::short;
 use std::io::Write as _;
 use std::net::IpAddr;

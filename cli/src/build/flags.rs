@@ -1,7 +1,7 @@
 //! The values of the flags of `rswarm build`.
 
-use super::Secret;
 use crate::output::units;
+use rswarm_deploy::build::Secret;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::PathBuf;

@@ -1,30 +1,19 @@
-//! The client side of image builds. The daemon runs the steps; the client supplies files, secrets and SSH agents on
-//! request, and shows the progress.
+//! The commands that build images, and the display of a build on the terminal. `rswarm_deploy::build` talks to the
+//! daemon.
 
-mod agent;
 mod cache;
 pub mod command;
-mod context;
 mod flags;
-mod git;
-mod inputs;
 mod interrupt;
 mod progress;
-mod replies;
-mod session;
 mod shell;
 
-pub(crate) use session::explain_status;
-
 use crate::{Client, ExitStatus, Failure, pb};
-use anyhow::{Context as _, Result};
-use futures_util::stream::{FuturesUnordered, TryStreamExt as _};
-use inputs::Inputs;
+use anyhow::Result;
 use interrupt::InterruptGuard;
 use progress::Display;
+use rswarm_deploy::build::{Job, run_all};
 use std::cell::RefCell;
-use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::time::Duration;
 
 /// How often the progress is redrawn and signals are checked.
@@ -36,44 +25,6 @@ group! {
         Du(cache::Du),
         Prune(cache::Prune),
     }
-}
-
-/// An image to build.
-#[derive(Clone, Default, PartialEq)]
-pub struct Job {
-    /// The service's name in progress output, or empty.
-    pub label: String,
-    /// A directory, a Git URL, or `-` for standard input.
-    pub context: String,
-    pub dockerfile: Dockerfile,
-    /// Directories, Git URLs or `docker-image://` references, by name.
-    pub contexts: BTreeMap<String, String>,
-    pub secrets: BTreeMap<String, Secret>,
-    /// Agent sockets by ID; `None` for `SSH_AUTH_SOCK`.
-    pub ssh: BTreeMap<String, Option<PathBuf>>,
-    /// The request that starts the build. Its `dockerfile`, `contexts`, `ssh_ids` and `cluster_secrets` are filled in
-    /// from the job's other fields.
-    pub start: pb::BuildStart,
-}
-
-/// Where the Dockerfile is.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub enum Dockerfile {
-    /// At the root of the context, under one of the usual names.
-    #[default]
-    Default,
-    /// A path inside a Git or archive context, otherwise on this machine; `-` for standard input.
-    Path(PathBuf),
-    Inline(String),
-}
-
-/// The source of a secret.
-#[derive(Clone, PartialEq)]
-pub enum Secret {
-    File(PathBuf),
-    Value(Vec<u8>),
-    /// The cluster's secret with this name.
-    Cluster(String),
 }
 
 /// How progress is written to standard error.
@@ -114,35 +65,4 @@ pub async fn run_jobs(client: &Client, jobs: Vec<Job>, progress: Progress) -> Re
 /// `NAME:TAG@DIGEST`, or the ID of an image without a name.
 pub fn pinned_reference(image: &pb::BuildResult) -> String {
     image.tags.first().map_or_else(|| image.image_id.clone(), |tag| format!("{tag}@{}", image.digest))
-}
-
-async fn run_all(
-    client: &Client,
-    jobs: Vec<Job>,
-    display: &RefCell<Display>,
-) -> Result<Vec<pb::BuildResult>> {
-    let name = |error: anyhow::Error, label: &str| match label {
-        "" => error,
-        _ => error.context(format!("cannot build `{label}`")),
-    };
-    let builds = FuturesUnordered::new();
-    // Inputs are loaded one at a time and before anything is drawn, because `git` may prompt for a password.
-    for (index, job) in jobs.into_iter().enumerate() {
-        let label = job.label.clone();
-        let notify = |text: &str| display.borrow_mut().note(text);
-        let inputs = Inputs::load(job, &notify).await.map_err(|error| name(error, &label))?;
-        builds.push(async move {
-            let result = session::run(client, &label, inputs, display).await;
-            result.map(|result| (index, result)).map_err(|error| name(error, &label))
-        });
-    }
-    Ok(builds.try_collect::<BTreeMap<_, _>>().await?.into_values().collect())
-}
-
-/// Runs blocking work on a detached thread. With `spawn_blocking`, a canceled command could not exit until the work
-/// finished.
-async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    let (sender, receiver) = tokio::sync::oneshot::channel();
-    std::thread::Builder::new().spawn(move || drop(sender.send(work()))).context("cannot start a thread")?;
-    receiver.await.context("a background thread panicked")?
 }

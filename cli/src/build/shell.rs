@@ -3,6 +3,7 @@
 use crate::output::raw_mode::{RawModeGuard, window_size};
 use crate::pb;
 use pb::build_input::Kind as Input;
+use rswarm_deploy::build::DebugShell;
 use std::io::{self, IsTerminal as _, Read as _, Write as _};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc::Sender;
@@ -28,8 +29,10 @@ impl Shell {
         std::thread::Builder::new().name("stdin".into()).spawn(move || forward_stdin(&sender))?;
         Ok(Self { has_terminal, _raw_mode: raw_mode, _tasks: tasks })
     }
+}
 
-    pub fn write(&self, bytes: &[u8]) {
+impl DebugShell for Shell {
+    fn write(&self, bytes: &[u8]) {
         // If stdout is captured, as in `image=$(rswarm build --shell .)`, use stderr so that the interactive shell
         // stays visible.
         let is_captured = self.has_terminal && !io::stdout().is_terminal();

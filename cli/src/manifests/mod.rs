@@ -1,10 +1,8 @@
-//! `rswarm apply`, `delete` and `convert`: the commands for Kubernetes manifests. The leader validates and translates
-//! the objects; the client reads the files, and finds the lines that diagnostics refer to.
+//! `rswarm apply`, `delete` and `convert`: the commands for Kubernetes manifests. `rswarm_deploy::manifests` reads the
+//! files and sends the objects.
 
 pub mod apply;
 pub mod convert;
 pub mod delete;
-mod hooks;
-mod input;
-mod report;
-mod writer;
+mod frontend;
+mod input_flags;

@@ -29,11 +29,12 @@ impl Target {
         Self { address, namespace, context, remote: OnceCell::new() }
     }
 
-    /// Creates a target that uses `connection` and never opens another. With `None`, connecting fails.
-    pub(crate) fn with_connection(connection: Option<Connection>) -> Self {
-        let connection =
-            connection.ok_or_else(|| Error::new(Code::Unavailable, "no connection to the daemon"));
-        Self { remote: connection.into(), ..Self::new(DaemonAddress::Unix(Default::default()), None, None) }
+    /// Creates a target that uses `connection` and never opens another.
+    pub(crate) fn with_connection(connection: Connection) -> Self {
+        Self {
+            remote: Ok(connection).into(),
+            ..Self::new(DaemonAddress::Unix(Default::default()), None, None)
+        }
     }
 
     pub(crate) async fn connect(&self) -> Result<Connection, Error> {

@@ -14,6 +14,7 @@ use anyhow::{Context as _, Result};
 use rswarm_control::admission::{apply_job_defaults, generate_name};
 use rswarm_control::model::{Allow, Constraint, ContainerSpec, EndpointSpec, ServiceSpec, TaskSpec};
 use rswarm_control::model::{Mount, UpdateConfig};
+use rswarm_deploy::anonymous_volumes::warn_about_ephemeral_volumes;
 use rswarm_formats::short::{self, mount};
 use rswarm_proto::v1::planned_request::What as Planned;
 use std::hash::{BuildHasher, RandomState};
@@ -117,7 +118,7 @@ impl Create {
         writeln!(cx.out, "{}", created.id)?;
         cx.out.flush()?;
         wait::wait_for_convergence(cx, &mut client, &name, created.version, &wait).await?;
-        super::anonymous::warn_about_ephemeral_volumes(cx, &mut client, &[name]).await?;
+        warn_about_ephemeral_volumes(cx, &mut client, &[name]).await?;
         if has_ports {
             crate::status::warn_about_ports(cx, &mut client).await?;
         }

@@ -7,6 +7,7 @@ use crate::{Client, Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use rswarm_deploy::Purpose;
 use rswarm_proto::v1::planned_request::What;
 use rswarm_proto::v1::rehearsal::{Action, Fate, Peak, Place, ValueChange};
 use serde_json::{Value, json};
@@ -40,6 +41,15 @@ impl DryRun {
     /// Whether the plan is written to a file, which holds only one plan.
     pub fn writes_plan_file(&self) -> bool {
         self.plan_out.is_some()
+    }
+
+    /// What the request is prepared for.
+    pub fn purpose(&self) -> Purpose {
+        match self.plan_out {
+            Some(_) => Purpose::PlanFile,
+            None if self.dry_run => Purpose::DryRun,
+            None => Purpose::Apply,
+        }
     }
 
     /// Prints the effects that a request would have.

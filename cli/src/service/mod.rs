@@ -1,6 +1,5 @@
 //! `rswarm service`
 
-pub mod anonymous;
 pub mod apply_plan;
 pub mod autoscale;
 pub mod content_flags;

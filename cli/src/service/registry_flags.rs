@@ -1,8 +1,9 @@
 //! Docker-compatible registry options of `service create` and `service update`, such as `--with-registry-auth`.
 
-use crate::{Client, Context, failure_from_status, pb};
+use crate::{Client, Context};
 use anyhow::Result;
 use rswarm_control::model::ServiceSpec;
+use rswarm_deploy::registry::share_logins;
 
 /// Options of both `create` and `update`. The managers resolve each image name with the credentials of the manager that
 /// received the request, and distribute the image to the nodes.
@@ -26,20 +27,4 @@ impl RegistryOptions {
     ) -> Result<()> {
         if self.with_registry_auth { share_logins(cx, client, [spec]).await } else { Ok(()) }
     }
-}
-
-/// Uploads this node's credentials for the images' registries to the cluster. A failure is only a warning, because
-/// nodes can also copy images from each other.
-pub async fn share_logins<'a>(
-    cx: &mut Context,
-    client: &mut Client,
-    services: impl IntoIterator<Item = &'a ServiceSpec>,
-) -> Result<()> {
-    let containers = services.into_iter().flat_map(|spec| &spec.task.containers);
-    let images = containers.map(|container| container.image.clone()).collect();
-    if let Err(status) = client.local.share_logins(pb::ShareLoginsRequest { images }).await {
-        let failure = failure_from_status(&status);
-        cx.print_warnings(&[format!("cannot store the registry credentials in the cluster: {failure}")])?;
-    }
-    Ok(())
 }

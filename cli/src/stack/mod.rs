@@ -1,27 +1,19 @@
 //! `rswarm stack`: manages the services, networks, secrets and configs of Compose files as a unit.
 //!
-//! The files become one request, which the managers apply atomically. `rswarm_formats::compose` interprets them.
+//! The files become one request, which the managers apply atomically. `rswarm_deploy::stack` prepares it.
 
 pub mod build;
-pub mod builtin;
 pub mod config;
 pub mod cron_jobs;
 pub mod deploy;
-mod deployed;
-mod discovery;
+pub mod file_flags;
+mod frontend;
 pub mod history;
 pub mod ls;
-pub mod project;
 pub mod project_options;
 pub mod ps;
-pub mod request;
 pub mod rm;
-mod scan;
 pub mod short_names;
-pub mod source;
-pub mod stored;
-pub mod unattended;
-mod upload;
 pub mod volumes;
 
 group! {

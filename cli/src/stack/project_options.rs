@@ -1,9 +1,10 @@
 //! The `-f` and `-p` options of Compose commands.
 
-use super::project::validate_name;
-use super::source::{FileOptions, ProjectSource};
+use super::file_flags::FileFlags;
 use crate::Context;
 use anyhow::Result;
+use rswarm_deploy::stack::project::validate_name;
+use rswarm_deploy::stack::source::ProjectSource;
 use std::path::PathBuf;
 
 /// The options that name a project.
@@ -29,10 +30,10 @@ impl ProjectOptions {
     pub fn open(
         &self,
         cx: &mut Context,
-        options: &FileOptions,
+        options: &FileFlags,
         services: &[String],
     ) -> Result<(ProjectSource, String)> {
-        let mut source = ProjectSource::open(&self.files, options)?;
+        let mut source = options.open(&self.files)?;
         source.enable_services(services);
         let name = match &self.name {
             Some(name) => validate_name(name)?.to_owned(),
@@ -42,21 +43,16 @@ impl ProjectOptions {
     }
 
     /// Returns the project name, reading the Compose files only if `--project-name` is absent.
-    pub fn name(&self, cx: &mut Context, options: &FileOptions) -> Result<String> {
+    pub fn name(&self, cx: &mut Context, options: &FileFlags) -> Result<String> {
         match &self.name {
             Some(name) => Ok(validate_name(name)?.to_owned()),
-            None => ProjectSource::open(&self.files, options)?.name(cx),
+            None => options.open(&self.files)?.name(cx),
         }
     }
 
     /// The volumes that the project's files declare as external, if there are any files.
-    pub fn external_volumes(
-        &self,
-        cx: &mut Context,
-        options: &FileOptions,
-        name: &str,
-    ) -> Result<Vec<String>> {
-        let mut source = match ProjectSource::open(&self.files, options) {
+    pub fn external_volumes(&self, cx: &mut Context, options: &FileFlags, name: &str) -> Result<Vec<String>> {
+        let mut source = match options.open(&self.files) {
             Err(_) if self.files.is_empty() => return Ok(Vec::new()),
             opened => opened?,
         };
@@ -64,7 +60,7 @@ impl ProjectOptions {
         // Report errors only if the files could not be loaded, since they might then declare any volume. Unsupported
         // keys do not matter here.
         if declared.name.is_none() {
-            source.print_diagnostics(cx, &declared.diagnostics)?;
+            source.report_diagnostics(cx, &declared.diagnostics)?;
         }
         let external = declared.external.into_iter();
         Ok(external.filter(|(kind, _)| *kind == "volume").map(|(_, name)| name).collect())

@@ -1,13 +1,13 @@
 //! The short names of a project's services: in the directory of the project `shop`, `web` stands for `shop_web`.
 
-use super::project::no_such_service;
 use super::ps::fetch_stack_summary;
-use super::source::{FileOptions, ProjectSource};
 use crate::local_tasks::find_running_task;
 use crate::{Client, Context, Failure, pb};
 use anyhow::Result;
 use rswarm_client::decode_all;
 use rswarm_control::model::{Observed, Task};
+use rswarm_deploy::stack::project::no_such_service;
+use rswarm_deploy::stack::source::{FileOptions, ProjectSource};
 use rswarm_formats::compose::service_name;
 use std::io::Write as _;
 

@@ -6,6 +6,7 @@ use anyhow::Result;
 use pb::remove_set_volumes_response::{Kept, Removed};
 use rswarm_client::Client;
 use rswarm_control::model::{Mount, STACK_LABEL, local_name};
+use rswarm_deploy::stack::all_specs;
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
@@ -23,7 +24,7 @@ pub struct StackVolumes {
 
 /// Lists the volumes that the stack's services and cron jobs mount.
 pub async fn list_stack_volumes(client: &mut Client, set: &pb::SetSummary) -> Result<StackVolumes> {
-    let specs = super::cron_jobs::all_specs(client, set).await?;
+    let specs = all_specs(client, set).await?;
     let containers = specs.iter().flat_map(|spec| &spec.task.containers);
     let mut names = StackVolumes::default();
     for mount in containers.flat_map(|container| &container.mounts) {

@@ -8,12 +8,14 @@ use crate::error::HttpError;
 use crate::{reply, to_json};
 use axum::extract::{Query, State};
 use axum::response::Response;
-use rswarm_cli::for_ui::{self, DeployMode, ResolveImage, StoredSource, checked_project_name};
 use rswarm_cli::output::diff::diff_config;
 use rswarm_control::admission::limit_created_paths;
 use rswarm_control::model::{
     Content, ContentKind, DEFAULT_NAMESPACE, DeclaredSet, QualifiedName, local_name,
 };
+use rswarm_deploy::stack::project::validate_name;
+use rswarm_deploy::stack::{self, ResolveImage, StoredSource};
+use rswarm_formats::files::set::DeployMode;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::planned_request::What;
 use serde::Deserialize;
@@ -63,7 +65,7 @@ pub(super) async fn plan(api: &Api, request: &Request, plan: &mut Plan) -> Resul
     let QualifiedName { namespace, local: name } = QualifiedName::parse(&request.id);
     let edited_release = if request.value("release").is_empty() { 0 } else { request.number("release")? };
     if edited_release == 0 {
-        checked_project_name(name).map_err(anyhow::Error::from)?;
+        validate_name(name).map_err(anyhow::Error::from)?;
     }
     let (last, source) = fetch_source(api, &request.id).await?;
     let source = apply_edits(source, request)?;
@@ -106,7 +108,7 @@ pub(super) async fn plan(api: &Api, request: &Request, plan: &mut Plan) -> Resul
     let client = &mut api.connection.clone().with_namespace(namespace)?.client(None);
     let configs = declared.contents.iter().filter(|it| it.kind == ContentKind::Config);
     let configs = Vec::from_iter(configs.map(|it| (it.name.clone(), it.bytes.0.to_vec())));
-    let set = for_ui::request(client, name, "rswarm ui".into(), declared, mode, ResolveImage::Always).await?;
+    let set = stack::request(client, name, "rswarm ui".into(), declared, mode, ResolveImage::Always).await?;
     let set = pb::DeclaredSet {
         source: stored.unwrap_or_default().into(),
         edited_release: Some(edited_release),

@@ -1,7 +1,7 @@
 //! Progress on a terminal. Finished steps scroll away, and only the running ones below them are redrawn.
 
-use super::text::truncate;
 use super::{State, Step, TAIL_LINES};
+use rswarm_deploy::build::text::truncate;
 use std::collections::BTreeMap;
 use std::time::Instant;
 use unicode_width::UnicodeWidthStr as _;

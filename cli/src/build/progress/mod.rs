@@ -3,24 +3,24 @@
 //!
 //! Write errors are ignored, so that a closed pipe cannot change the outcome of a build.
 
-mod failure;
 mod live;
 #[cfg(test)]
 mod tests;
-mod text;
-
-pub use failure::SourceFile;
 
 use super::Progress;
+use super::shell::Shell;
 use crate::output::units;
 use crate::pb;
+use anyhow::Result;
 use live::Screen;
 use pb::build_step::State;
+use rswarm_deploy::build::text::{LineBuffer, sanitize};
+use rswarm_deploy::build::{BuildObserver, DebugShell};
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, BufWriter, IsTerminal as _, Write};
 use std::time::Instant;
 use tempfile::NamedTempFile;
-use text::{LineBuffer, sanitize};
+use tokio::sync::mpsc::Sender;
 
 /// How many of a running step's latest output lines are shown on a terminal.
 const TAIL_LINES: usize = 6;
@@ -67,54 +67,6 @@ impl<W: Write> Display<W> {
             has_output: false,
             running: BTreeMap::new(),
             step_count: 0,
-        }
-    }
-
-    /// Allocates the number of a new step.
-    pub fn next_number(&mut self) -> usize {
-        self.step_count += 1;
-        self.step_count
-    }
-
-    pub fn update(&mut self, number: usize, label: &str, mut status: pb::BuildStep) {
-        (status.name, status.reason) = (with_label(label, &status.name), sanitize(&status.reason));
-        let mut step = self.running.remove(&number).unwrap_or_else(|| {
-            self.append_to_log(&format!("#{number} {}", status.name));
-            let (status, partial_line, tail) = Default::default();
-            Step { status, started: Instant::now(), partial_line, tail }
-        });
-        if !status.reason.is_empty() && status.reason != step.status.reason {
-            self.append_to_log(&format!("#{number} ({})", status.reason));
-        }
-        step.status = status;
-        match step.status.state() {
-            State::Running => _ = self.running.insert(number, step),
-            _ => self.complete(number, &step),
-        }
-    }
-
-    /// Adds output of a running step.
-    pub fn log(&mut self, number: usize, data: &[u8]) {
-        let Some(mut step) = self.running.remove(&number) else { return };
-        self.has_output = true;
-        for line in step.partial_line.push(data) {
-            self.append_to_log(&format!("#{number} {line}"));
-            if step.tail.len() == TAIL_LINES {
-                step.tail.pop_front();
-            }
-            step.tail.push_back(line);
-        }
-        self.running.insert(number, step);
-    }
-
-    pub fn warn(&mut self, label: &str, message: &str) {
-        self.print(&format!("Warning: {}", with_label(label, message)));
-    }
-
-    /// Prints a line unless the display is quiet.
-    pub fn note(&mut self, line: &str) {
-        if self.mode != Progress::Quiet {
-            self.print(line);
         }
     }
 
@@ -177,6 +129,64 @@ impl<W: Write> Display<W> {
 
     fn write(&mut self, text: &str) {
         let _ = self.out.write_all(text.as_bytes()).and_then(|()| self.out.flush());
+    }
+}
+
+impl<W: Write> BuildObserver for Display<W> {
+    fn warning(&mut self, label: &str, message: &str) {
+        self.print(&format!("Warning: {}", with_label(label, message)));
+    }
+
+    fn fetching(&mut self, repository: &str) {
+        if self.mode != Progress::Quiet {
+            self.print(&format!("Fetching {repository}"));
+        }
+    }
+
+    fn step_added(&mut self) -> usize {
+        self.step_count += 1;
+        self.step_count
+    }
+
+    fn step_changed(&mut self, number: usize, label: &str, mut status: pb::BuildStep) {
+        (status.name, status.reason) = (with_label(label, &status.name), sanitize(&status.reason));
+        let mut step = self.running.remove(&number).unwrap_or_else(|| {
+            self.append_to_log(&format!("#{number} {}", status.name));
+            let (status, partial_line, tail) = Default::default();
+            Step { status, started: Instant::now(), partial_line, tail }
+        });
+        if !status.reason.is_empty() && status.reason != step.status.reason {
+            self.append_to_log(&format!("#{number} ({})", status.reason));
+        }
+        step.status = status;
+        match step.status.state() {
+            State::Running => _ = self.running.insert(number, step),
+            _ => self.complete(number, &step),
+        }
+    }
+
+    fn step_output(&mut self, number: usize, data: &[u8]) {
+        let Some(mut step) = self.running.remove(&number) else { return };
+        self.has_output = true;
+        for line in step.partial_line.push(data) {
+            self.append_to_log(&format!("#{number} {line}"));
+            if step.tail.len() == TAIL_LINES {
+                step.tail.pop_front();
+            }
+            step.tail.push_back(line);
+        }
+        self.running.insert(number, step);
+    }
+
+    fn shell_started(
+        &mut self,
+        failure: &str,
+        input: Sender<pb::BuildInput>,
+        has_terminal: bool,
+    ) -> Result<Box<dyn DebugShell>> {
+        self.finish("FAILED");
+        self.print(&format!("{failure}\nOpening a shell in the failed step; `exit` ends the build."));
+        Ok(Box::new(Shell::start(input, has_terminal)?))
     }
 }
 

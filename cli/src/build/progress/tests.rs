@@ -13,13 +13,13 @@ fn display(mode: Progress) -> Display<Vec<u8>> {
         elapsed_us: 120_000,
         ..Default::default()
     };
-    let [first, second, third] = [(); 3].map(|()| display.next_number());
-    display.update(first, "web", step("load image a", State::Cached, ""));
-    display.update(second, "web", step("[2/3] RUN make", State::Running, "its files changed"));
-    display.log(second, b"\x1b[1;31mcaf\xc3");
-    display.update(third, "", step("[3/3] RUN test\x07", State::Running, ""));
-    display.log(second, b"\xa9\x1b[0m\r\n\r1%\r2%\nend");
-    display.update(second, "web", step("[2/3] RUN make", State::Done, "its files changed"));
+    let [first, second, third] = [(); 3].map(|()| display.step_added());
+    display.step_changed(first, "web", step("load image a", State::Cached, ""));
+    display.step_changed(second, "web", step("[2/3] RUN make", State::Running, "its files changed"));
+    display.step_output(second, b"\x1b[1;31mcaf\xc3");
+    display.step_changed(third, "", step("[3/3] RUN test\x07", State::Running, ""));
+    display.step_output(second, b"\xa9\x1b[0m\r\n\r1%\r2%\nend");
+    display.step_changed(second, "web", step("[2/3] RUN make", State::Done, "its files changed"));
     display
 }
 
@@ -63,8 +63,8 @@ fn a_quiet_failure_keeps_the_log_in_a_private_file() {
 #[test]
 fn a_frame_fits_the_terminal_and_shows_the_latest_output() {
     let mut display = display(Progress::Tty);
-    display.log(3, format!("{}\n", "日本\t".repeat(40)).repeat(20).as_bytes());
-    display.log(3, b"latest");
+    display.step_output(3, format!("{}\n", "日本\t".repeat(40)).repeat(20).as_bytes());
+    display.step_output(3, b"latest");
     let mut screen = display.screen.unwrap();
     screen.use_colors = false;
     assert!(screen.erase().contains("=> CACHED"));
@@ -74,29 +74,4 @@ fn a_frame_fits_the_terminal_and_shows_the_latest_output() {
         assert_eq!(frame.contains("latest"), rows > 3, "{frame}");
         assert_eq!(screen.erase(), format!("\x1b[{}A\r\x1b[J", frame.lines().count()));
     }
-}
-
-#[test]
-fn a_long_line_is_split_between_characters() {
-    let (text, mut buffer) = ("日".repeat(10_000), LineBuffer::default());
-    let lines = buffer.push(format!("{text}\n").as_bytes());
-    assert!(lines.len() == 2 && lines.concat() == text);
-}
-
-#[test]
-fn a_failure_shows_the_instruction_its_output_and_its_exit_code() {
-    let source = SourceFile { name: "Dockerfile", text: b"FROM a\r\nRUN make \\\r\n  all\r\nUSER b" };
-    let failure = pb::BuildFailure {
-        errors: vec![pb::BuildDiagnostic { line: 2, end_line: 3, message: "the command failed".into() }],
-        exit_code: Some(2),
-        last_lines: vec!["1%\r\x1b[31mno rule\r".into()],
-    };
-    expect![[r"
-        Dockerfile:2: the command failed
-            2 | RUN make \
-            3 |   all
-          Last output:
-            no rule
-          Exit code: 2"]]
-    .assert_eq(&source.explain(&failure));
 }

@@ -1,20 +1,18 @@
 //! Builds the images of a project, and pins its services to their digests.
 
-pub mod command;
 mod images;
-mod jobs;
+pub mod jobs;
 
+use super::Frontend;
 use super::source::ProjectSource;
-use crate::build::Progress;
 use crate::failure::ExitStatus;
-use crate::{Client, Context, Failure, pb};
+use crate::{Client, Failure, Progress, Reporter, Warning, pb};
 use anyhow::Result;
 use images::{BuiltImage, DeployedImages, image_name};
 use rswarm_control::spelling::sanitize_for_display;
 use rswarm_formats::files::build::{Build, BuildOrder};
 use rswarm_formats::files::{Declared, Outcome};
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Write as _;
 
 /// Which services a deployment builds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,14 +34,33 @@ pub(super) struct ProjectBuilds<'a> {
     order: BuildOrder<'a>,
     /// The built image to deploy, by service name.
     images: BTreeMap<String, BuiltImage>,
-    /// The `build` sections that go unused, because the service's `image` is resolved by the managers instead.
-    unbuilt: Vec<&'a Build>,
+    pub(super) unbuilt: UnbuiltImages,
+}
+
+/// The images whose `build` sections go unused, because the managers resolve their names instead.
+#[derive(Debug, Default)]
+pub struct UnbuiltImages(Vec<String>);
+
+impl UnbuiltImages {
+    /// Suggests `--build` in the error of a deployment, if a missing image could have been built.
+    pub async fn add_build_hint(&self, client: &mut Client, mut error: anyhow::Error) -> anyhow::Error {
+        let Some(failure) = error.downcast_mut::<Failure>() else { return error };
+        for image in self.0.iter().filter(|_| failure.exit_status != ExitStatus::Interrupted) {
+            let lookup = client.diagnostics.look_up_image(pb::LookUpRequest { name: image.clone() }).await;
+            if lookup.is_ok_and(|lookup| !lookup.get_ref().why.is_empty()) {
+                let help = format!("image {image} was not found; add `--build` to build it");
+                *failure = failure.clone().with_help(help);
+                break;
+            }
+        }
+        error
+    }
 }
 
 impl<'a> ProjectBuilds<'a> {
     /// Selects the `build` sections to run according to `policy`, and validates them.
     pub(super) fn new(
-        cx: &mut Context,
+        reporter: &mut dyn Reporter,
         source: &ProjectSource,
         selected: &'a Declared,
         policy: BuildPolicy,
@@ -59,9 +76,9 @@ impl<'a> ProjectBuilds<'a> {
                 errors.push(build.diagnostic(Outcome::Rejected, text));
             }
         }
-        source.print_diagnostics(cx, &errors)?;
-        let order = jobs::plan(cx, source, &selected.builds, &wanted)?;
-        Ok(Self { selected, order, images: BTreeMap::new(), unbuilt: Vec::new() })
+        source.report_diagnostics(reporter, &errors)?;
+        let order = jobs::plan(reporter, source, &selected.builds, &wanted)?;
+        Ok(Self { selected, order, images: BTreeMap::new(), unbuilt: UnbuiltImages::default() })
     }
 
     /// Whether there is nothing to build.
@@ -76,7 +93,7 @@ impl<'a> ProjectBuilds<'a> {
         client: &mut Client,
         stack: &str,
         resolves_images: bool,
-    ) -> Result<Vec<String>> {
+    ) -> Result<Vec<Warning>> {
         let built: BTreeSet<&String> = self.order.builds().flat_map(Build::names).collect();
         let mut users = self.services_using(self.selected.builds.values());
         users.retain(|(_, image, _)| !built.contains(image));
@@ -99,18 +116,16 @@ impl<'a> ProjectBuilds<'a> {
                 _ => deployed.find_any(client, service, image).await?,
             };
             if let Some(own_build) = own_build.filter(|own_build| own_build.has_image) {
-                let [key, image] = [&own_build.key, image].map(|text| sanitize_for_display(text));
+                let service = sanitize_for_display(&own_build.key);
+                let image = sanitize_for_display(image);
                 notes.push(match &found {
-                    Some(found) if !deployed.is_built_here(found) => format!(
-                        "Note: {key} keeps the {image} that another node built; add `--build` to build and deploy it from here"
-                    ),
-                    Some(_) => format!(
-                        "Note: {key} uses the last build of {image}; add `--build` to rebuild it, or \
-                         `--resolve-image always` to use the registry's image"
-                    ),
-                    None => format!("Note: {key} uses the existing image {image}; add `--build` to build it"),
+                    Some(found) if !deployed.is_built_here(found) => {
+                        Warning::ImageBuiltElsewhere { service, image }
+                    }
+                    Some(_) => Warning::LastBuildReused { service, image },
+                    None => Warning::BuildSkipped { service, image },
                 });
-                self.unbuilt.extend(found.is_none().then_some(own_build));
+                self.unbuilt.0.extend(found.is_none().then(|| own_build.image.clone()));
             }
             self.images.extend(found.map(|found| (service.clone(), found)));
         }
@@ -120,13 +135,13 @@ impl<'a> ProjectBuilds<'a> {
     /// Runs the builds.
     pub(super) async fn build(
         &mut self,
+        frontend: &mut dyn Frontend,
         client: &mut Client,
         source: &ProjectSource,
-        progress: Progress,
     ) -> Result<()> {
         let node = client.brief_status().await?.node_id;
         let results =
-            jobs::run(client, source.base_directory(), &self.selected.builds, &self.order, progress).await?;
+            jobs::run(frontend, client, source.base_directory(), &self.selected.builds, &self.order).await?;
         for (service, image, build) in self.services_using(self.order.builds()) {
             let pb::BuildResult { digest, platform, .. } = &results[&build.image];
             self.images.insert(service.clone(), BuiltImage::new(image, digest, platform, &node));
@@ -141,29 +156,31 @@ impl<'a> ProjectBuilds<'a> {
         client: &mut Client,
         stack: &str,
         saves_plan: bool,
-    ) -> Result<Vec<String>> {
+    ) -> Result<Vec<Warning>> {
         let (deployed, mut warnings) = (DeployedImages::fetch(client, stack).await?, Vec::new());
         for (service, image, build) in self.services_using(self.order.builds()) {
-            let (resolved, effect) = match deployed.find_any(client, service, image).await? {
-                Some(resolved) => {
-                    (resolved, "uses the existing image, without later changes to its source files")
-                }
+            let (resolved, warning) = match deployed.find_any(client, service, image).await? {
+                Some(resolved) => (
+                    resolved,
+                    Warning::PlanUsesExistingImage { service: service.clone(), image: image.clone() },
+                ),
                 None if saves_plan => {
                     let help = "`--plan-out` builds nothing; run `rswarm compose build` first";
                     return Err(not_built_failure(build).with_help(help).into());
                 }
-                None => (deployed.placeholder(image), "shows zeros for its digest"),
+                None => (
+                    deployed.placeholder(image),
+                    Warning::PlanUsesPlaceholder { service: service.clone(), image: image.clone() },
+                ),
             };
-            warnings.push(format!(
-                "{image} would be built for {service}; a dry run builds nothing, so the plan {effect}"
-            ));
+            warnings.push(warning);
             self.images.insert(service.clone(), resolved);
         }
         Ok(warnings)
     }
 
     /// Waits until a second manager has each image, so that the update does not depend on this node.
-    pub(super) async fn replicate(&self, cx: &mut Context, client: &Client) -> Result<()> {
+    pub(super) async fn replicate(&self, frontend: &mut dyn Frontend, client: &Client) -> Result<()> {
         for reference in self.images.values().map(BuiltImage::reference).collect::<BTreeSet<_>>() {
             let (name, mut builds) =
                 (reference.split('@').next().unwrap_or_default().to_owned(), client.builds());
@@ -171,13 +188,13 @@ impl<'a> ProjectBuilds<'a> {
             let copied = match tokio::time::timeout(std::time::Duration::from_secs(2), &mut copy).await {
                 Ok(copied) => copied,
                 Err(_) => {
-                    writeln!(cx.err, "Copying {name} to another manager")?;
+                    frontend.progress(Progress::ReplicatingImage { image: &name })?;
                     copy.await
                 }
             };
             if let Err(status) = copied {
                 let cause = crate::build::explain_status(&status);
-                cx.print_warnings(&[format!("this node may have the only copy of {name}, so keep it running during the update: {cause}")])?;
+                frontend.warn(Warning::ImageNotReplicated { image: name, cause })?;
             }
         }
         Ok(())
@@ -190,25 +207,6 @@ impl<'a> ProjectBuilds<'a> {
                 image.apply(&mut service.spec);
             }
         }
-    }
-
-    /// Suggests `--build` in the error of a deployment, if a missing image could have been built.
-    pub(super) async fn add_build_hint(
-        &self,
-        client: &mut Client,
-        mut error: anyhow::Error,
-    ) -> anyhow::Error {
-        let Some(failure) = error.downcast_mut::<Failure>() else { return error };
-        for build in self.unbuilt.iter().filter(|_| failure.exit_status != ExitStatus::Interrupted) {
-            let lookup =
-                client.diagnostics.look_up_image(pb::LookUpRequest { name: build.image.clone() }).await;
-            if lookup.is_ok_and(|lookup| !lookup.get_ref().why.is_empty()) {
-                let help = format!("image {} was not found; add `--build` to build it", build.image);
-                *failure = failure.clone().with_help(help);
-                break;
-            }
-        }
-        error
     }
 
     /// The selected services that use an image from `builds`, as (service name, image name, build).

@@ -1,12 +1,10 @@
 //! Builds a single request from all objects that the Compose files declare.
 
-use crate::content::list;
 use crate::{Client, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
-use clap::ValueEnum;
 use pb::list_cluster_volumes_response::Listed;
 use rswarm_control::admission::ContentSpec;
-use rswarm_control::model::{ContentKind, HOST_NETWORK};
+use rswarm_control::model::{Content, ContentKind, HOST_NETWORK};
 use rswarm_formats::draft::ContentDraft;
 use rswarm_formats::files::Declared;
 use rswarm_formats::files::repository::ErrorKind;
@@ -15,13 +13,13 @@ use std::collections::BTreeSet;
 use tonic::Code;
 
 /// When image names are resolved to digests.
-#[derive(Clone, Copy, Debug, ValueEnum)]
+#[derive(Clone, Copy, Debug)]
 pub enum ResolveImage {
-    /// On every deployment
+    /// On every deployment.
     Always,
-    /// Only for images that changed in the file
+    /// Only for images that changed in the file.
     Changed,
-    /// Never; each node resolves the image itself
+    /// Never; each node resolves the image itself.
     Never,
 }
 
@@ -111,7 +109,8 @@ async fn list_existing_volumes(
 }
 
 async fn list_names_and_ids(client: &mut Client, kind: ContentKind) -> Result<(Vec<String>, Vec<String>)> {
-    Ok(list(client, kind, &[], false)
+    Ok(client
+        .fetch_contents::<Content>(kind.into(), &[], false)
         .await?
         .into_iter()
         .map(|(content, _)| (content.name, content.id.to_string()))
@@ -154,10 +153,10 @@ mod tests {
         let known = objects(&[("config", "nginx"), ("config", "proxy")]);
         let error = missing_external_failure(&external, &known).expect("three are absent");
         expect_test::expect![[r#"
-            Error: external objects not found: network proxy, secret key, volume data
+            external objects not found: network proxy, secret key, volume data
               help: create them first: `rswarm network create proxy`, `rswarm secret create key FILE`, `rswarm volume create data` or `rswarm volume import data SOURCE`
         "#]]
-        .assert_eq(&crate::failure::format_error(&error.into()));
+        .assert_eq(&crate::failure::describe_error(&error.into()));
         assert!(missing_external_failure(&external, &external).is_none());
     }
 }

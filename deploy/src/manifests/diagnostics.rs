@@ -1,20 +1,24 @@
-//! Prints diagnostics with their files and lines.
+//! Reports diagnostics with their files and lines.
 
-use crate::Context;
+use crate::{Reporter, Warning};
 use anyhow::{Result, bail};
 use rswarm_kubernetes::diagnostic::{Diagnostic, Severity};
 use rswarm_kubernetes::manifest::Document;
 use std::collections::BTreeMap;
 
-/// Prints the warnings, and combines all error diagnostics into a single error.
-pub fn report(cx: &mut Context, documents: &[Document], diagnostics: &[Diagnostic]) -> Result<()> {
+/// Reports the warnings, and combines all error diagnostics into a single error.
+pub fn report_diagnostics(
+    reporter: &mut dyn Reporter,
+    documents: &[Document],
+    diagnostics: &[Diagnostic],
+) -> Result<()> {
     let mut by_name: BTreeMap<_, Vec<_>> = BTreeMap::new();
     documents.iter().for_each(|it| by_name.entry([it.object.kind(), it.object.name()]).or_default().push(it));
     let lines = |is_warning: bool| {
         let selected = diagnostics.iter().filter(|it| (it.severity == Severity::Warning) == is_warning);
         Vec::from_iter(selected.map(|diagnostic| locate(&by_name, diagnostic)))
     };
-    cx.print_warnings(&lines(true))?;
+    reporter.warn_all(lines(true).into_iter().map(Warning::Manifest).collect())?;
     match &lines(false)[..] {
         [] => Ok(()),
         [one] => bail!("{one}"),

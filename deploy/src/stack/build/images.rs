@@ -1,7 +1,7 @@
 //! Finds the images that earlier builds produced. Resolving their names in the usual way could revert a `--build`
 //! deployment, because a tag in a registry takes precedence over the same tag on a node.
 
-use crate::stack::cron_jobs;
+use crate::stack::specs::cron_templates;
 use crate::{Client, IntoMessage, pb};
 use anyhow::Result;
 use rswarm_client::decode_all;
@@ -74,7 +74,7 @@ impl DeployedImages {
             Some((spec.name.clone(), (BuiltImage::from_spec(spec)?, service.meta.updated_at)))
         };
         let mut by_service: BTreeMap<_, _> = services.iter().filter_map(built).collect();
-        for spec in cron_jobs::templates(client, &set).await? {
+        for spec in cron_templates(client, &set).await? {
             let object = format!("cron job {}", spec.name);
             let release = set.releases.iter().rfind(|it| it.changes.contains_key(&object));
             let updated_at = Timestamp(release.or(set.releases.first()).map_or(0, |it| it.at_ms));

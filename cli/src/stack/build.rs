@@ -1,14 +1,16 @@
 //! `rswarm compose build web`
 
-use super::jobs;
+use super::file_flags::FileFlags;
+use super::frontend::TerminalFrontend;
+use super::project_options::ProjectOptions;
 use crate::build::Progress;
 use crate::image::push::push;
-use crate::stack::project::no_such_service;
-use crate::stack::project_options::ProjectOptions;
-use crate::stack::source::{FileOptions, ProjectSource};
 use crate::{Context, Failure};
 use anyhow::{Context as _, Result};
 use rswarm_control::spelling::sanitize_for_display;
+use rswarm_deploy::stack::build::jobs;
+use rswarm_deploy::stack::project::no_such_service;
+use rswarm_deploy::stack::source::ProjectSource;
 use rswarm_formats::compose::{Project, service_name};
 use rswarm_formats::files::build::{BuildOrder, BuildSpec};
 use std::collections::BTreeSet;
@@ -45,12 +47,12 @@ pub struct ComposeBuild {
 
 impl ComposeBuild {
     /// Builds the project's images. Compose keys that only affect deployment are not validated.
-    pub async fn run(self, cx: &mut Context, project: &ProjectOptions, files: &FileOptions) -> Result<()> {
+    pub async fn run(self, cx: &mut Context, project: &ProjectOptions, files: &FileFlags) -> Result<()> {
         let (mut source, name) = project.open(cx, files, &self.services)?;
         let name = name.as_str();
         source.set_name(name);
         let project = source.load(cx)?;
-        source.print_diagnostics(cx, &project.diagnostics)?;
+        source.report_diagnostics(cx, &project.diagnostics)?;
         let (selected, mut builds) = (self.wanted_services(&project, name)?, source.read(name)?.builds);
         for build in builds.values_mut() {
             self.apply_flags(&source, &mut build.spec)?;
@@ -63,8 +65,9 @@ impl ComposeBuild {
             return Ok(cx.print_warnings(&["no services to build".to_owned()])?);
         }
         let progress = if self.quiet { Progress::Quiet } else { self.progress };
-        let results =
-            jobs::run(&cx.client().await?, source.base_directory(), &builds, &order, progress).await?;
+        let client = cx.client().await?;
+        let mut frontend = TerminalFrontend::new(cx, progress);
+        let results = jobs::run(&mut frontend, &client, source.base_directory(), &builds, &order).await?;
         for (image, result) in results.iter().filter(|_| !self.quiet) {
             writeln!(cx.out, "{image}@{}", result.digest)?;
         }

@@ -1,5 +1,6 @@
 //! Orders the output of `helm template` by its hooks.
 
+use crate::Warning;
 use rswarm_kubernetes::manifest::Document;
 use rswarm_kubernetes::object::Object;
 use std::collections::BTreeSet;
@@ -16,19 +17,16 @@ enum Stage<'a> {
 }
 
 /// Removes the Helm test, delete and rollback hooks, and returns a user-facing note for each.
-pub fn remove_unused(documents: &mut Vec<Document>) -> Vec<String> {
+pub fn remove_unused_hooks(documents: &mut Vec<Document>) -> Vec<Warning> {
     let is_unused = |document: &mut Document| {
         document
             .object
             .annotation(HOOK_ANNOTATION)
             .is_some_and(|it| !it.contains("-install") && !it.contains("-upgrade"))
     };
-    let note = |Document { object, .. }| {
-        format!(
-            "Note: skipping {}, a Helm hook for `{}`",
-            object.key(),
-            object.annotation(HOOK_ANNOTATION).unwrap_or("")
-        )
+    let note = |Document { object, .. }| Warning::HookSkipped {
+        object: object.key(),
+        events: object.annotation(HOOK_ANNOTATION).unwrap_or("").to_owned(),
     };
     documents.extract_if(.., is_unused).map(note).collect()
 }

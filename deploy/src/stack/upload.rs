@@ -1,9 +1,9 @@
 //! Uploads the files of relative bind mounts to the cluster, and records their digests in the service specs.
 
+use super::Frontend;
 use super::deployed::{DeployedState, check_aliases};
 use super::scan::{ScanResult, UploadTooLarge, find_modified_after, is_ignored};
-use crate::output::units;
-use crate::{Client, Context, Failure, IntoMessage, pb};
+use crate::{Client, Failure, IntoMessage, Progress, Warning, pb};
 use anyhow::{Context as _, Result, ensure};
 use rswarm_control::model::{Mount, OnConflict, Upload};
 use rswarm_formats::files::{Declared, MountedPath};
@@ -17,28 +17,25 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Instant, UNIX_EPOCH};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 /// Maximum total size of the relative mounts in one deployment.
 const DEPLOYMENT_BYTES_MAX: u64 = 4 << 30;
-/// The interval between progress updates on a terminal.
-const TERMINAL_PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
-const PLAIN_PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How to handle files that have changed both locally and in the cluster.
-#[derive(Clone, Copy, Debug, clap::ValueEnum)]
-pub(super) enum ConflictAction {
-    /// Keep the container's version
+#[derive(Clone, Copy, Debug)]
+pub enum ConflictAction {
+    /// Keep the container's version.
     Keep,
-    /// Snapshot the volume, then overwrite the container's version
+    /// Snapshot the volume, then overwrite the container's version.
     Replace,
 }
 
 /// Uploads the relative bind mounts of one deployment.
 pub(super) struct Uploader<'a> {
-    pub(super) cx: &'a mut Context,
+    pub(super) frontend: &'a mut dyn Frontend,
     pub(super) client: &'a mut Client,
     pub(super) deployed: DeployedState,
     pub(super) on_conflict: Option<ConflictAction>,
@@ -51,9 +48,9 @@ impl Uploader<'_> {
     /// `declared`.
     pub(super) async fn upload_all(&mut self, directory: &Path, declared: &mut Declared) -> Result<()> {
         let mut uploads = BTreeMap::new();
-        self.cx.print_warnings(&check_aliases(directory, declared)?)?;
+        self.frontend.warn_all(check_aliases(directory, declared)?)?;
         let warnings = self.deployed.check_new_volumes(self.client, declared).await?;
-        self.cx.print_warnings(&warnings)?;
+        self.frontend.warn_all(warnings)?;
         for (path, mounted) in &declared.paths {
             let local = directory.join(path);
             if mounted.is_uploaded {
@@ -63,11 +60,11 @@ impl Uploader<'_> {
                 mounted.volume.as_ref().and_then(|it| self.deployed.import_times.get_key_value(it))
                 && let Some(file) = find_modified_after(&local, &mounted.mount_points, *at)
             {
-                self.cx.print_warnings(&[format!(
-                    "{path}/{} has changed since it was imported, and an imported path is not uploaded; `rswarm volume \
-                     import --replace {volume} {path}` replaces all of its files",
-                    file.escape_debug()
-                )])?;
+                self.frontend.warn(Warning::ImportedPathChanged {
+                    path: path.clone(),
+                    file,
+                    volume: volume.clone(),
+                })?;
             }
         }
         let tasks = declared.services.values_mut().map(|service| Arc::make_mut(&mut service.spec.task));
@@ -117,9 +114,7 @@ impl Uploader<'_> {
             .filter(|(name, entry)| manifest.entries.get(*name) != Some(entry))
             .for_each(|(name, _)| kept.add(name));
         if kept.count > 0 {
-            self.cx.print_warnings(&[format!(
-                "{path} keeps files that were uploaded from another checkout and are missing from this one: {kept}"
-            )])?;
+            self.frontend.warn(Warning::UntrackedFilesKept { path: path.to_owned(), files: kept })?;
         }
         *manifest = merged;
         Ok(())
@@ -133,9 +128,7 @@ impl Uploader<'_> {
     ) -> Result<Option<Upload>> {
         let mut local = directory.join(path);
         if !mounted.is_file && is_ignored(directory, path) {
-            self.cx.print_warnings(&[format!(
-                "{path} is mounted, but .rswarmignore excludes it, so its files are not uploaded"
-            )])?;
+            self.frontend.warn(Warning::PathIgnored { path: path.to_owned() })?;
             local.clear();
         }
         let local = &local;
@@ -179,14 +172,10 @@ impl Uploader<'_> {
             previous_upload.as_ref().is_none_or(|previous_upload| previous_upload.digest != upload.digest);
         match previous_upload {
             Some(previous_upload) if previous_upload.bytes > 0 && (is_absent || has_volume && bytes == 0) => {
-                let hint = if mounted.is_file && !is_absent {
-                    "; to clear the file, leave a blank line in it"
-                } else {
-                    ""
-                };
-                self.cx.print_warnings(&[format!(
-                    "{path} is missing or empty locally, so the cluster keeps its contents{hint}"
-                )])?;
+                self.frontend.warn(Warning::ContentsKept {
+                    path: path.to_owned(),
+                    is_empty_file: mounted.is_file && !is_absent,
+                })?;
                 if is_absent || !has_files {
                     return Ok(Some(previous_upload));
                 }
@@ -213,10 +202,7 @@ impl Uploader<'_> {
             && !exists
             && let Ok(Some((file, pid))) = find_file_open_for_writing(local)
         {
-            let file = file.display();
-            self.cx.print_warnings(&[format!(
-                "process {pid} has {file} open for writing, so its copy may be inconsistent"
-            )])?;
+            self.frontend.warn(Warning::FileOpenForWriting { file, pid })?;
         }
         if exists && (is_changed || self.on_conflict.is_some()) {
             let request =
@@ -225,9 +211,7 @@ impl Uploader<'_> {
                 self.client.uploads.compare(request).await.into_message()?;
             if let Some(pb::compare_response::Paths { paths, count }) = deleted {
                 let deleted = PathSample { paths, count };
-                self.cx.print_warnings(&[format!(
-                    "files removed locally from {path} will also be deleted from its volume: {deleted}"
-                )])?;
+                self.frontend.warn(Warning::FilesDeleted { path: path.to_owned(), files: deleted })?;
             }
             // Apply `--on-conflict` to an unchanged upload only if it has conflicts, which means that its earlier merge
             // failed.
@@ -239,11 +223,12 @@ impl Uploader<'_> {
             if let Some(pb::compare_response::Paths { paths, count }) =
                 written.filter(|_| upload.on_conflict == OnConflict::Replace)
             {
-                let (files, volume) = (PathSample { paths, count }, &mounted.name);
-                self.cx.print_warnings(&[format!(
-                    "{path}: replacing {files} after taking snapshot `before-upload-…` of volume {volume}; \
-                     delete the snapshot with `rswarm volume rm --snapshot` on its node"
-                )])?;
+                let files = PathSample { paths, count };
+                self.frontend.warn(Warning::FilesReplaced {
+                    path: path.to_owned(),
+                    volume: mounted.name.clone(),
+                    files,
+                })?;
             }
         }
         self.send(&upload, manifest, scanned).await?;
@@ -251,16 +236,15 @@ impl Uploader<'_> {
     }
 
     fn scan(&mut self, path: &str, local: &Path, mounted: &MountedPath) -> Result<ScanResult> {
-        let (mut progress, interval, mut shown_at) =
-            (self.cx.new_progress(), self.progress_interval(), Instant::now());
+        let interval = self.frontend.progress_interval();
+        let mut shown_at = Instant::now();
         let scanned = ScanResult::read(local, &mounted.mount_points, |done, total| {
             if shown_at.elapsed() >= interval {
                 shown_at = Instant::now();
-                let _ = progress
-                    .redraw(&mut self.cx.err, vec![format!("{path}: reading, {done} of {total} files")]);
+                let _ = self.frontend.progress(Progress::Scanning { path, done, total });
             }
         });
-        progress.clear(&mut self.cx.err)?;
+        self.frontend.clear_progress()?;
         let exists = self.deployed.existing_objects.volumes.contains_key(&mounted.name);
         let import = match mounted.is_file {
             false if exists => "ignore everything with `*`, which keeps the files in the cluster".to_owned(),
@@ -287,9 +271,8 @@ impl Uploader<'_> {
                 count: scanned.special_files.len() as u64,
                 paths: scanned.special_files.iter().take(3).cloned().collect(),
             };
-            self.cx.print_warnings(&[format!(
-                "{path}: sockets, pipes and devices are not uploaded: {special_files}"
-            )])?;
+            self.frontend
+                .warn(Warning::SpecialFilesSkipped { path: path.to_owned(), files: special_files })?;
         }
         Ok(scanned)
     }
@@ -326,23 +309,16 @@ impl Uploader<'_> {
                 client.replicate(pb::UploadName { digest: upload.digest.clone() }).await.into_message()?,
             )
         });
-        let mut progress = self.cx.new_progress();
         loop {
-            if let Ok(result) = tokio::time::timeout(self.progress_interval(), &mut stored).await {
-                progress.clear(&mut self.cx.err)?;
+            if let Ok(result) = tokio::time::timeout(self.frontend.progress_interval(), &mut stored).await {
+                self.frontend.clear_progress()?;
                 return result.map(drop);
             }
-            let line = match sent.load(Ordering::Relaxed) {
-                sent if sent < total => {
-                    format!("{path}: uploading, {}% of {}", sent * 100 / total, units::size(total))
-                }
-                _ => format!("{path}: copying to the managers"),
+            let progress = match sent.load(Ordering::Relaxed) {
+                sent if sent < total => Progress::Uploading { path, sent, total },
+                _ => Progress::ReplicatingUpload { path },
             };
-            progress.redraw(&mut self.cx.err, vec![line])?;
+            self.frontend.progress(progress)?;
         }
-    }
-
-    fn progress_interval(&self) -> Duration {
-        if self.cx.is_terminal { TERMINAL_PROGRESS_INTERVAL } else { PLAIN_PROGRESS_INTERVAL }
     }
 }

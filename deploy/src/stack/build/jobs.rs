@@ -1,8 +1,9 @@
 //! Turns `build` sections into jobs for the builder, and runs them in dependency order.
 
-use crate::build::{self, Dockerfile, Job, Progress, run_jobs};
+use crate::build::{self, Dockerfile, Job};
+use crate::stack::Frontend;
 use crate::stack::source::ProjectSource;
-use crate::{Client, IntoMessage as _, pb};
+use crate::{Client, IntoMessage as _, Reporter, pb};
 use anyhow::Result;
 use rswarm_control::spelling::sanitize_for_display;
 use rswarm_dockerfile::GitUrl;
@@ -12,9 +13,9 @@ use rswarm_formats::short::host_address_text;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// Orders the builds of the `selected` services, prints their warnings, and reports all of their errors together.
-pub(super) fn plan<'a>(
-    cx: &mut crate::Context,
+/// Orders the builds of the `selected` services, reports their warnings, and returns all of their errors together.
+pub fn plan<'a>(
+    reporter: &mut dyn Reporter,
     source: &ProjectSource,
     all_builds: &'a BTreeMap<String, Build>,
     selected: &BTreeSet<String>,
@@ -25,24 +26,24 @@ pub(super) fn plan<'a>(
         let error = check_inputs(source.base_directory(), &build.spec).err();
         diagnostics.extend(error.map(|text| build.diagnostic(Outcome::Rejected, text)));
     }
-    source.print_diagnostics(cx, &diagnostics)?;
+    source.report_diagnostics(reporter, &diagnostics)?;
     Ok(order)
 }
 
 /// Runs the builds in dependency order, and returns their results by image name. Images are tagged only if all builds
 /// succeed, because a later deployment without `--build` uses those tags.
-pub(super) async fn run(
+pub async fn run(
+    frontend: &mut dyn Frontend,
     client: &Client,
     directory: &Path,
     all_builds: &BTreeMap<String, Build>,
     order: &BuildOrder<'_>,
-    progress: Progress,
 ) -> Result<BTreeMap<String, pb::BuildResult>> {
     let mut results = BTreeMap::<String, pb::BuildResult>::new();
     for round in &order.rounds {
         let image_of = |service: &str| results[&all_builds[service].image].digest.clone();
         let jobs = round.iter().map(|group| create_job(directory, group, image_of)).collect();
-        for (group, result) in round.iter().zip(run_jobs(client, jobs, progress).await?) {
+        for (group, result) in round.iter().zip(frontend.run_builds(client, jobs).await?) {
             results.extend(group.iter().map(|build| (build.image.clone(), result.clone())));
         }
     }

@@ -6,6 +6,7 @@ use rswarm_control::spelling::{sanitize_for_display, typo_hint};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+/// The values of variables, by name.
 pub type Variables = BTreeMap<String, String>;
 
 /// The Compose file names, in order of preference.
@@ -113,7 +114,7 @@ mod tests {
         }
         assert_eq!(validate_name("shop-2").ok(), Some("shop-2"));
         let error =
-            crate::failure::format_error(&validate_name("My Shop").expect_err("a capital letter").into());
+            crate::failure::describe_error(&validate_name("My Shop").expect_err("a capital letter").into());
         assert!(error.contains("try `myshop`"), "{error}");
         assert!(validate_name("").is_err());
     }

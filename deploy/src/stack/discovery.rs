@@ -2,7 +2,7 @@
 
 use super::project::COMPOSE_FILE_NAMES;
 use super::source::{FileOptions, ProjectSource};
-use crate::Context;
+use crate::Reporter;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use rswarm_formats::files::repository::{Layout, StackSource};
 use std::collections::BTreeSet;
@@ -13,8 +13,8 @@ const STACK_FILE_NAME: &str = "docker-stack.yml";
 const STACKS_MAX: usize = 500;
 
 /// Lists the stacks in the order of their paths. `describe` formats the error of a single stack.
-pub(super) fn find_stacks(
-    cx: &mut Context,
+pub(crate) fn find_stacks(
+    reporter: &mut dyn Reporter,
     root: &Path,
     layout: &Layout,
     describe: fn(anyhow::Error) -> String,
@@ -35,10 +35,10 @@ pub(super) fn find_stacks(
                 parent.directory
             )),
             None => open_stack(root, &directory, layout).and_then(|mut source| {
-                let name = source.name(cx)?;
+                let name = source.name(reporter)?;
                 if candidates.iter().any(|(other, _)| other != path && other.starts_with(path)) {
                     source.set_name(&name);
-                    source.load(cx)?;
+                    source.load(reporter)?;
                     included.extend(source.loaded_files().filter(|file| file.starts_with(path)));
                 }
                 Ok(name)
@@ -70,7 +70,7 @@ fn is_behind_link_or_submodule(root: &Path, directory: &str, layout: &Layout) ->
 }
 
 /// Reads the Compose files of the stack in `directory`.
-pub(super) fn open_stack(root: &Path, directory: &str, layout: &Layout) -> Result<ProjectSource> {
+pub(crate) fn open_stack(root: &Path, directory: &str, layout: &Layout) -> Result<ProjectSource> {
     let path: PathBuf = root.join(directory).components().collect();
     let main_file = find_main_file(&path, layout).with_context(|| format!("`{directory}` has no stack"))?;
     let paths = |names: &[String]| Vec::from_iter(names.iter().map(PathBuf::from));

@@ -53,3 +53,27 @@ impl SourceFile<'_> {
         excerpt
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use expect_test::expect;
+
+    #[test]
+    fn a_failure_shows_the_instruction_its_output_and_its_exit_code() {
+        let source = SourceFile { name: "Dockerfile", text: b"FROM a\r\nRUN make \\\r\n  all\r\nUSER b" };
+        let failure = pb::BuildFailure {
+            errors: vec![pb::BuildDiagnostic { line: 2, end_line: 3, message: "the command failed".into() }],
+            exit_code: Some(2),
+            last_lines: vec!["1%\r\x1b[31mno rule\r".into()],
+        };
+        expect![[r"
+            Dockerfile:2: the command failed
+                2 | RUN make \
+                3 |   all
+              Last output:
+                no rule
+              Exit code: 2"]]
+        .assert_eq(&source.explain(&failure));
+    }
+}

@@ -4,8 +4,7 @@
 
 use super::builtin::BuiltinStack;
 use super::project::{self, Variables};
-use crate::Failure;
-use crate::context::{Color, Context};
+use crate::{Failure, Reporter, Warning};
 use anyhow::{Context as _, Result};
 use rswarm_control::model::ContentFile;
 use rswarm_formats::compose::{self, LoadResult, Project, load};
@@ -13,7 +12,6 @@ use rswarm_formats::files::{Declared, Diagnostic, ExistingObjects, Files, LocalP
 use rswarm_system::manifest::is_placeholder;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::Write as _;
 use std::io::{ErrorKind, Read};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -27,17 +25,14 @@ const ORIGIN_BYTES_MAX: usize = 512;
 const STDIN_NAME: &str = "-";
 
 /// The options that control how Compose files are interpreted.
-#[derive(Clone, Debug, Default, clap::Args)]
+#[derive(Clone, Debug, Default)]
 pub struct FileOptions {
-    /// Read variables from this file instead of `.env` (repeatable)
-    #[arg(long = "env-file", value_name = "FILE")]
-    pub(super) env_files: Vec<PathBuf>,
-    /// Enable a profile, or `*` for all (repeatable)
-    #[arg(long = "profile", value_name = "PROFILE")]
-    pub(super) profiles: Vec<String>,
-    /// Use a built-in stack; any Compose files given are merged into it
-    #[arg(long, value_enum, value_name = "NAME")]
-    pub(super) builtin: Option<BuiltinStack>,
+    /// Read variables from this file instead of `.env`.
+    pub env_files: Vec<PathBuf>,
+    /// Enable a profile, or `*` for all.
+    pub profiles: Vec<String>,
+    /// Use a built-in stack; any Compose files given are merged into it.
+    pub builtin: Option<BuiltinStack>,
 }
 
 /// The files of a project.
@@ -49,9 +44,10 @@ pub struct ProjectSource {
     directory: PathBuf,
     options: compose::Options,
     files: Files,
-    /// Notes about env files that have not been printed yet.
-    pending_notes: Vec<String>,
-    pub(super) builtin: Option<BuiltinStack>,
+    /// Notes about env files that have not been reported yet.
+    pending_notes: Vec<Warning>,
+    /// The built-in stack that the files are merged into.
+    pub builtin: Option<BuiltinStack>,
 }
 
 impl ProjectSource {
@@ -116,18 +112,18 @@ impl ProjectSource {
 
     /// The project name. In order of precedence: the built-in stack's name, `COMPOSE_PROJECT_NAME`, `name` in the
     /// Compose files, or the directory name.
-    pub fn name(&mut self, cx: &mut Context) -> Result<String> {
+    pub fn name(&mut self, reporter: &mut dyn Reporter) -> Result<String> {
         self.resolve_name_with(|source| {
             // Skip the full load if the files have no `name`: interpolation may need `COMPOSE_PROJECT_NAME`, which is
             // not set yet.
             if let Ok(Ok(Project { name: None, .. })) = source.try_load(load::load_unresolved) {
                 return Ok(None);
             }
-            Ok(source.load(cx)?.name)
+            Ok(source.load(reporter)?.name)
         })
     }
 
-    /// The project name and the keys of all its services, even if variables are missing. Prints nothing.
+    /// The project name and the keys of all its services, even if variables are missing. Reports nothing.
     pub fn name_and_services(&mut self) -> Option<(String, BTreeSet<String>)> {
         self.options.profiles.insert("*".to_owned());
         let mut load = |load: fn(&Files, &compose::Options) -> LoadResult| self.try_load(load).ok()?.ok();
@@ -181,22 +177,22 @@ impl ProjectSource {
             .filter(|name| !name.is_empty())
     }
 
-    /// Loads and merges the Compose files. The caller is responsible for printing the returned project's diagnostics.
-    pub fn load(&mut self, cx: &mut Context) -> Result<Project> {
-        self.load_with(cx, load::load)
+    /// Loads and merges the Compose files. The caller is responsible for reporting the returned project's diagnostics.
+    pub fn load(&mut self, reporter: &mut dyn Reporter) -> Result<Project> {
+        self.load_with(reporter, load::load)
     }
 
     /// Like [`load`](Self::load), with a different loader function.
     pub fn load_with(
         &mut self,
-        cx: &mut Context,
+        reporter: &mut dyn Reporter,
         load: fn(&Files, &compose::Options) -> LoadResult,
     ) -> Result<Project> {
-        self.print_notes(cx)?;
+        self.report_notes(reporter)?;
         match self.try_load(load)? {
             Ok(project) => Ok(project),
             Err(diagnostics) => {
-                self.print_diagnostics(cx, &diagnostics)?;
+                self.report_diagnostics(reporter, &diagnostics)?;
                 Err(Failure::general("cannot load the Compose files").into())
             }
         }
@@ -213,15 +209,15 @@ impl ProjectSource {
         })
     }
 
-    /// Translates the Compose files into the objects of the stack `name`, and prints the diagnostics.
-    pub fn load_declared(&mut self, cx: &mut Context, name: &str) -> Result<Declared> {
-        self.print_notes(cx)?;
+    /// Translates the Compose files into the objects of the stack `name`, and reports the diagnostics.
+    pub fn load_declared(&mut self, reporter: &mut dyn Reporter, name: &str) -> Result<Declared> {
+        self.report_notes(reporter)?;
         let declared = self.read(name)?;
-        self.print_diagnostics(cx, &declared.diagnostics)?;
+        self.report_diagnostics(reporter, &declared.diagnostics)?;
         Ok(declared)
     }
 
-    /// Like [`load_declared`](Self::load_declared), but skips rejected objects and prints nothing.
+    /// Like [`load_declared`](Self::load_declared), but skips rejected objects and reports nothing.
     pub fn read(&mut self, name: &str) -> Result<Declared> {
         self.set_name(name);
         self.load_until_complete(|files, options| match compose::read(files, options) {
@@ -311,20 +307,15 @@ impl ProjectSource {
         }
     }
 
-    /// Prints the notes about env files, once.
-    fn print_notes(&mut self, cx: &mut Context) -> Result<()> {
-        for note in std::mem::take(&mut self.pending_notes) {
-            let note = cx.colorize(Color::Yellow, "Note:", &format!("Note: {note}"));
-            writeln!(cx.err, "{note}")?;
-        }
-        Ok(())
+    /// Reports the notes about env files, once.
+    fn report_notes(&mut self, reporter: &mut dyn Reporter) -> Result<()> {
+        Ok(reporter.warn_all(std::mem::take(&mut self.pending_notes))?)
     }
 
-    /// Prints the notes about the files, and returns an error that lists everything that was rejected.
-    pub fn print_diagnostics(&self, cx: &mut Context, diagnostics: &[Diagnostic]) -> Result<()> {
+    /// Reports the notes about the files, and returns an error that lists everything that was rejected.
+    pub fn report_diagnostics(&self, reporter: &mut dyn Reporter, diagnostics: &[Diagnostic]) -> Result<()> {
         for note in self.diagnostic_lines(diagnostics, Outcome::Noted) {
-            let note = cx.colorize(Color::Yellow, "Note:", &format!("Note: {note}"));
-            writeln!(cx.err, "{note}")?;
+            reporter.warn(Warning::Compose(note))?;
         }
         let rejected = self.diagnostic_lines(diagnostics, Outcome::Rejected);
         match rejected.as_slice() {
@@ -378,7 +369,7 @@ fn load_variables(
     options: &FileOptions,
     directory: &Path,
     cwd: &Path,
-) -> Result<(Variables, Vec<String>)> {
+) -> Result<(Variables, Vec<Warning>)> {
     let default_env_file = directory.join(".env");
     let files = match options.env_files.as_slice() {
         [] if default_env_file.is_file() => vec![default_env_file],
@@ -399,13 +390,9 @@ fn load_variables(
             load::parse_reporting_unset(&text, &defined, &mut unset)
                 .map_err(|reason| make_failure(&reason))?,
         );
-        notes.extend(unset.into_iter().map(|line| {
-            format!(
-                "{}:{line}: `$` refers to an unset variable, which expands to an empty string; use single \
-                 quotes for a literal dollar sign",
-                display_path(cwd, &path)
-            )
-        }));
+        notes.extend(
+            unset.into_iter().map(|line| Warning::UnsetVariable { file: display_path(cwd, &path), line }),
+        );
     }
     variables.extend(environment.clone());
     Ok((variables, notes))
@@ -516,7 +503,7 @@ mod tests {
         let source = opened(cwd.path(), &[]);
         assert_eq!(source.pending_notes.len(), 1);
         assert!(
-            source.pending_notes[0].starts_with(".env:2: `$` refers to an unset variable"),
+            source.pending_notes[0].to_string().starts_with(".env:2: `$` refers to an unset variable"),
             "{:?}",
             source.pending_notes
         );

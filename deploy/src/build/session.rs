@@ -1,9 +1,9 @@
 //! Drives the gRPC stream of one build. Dropping the stream cancels the build.
 
+use super::failure::SourceFile;
 use super::inputs::Inputs;
-use super::progress::{Display, SourceFile};
 use super::replies::Responder;
-use super::shell::Shell;
+use super::{BuildObserver, DebugShell};
 use crate::{Client, Failure, failure_from_status, pb};
 use anyhow::{Result, bail};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
@@ -21,7 +21,7 @@ pub async fn run(
     client: &Client,
     label: &str,
     inputs: Inputs,
-    display: &RefCell<Display>,
+    observer: &RefCell<dyn BuildObserver + '_>,
 ) -> Result<pb::BuildResult> {
     let (sender, receiver) = mpsc::channel(BUFFERED_MESSAGES);
     sender.send(pb::BuildInput { kind: Some(pb::build_input::Kind::Start(inputs.start.clone())) }).await?;
@@ -30,36 +30,36 @@ pub async fn run(
     let source = SourceFile { name: &inputs.dockerfile_name, text: &inputs.start.dockerfile };
     let responder = Responder::new(&inputs, sender.clone());
     let mut replies = FuturesUnordered::new();
-    // Map this build's step IDs to display numbers, which are unique across all builds.
-    let (mut step_numbers, mut shell) = (BTreeMap::new(), None);
+    // Map this build's step IDs to the observer's numbers, which are unique across all builds.
+    let mut step_numbers = BTreeMap::new();
+    let mut shell: Option<Box<dyn DebugShell>> = None;
     loop {
         let message = tokio::select! {
             message = output.message() => message.map_err(|status| explain_status(&status))?,
             Some(()) = replies.next() => continue,
         };
         let Some(kind) = message.ok_or_else(connection_lost)?.kind else { continue };
-        let mut display = display.borrow_mut();
+        let mut observer = observer.borrow_mut();
         match kind {
             Output::Request(request) => replies.push(responder.reply(request)),
             // Suppress build progress while the debug shell owns the terminal.
             Output::Step(_) | Output::Log(_) | Output::Warning(_) if shell.is_some() => {}
             Output::Step(step) => {
-                let number = *step_numbers.entry(step.id).or_insert_with(|| display.next_number());
-                display.update(number, label, step);
+                let number = *step_numbers.entry(step.id).or_insert_with(|| observer.step_added());
+                observer.step_changed(number, label, step);
             }
-            Output::Log(log) => display.log(step_numbers.get(&log.step).copied().unwrap_or(0), &log.data),
-            Output::Warning(warning) => display.warn(label, &source.locate(&warning)),
+            Output::Log(log) => {
+                observer.step_output(step_numbers.get(&log.step).copied().unwrap_or(0), &log.data)
+            }
+            Output::Warning(warning) => observer.warning(label, &source.locate(&warning)),
             Output::ShellStarted(failure) => {
                 let Some(options) = &inputs.start.shell else {
                     bail!("the daemon started a shell without --shell")
                 };
-                display.finish("FAILED");
                 let failure = source.explain(&failure);
-                display
-                    .print(&format!("{failure}\nOpening a shell in the failed step; `exit` ends the build."));
-                shell = Some(Shell::start(sender.clone(), options.terminal.is_some())?);
+                shell = Some(observer.shell_started(&failure, sender.clone(), options.terminal.is_some())?);
             }
-            Output::ShellOutput(bytes) => shell.iter().for_each(|shell: &Shell| shell.write(&bytes)),
+            Output::ShellOutput(bytes) => shell.iter().for_each(|shell| shell.write(&bytes)),
             Output::Result(result) => return Ok(result),
             Output::Failure(mut failure) if shell.is_some() => {
                 // Do not repeat the failed step's output, which was printed before the shell opened.

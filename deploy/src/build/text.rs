@@ -37,6 +37,7 @@ impl LineBuffer {
         lines
     }
 
+    /// The unfinished line, sanitized, if it is not empty.
     pub fn peek(&self) -> Option<String> {
         (!self.bytes.is_empty()).then(|| sanitize(&String::from_utf8_lossy(&self.bytes)))
     }
@@ -72,4 +73,16 @@ pub fn truncate(line: &str, width: usize) -> String {
         used < width
     });
     start.chain((width > 0).then_some('…')).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_line_is_split_between_characters() {
+        let (text, mut buffer) = ("日".repeat(10_000), LineBuffer::default());
+        let lines = buffer.push(format!("{text}\n").as_bytes());
+        assert!(lines.len() == 2 && lines.concat() == text);
+    }
 }

@@ -1,7 +1,7 @@
 //! Reads manifests from files, directories, standard input or a kustomization.
 
 use crate::stack::project::normalize_name;
-use crate::{Context, Failure};
+use crate::{Failure, Reporter, Warning};
 use anyhow::{Context as _, Result, ensure};
 use rswarm_kubernetes::kustomize::{self, Files};
 use rswarm_kubernetes::manifest::{Document, Reader};
@@ -13,24 +13,21 @@ const STDIN_NAME: &str = "-";
 const READ_BYTES_MAX: u64 = 64 << 20;
 
 /// The options that select manifests.
-#[derive(Debug, clap::Args)]
+#[derive(Debug)]
 pub struct InputOptions {
-    /// YAML or JSON file, a directory of them, or `-` for standard input (repeatable)
-    #[arg(short = 'f', long = "filename", value_name = "PATH", required_unless_present = "kustomize")]
-    files: Vec<PathBuf>,
-    /// Directory with a kustomization.yaml
-    #[arg(short, long, value_name = "DIRECTORY", conflicts_with_all = ["files", "recursive"])]
-    kustomize: Option<PathBuf>,
-    /// Also read the subdirectories of -f
-    #[arg(short = 'R', long)]
-    recursive: bool,
-    /// Omit an object, or all objects of a kind (repeatable)
-    #[arg(long, value_name = "KIND[/NAME]")]
-    skip: Vec<String>,
+    /// YAML or JSON files, directories of them, or `-` for standard input.
+    pub files: Vec<PathBuf>,
+    /// Directory with a kustomization.yaml.
+    pub kustomize: Option<PathBuf>,
+    /// Also read the subdirectories of `files`.
+    pub recursive: bool,
+    /// The objects to omit, each as `KIND` or `KIND/NAME`.
+    pub skip: Vec<String>,
 }
 
 impl InputOptions {
-    pub fn read(&self, cx: &mut Context) -> Result<Vec<Document>> {
+    /// Reads the objects. Fails if there are none.
+    pub fn read(&self, reporter: &mut dyn Reporter) -> Result<Vec<Document>> {
         let mut reader = Reader::default();
         let mut documents = match &self.kustomize {
             Some(directory) => {
@@ -38,14 +35,14 @@ impl InputOptions {
             }
             None => self.read_files(&mut reader)?,
         };
-        cx.print_warnings(&reader.warnings)?;
+        reporter.warn_all(reader.warnings.into_iter().map(Warning::Manifest).collect())?;
         for skipped in &self.skip {
             let ((kind, name), count) = (skipped.split_once('/').unwrap_or((skipped, "*")), documents.len());
             documents.retain(|Document { object, .. }| {
                 !(object.kind().eq_ignore_ascii_case(kind) && [object.name(), "*"].contains(&name))
             });
             if documents.len() == count {
-                cx.print_warnings(&[format!("--skip {skipped} matches no object")])?;
+                reporter.warn(Warning::NothingSkipped { pattern: skipped.clone() })?;
             }
         }
         // Reject empty input: with `--prune`, the empty output of a failed `helm template` would remove the whole

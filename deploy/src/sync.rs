@@ -1,27 +1,28 @@
 //! Runs the `stack deploy` logic for a Git sync, returning the request instead of sending it. The process is sandboxed
 //! to the checkout, so paths in the Compose files need no checks here.
 
-use super::build::BuildPolicy;
-use super::deploy::{DeployOptions, deploy_or_prepare};
-use super::discovery::{find_stacks, open_stack};
-use crate::failure::format_error;
-use crate::output::terminal::Output;
-use crate::remote::Target;
-use crate::{Context, Failure, pb};
-use anyhow::{Context as _, Result};
+use crate::build::{BuildObserver, Job, run_all};
+use crate::failure::describe_error;
+use crate::stack::build::BuildPolicy;
+use crate::stack::discovery::{find_stacks, open_stack};
+use crate::stack::{self, Caller, Frontend, Options, ResolveImage};
+use crate::{Client, Failure, Level, Purpose, Reporter, Warning, pb};
+use anyhow::Result;
+use futures_util::future::LocalBoxFuture;
 use rswarm_client::Connection;
 use rswarm_formats::files::repository::{ErrorKind, Layout, PrepareOptions, SourceError, StackSource};
 use rswarm_formats::files::set::DeployMode;
+use rswarm_formats::terminal::escape;
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::rc::Rc;
 
 /// Lists the stacks of the checkout at `root`.
 pub fn discover(root: &Path, layout: &Layout) -> Result<Vec<StackSource>, SourceError> {
-    let mut cx = context(None, CapturedOutput::default());
-    find_stacks(&mut cx, root, layout, |error| to_source_error(error).message).map_err(to_source_error)
+    // Warnings are dropped here, because `prepare` reports them again.
+    find_stacks(&mut Vec::new(), root, layout, |error| to_source_error(error).message)
+        .map_err(to_source_error)
 }
 
 /// Builds a stack's images and uploads its files through `api`. Returns the request that deploys it, and warnings.
@@ -31,26 +32,34 @@ pub fn prepare(
     stack: &PrepareOptions,
     api: UnixStream,
 ) -> Result<(pb::DeclaredSet, Vec<String>), SourceError> {
-    let printed = CapturedOutput::default();
     let request = async {
-        let mut cx = context(Some(connect(api)?.with_namespace(&stack.namespace)?), printed.clone());
-        let (source, options) =
-            (open_stack(root, &stack.directory, layout)?, DeployOptions::for_sync(stack)?);
-        let compose_project = stack.is_compose.then(Default::default);
-        let mode = DeployMode { prune: stack.prune, compose_project, ..DeployMode::default() };
-        let set = deploy_or_prepare(&mut cx, source, &stack.name, mode, BuildPolicy::RequireImage, &options)
-            .await?;
-        set.context("the sync produced no deployment request")
+        let connection = connect(api)?.with_namespace(&stack.namespace)?;
+        let mut frontend = SyncFrontend { connection, warnings: Vec::new() };
+        let source = open_stack(root, &stack.directory, layout)?;
+        let prepared = stack::prepare(&mut frontend, source, &stack.name, options(stack)).await?;
+        anyhow::Ok((prepared.declared_set, frontend.warnings))
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let set = runtime
-        .map_err(|error| ErrorKind::Unavailable.error(error))?
-        .block_on(request)
-        .map_err(to_source_error)?;
-    let printed = String::from_utf8_lossy(&printed.0.take()).into_owned();
-    let warnings =
-        printed.lines().filter_map(|line| line.strip_prefix("Warning: ").or(line.strip_prefix("Note: ")));
-    Ok((set, warnings.map(str::to_owned).collect()))
+    let runtime = runtime.map_err(|error| ErrorKind::Unavailable.error(error))?;
+    let (set, mut warnings) = runtime.block_on(request).map_err(to_source_error)?;
+
+    warnings.retain(|warning| warning.level() != Level::Info);
+    Ok((set, warnings.iter().map(|warning| escape(&warning.to_string())).collect()))
+}
+
+fn options(stack: &PrepareOptions) -> Options {
+    let compose_project = stack.is_compose.then(Default::default);
+    Options {
+        mode: DeployMode { prune: stack.prune, compose_project, ..DeployMode::default() },
+        build_policy: if stack.build { BuildPolicy::All } else { BuildPolicy::RequireImage },
+        resolve_image: Some(ResolveImage::Changed),
+        on_conflict: None,
+        with_registry_auth: false,
+        abandon_data: false,
+        one_shots: None,
+        purpose: if stack.dry_run { Purpose::DryRun } else { Purpose::Apply },
+        caller: Caller::Sync,
+    }
 }
 
 fn connect(api: UnixStream) -> io::Result<Connection> {
@@ -59,39 +68,48 @@ fn connect(api: UnixStream) -> io::Result<Connection> {
     Ok(Connection::with_connector(Box::new(move || api.take().ok_or(io::ErrorKind::NotConnected.into()))))
 }
 
-fn context(connection: Option<Connection>, printed: CapturedOutput) -> Context {
-    let mut cx = Context::with_stdio(Target::with_connection(connection), false, Default::default, |_| {
-        Box::pin(async { anyhow::bail!("host checks are not available during a Git sync") })
-    });
-    cx.out = Output::new(Box::new(io::sink()), false);
-    cx.err = Output::new(Box::new(printed), false);
-    (cx.is_terminal, cx.use_colors) = (false, false);
-    cx
-}
-
 fn to_source_error(error: anyhow::Error) -> SourceError {
     let kind = error.chain().find_map(|cause| match cause.downcast_ref::<rswarm_client::Error>() {
         Some(error) => Some(Failure::from(error.clone()).kind),
         None => cause.downcast_ref::<Failure>().map(|failure| failure.kind),
     });
     // Reword "permission denied": the only unreadable files in a checkout are Git LFS pointers and submodules.
-    let message = format_error(&error).replace(
+    let message = describe_error(&error).replace(
         &io::Error::from(rustix::io::Errno::ACCESS).to_string(),
         "it is a Git LFS pointer or part of a submodule, which a sync does not fetch; commit the file itself",
     );
-    kind.unwrap_or(ErrorKind::Invalid).error(message.trim_start_matches("Error: ").trim_end())
+    kind.unwrap_or(ErrorKind::Invalid).error(message.trim_end())
 }
 
-#[derive(Clone, Default)]
-struct CapturedOutput(Rc<RefCell<Vec<u8>>>);
+/// Collects warnings, and ignores progress.
+struct SyncFrontend {
+    connection: Connection,
+    warnings: Vec<Warning>,
+}
 
-impl io::Write for CapturedOutput {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.borrow_mut().write(bytes)
+impl Reporter for SyncFrontend {
+    fn warn(&mut self, warning: Warning) -> io::Result<()> {
+        self.warnings.warn(warning)
+    }
+}
+
+impl Frontend for SyncFrontend {
+    fn connect(&self) -> LocalBoxFuture<'_, Result<Client>> {
+        Box::pin(async { Ok(self.connection.client(None)) })
     }
 
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
+    fn run_builds<'a>(
+        &'a mut self,
+        client: &'a Client,
+        jobs: Vec<Job>,
+    ) -> LocalBoxFuture<'a, Result<Vec<pb::BuildResult>>> {
+        Box::pin(async move { run_all(client, jobs, &RefCell::new(self)).await })
+    }
+}
+
+impl BuildObserver for &mut SyncFrontend {
+    fn warning(&mut self, label: &str, message: &str) {
+        self.warnings.push(Warning::Dockerfile { service: label.to_owned(), message: message.to_owned() });
     }
 }
 

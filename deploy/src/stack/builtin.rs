@@ -6,9 +6,9 @@ use std::fs;
 use std::path::Path;
 
 /// A stack that needs no files.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BuiltinStack {
-    /// Prometheus and Grafana, with a dashboard and alerts for the cluster
+    /// Prometheus and Grafana, with a dashboard and alerts for the cluster.
     Monitoring,
 }
 
@@ -33,7 +33,7 @@ impl BuiltinStack {
     }
 
     /// The hint printed after the built-in stack is deployed as `name`.
-    pub(super) fn next_step_hint(self, name: &str) -> String {
+    pub fn next_step_hint(self, name: &str) -> String {
         match self {
             Self::Monitoring => {
                 format!("run `rswarm port-forward {name}_grafana.1 3000` and open http://localhost:3000/")

@@ -1,7 +1,7 @@
 //! Warnings about anonymous volumes whose files will be lost. These volumes are declared only in the image, which can
 //! be read on any manager because managers store the images of all services.
 
-use crate::{Client, Context, pb};
+use crate::{Client, Reporter, Warning, pb};
 use anyhow::Result;
 use rswarm_client::decode_all;
 use rswarm_control::model::image_volume_paths;
@@ -11,7 +11,7 @@ use std::collections::btree_map::{BTreeMap, Entry};
 
 /// Warns about the `VOLUME` paths in these services' images, whose contents are lost when a task is replaced.
 pub async fn warn_about_ephemeral_volumes(
-    cx: &mut Context,
+    reporter: &mut dyn Reporter,
     client: &mut Client,
     names: &[String],
 ) -> Result<()> {
@@ -21,13 +21,8 @@ pub async fn warn_about_ephemeral_volumes(
     {
         for container in &service.spec.task.containers {
             let (name, paths) = (&service.spec.name, images.unmounted_paths(client, container).await);
-            let warning = |path: &String| {
-                format!(
-                    "{name} loses the data in {path}, a VOLUME of its image, whenever a task is replaced; mount \
-                     a named volume there"
-                )
-            };
-            cx.print_warnings(&paths.iter().map(warning).collect::<Vec<_>>())?;
+            let warning = |path| Warning::EphemeralVolume { service: name.clone(), path };
+            reporter.warn_all(paths.into_iter().map(warning).collect())?;
         }
     }
     Ok(())
@@ -35,7 +30,7 @@ pub async fn warn_about_ephemeral_volumes(
 
 /// Warns that existing services adopted by `up` lose their anonymous volumes: only new tasks get persistent ones.
 pub async fn warn_about_volume_loss_on_adoption(
-    cx: &mut Context,
+    reporter: &mut dyn Reporter,
     client: &mut Client,
     names: &[String],
 ) -> Result<()> {
@@ -48,13 +43,8 @@ pub async fn warn_about_volume_loss_on_adoption(
             let mut paths = images.unmounted_paths(client, container).await;
             paths.extend(container.mounts.iter().filter(is_anonymous).map(|mount| mount.target().to_owned()));
             let name = &service.spec.name;
-            let warning = |path: &String| {
-                format!(
-                    "the current tasks of {name} were started without persistent anonymous volumes, so their \
-                     replacements get an empty {path}; save the files with `rswarm cp TASK:{path} DIRECTORY`"
-                )
-            };
-            cx.print_warnings(&paths.iter().map(warning).collect::<Vec<_>>())?;
+            let warning = |path| Warning::AnonymousVolumeLost { service: name.clone(), path };
+            reporter.warn_all(paths.into_iter().map(warning).collect())?;
         }
     }
     Ok(())

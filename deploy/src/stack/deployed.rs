@@ -1,10 +1,9 @@
 //! The volumes and uploads of a stack's earlier deployments, and checks that a change to its relative mounts does not
 //! hide files that containers have written.
 
-use crate::content::list;
-use crate::{Client, Failure, IntoMessage, pb};
+use crate::{Client, Failure, IntoMessage, Warning, pb};
 use anyhow::Result;
-use rswarm_control::model::{ContentFile, ContentKind, Mount, ServiceSpec, Upload};
+use rswarm_control::model::{Content, ContentFile, ContentKind, Mount, ServiceSpec, Upload};
 use rswarm_control::uploads;
 use rswarm_formats::files::{Declared, ExistingObjects, MOUNTED_FILE_LABEL, MountedPath};
 use rswarm_system::paths::PathSample;
@@ -38,7 +37,7 @@ impl DeployedState {
     ) -> Result<Self> {
         let mut deployed = Self { stack_name: stack.to_owned(), prunes_services: prunes, ..Self::default() };
         for kind in [ContentKind::Config, ContentKind::Secret] {
-            let contents = list(client, kind, &[], false).await?.into_iter();
+            let contents = client.fetch_contents::<Content>(kind.into(), &[], false).await?.into_iter();
             deployed
                 .existing_objects
                 .contents
@@ -62,7 +61,7 @@ impl DeployedState {
         }
         let sets = client.control.list_sets(pb::ListSetsRequest::default()).await.into_message()?.sets;
         if let Some(set) = sets.into_iter().find(|set| set.owner == stack) {
-            deployed.services = super::cron_jobs::all_specs(client, &set).await?;
+            deployed.services = super::specs::all_specs(client, &set).await?;
         }
         let mut all_uploads: Vec<_> =
             deployed.services.iter().flat_map(|service| uploads::spec_uploads(&service.task)).collect();
@@ -107,7 +106,7 @@ impl DeployedState {
         &self,
         client: &mut Client,
         declared: &Declared,
-    ) -> Result<Vec<String>> {
+    ) -> Result<Vec<Warning>> {
         let is_new = |mounted: &MountedPath| {
             mounted.volume.as_ref().is_some_and(|it| !self.existing_objects.volumes.contains_key(it))
         };
@@ -143,23 +142,17 @@ impl DeployedState {
             let is_dropped = users.peek().is_some()
                 && users.all(|(service, _)| self.prunes_services || declared.services.contains_key(service));
             if is_dropped && list_written_files(client, volume, "").await.is_ok_and(|files| files.count > 0) {
-                warnings.push(format!(
-                    "volume {volume} contains files written by containers but is no longer mounted; retrieve \
-                     them with `rswarm volume export {volume}`"
-                ));
+                warnings.push(Warning::VolumeUnmounted { volume: volume.to_string() });
             }
         }
         let unused = unmounted
             .iter()
             .filter(|volume| !self.mounts().any(|(_, mount)| mount_source(mount) == Some(volume)));
-        let unused: Vec<&str> = unused.copied().collect();
-        let warning = |(path, mounted): &(&String, &MountedPath)| {
-            format!(
-                "{path} gets the new volume {0}, while the files of earlier mounts stay in {1}; if the path has moved, run \
-                 `rswarm volume export FORMER | rswarm volume import --replace {0} -`",
-                mounted.name,
-                unused.join(", ")
-            )
+        let unused: Vec<String> = unused.map(ToString::to_string).collect();
+        let warning = |(path, mounted): &(&String, &MountedPath)| Warning::NewVolume {
+            path: path.to_string(),
+            volume: mounted.name.clone(),
+            unused: unused.clone(),
         };
         warnings.extend(new.iter().filter(|_| !unused.is_empty()).map(warning));
         Ok(warnings)
@@ -196,7 +189,7 @@ impl DeployedState {
     }
 
     /// Warnings about files that were written to a parent volume while an existing nested volume was not mounted.
-    async fn hidden_file_warnings(&self, client: &mut Client, declared: &Declared) -> Vec<String> {
+    async fn hidden_file_warnings(&self, client: &mut Client, declared: &Declared) -> Vec<Warning> {
         let (mut warnings, is_mounted) =
             (Vec::new(), |volume: &str| self.mounts().any(|(_, it)| mount_source(it) == Some(volume)));
         for (path, mounted) in declared.paths.iter().filter(|(_, it)| !is_mounted(&it.name)) {
@@ -204,10 +197,12 @@ impl DeployedState {
                 if let Some(files) =
                     list_written_files(client, outer, inside).await.ok().filter(|files| files.count > 0)
                 {
-                    warnings.push(format!(
-                        "{path} is now volume {}, which hides files in volume {outer}: {files}",
-                        mounted.name
-                    ));
+                    warnings.push(Warning::FilesHidden {
+                        path: path.clone(),
+                        volume: mounted.name.clone(),
+                        outer: outer.clone(),
+                        files,
+                    });
                 }
             }
         }
@@ -250,7 +245,7 @@ impl DeployedState {
 
 /// Checks that no writable local path is mounted under two spellings, which would give it two separate volumes. Returns
 /// warnings.
-pub(super) fn check_aliases(directory: &Path, declared: &Declared) -> Result<Vec<String>> {
+pub(super) fn check_aliases(directory: &Path, declared: &Declared) -> Result<Vec<Warning>> {
     let resolved_paths = declared
         .paths
         .iter()
@@ -266,9 +261,7 @@ pub(super) fn check_aliases(directory: &Path, declared: &Declared) -> Result<Vec
                     .into());
             }
             if !mounted.mount_points.contains_key(subpath.to_str().unwrap_or_default()) {
-                warnings.push(format!(
-                    "{path} is inside {other}, but containers that mount {other} do not see writes to it"
-                ));
+                warnings.push(Warning::WritesNotShared { path: path.to_string(), other: other.to_string() });
             }
         }
     }

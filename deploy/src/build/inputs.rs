@@ -48,7 +48,7 @@ enum Scope<'a> {
 }
 
 impl Inputs {
-    pub async fn load(job: Job, notify: &dyn Fn(&str)) -> Result<Self> {
+    pub async fn load(job: Job, on_fetch: &dyn Fn(&str)) -> Result<Self> {
         let mut inputs = Self { start: job.start, ..Self::default() };
         if let Some(epoch) = std::env::var("SOURCE_DATE_EPOCH").ok().filter(|epoch| !epoch.is_empty()) {
             inputs.start.args.entry("SOURCE_DATE_EPOCH".into()).or_insert(epoch);
@@ -59,7 +59,7 @@ impl Inputs {
             inputs.add_secret(&id, secret).await.with_context(|| format!("cannot read the secret `{id}`"))?;
         }
         let source =
-            if job.context == "-" { Source::Stdin } else { inputs.locate(&job.context, notify).await? };
+            if job.context == "-" { Source::Stdin } else { inputs.locate(&job.context, on_fetch).await? };
         let (context, name, text) = run_blocking(move || open_context(source, job.dockerfile)).await?;
         (inputs.dockerfile_name, inputs.start.dockerfile) = (name, text.into());
         inputs.contexts.insert(String::new(), context);
@@ -68,7 +68,7 @@ impl Inputs {
             ensure!(image != Some(""), "the context `{name}` needs an image after docker-image://");
             inputs.start.contexts.insert(name.clone(), image.unwrap_or_default().into());
             if image.is_none() {
-                let source = inputs.locate(&location, notify).await?;
+                let source = inputs.locate(&location, on_fetch).await?;
                 // A named context has no Dockerfile, so pass an empty one. Only the context's own `.dockerignore` then
                 // applies.
                 let (context, ..) =
@@ -92,7 +92,7 @@ impl Inputs {
         Ok(())
     }
 
-    async fn locate(&mut self, location: &str, notify: &dyn Fn(&str)) -> Result<Source> {
+    async fn locate(&mut self, location: &str, on_fetch: &dyn Fn(&str)) -> Result<Source> {
         let is_local = tokio::fs::try_exists(location).await.unwrap_or(false);
         let Some(url) = GitUrl::parse(location).filter(|_| !is_local) else {
             if location.contains("://") && !is_local {
@@ -107,9 +107,9 @@ impl Inputs {
             .start
             .args
             .get("BUILDKIT_CONTEXT_KEEP_GIT_DIR")
-            .is_some_and(|it| crate::output::filter::is_true(it));
+            .is_some_and(|value| value == "1" || value.eq_ignore_ascii_case("true"));
         let source = GitSource { url, origin: Origin::User, keep_git_dir, checksum: "" };
-        notify(&format!("Fetching {}", source.name()));
+        on_fetch(&source.name());
         let (temp, files) = source.check_out().await?;
         self.checkouts.push(temp);
         Ok(Source::Checkout(files))
