@@ -76,7 +76,7 @@ pub mod for_ui {
         diff as plan_diff, file as plan_file, format_task_changes, volume_move_lines,
     };
     pub use crate::service::inspect::describe_mount as format_mount;
-    pub use crate::service::results::format_result as result_line;
+    pub use crate::service::results::{format_deferred, format_result as result_line};
     pub use crate::service::update::build_request as update_request;
     pub use crate::why::view as why_view;
 }

@@ -8,7 +8,7 @@ use axum::extract::State;
 use axum::response::Response;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use rswarm_cli::for_ui::{plan_diff, plan_file, result_line};
+use rswarm_cli::for_ui::{format_deferred, plan_diff, plan_file, result_line};
 use rswarm_client::Client;
 use rswarm_deploy::stack::project::validate_name;
 use rswarm_deploy::stack::{ResolveImage, StoredSource, request};
@@ -79,7 +79,8 @@ pub(super) async fn apply(State(mut client): State<Client>, body: Bytes) -> Resu
     let response =
         client.diagnostics.apply_plan(pb::ApplyPlanRequest { plan: plan.into() }).await?.into_inner();
     let set = response.set.unwrap_or_default();
-    let lines: Vec<String> = set.objects.iter().map(result_line).collect();
+    let lines: Vec<String> =
+        set.objects.iter().map(result_line).chain(set.deferred.iter().map(format_deferred)).collect();
     Ok(reply::json(to_json(&json!({ "objects": lines, "warnings": set.warnings }))))
 }
 

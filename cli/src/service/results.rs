@@ -17,7 +17,7 @@ pub async fn print_results_and_wait(
     response: pb::ApplySetResponse,
     options: &wait::WaitOptions,
 ) -> Result<()> {
-    let pb::ApplySetResponse { objects, warnings, mut images, owner, release, .. } = response;
+    let pb::ApplySetResponse { objects, deferred, warnings, mut images, owner, release, .. } = response;
     // Deduplicate the image notes, because several services may use the same image.
     images.sort();
     images.dedup();
@@ -29,21 +29,31 @@ pub async fn print_results_and_wait(
         writeln!(cx.out, "{}", format_result(object))?;
     }
     cx.out.flush()?;
-    wait_for_applied_objects(cx, client, &objects, (&owner, release), options).await
+    options.print_notes(cx, &deferred.iter().map(format_deferred).collect::<Vec<_>>())?;
+
+    let has_succeeded = wait_for_applied_objects(cx, client, &objects, (&owner, release), options).await?;
+    if has_succeeded && !deferred.is_empty() {
+        deferred.iter().try_for_each(|object| writeln!(cx.out, "{}", format_result(object)))?;
+        cx.out.flush()?;
+        wait_for_applied_objects(cx, client, &deferred, (&owner, 0), options).await?;
+    }
+    Ok(())
 }
 
 /// Waits for the services among `objects` to converge, then for `release` (stack name and release number) to finish.
+/// Returns whether it has succeeded, rather than going on without the client.
 pub async fn wait_for_applied_objects(
     cx: &mut Context,
     client: &mut Client,
     objects: &[Object],
     release: (&str, u64),
     options: &wait::WaitOptions,
-) -> Result<()> {
+) -> Result<bool> {
     let started = Instant::now();
     let services = objects.iter().filter(|object| object.kind == "service").map(wait_target).collect();
     let canaries = wait::wait_for_services(cx, client, services, options).await?;
-    Ok(wait::wait_for_release(client, release, started, canaries, options).await?)
+    wait::wait_for_release(client, release, started, canaries, options).await?;
+    Ok(!options.is_detached() && !canaries.awaits_promotion)
 }
 
 /// Prints the services that are updated because a secret or config changed, and waits for them.
@@ -80,6 +90,11 @@ pub fn format_result(object: &Object) -> String {
         Done::Unspecified => "changed",
     };
     format!("{} {} {outcome}", object.kind, object.name)
+}
+
+/// Formats the line for an object whose pruning waits.
+pub fn format_deferred(object: &Object) -> String {
+    format!("{} {} stays until the deployment has succeeded", object.kind, object.name)
 }
 
 fn wait_target(object: &Object) -> WaitTarget {

@@ -39,7 +39,7 @@ pub struct SeenCanaries {
     /// another.
     duration: Duration,
     /// Whether any canary is waiting for manual promotion.
-    awaits_promotion: bool,
+    pub(super) awaits_promotion: bool,
 }
 
 impl WaitOptions {

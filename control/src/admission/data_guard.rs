@@ -3,9 +3,7 @@
 use super::Rejection;
 use crate::ids::{NodeId, ServiceId};
 use crate::level;
-use crate::model::{
-    CronJob, Manifest, Mount, NodeStatus, Service, Volume, VolumeKind, VolumeOrigin, VolumeScope,
-};
+use crate::model::{CronJob, Mount, NodeStatus, Service, Volume, VolumeKind, VolumeOrigin, VolumeScope};
 use crate::state::{Change, State, Transaction};
 use crate::time::Timestamp;
 use crate::volume_use::{VolumeIndex, VolumeSlot, VolumeUse, colocation_conflict, is_standalone, list};
@@ -163,7 +161,7 @@ fn check_services(
 /// Kubernetes schedules a pod where its claims are, so the author does not expect to interrupt other users of the
 /// volume.
 fn volume_claim_conflict(state: &State, index: &VolumeIndex, unit: &VolumeSlot) -> Option<String> {
-    unit.service.declaration.as_ref().filter(|it| it.origin.starts_with(Manifest::ORIGIN_PREFIX))?;
+    unit.service.declaration.as_ref().filter(|it| it.source_kind().is_kubernetes())?;
     let homes = unit.volume_uses.iter().filter(|used| used.in_placement_group && used.kind.is_managed());
     let homes = Vec::from_iter(homes.filter_map(|used| {
         Some((&used.name, state.node(state.volume(&used.name)?.single_scope_home_node()?)?))

@@ -31,6 +31,11 @@ pub(super) fn roll_back(
         let message = format!("rollback to revision {} in progress", target.entry.number);
         let rollback = Rollback { message, failed_task: None, automatic: false };
         changes = return_to(state, &service, &target, rollback, options)?;
+        if one_shot::is_one_shot(state, &service)
+            && service.current_outcome() != crate::model::RevisionOutcome::Served
+        {
+            changes.extend(super::set::restore_dependent_cron_jobs(state, &service, target.version));
+        }
     }
     if service.pending.is_some() {
         changes.push(pending::set_pending_change(&service, &changes, None));

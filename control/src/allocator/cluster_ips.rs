@@ -4,7 +4,7 @@
 use super::{free_address, reserved_addresses};
 use crate::diff::before_and_after;
 use crate::ids::NetworkId;
-use crate::model::{Endpoint, Manifest, Service, namespace_of};
+use crate::model::{Endpoint, Service, namespace_of};
 use crate::rejection::Rejection;
 use crate::state::{Change, Owner, State, Transaction};
 use crate::time::Timestamp;
@@ -25,7 +25,7 @@ pub fn cluster_ip_holder<'a>(state: &'a State, namespace: &str, name: &str) -> O
     let holders = state.services().filter(|it| {
         it.endpoint.named_vips.contains_key(name)
             && namespace_of(&it.spec.name) == namespace
-            && it.declaration.as_ref().is_some_and(|it| it.origin.starts_with(Manifest::ORIGIN_PREFIX))
+            && it.declaration.as_ref().is_some_and(|it| it.source_kind().is_kubernetes())
     });
     holders.min_by_key(|it| {
         let spec = &it.spec.endpoint;

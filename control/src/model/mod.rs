@@ -44,6 +44,7 @@ mod scheduling;
 mod service;
 mod set;
 mod signal;
+mod source;
 mod spelling;
 mod stop_grace;
 mod strategy;
@@ -124,6 +125,7 @@ pub use scheduling::{PRIORITY_CRITICAL, PRIORITY_DEFAULT, PRIORITY_MAX, Scheduli
 pub use service::{Mode, Rebalance, Revision, Service, ServiceSpec};
 pub use set::{ContentSpec, DeclaredService, DeclaredSet, Joined, NetworkSpec, Release};
 pub use signal::signal_number;
+pub use source::Source;
 pub use spelling::Spelling;
 pub use strategy::*;
 pub use subnet::{ParseSubnetError, Subnet};

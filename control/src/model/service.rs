@@ -86,9 +86,7 @@ declare! {
 impl Service {
     /// Whether a Kubernetes manifest declares the service.
     pub(crate) fn has_manifest(&self) -> bool {
-        self.declaration
-            .as_ref()
-            .is_some_and(|declaration| declaration.origin.starts_with(super::Manifest::ORIGIN_PREFIX))
+        self.declaration.as_ref().is_some_and(|declaration| declaration.source_kind().is_kubernetes())
     }
 
     /// Whether this is a cron job's run that is only kept for its logs.

@@ -52,6 +52,7 @@ pub fn deploy(state: &State, name: &str, commit: &Commit, now: Timestamp) -> Vec
     }
     // Rejections are recorded last, because another stack may yet free a port or create a network.
     let mut blocked = Vec::new();
+    let mut awaits_removal = false;
     for name in pruning::missing_stacks(stored, commit) {
         let awaited = sync.stacks.get(name).and_then(|it| sync.awaited_replacement(it)).cloned();
         if let Some(path) = awaited.filter(|_| !pruning::blocks_replacement(state, &sync, name, commit, now))
@@ -62,6 +63,8 @@ pub fn deploy(state: &State, name: &str, commit: &Commit, now: Timestamp) -> Vec
             blocked.push((name, Blocker::Unavailable(reason)));
         } else if let Some(changes) = pruning::remove_stack(state, stored, &mut sync, name, now) {
             return proposal(state, sync, changes);
+        } else {
+            awaits_removal = true;
         }
     }
     for source in commit.stacks.iter().filter(|source| !sync.rejected.contains_key(&source.path)) {
@@ -80,7 +83,7 @@ pub fn deploy(state: &State, name: &str, commit: &Commit, now: Timestamp) -> Vec
                 }
                 // Wait instead of failing: another stack is about to prune services, which may resolve the conflict.
                 Err(error @ (Rejection::FailedPrecondition(_) | Rejection::AlreadyExists(_)))
-                    if pruning::is_pruning(state, stored, name) =>
+                    if awaits_removal || pruning::is_pruning(state, stored, name) =>
                 {
                     blocked.push((name, Blocker::Unavailable(error.to_string())))
                 }

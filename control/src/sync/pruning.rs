@@ -3,10 +3,12 @@
 use super::{Commit, StackSource, admit, sanitize, stack_needs_deploy};
 use crate::admission::shares_data_or_host_ports;
 use crate::admission::{Done, Rejection, Request, SyncAction};
-use crate::model::{DeclaredSet, GitSync, SyncState};
+use crate::model::{DeclaredSet, GitSync, Service, SyncState};
+use crate::orchestrator::one_shot;
 use crate::state::{Change, State};
 use crate::time::Timestamp;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// The stacks that a commit removes from the cluster.
 pub fn removed_stacks<'a>(state: &State, sync: &'a GitSync, commit: &Commit) -> Vec<&'a str> {
@@ -34,7 +36,14 @@ pub(super) fn remove_stack(
     name: &str,
     now: Timestamp,
 ) -> Option<Vec<Change>> {
+    let is_running = |service: &&Arc<Service>| {
+        service.run_of.is_none()
+            && service.declaration.as_ref().is_some_and(|declaration| declaration.owner == name)
+            && one_shot::is_running(state, service)
+    };
+    let running = state.services().find(is_running).map(|service| &service.spec.name);
     let removal = match is_removable(state, stored, name) {
+        true if running.is_some() => Err(Rejection::Conflict(format!("{} has not finished", running?))),
         true if !crate::history::has_served_release(state, name) => {
             let action = SyncAction::Restore { stack: name.to_owned(), release: 0 };
             admit(state, stored, &Request::ChangeSync { name: stored.name.clone(), action }, now)

@@ -328,10 +328,7 @@ pub(crate) fn runs_on_one_node(service: &Service) -> bool {
 fn shares_between_replicas(service: &Service) -> bool {
     let is_compose = service.declaration.as_ref().is_some_and(|declaration| declaration.compose.is_some());
     let placement = &service.spec.task.placement;
-    let is_manifest = service
-        .declaration
-        .as_ref()
-        .is_some_and(|it| it.origin.starts_with(crate::model::Manifest::ORIGIN_PREFIX));
+    let is_manifest = service.declaration.as_ref().is_some_and(|it| it.source_kind().is_kubernetes());
     is_manifest
         || is_compose
             && placement.max_per_node == 0

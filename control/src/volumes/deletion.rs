@@ -37,7 +37,7 @@ pub fn non_kubernetes_users(state: &State, name: &str) -> BTreeSet<String> {
     let is_native = |user: &&str| {
         let service = state.service_by_name(user).map(|it| &it.declaration);
         let declaration = service.or(state.cron_job(user).map(|it| &it.declaration)).and_then(Option::as_ref);
-        declaration.is_none_or(|it| !it.origin.starts_with(crate::model::Manifest::ORIGIN_PREFIX))
+        declaration.is_none_or(|it| !it.source_kind().is_kubernetes())
     };
     VolumeIndex::new(state).services(name).into_iter().filter(is_native).map(str::to_owned).collect()
 }

@@ -147,13 +147,14 @@ impl Planner<'_> {
         let manifest = self.manifests[&key].clone();
         let is_submitted = self.submitted.contains(&key);
         let baseline = self.baseline.manifest(&key.namespace, &key.kind, &key.name);
+        let was_blocked = baseline.is_some_and(|old| !old.blocked.is_empty());
         let blocked_spec = self.blocked_spec(&key);
         let exists = OwnedObjects::declared_spec(state, &name).is_some();
         // Always create a missing placeholder (which has no template), because it can become necessary without any
         // change to its Service.
         let is_affected = if exists {
             outdated == Outdated::Endpoint
-                || outdated == Outdated::Everything && (!is_deferring || template.is_null())
+                || outdated == Outdated::Everything && (!is_deferring || was_blocked || template.is_null())
         } else {
             outdated != Outdated::Nothing || template.is_null()
         };
@@ -285,7 +286,5 @@ fn has_workload_label(spec: &ServiceSpec) -> bool {
 
 /// Whether an object was translated from the manifests of a namespace.
 pub(super) fn is_translated(declaration: Option<&Declaration>, namespace: &str) -> bool {
-    declaration.is_some_and(|it| {
-        it.origin.starts_with(Manifest::ORIGIN_PREFIX) && namespace_of(&it.owner) == namespace
-    })
+    declaration.is_some_and(|it| it.source_kind().is_kubernetes() && namespace_of(&it.owner) == namespace)
 }

@@ -13,7 +13,11 @@ impl Oracle {
         let user = || step.argument();
         match step.verb {
             Verb::RoleGrant => drop(self.ledger.grants.insert(user(), role)),
-            Verb::RoleRevoke => drop(self.ledger.grants.insert(user(), Role::Nobody)),
+            Verb::RoleRevoke => {
+                let granted = self.ledger.grants.entry(user()).or_insert_with(user);
+                let held = self.ledger.bindings.get_mut(&user()).into_iter().chain([granted]);
+                held.filter(|held| **held == role).for_each(|held| *held = Role::Nobody);
+            }
             Verb::KubectlBind => drop(self.ledger.bindings.insert(user(), role)),
             Verb::KubectlUnbind => drop(self.ledger.bindings.insert(user(), Role::Nobody)),
             _ => {}

@@ -100,6 +100,24 @@ impl Oracle {
         self.check(Law::RemovesLast, service, Cause::Sync, holds, || format!("{service} is removed{note}"));
     }
 
+    /// A deployment that is going to fail prunes nothing, unless it needs what the old service has (stacks.md).
+    pub(super) fn check_pruning(&mut self, step: &Step, service: &str, old: &Spec) {
+        let is_needed = !old.ports.is_empty() || old.volume.is_some() || self.ledger.quota.is_some();
+        if matches!(step.verb, Verb::Up | Verb::StackDeploy)
+            && old.image.is_server()
+            && !is_needed
+            && !self.has_met(&step.target, Verb::Apply)
+        {
+            let web = self.record(&step.service(Key::Web));
+            let fails = !web.answers.is_empty()
+                && !step.has(Key::OnlyMigrate)
+                && step.image(Key::Web).is_some_and(Image::fails_at_once);
+            self.check(Law::RemovesLast, service, Cause::Command(step.verb), !fails, || {
+                format!("{service} is pruned at once")
+            });
+        }
+    }
+
     pub(super) fn record_move(&mut self, step: &Step) {
         if step.verb == Verb::Quota {
             self.ledger.quota = Some(step.argument());

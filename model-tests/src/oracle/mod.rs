@@ -348,8 +348,10 @@ impl Oracle {
                 self.record_serving(service);
             }
             None => {
-                if let Some(old) = old.filter(|_| request.is_none()) {
-                    self.check_removal(service, &old);
+                match (old, request) {
+                    (Some(old), Some(step)) => self.check_pruning(step, service, &old),
+                    (Some(old), None) => self.check_removal(service, &old),
+                    (None, _) => {}
                 }
                 self.forget(service);
             }

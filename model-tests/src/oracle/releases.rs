@@ -113,6 +113,9 @@ impl Oracle {
         let Some(old) = old else {
             self.record(service).is_handmade =
                 request.is_some_and(|step| step.verb.facts().target == Target::Service);
+            if request.is_some_and(|step| step.verb.facts().effect == Effect::Rollback) {
+                self.record(service).version(image).served = Served::Perhaps;
+            }
             return self.record_deployment(service, image);
         };
         if let Some(step) = request.filter(|_| old.ports != new.ports) {
@@ -131,6 +134,7 @@ impl Oracle {
             if effect == Some(Effect::Rollback) {
                 // The rotation itself may be what is undone.
                 self.record(service).rotated_secrets.clear();
+                self.forget_sibling_releases(service, 0);
             }
             return;
         }
@@ -209,8 +213,13 @@ impl Oracle {
         record.version(to).migration = None;
         record.unstarted_rollback = Some(record.cause);
 
-        // The releases that have a withdrawn version are withdrawn as a whole, so the stack may skip their other versions.
-        if matches!(record.cause, Cause::Command(Verb::ServiceRollback | Verb::DockerRollback)) {
+        self.forget_sibling_releases(service, order);
+    }
+
+    /// The releases that have a withdrawn version are withdrawn as a whole, so the stack may skip their other versions.
+    fn forget_sibling_releases(&mut self, service: &str, order: u64) {
+        if matches!(self.record(service).cause, Cause::Command(Verb::ServiceRollback | Verb::DockerRollback))
+        {
             let siblings = self
                 .ledger
                 .services

@@ -76,7 +76,10 @@ impl Simulated {
                 self.change_accounts(&self.caller(step), AccountOperation::Grant { kind, name, grant })
             }
             Verb::RoleRevoke => {
-                self.change_accounts(&self.caller(step), AccountOperation::Revoke { kind, name, grant })
+                let revocation = AccountOperation::Revoke { kind, name, grant };
+                let action =
+                    AccountAction::new(revocation, &self.caller(step).identity, self.world.wall_time());
+                self.send(step, Request::ChangeAccounts(action)).map(|()| Vec::new())
             }
             Verb::KubectlBind | Verb::KubectlUnbind => self.kubectl(step),
             other => unreachable!("{other} is not about a user"),

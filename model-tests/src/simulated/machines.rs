@@ -5,7 +5,7 @@ use super::{Outcome, START, Simulated, invalid};
 use crate::history::{Key, Step, TEAM, WORKERS};
 use crate::verb::Verb;
 use crate::world::{BOOTSTRAP_NODE, World, capacity};
-use rswarm_control::admission::{DataPolicy, NodeUpdate, Rejection, Request};
+use rswarm_control::admission::{DataPolicy, NodeUpdate, Rejection, Request, RestoreMode};
 use rswarm_control::level;
 use rswarm_control::model::{Availability, Namespace, QuotaResource, Role, SecretString};
 use rswarm_control::namespaces::NamespaceAction;
@@ -81,7 +81,7 @@ impl Simulated {
     /// Follows docs/recovery.md: each worker rejoins, or is replaced if it is lost.
     fn restore(&mut self, step: &Step) -> Result<(), Rejection> {
         let backup = self.backup.clone().ok_or_else(|| invalid("there is no backup"))?;
-        self.world.restore_on_new_machine(&backup);
+        self.world.restore_on_new_machine(&backup, RestoreMode::Recover);
         self.observer.index = None;
         self.leader = Default::default();
         for name in WORKERS {

@@ -280,7 +280,7 @@ impl World {
     }
 
     /// Runs `rswarm restore` on a new machine, and removes the old manager. The workers have yet to rejoin.
-    pub fn restore_on_new_machine(&mut self, backup: &State) {
+    pub fn restore_on_new_machine(&mut self, backup: &State, mode: admission::RestoreMode) {
         self.unplug(self.node_named(BOOTSTRAP_NODE));
         let epoch = self.state.cluster().expect("a cluster").epoch + 1;
         let manager = admission::BootstrapNode {
@@ -289,8 +289,8 @@ impl World {
             availability: Availability::Drain,
             description: Description { level: level::LATEST, ..Description::default() },
         };
-        let restored = admission::restore(backup, &manager, epoch, admission::RestoreMode::Recover, self.now)
-            .expect("a backup can be restored");
+        let restored =
+            admission::restore(backup, &manager, epoch, mode, self.now).expect("a backup can be restored");
         self.state = restored.state;
         self.index = self.state.applied_index();
         self.followers = [1, 7, 60].map(Follower::new);

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-const CRATES: [&str; 23] = [
+const CRATES: [&str; 24] = [
     "backup",
     "control",
+    "deploy",
     "raft",
     "netoverlay",
     "containers",

@@ -10,7 +10,9 @@ mod policies;
 mod pools;
 mod reads;
 mod selectors;
+mod settings;
 mod stacks;
+mod through;
 mod workloads;
 
 use rswarm_control::access::Caller;
@@ -126,6 +128,17 @@ impl Cluster {
         let plan = self.plan_write(caller, write).map_err(|error| error.to_string())?;
         self.submit_as(caller, &Request::Batch(plan.steps)).map_err(|error| error.to_string())?;
         Ok(self.state.applied_index() > before)
+    }
+
+    /// Sends a native request as the daemon does.
+    fn send_as(&mut self, caller: &Caller, request: Request) -> Result<(), String> {
+        let sent = self.prepare(caller, request).and_then(|prepared| self.submit_as(caller, &prepared));
+        sent.map(drop).map_err(|error| error.to_string())
+    }
+
+    #[track_caller]
+    fn send(&mut self, request: Request) {
+        self.send_as(&Caller::root(), request).unwrap();
     }
 
     /// The diagnostics of a write, which does not happen.

@@ -2,6 +2,7 @@
 
 mod history;
 mod one_shots;
+mod pruning;
 
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;

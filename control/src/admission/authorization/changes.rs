@@ -95,6 +95,10 @@ fn authorize_change(guard: &Guard<'_>, action: Action, change: &mut Change) -> R
         Change::PutCronJob { job, .. } => {
             authorize_name(&job.name)?;
             let before = state.cron_job(&job.name).map(|it| &it.job);
+            if action == Action::RollBack {
+                guard.confine(job, before);
+                return specs::authorize_spec(guard, job, before);
+            }
             specs::authorize_deploy(guard, job, before)
         }
         Change::RemoveCronJob { name } => state.cron_job(name).map_or(Ok(()), |it| control(&it.job)),

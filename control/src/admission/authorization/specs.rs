@@ -99,7 +99,7 @@ pub(super) fn check_declared(guard: &Guard<'_>, set: &DeclaredSet) -> Result<(),
     Ok(())
 }
 
-fn authorize_spec(
+pub(super) fn authorize_spec(
     guard: &Guard<'_>,
     spec: &ServiceSpec,
     before: Option<&ServiceSpec>,

@@ -1,7 +1,7 @@
 //! Builds and checks declarations: the metadata that records which apply set owns an object.
 
 use super::super::Rejection;
-use crate::model::{ComposeProject, Declaration, DeclaredSet, Manifest, Mount, ServiceSpec};
+use crate::model::{ComposeProject, Declaration, DeclaredSet, Mount, ServiceSpec};
 use std::collections::BTreeSet;
 
 /// The Compose project settings that apply to one service.
@@ -49,7 +49,7 @@ pub(super) fn new_declaration(set: &DeclaredSet, fields: &BTreeSet<String>) -> D
 /// Keeps an object's origin if only one of the two is Kubernetes manifests. A stack can have both kinds of objects, and
 /// its rollback declares them all in one set.
 pub(super) fn keep_kind_of_origin(previous: Option<&Declaration>, new: &mut Declaration) {
-    let is_translated = |declaration: &Declaration| declaration.origin.starts_with(Manifest::ORIGIN_PREFIX);
+    let is_translated = |declaration: &Declaration| declaration.source_kind().is_kubernetes();
     if let Some(previous) = previous
         .filter(|previous| previous.owner == new.owner && is_translated(previous) != is_translated(new))
     {

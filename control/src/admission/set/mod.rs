@@ -34,11 +34,12 @@ pub use result::{Done, ObjectOutcome, object_outcomes};
 pub use rollback::find_release;
 pub(super) use rollback::rollback;
 pub use scheduled::check_older_client;
+pub(super) use scheduled::restore_dependent_cron_jobs;
 pub use warnings::{rollback_warnings, stack_warnings};
 
 use super::{AdmissionResult, Rejection, RequestOptions, RequestResult, manifests, validate};
 use crate::history::{Standing, Target};
-use crate::model::{Declaration, DeclaredService, DeclaredSet, Manifest, QualifiedName, Release, local_name};
+use crate::model::{Declaration, DeclaredService, DeclaredSet, QualifiedName, Release, Source, local_name};
 use crate::spelling::sanitize_for_display;
 use crate::state::{Change, State};
 use crate::time::Timestamp;
@@ -89,7 +90,7 @@ pub(super) fn remove(state: &State, owner: &str, now: Timestamp) -> AdmissionRes
     if owned
         .services
         .iter()
-        .any(|it| it.declaration.as_ref().is_some_and(|it| it.origin == Manifest::API_ORIGIN))
+        .any(|it| it.declaration.as_ref().is_some_and(|it| it.source_kind() == Source::KubernetesApi))
     {
         return validate::invalid(format!(
             "{owner} holds the workloads of the Kubernetes API; use `kubectl delete` or `helm uninstall`"
@@ -178,7 +179,9 @@ fn plan_release(
         || is_pruning_deferred
         || changes.iter().any(|change| !compose::is_adoption_only(state, change))
         || source::is_edited(state, set);
-    if set.origin != Manifest::API_ORIGIN && (is_change || manifests::has_unreleased_changes(state, set)) {
+    if set.source_kind() != Source::KubernetesApi
+        && (is_change || manifests::has_unreleased_changes(state, set))
+    {
         let record = release::record(state, &after, set, rollback_to, now);
         changes.push(Change::AddRelease(Box::new(record)));
     }

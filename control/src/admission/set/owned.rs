@@ -2,7 +2,7 @@
 
 use crate::model::{
     BackupPolicy, Content, ContentKind, CronJob, Declaration, DeclaredSet, Labels, Network, ObjectKind,
-    ObjectRef, STACK_LABEL, Service, ServiceSpec, sibling,
+    ObjectRef, STACK_LABEL, Service, ServiceSpec, Source, sibling,
 };
 use crate::state::State;
 use std::collections::{BTreeMap, BTreeSet};
@@ -93,7 +93,7 @@ impl OwnedObjects {
     /// Keeps only the objects that an apply set has declared.
     pub(super) fn only_declared(mut self) -> Self {
         // Exclude objects created through the Kubernetes API, because a stack may have the same name as their owner.
-        let is_own = |it: &Declaration| it.origin != crate::model::Manifest::API_ORIGIN;
+        let is_own = |it: &Declaration| it.source_kind() != Source::KubernetesApi;
         self.services.retain(|service| service.declaration.as_ref().is_some_and(is_own));
         self.cron_jobs.retain(|cron| cron.declaration.as_ref().is_some_and(is_own));
         self.networks.retain(|network| network.declaration.is_some());

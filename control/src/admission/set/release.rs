@@ -130,7 +130,15 @@ fn add_omitted_objects(set: &mut DeclaredSet, last: &DeclaredSet, after: &State)
             .iter()
             .any(|existing| (existing.kind, &existing.name) == (previous.kind, &previous.name))
     });
-    set.contents.extend(contents.cloned());
+    let releases = after.releases_of(&set.owner);
+    set.contents.extend(contents.map(|content| {
+        let accepted = super::versions::trim_rejected_releases(after, &releases, content).last();
+        let mut earlier = accepted.into_iter().flat_map(|release| &release.set.contents);
+        earlier
+            .find(|earlier| earlier.kind == content.kind && earlier.name == content.name)
+            .unwrap_or(content)
+            .clone()
+    }));
 }
 
 /// Gives the services that a release omits their last declaration that has not failed and is not withdrawn or pending,

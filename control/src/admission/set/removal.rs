@@ -3,7 +3,7 @@
 
 use super::super::{Rejection, RequestOptions, content, service};
 use crate::ids::{ContentId, NetworkId, ServiceId};
-use crate::model::{Declaration, DeclaredSet, Manifest};
+use crate::model::{Declaration, DeclaredSet, Source};
 use crate::orchestrator::one_shot;
 use crate::state::{Change, Object, State};
 
@@ -16,7 +16,7 @@ pub(super) fn remove_service(
     options: RequestOptions,
 ) -> Result<Vec<Change>, Rejection> {
     // Deleting a Kubernetes object is a removal, and no pruning.
-    let interrupts = options.interrupts || set.origin == Manifest::API_ORIGIN;
+    let interrupts = options.interrupts || set.source_kind() == Source::KubernetesApi;
     match before.service(id).filter(|service| !interrupts && one_shot::is_running(before, service)) {
         Some(running) if set.cron_jobs.contains_key(&running.spec.name) => Err(Rejection::Conflict(format!(
             "service {} cannot become a cron job while it runs\nhelp: wait for it to finish, or deploy with --interrupt",

@@ -104,7 +104,7 @@ fn rollback_set(state: &State, target: &Release, options: RequestOptions) -> Dec
 
 /// Gives services the current data of external secrets and configs. No release has changed it, and the earlier data may
 /// have been revoked.
-fn unpin_external_data(state: &State, set: &mut DeclaredSet) {
+pub(super) fn unpin_external_data(state: &State, set: &mut DeclaredSet) {
     for declared in &mut set.services {
         // New data would rerun a job.
         let job = state.service_by_name(&declared.spec.name).filter(|service| service.spec.mode.is_job());

@@ -6,7 +6,7 @@ use super::compose;
 use super::declaration::{check_ownership, compose_project, keep_kind_of_origin, new_declaration};
 use super::fields::keep_undeclared;
 use super::owned::{OwnedObjects, resolve_owner};
-use crate::model::{BackupSpec, CronSpec, Declaration, DeclaredService, DeclaredSet};
+use crate::model::{BackupSpec, CronSpec, Declaration, DeclaredService, DeclaredSet, Service};
 use crate::state::{Change, State};
 use std::collections::BTreeSet;
 
@@ -59,6 +59,29 @@ pub(super) fn declare_cron_job(
     skip_origin_only_changes(last, declaration, |declaration| {
         Ok(cron::put(state, spec, &job, &[], Some(declaration))?.0)
     })
+}
+
+/// Returns the cron jobs that wait for a one-shot service to their release of its `version`. Unlike services, they have
+/// no pending spec to cancel, and their new code must not run without the work that it has waited for.
+pub(in crate::admission) fn restore_dependent_cron_jobs(
+    state: &State,
+    one_shot: &Service,
+    version: u64,
+) -> Vec<Change> {
+    let mut releases =
+        one_shot.declaration.iter().flat_map(|declaration| state.releases_of(&declaration.owner));
+    let Some(release) = releases.rfind(|release| release.version_of(one_shot) == Some(version)) else {
+        return Vec::new();
+    };
+    let mut set = release.set.clone();
+    super::rollback::unpin_external_data(state, &mut set);
+
+    let restored = set.services.iter().filter_map(|declared| {
+        let name = &declared.spec.name;
+        state.cron_job(name).filter(|cron| cron.job.depends_on.contains_key(&one_shot.spec.name))?;
+        declare_cron_job(state, &set, declared, set.cron_jobs.get(name)?).ok()
+    });
+    restored.flatten().collect()
 }
 
 pub(super) fn declare_backup(state: &State, set: &DeclaredSet, volume: &str, spec: &BackupSpec) -> Changes {

@@ -21,7 +21,11 @@ pub(super) fn trim_rejected_releases<'a, 'b>(
                 .is_some_and(|it| it.rejected)
     };
     let last = releases.iter().rposition(|it| {
-        it.outcome == Some(ReleaseOutcome::Succeeded) || !it.set.contents.iter().any(is_rejected)
+        // A release that omits services says nothing about the data that it has only inherited.
+        let has_tried = it.unnamed.is_empty()
+            || it.change_of(crate::model::ObjectRef::new(spec.kind.into(), &spec.name)).is_some();
+        (it.outcome == Some(ReleaseOutcome::Succeeded) && has_tried)
+            || !it.set.contents.iter().any(is_rejected)
     });
     &releases[..last.map_or(0, |at| at + 1)]
 }

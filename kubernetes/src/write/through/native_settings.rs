@@ -1,6 +1,8 @@
 //! Tracks the native settings that a manifest does not show, and keeps them through writes that do not concern them.
 
-use super::workload_settings::{ENDPOINT, Names, WorkloadSettings, all_names, set_template_hash, unpin};
+use super::workload_settings::{
+    DERIVED, ENDPOINT, Names, WorkloadSettings, all_names, set_template_hash, unpin,
+};
 use crate::object::ObjectKey;
 use crate::translate::Workload;
 use crate::write::Planner;
@@ -9,9 +11,6 @@ use std::sync::Arc;
 
 /// The difference of a workload that a rollback has given earlier values of its ConfigMaps or Secrets.
 const OLD_DATA: &str = "config-data";
-
-/// The settings outside the endpoint that depend on others, such as on the number of replicas.
-const DERIVED: [&str; 3] = ["update", "rollback", "max-disrupted"];
 
 /// How much of a workload a write decides.
 #[derive(Clone, Copy)]

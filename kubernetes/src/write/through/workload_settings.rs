@@ -14,6 +14,9 @@ pub(in crate::write) type Names = BTreeSet<&'static str>;
 /// The settings that other objects declare for a workload.
 pub(super) const ENDPOINT: [&str; 5] = ["ports", "allow", "client-affinity", "endpoints", "http"];
 
+/// The settings outside the endpoint that depend on others, such as on the number of replicas.
+pub(super) const DERIVED: [&str; 3] = ["update", "rollback", "max-disrupted"];
+
 /// Everything that can be set for a workload.
 #[derive(Clone, PartialEq)]
 pub(super) struct WorkloadSettings {

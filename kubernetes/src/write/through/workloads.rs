@@ -2,7 +2,7 @@
 
 use super::Reflector;
 use super::express::{express, express_policy, template_mut};
-use super::workload_settings::{ENDPOINT, Names, WorkloadSettings, all_names};
+use super::workload_settings::{DERIVED, ENDPOINT, Names, WorkloadSettings, all_names};
 use crate::json::{object_mut, remove};
 use crate::names::revision_hash;
 use crate::object::Object;
@@ -34,7 +34,9 @@ impl Reflector<'_> {
         let is_rollback = is_past || old.template_hash() != new.template_hash();
         if is_rollback {
             let has_endpoint = is_past && !stored.is_reconciled;
-            changed.extend(all_names().filter(|name| has_endpoint || !ENDPOINT.contains(name)));
+            // What depends on the number of replicas may stem from an earlier one.
+            let comparable = all_names().filter(|name| !DERIVED.contains(name));
+            changed.extend(comparable.filter(|name| has_endpoint || !ENDPOINT.contains(name)));
         }
         let service = state.service_by_name(&name);
         if service.is_some_and(|service| service.autoscale.is_some()) {

@@ -193,3 +193,14 @@ fn a_scaling_can_be_undone_before_anything_has_served() {
     shop.run(service_rollback("web", None), 0);
     assert_eq!(shop.service("web").spec.mode.replicas(), Some(1));
 }
+
+#[test]
+fn a_rotation_that_was_rolled_back_does_not_return_with_the_next_deployment() {
+    let mut shop = Shop::new();
+    shop.set_password("good");
+    shop.run(with_password(project(1, "done", "app")), 30);
+    shop.set_password("bad");
+    shop.run(service_rollback("web", None), 30);
+    shop.run(with_password(project(2, "done", "app")), 30);
+    assert_eq!(shop.password_of("web"), "good");
+}

@@ -165,3 +165,38 @@ fn a_job_that_is_scaled_after_its_rollback_runs_only_the_added_slots() {
     shop.run(Request::ScaleService { service: "migrate".into(), replicas: 3 }, 3);
     assert_eq!(shop.running("migrate"), [1]);
 }
+
+/// Adds a cron job that is due every minute, and waits for the migration.
+fn with_report(mut set: DeclaredSet) -> Request {
+    let mut report = set.services[1].clone();
+    report.spec.name = "report".into();
+    set.services.push(report);
+    let schedule = Schedule { expressions: vec!["* * * * *".into()], timezone: String::new() };
+    set.cron_jobs.insert("report".into(), CronSpec { schedule, ..CronSpec::default() });
+    Request::ApplySet(set)
+}
+
+#[test]
+fn rolling_back_a_failed_migration_takes_back_the_cron_jobs_that_wait_for_it() {
+    let mut shop = Shop::new();
+    shop.run(with_report(project(1, "done", "app")), 20);
+    shop.run(with_report(project(2, "crash", "app")), 20);
+    shop.run(service_rollback("migrate", None), 1);
+    assert_eq!(mark_of(&shop.world.state.cron_job("report").expect("it is deployed").job.task), 1);
+}
+
+#[test]
+fn an_isolated_restore_runs_no_migration_or_cron_job_until_it_is_resumed() {
+    let mut shop = Shop::new();
+    shop.world.submit(&with_report(project(1, "done", "app"))).expect("a valid project");
+    shop.world
+        .restore_on_new_machine(&shop.world.state.clone(), rswarm_control::admission::RestoreMode::Isolate);
+    shop.nodes.iter().for_each(|node| shop.world.hear_if_powered(*node));
+    let has_cron_run = |shop: &Shop| shop.world.state.services().any(|service| service.run_of.is_some());
+
+    shop.pass(130);
+    assert!(shop.world.state.tasks().all(|task| task.node.is_none()) && !has_cron_run(&shop));
+    shop.run(Request::ResumeCluster { now: shop.world.wall_time() }, 70);
+    assert_eq!(runs(&shop), completed(&[1]));
+    assert!(has_cron_run(&shop));
+}

@@ -1,0 +1,102 @@
+//! Kubernetes objects add to a namespace's native limits and roles, and never replace them.
+
+use super::*;
+use rswarm_control::accounts::{AccountAction, AccountOperation};
+use rswarm_control::model::{AccountKind, Grant, Namespace, QuotaResource};
+use rswarm_control::namespaces::NamespaceAction;
+
+fn pod_quota(pods: u32) -> String {
+    object("v1", "ResourceQuota", "limits", &format!("spec: {{hard: {{pods: '{pods}'}}}}"))
+}
+
+fn group_binding(role: &str) -> String {
+    let fields =
+        format!("subjects: [{{kind: Group, name: dev}}], roleRef: {{kind: ClusterRole, name: {role}}}");
+    object("rbac.authorization.k8s.io/v1", "RoleBinding", role, &fields)
+}
+
+impl Cluster {
+    fn set_task_quota(&mut self, tasks: u64) -> Result<(), String> {
+        let mut namespace = Namespace::clone(&self.state.namespace_or_default("default"));
+        namespace.quota.insert("tasks".into(), tasks);
+        self.send_as(
+            &Caller::root(),
+            Request::ChangeNamespace {
+                name: "default".into(),
+                action: NamespaceAction::Update(namespace.into()),
+            },
+        )
+    }
+
+    fn task_quota(&self) -> Option<u64> {
+        self.state.namespace_or_default("default").limit(QuotaResource::Tasks)
+    }
+
+    fn group_role(&self) -> Option<AccessRole> {
+        self.state.account("group:dev")?.grants.iter().map(|grant| grant.role).max()
+    }
+
+    fn change_group(&mut self, operation: AccountOperation) {
+        self.send(Request::ChangeAccounts(AccountAction::new(
+            operation,
+            &Caller::root().identity,
+            self.wall_time(),
+        )));
+    }
+}
+
+#[test]
+fn the_strictest_quota_applies_and_the_native_one_outlasts_the_object() {
+    let mut cluster = Cluster::new();
+    cluster.set_task_quota(5).unwrap();
+    for (pods, expected) in [(9, 5), (3, 3)] {
+        cluster.write(api(&pod_quota(pods)));
+        assert_eq!(cluster.task_quota(), Some(expected));
+    }
+    assert!(cluster.set_task_quota(7).unwrap_err().contains("would still apply"));
+    cluster.write(deletion_of(&pod_quota(3)));
+    assert_eq!(cluster.task_quota(), Some(5));
+}
+
+#[test]
+fn the_widest_role_applies_and_a_revocation_reaches_its_binding() {
+    let mut cluster = Cluster::new();
+    let kind = AccountKind::Group;
+    cluster.change_group(AccountOperation::Grant {
+        kind,
+        name: "dev".into(),
+        grant: Grant::new(AccessRole::Operator, "default"),
+    });
+    cluster.write(api(&(group_binding("view") + &group_binding("edit"))));
+    assert_eq!(cluster.group_role(), Some(AccessRole::Editor));
+
+    cluster.change_group(AccountOperation::Revoke {
+        kind,
+        name: "dev".into(),
+        grant: Grant::new(AccessRole::Editor, "default"),
+    });
+    assert_eq!(cluster.column("RoleBinding", "metadata.name"), "view");
+    cluster.write(deletion_of(&group_binding("view")));
+    assert_eq!(cluster.group_role(), Some(AccessRole::Operator));
+}
+
+#[test]
+fn an_upgrade_attributes_equal_settings_to_their_objects() {
+    for native in [None, Some(9)] {
+        let mut cluster = Cluster(World::init(7, "n1", Availability::Active, NOW));
+        cluster.tick();
+        cluster.write(api(&(pod_quota(3) + &group_binding("edit"))));
+        native.into_iter().for_each(|tasks| cluster.set_task_quota(tasks).unwrap());
+        cluster.upgrade(level::LATEST);
+        cluster.settle();
+        cluster.follow_up(0);
+        assert_eq!(
+            (cluster.task_quota(), cluster.group_role()),
+            (native.or(Some(3)), Some(AccessRole::Editor))
+        );
+
+        cluster.write(deletion_of(&pod_quota(3)));
+        cluster.write(deletion_of(&group_binding("edit")));
+        assert_eq!((cluster.task_quota(), cluster.group_role()), (native, None));
+    }
+}

@@ -1,0 +1,50 @@
+//! Nothing is pruned before its release has succeeded, except to make way for a successor that may start.
+
+use super::*;
+
+/// A project whose server has this name, and publishes these ports.
+fn named(mark: u32, migration: &str, name: &str, ports: &[u16]) -> Request {
+    let port = |published: &u16| PortSpec {
+        protocol: Protocol::Tcp,
+        target: 80,
+        published: Some(*published),
+        mode: PortMode::Ingress,
+        proxy_protocol: false,
+        host_ip: None,
+    };
+    let mut set = DeclaredSet { prune: true, ..project(mark, migration, "app") };
+    let server = &mut set.services[1];
+    server.spec.name = name.into();
+    server.spec.endpoint.ports = ports.iter().map(port).collect();
+    server.fields.insert("ports".into());
+    Request::ApplySet(set)
+}
+
+#[test]
+fn an_old_service_serves_until_the_release_has_succeeded() {
+    let mut shop = Shop::deployed();
+    shop.run(named(2, "crash", "api", &[]), 60);
+    assert_eq!(shop.running("web"), [1, 1]);
+
+    shop.run(named(3, "done", "api", &[]), 3);
+    assert_eq!([shop.running("web"), shop.running("api")], [[1, 1], [3, 3]]);
+    shop.world.new_leader();
+    shop.pass(30);
+    assert_eq!(shop.world.state.service_by_name("web"), None);
+}
+
+#[test]
+fn a_predecessor_keeps_its_port_until_its_successor_may_start() {
+    let mut shop = Shop::new();
+    shop.run(named(1, "done", "web", &[8080]), 30);
+    for (mark, migration) in [(2, "crash"), (3, "work")] {
+        shop.run(named(mark, migration, "api", &[8080]), 5);
+        assert_eq!(shop.running("web"), [1, 1]);
+        assert_eq!(shop.service("web").endpoint.ports[0].published, 8080);
+    }
+
+    shop.pass(30);
+    assert_eq!(shop.running("api"), [3, 3]);
+    assert_eq!(shop.service("api").endpoint.ports[0].published, 8080);
+    assert_eq!(shop.outcomes().last(), Some(&"succeeded"));
+}
