@@ -197,6 +197,45 @@ fn kubectl_deploys_inspects_and_enters_a_workload() {
 }
 
 #[test]
+fn kubectl_and_native_commands_share_objects_roles_and_audit_records() {
+    let Some(sandbox) = has_program("kubectl").then(Sandbox::open).flatten() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
+    let rswarm = |line: &str| nodes[0].rswarm(&line.split(' ').collect::<Vec<_>>()).success();
+    let [admin, operator, viewer] =
+        ["admin", "operator", "viewer"].map(|role| KubeUser::new(&nodes[0], role));
+    admin.write("web.yaml", WEB);
+    admin.expect("kubectl apply -f web.yaml; kubectl annotate deploy/web team=a", "annotated");
+    admin.expect("kubectl create cronjob report --image rswarm/demo --schedule @yearly", "created");
+
+    rswarm("service update --env-add MODE=fast --hostname other web");
+    admin.expect("kubectl rollout status deploy/web; kubectl set env deploy/web --list", "MODE=fast");
+    admin.expect(
+        "kubectl apply -f web.yaml; kubectl apply -f web.yaml",
+        "configured\ndeployment.apps/web unchanged",
+    );
+    assert!(
+        !rswarm("service inspect --format {{.Spec.TaskTemplate.ContainerSpec.Hostname}} web")
+            .contains("other")
+    );
+
+    for (script, text) in [
+        ("kubectl rollout undo deploy/web; kubectl get deploy/web -o yaml", "team: a"),
+        ("kubectl rollout pause deploy/web; kubectl rollout resume deploy/web", "resumed"),
+        (r#"kubectl patch cronjob report -p '{"spec": {"suspend": true}}'"#, "patched"),
+        ("kubectl create job now --from cronjob/report", "created"),
+    ] {
+        operator.expect(script, text);
+    }
+    assert!(rswarm("audit --filter object=web").contains("service.rollback"));
+    viewer.expect("! kubectl delete deploy/web 2>&1", "editor role");
+    let denials = || rswarm("audit --filter object=web --filter result=denied");
+    nodes[0].until("the denial is recorded", |_| denials().contains("service.write"));
+
+    rswarm("service rm web");
+    admin.expect("! kubectl get deploy/web 2>&1", "not found");
+}
+
+#[test]
 fn kubectl_deletes_a_namespace_after_its_claims() {
     let Some(sandbox) = has_program("kubectl").then(Sandbox::open).flatten() else { return };
     let nodes = cluster(&sandbox, 1, 0);
