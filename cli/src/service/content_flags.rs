@@ -67,7 +67,11 @@ fn update_files(
     added: Vec<ContentFile>,
 ) {
     files.retain(|file| !removed.iter().any(|name| is_from_source(file, name)));
-    for new in added {
+    for mut new in added {
+        // The default target is the name, even if the flag has the ID.
+        if let Some(attached) = files.iter().find(|file| file.content.to_string() == new.name) {
+            new.name.clone_from(&attached.name);
+        }
         // Unpin the other mounts of this secret or config, so that a container never sees two versions of it.
         for file in files.iter_mut().filter(|file| is_from_source(file, &new.name)) {
             (file.version, file.payload) = (0, PayloadId::default());

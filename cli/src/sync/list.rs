@@ -2,9 +2,10 @@
 
 use crate::output::units::{format_duration, format_time_ago, now_ms};
 use crate::output::{ListFormat, ListOptions, Struct, Value, filter, inspect};
-use crate::{Context, IntoMessage, pb};
+use crate::{Client, Context, IntoMessage, pb};
 use anyhow::Result;
-use rswarm_control::model::{GitSync, SyncState, SyncedStack, local_name, short_commit};
+use rswarm_control::model::{GitSync, Service, SyncState, SyncedStack, local_name, short_commit};
+use rswarm_control::sync::synced_stack_of;
 use std::time::Duration;
 
 /// List the stacks of all syncs
@@ -34,8 +35,11 @@ impl Ls {
     pub async fn run(mut self, cx: &mut Context) -> Result<()> {
         filter::validate_keys(&self.options.filters, &["name", "stack", "state"])?;
         let mut client = cx.client().await?;
-        let syncs = client.git_syncs("").await?;
+        let mut syncs = client.git_syncs("").await?;
         self.options.age = cx.response_age();
+        if !syncs.is_empty() {
+            note_missing_tasks(&mut client, &mut syncs).await?;
+        }
         let polls = match self.options.age.is_some() || syncs.is_empty() {
             true => Vec::new(),
             false => client.syncs.list_sync_polls(pb::SyncRequest::default()).await.into_message()?.polls,
@@ -55,6 +59,27 @@ impl Ls {
         }
         cx.print(&LISTING.print(&rows, "Name", &self.options)?)
     }
+}
+
+/// Gives a synced stack a message if one of its services lacks tasks, since its state is only about the commit.
+async fn note_missing_tasks(client: &mut Client, syncs: &mut [GitSync]) -> Result<()> {
+    let request = pb::ListServicesRequest { previous_max: Some(0), ..Default::default() };
+    let listed = client.control.list_services(request).await.into_message()?;
+    for (service, counts) in listed.services.into_iter().zip(listed.statuses) {
+        let service = Service::try_from(service)?;
+        if service.spec.mode.is_job() || counts.running + counts.completed >= counts.desired {
+            continue;
+        }
+        for sync in syncs.iter_mut() {
+            if let Some(stack) = synced_stack_of(sync, &service).and_then(|name| sync.stacks.get_mut(name)) {
+                stack.message = format!(
+                    "{} has {} of {} tasks running",
+                    service.spec.name, counts.running, counts.desired
+                );
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Builds the table rows of a Git sync: first the problems that are not specific to a stack, then one row per stack.
