@@ -1,5 +1,6 @@
 //! What a client is told after a set was applied, rolled back or removed.
 
+use crate::access::View;
 use crate::admission::{ObjectOutcome, object_outcomes};
 use crate::model::DeclaredSet;
 use crate::rollout::RequestCommit;
@@ -23,6 +24,28 @@ pub struct SetReport {
 impl SetReport {
     /// Compares the states before and after the request.
     pub fn new(before: &State, after: &State, commit: RequestCommit, set: &DeclaredSet) -> Self {
+        Self::compare(before, after, after, commit, set)
+    }
+
+    /// Like [`Self::new`], for the objects that a caller sees. Their warnings come from the `full_state` after the
+    /// request, because they depend on the ports and routes of all namespaces.
+    pub fn in_view(
+        before: &View,
+        after: &View,
+        full_state: &State,
+        commit: RequestCommit,
+        set: &DeclaredSet,
+    ) -> Self {
+        Self::compare(before, after, full_state, commit, set)
+    }
+
+    fn compare(
+        before: &State,
+        after: &State,
+        full_state: &State,
+        commit: RequestCommit,
+        set: &DeclaredSet,
+    ) -> Self {
         let release =
             after.releases_of(&set.owner).into_iter().find(|release| commit.created_release(release));
         // Omit the services and cron jobs of the release that a rollback left unchanged.
@@ -35,7 +58,7 @@ impl SetReport {
         let service_of =
             |object: &ObjectOutcome| after.service_by_name(&object.name).filter(|_| object.kind == "service");
         let services: Vec<_> = objects.iter().filter_map(service_of).map(|service| service.id).collect();
-        let mut by_service = warnings_by_service(after, &services);
+        let mut by_service = warnings_by_service(full_state, &services);
         let mut warnings = Vec::from_iter(sync::pause_notice(after, &set.owner));
         for object in &objects {
             if let Some(service) = service_of(object) {
@@ -43,11 +66,11 @@ impl SetReport {
                 warnings.extend(volumes::switch_warnings(before, Some(set), service.desired_spec()));
             }
             if let Some(cron_job) = after.cron_job(&object.name).filter(|_| object.kind == "cron job") {
-                warnings.extend(cron_job_warnings(after, &object.name));
+                warnings.extend(cron_job_warnings(full_state, &object.name));
                 warnings.extend(volumes::switch_warnings(before, Some(set), &cron_job.job));
             }
         }
-        let deferred = release.and_then(|release| deferred_outcomes(after, release)).unwrap_or_default();
+        let deferred = release.and_then(|release| deferred_outcomes(full_state, release)).unwrap_or_default();
         Self { release: release.map(|release| release.number), objects, deferred, warnings }
     }
 }

@@ -5,6 +5,7 @@ use crate::{Api, Call, Failure, Filters, Reply, pb};
 use http::StatusCode;
 use rswarm_client::{Client, decode_one, lists};
 use rswarm_control::NetworkId;
+use rswarm_control::access::View;
 use rswarm_control::admission::DEFAULT_NETWORK;
 use rswarm_control::model::{HOST_NETWORK, Network, PublishedPort, Service, Task, local_name};
 use rswarm_formats::docker::network::network_struct;
@@ -19,7 +20,7 @@ use tonic::Code;
 const TASK_STOP_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-pub(crate) fn all_networks(view: &rswarm_control::state::State) -> BTreeMap<NetworkId, Network> {
+pub(crate) fn all_networks(view: &View) -> BTreeMap<NetworkId, Network> {
     view.networks().map(|network| (network.id, Network::clone(network))).collect()
 }
 

@@ -5,9 +5,9 @@ use crate::service_cache::ServiceCache;
 use crate::{AUTHOR, Api, Call, Failure, Filters, Reply, pb, registry_auth, versions};
 use http::StatusCode;
 use rswarm_client::{Client, decode_one, lists};
+use rswarm_control::access::View;
 use rswarm_control::admission::{DEFAULT_NETWORK, NetworkRef, Rejection, apply_job_defaults, generate_name};
 use rswarm_control::model::{Network, Service, ServiceSpec, local_name, namespace_of, qualify};
-use rswarm_control::state::State;
 use rswarm_control::{NetworkId, convergence};
 use rswarm_formats::docker::network::address;
 use rswarm_formats::docker::read::{self, AbsentKeys};
@@ -37,7 +37,7 @@ pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
 }
 
 /// Renders the matching services from the caller's view of the cluster state, with their statuses if requested.
-fn render_from_view(view: &State, filters: &Filters, with_status: bool) -> Vec<Value> {
+fn render_from_view(view: &View, filters: &Filters, with_status: bool) -> Vec<Value> {
     let networks = crate::networks::all_networks(view);
     let cache = ServiceCache::for_networks(&networks);
     let rendered = view.services().filter(|service| passes_filters(filters, service)).map(|service| {

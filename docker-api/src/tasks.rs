@@ -3,9 +3,9 @@
 use crate::{Api, Call, Failure, Filters, Reply, pb};
 use http::StatusCode;
 use rswarm_client::{Client, decode_one, lists};
+use rswarm_control::access::View;
 use rswarm_control::admission::TaskSelection;
 use rswarm_control::model::{Desired, Network, Node, Observed, Service, Slot, Task};
-use rswarm_control::state::State;
 use rswarm_control::{NetworkId, NodeId, ServiceId, convergence};
 use rswarm_formats::docker::task::{desired_state, render_task};
 use rswarm_formats::docker::task_list::TaskList;
@@ -57,7 +57,7 @@ struct TaskListing {
 }
 
 impl TaskListing {
-    fn from_view(view: &State, filters: &Filters) -> Result<Self, Failure> {
+    fn from_view(view: &View, filters: &Filters) -> Result<Self, Failure> {
         let requested = TaskSelection::find(view, filters.values("service"), filters.values("node"), &[])
             .map_err(|rejection| Failure::invalid(rejection.to_string()))?;
         Ok(Self {

@@ -7,14 +7,12 @@ use crate::response::{self, Response};
 use crate::{recent_views, versions};
 use http::StatusCode;
 use rswarm_control::Timestamp;
-use rswarm_control::access::Action;
-use rswarm_control::state::State;
+use rswarm_control::access::{Action, View};
 use rswarm_kubernetes::json::{items_mut, object_mut};
 use rswarm_kubernetes::object::Object;
 use rswarm_kubernetes::resource::Resource;
 use rswarm_kubernetes::status;
 use serde_json::{Value, json};
-use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 use tokio::sync::Semaphore;
 
@@ -95,7 +93,7 @@ impl Query {
 
     /// Warns if the response has Secrets whose values are replaced by placeholders. Otherwise a Helm chart could hash a
     /// placeholder without anyone noticing.
-    fn warn_about_placeholders(&self, call: &mut Call, view: &State, objects: &[Object]) {
+    fn warn_about_placeholders(&self, call: &mut Call, view: &View, objects: &[Object]) {
         let is_hidden = |it: &Object| {
             let is_readable =
                 view.manifest(it.namespace(), it.kind(), it.name()).is_some_and(|it| it.is_readable);
@@ -113,7 +111,7 @@ impl Query {
     }
 
     /// Returns the objects that match this query in a snapshot of the cluster state.
-    pub async fn select(&self, view: &Arc<State>) -> Result<Vec<Object>> {
+    pub async fn select(&self, view: &View) -> Result<Vec<Object>> {
         let (Self { resource, target, filter, .. }, view) = (self.clone(), view.clone());
         run_blocking(move || {
             let mut objects = match target.name.as_str() {

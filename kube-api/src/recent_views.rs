@@ -1,10 +1,9 @@
 //! Caches the cluster state snapshots of recent list requests, so that a watch can start at a list's `resourceVersion`
 //! without missing a change.
 
-use rswarm_control::access::Caller;
-use rswarm_control::state::State;
+use rswarm_control::access::{Caller, View};
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
@@ -15,7 +14,7 @@ const VIEWS_MAX: usize = 64;
 
 struct Entry {
     caller: Caller,
-    view: Arc<State>,
+    view: View,
     expires_at: Instant,
 }
 
@@ -26,7 +25,7 @@ fn entries() -> MutexGuard<'static, VecDeque<Entry>> {
     ENTRIES.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-pub(crate) fn remember(caller: &Caller, view: &Arc<State>) {
+pub(crate) fn remember(caller: &Caller, view: &View) {
     let mut entries = entries();
     if entries.is_empty() {
         tokio::spawn(async {
@@ -47,7 +46,7 @@ pub(crate) fn remember(caller: &Caller, view: &Arc<State>) {
 }
 
 /// Returns the snapshot at a Raft log index, if it is cached for the same caller with the same permissions.
-pub(crate) fn find(caller: &Caller, index: u64) -> Option<Arc<State>> {
+pub(crate) fn find(caller: &Caller, index: u64) -> Option<View> {
     entries()
         .iter()
         .find(|it| it.view.applied_index() == index && it.caller == *caller)

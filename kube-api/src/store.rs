@@ -3,20 +3,19 @@
 use crate::call::Call;
 use crate::error::{ApiError, Result};
 use rswarm_client::Client;
-use rswarm_control::state::State;
+use rswarm_control::access::View;
 use rswarm_kubernetes::object::{Object, ObjectKey};
 use rswarm_proto::shared_view::ViewSlot;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::write_objects_request::Deletion;
 use rswarm_proto::v1::write_objects_response::Outcome;
-use std::sync::Arc;
 
 /// The object to delete, and the version that its manifest must have, if any.
 pub(crate) type Removal = (ObjectKey, Option<u64>);
 
 impl Call {
     /// Fetches the latest snapshot of the cluster state, limited to what the caller may see.
-    pub async fn view(&self) -> Result<Arc<State>> {
+    pub async fn view(&self) -> Result<View> {
         // Request Secrets for writes as well as reads, because the response to a write also contains the object.
         let reads_secrets = self.target.plural == "secrets" && self.method != http::Method::DELETE;
         let secrets = reads_secrets.then(|| pb::KubernetesKey {
@@ -30,7 +29,7 @@ impl Call {
 
 /// Waits for a cluster state snapshot newer than a Raft log index. If nothing changes for a while, returns the current
 /// snapshot.
-pub(crate) async fn view_after(client: &Client, after_index: u64) -> Result<Arc<State>> {
+pub(crate) async fn view_after(client: &Client, after_index: u64) -> Result<View> {
     get_view(client, pb::GetViewRequest { after_index, secrets: None }).await
 }
 
@@ -65,7 +64,7 @@ pub(crate) async fn delete(call: &mut Call, objects: Vec<Removal>) -> Result<()>
     }
 }
 
-async fn get_view(client: &Client, request: pb::GetViewRequest) -> Result<Arc<State>> {
+async fn get_view(client: &Client, request: pb::GetViewRequest) -> Result<View> {
     let (request, slot) = ViewSlot::request(request);
     client.kubernetes.clone().get_view(request).await?;
     slot.take()

@@ -8,13 +8,11 @@ use crate::response::{self, Response};
 use crate::{recent_views, store};
 use bytes::Bytes;
 use rswarm_client::Client;
-use rswarm_control::access::Caller;
-use rswarm_control::state::State;
+use rswarm_control::access::{Caller, View};
 use rswarm_kubernetes::object::{Object, ObjectKey};
 use rswarm_kubernetes::resource::Resource;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -71,7 +69,7 @@ pub(crate) async fn serve(call: &Call, resource: &'static Resource) -> Result<Re
 }
 
 impl Watch {
-    async fn follow(&self, mut view: Arc<State>) -> Result<()> {
+    async fn follow(&self, mut view: View) -> Result<()> {
         if let Some(start) = self.start.filter(|start| *start != view.applied_index()) {
             view = recent_views::find(&self.caller, start).ok_or_else(read::expired)?;
         }
@@ -110,7 +108,7 @@ impl Watch {
         }
     }
 
-    async fn send_bookmark(&self, view: &State, annotations: Value) {
+    async fn send_bookmark(&self, view: &View, annotations: Value) {
         let metadata =
             json!({"resourceVersion": view.applied_index().to_string(), "annotations": annotations});
         self.send("BOOKMARK", &self.query.render_empty(metadata)).await;

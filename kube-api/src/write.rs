@@ -7,7 +7,7 @@ use crate::read::{self, Query, group_resource};
 use crate::response::{self, Response};
 use crate::{store, versions};
 use http::{Method, StatusCode};
-use rswarm_control::state::State;
+use rswarm_control::access::View;
 use rswarm_kubernetes::json::{Json as _, object_mut};
 use rswarm_kubernetes::object::Object;
 use rswarm_kubernetes::operation::Operation;
@@ -92,7 +92,7 @@ pub(crate) async fn modify(
     change: impl Fn(&mut Call, Option<&Object>) -> Result<Object>,
 ) -> Result<(StatusCode, Object)> {
     let target = call.target.clone();
-    let find = |view: &State| status::get(view, resource, target.namespace_or_empty(), &target.name);
+    let find = |view: &View| status::get(view, resource, target.namespace_or_empty(), &target.name);
     for _ in 0..=RETRIES_MAX {
         call.warnings.clear();
         let view = call.view().await?;
@@ -119,7 +119,7 @@ pub(crate) async fn modify(
             Err(error) if error.status == StatusCode::CONFLICT && error.causes.is_empty() => {
                 // Retry a version conflict or a concurrent creation, but not a name clash with an object of another
                 // kind, which would persist.
-                if error.reason == "Conflict" || current.is_none() && find(&*call.view().await?).is_some() {
+                if error.reason == "Conflict" || current.is_none() && find(&call.view().await?).is_some() {
                     continue;
                 }
                 return Err(error);
@@ -170,7 +170,7 @@ fn fill_identity_from_url(call: &Call, resource: &Resource, object: &mut Object)
 }
 
 /// Returns the version of an object's stored manifest, if it has one. Fails if the object is read-only.
-fn stored_version(view: &State, object: &Object) -> Result<Option<u64>> {
+fn stored_version(view: &View, object: &Object) -> Result<Option<u64>> {
     if is_read_only(view, object) {
         let message = format!(
             "{} is read-only, because it was not created from a manifest; change its owner, or use the rswarm command",

@@ -2,17 +2,16 @@
 //! saves encoding and decoding thousands of objects. The call is authenticated and authorized like any other, and a
 //! handler in another process responds as usual.
 
-use rswarm_control::access::Caller;
+use rswarm_control::access::{Caller, View};
 use rswarm_control::model::DEFAULT_NAMESPACE;
-use rswarm_control::state::State;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use tonic::Request;
 
 const HEADER: &str = "rswarm-view-slot";
 
-type Slots = BTreeMap<u64, Option<Arc<State>>>;
+type Slots = BTreeMap<u64, Option<View>>;
 
 fn slots() -> MutexGuard<'static, Slots> {
     static SLOTS: Mutex<Slots> = Mutex::new(BTreeMap::new());
@@ -35,7 +34,7 @@ impl ViewSlot {
     }
 
     /// Takes the cluster state if the handler has shared it, in which case the gRPC response is empty.
-    pub fn take(self) -> Option<Arc<State>> {
+    pub fn take(self) -> Option<View> {
         slots().remove(&self.0).flatten()
     }
 }
@@ -47,7 +46,7 @@ impl Drop for ViewSlot {
 }
 
 /// Puts the caller's view into the request's slot, and returns whether it did.
-pub fn share<T>(request: &Request<T>, caller: &Caller, view: &Arc<State>) -> bool {
+pub fn share<T>(request: &Request<T>, caller: &Caller, view: &View) -> bool {
     // Do not share the state with a caller scoped to a non-default namespace: its object names need translation, which
     // works only on encoded messages.
     if caller.scope.as_deref().is_some_and(|scope| scope != DEFAULT_NAMESPACE) {
@@ -60,13 +59,16 @@ pub fn share<T>(request: &Request<T>, caller: &Caller, view: &Arc<State>) -> boo
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rswarm_control::access;
+    use std::sync::Arc;
 
     #[test]
     fn a_view_reaches_only_the_waiting_client_of_its_own_call() {
-        let (view, mut caller) = (Arc::new(State::default()), Caller::root());
+        let mut caller = Caller::root();
+        let view = access::view(&Arc::default(), &caller);
         let ((request, slot), (other_request, other_slot)) = (ViewSlot::request(()), ViewSlot::request(()));
         assert!(share(&request, &caller, &view));
-        assert!(slot.take().is_some_and(|shared| Arc::ptr_eq(&shared, &view)));
+        assert!(slot.take().is_some_and(|shared| std::ptr::eq(&*shared, &*view)));
         assert!(!share(&request, &caller, &view) && !share(&Request::new(()), &caller, &view));
         caller.scope = Some("shop".into());
         assert!(!share(&other_request, &caller, &view));

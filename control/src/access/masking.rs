@@ -160,7 +160,8 @@ fn probe_output_at(text: &str) -> Option<usize> {
     starts.min()
 }
 
-pub(crate) fn mask_probe_output(text: &mut String) {
+/// Masks the output of a health check or readiness probe in a message.
+pub fn mask_probe_output(text: &mut String) {
     if let Some(at) = probe_output_at(text) {
         text.replace_range(at.., REDACTED);
     }

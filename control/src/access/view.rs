@@ -1,16 +1,41 @@
 //! The part of the state that a caller may see. Handlers read only this, so they cannot reveal anything else.
 
-use super::{Caller, masking};
+use super::{Action, Caller, masking};
 use crate::certificates::certificate_name;
 use crate::http::routed_services;
 use crate::model::problem_kind::Kind;
 use crate::model::{ALL_NAMESPACES, Cluster, Grant, IdentityKind, Labels, Network, Node, namespace_of};
 use crate::state::events::{Event, Subject};
 use crate::state::{Replacement, State};
+use std::ops::Deref;
 use std::sync::Arc;
 
 /// The node conditions whose messages never name a service, volume or network.
 const GENERAL_CONDITIONS: [Kind; 5] = [Kind::Disk, Kind::Overlay, Kind::Kernel, Kind::Cgroup, Kind::Clock];
+
+/// The state as a caller may see it, cheap to clone. Only [`view`] creates one, so a function that takes a `View`
+/// cannot be given the full state by mistake.
+#[derive(Clone, Debug)]
+pub struct View {
+    state: Arc<State>,
+    /// `None` if nothing is hidden. Only the grants count, because callers with equal [`ViewKey`]s share a view.
+    caller: Option<Arc<Caller>>,
+}
+
+impl View {
+    /// Whether environment values and the output of health checks are masked in a namespace.
+    pub(crate) fn is_masked(&self, namespace: &str) -> bool {
+        self.caller.as_ref().is_some_and(|caller| !caller.can(Action::ReadEnvironment, namespace))
+    }
+}
+
+impl Deref for View {
+    type Target = State;
+
+    fn deref(&self) -> &State {
+        &self.state
+    }
+}
 
 /// A cache key for filtered views of the cluster state: callers with equal keys see the same view.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,15 +49,15 @@ impl ViewKey {
 }
 
 /// Filters the cluster state to the objects that a caller may see, and masks the values that it may not read.
-pub fn view(state: &Arc<State>, caller: &Caller) -> Arc<State> {
+pub fn view(state: &Arc<State>, caller: &Caller) -> View {
     if caller.is_cluster_admin() && caller.sees_everything() {
-        return state.clone();
+        return View { state: state.clone(), caller: None };
     }
     let mut view = unmasked_view(state, caller);
     for replacement in masking::replacements(&view, caller) {
         view.replace(replacement);
     }
-    Arc::new(view)
+    View { state: Arc::new(view), caller: Some(Arc::new(caller.clone())) }
 }
 
 /// The objects that a caller may see, with all their values.

@@ -20,7 +20,7 @@ impl Explainer<'_> {
             active => format!("has {active} active runs and {next}"),
         };
         let zone = if schedule.timezone.is_empty() { "UTC" } else { &schedule.timezone };
-        let problems = collect_problems(self.state, self.now).into_iter();
+        let problems = collect_problems(self.full_state, self.now).into_iter();
         let job_problems =
             problems.filter(|problem| matches!(&problem.subject, Subject::CronJob(of) if of == name));
         let mut facts: Vec<_> = job_problems.map(|problem| ("Trouble", problem.message)).collect();

@@ -15,17 +15,18 @@ mod task;
 pub use crate::lookup::ObjectRef;
 pub use sync::explain_sync;
 
-use crate::access::{Action, Caller, mask_probe_output};
+use crate::access::{View, mask_probe_output};
 use crate::control_loop;
 use crate::ids::{NodeId, ServiceId};
 use crate::liveness::{self, Heartbeats};
-use crate::model::{CronJob, namespace_of};
+use crate::model::{Service, Task, namespace_of};
 use crate::plan::{RecordedWait, WaitReason, WaitSubject};
 use crate::problems::{Subject, route_problems};
 use crate::route_status::ParsedCertificate;
 pub use crate::scheduler::{Criterion, PlacementRank};
 use crate::state::State;
 use crate::time::Timestamp;
+use std::sync::Arc;
 
 /// The explanation of an object's state.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -83,26 +84,15 @@ pub struct HistoryEntry {
 /// Maximum number of waits listed. A final line says how many more there are.
 const WAITS_MAX: usize = 20;
 
-/// Explains an object's state; `None` if it does not exist. `heartbeats` are those that the leader has received.
+/// Explains an object's state, hiding nothing; `None` if it does not exist. `heartbeats` are those that the leader has
+/// received. Responses use [`explain_in_view`].
 pub fn explain(
     state: &State,
     heartbeats: &Heartbeats,
     now: Timestamp,
     object: ObjectRef,
 ) -> Option<Explanation> {
-    let explainer = Explainer {
-        state,
-        heartbeats,
-        now,
-        pending_waits: control_loop::pending_waits(state, heartbeats, now),
-    };
-    match object {
-        ObjectRef::Task(task) => state.task(task).map(|task| explainer.explain_task(task)),
-        ObjectRef::Service(service) => state
-            .service(service)
-            .map(|service| sync::with_sync_status(state, service, now, explainer.explain_service(service))),
-        ObjectRef::Node(node) => state.node(node).map(|node| explainer.explain_node(node, state)),
-    }
+    Explainer::new(state, state, heartbeats, now).explain(object)
 }
 
 /// Returns the problems of a service's HTTP routes, as facts of its explanation. `now` is the wall-clock time.
@@ -119,22 +109,36 @@ pub fn route_facts(
         .collect()
 }
 
-/// Like [`explain`], for a caller who sees `view`. The explanation of a node names only the objects in `view`, but its
-/// totals are those of the whole `state`.
+/// Like [`explain`], for a caller who sees `view`. Objects come from `view`; totals, progress and scheduling decisions
+/// from the full `state`.
 pub fn explain_in_view(
     state: &State,
-    view: &State,
+    view: &View,
     heartbeats: &Heartbeats,
     now: Timestamp,
     object: ObjectRef,
 ) -> Option<Explanation> {
-    let ObjectRef::Node(node) = object else { return explain(state, heartbeats, now, object) };
-    let pending_waits = control_loop::pending_waits(state, heartbeats, now);
-    Some(Explainer { state: view, heartbeats, now, pending_waits }.explain_node(view.node(node)?, state))
+    let mut explanation = Explainer::new(state, view, heartbeats, now).explain(object)?;
+    mask_explanation(&mut explanation, view);
+    Some(explanation)
 }
 
-/// Masks the output of health checks in an explanation, which is built from the whole state.
-pub fn mask_explanation(explanation: &mut Explanation, caller: &Caller) {
+/// Like [`explain_in_view`], for the cron job with this qualified name.
+pub fn explain_cron_job(
+    state: &State,
+    view: &View,
+    heartbeats: &Heartbeats,
+    now: Timestamp,
+    name: &str,
+) -> Option<Explanation> {
+    let job = view.cron_job(name)?;
+    let mut explanation = Explainer::new(state, view, heartbeats, now).explain_cron_job(job);
+    mask_explanation(&mut explanation, view);
+    Some(explanation)
+}
+
+/// Masks the output of health checks, which a verdict on the full state may quote, such as why a rollout is stuck.
+fn mask_explanation(explanation: &mut Explanation, view: &View) {
     let Explanation {
         id: _,
         name,
@@ -146,7 +150,7 @@ pub fn mask_explanation(explanation: &mut Explanation, caller: &Caller) {
         placement: _,
         history,
     } = explanation;
-    if caller.can(Action::ReadEnvironment, namespace_of(name)) {
+    if !view.is_masked(namespace_of(name)) {
         return;
     }
     let facts = facts.iter_mut().map(|(_, fact)| fact);
@@ -155,25 +159,43 @@ pub fn mask_explanation(explanation: &mut Explanation, caller: &Caller) {
     facts.chain(waits).chain(history).chain([summary]).for_each(mask_probe_output);
 }
 
-/// Like [`explain`], for a cron job.
-pub fn explain_cron_job(
-    state: &State,
-    heartbeats: &Heartbeats,
-    now: Timestamp,
-    job: &CronJob,
-) -> Explanation {
-    let pending_waits = control_loop::pending_waits(state, heartbeats, now);
-    Explainer { state, heartbeats, now, pending_waits }.explain_cron_job(job)
-}
-
 struct Explainer<'a> {
+    /// What the caller sees.
     state: &'a State,
+    /// For what a view cannot tell: all namespaces share the nodes, and different specs can be equal once masked.
+    full_state: &'a State,
     heartbeats: &'a Heartbeats,
     now: Timestamp,
     pending_waits: Vec<RecordedWait>,
 }
 
-impl Explainer<'_> {
+impl<'a> Explainer<'a> {
+    fn new(full_state: &'a State, state: &'a State, heartbeats: &'a Heartbeats, now: Timestamp) -> Self {
+        let pending_waits = control_loop::pending_waits(full_state, heartbeats, now);
+        Self { state, full_state, heartbeats, now, pending_waits }
+    }
+
+    fn explain(&self, object: ObjectRef) -> Option<Explanation> {
+        let state = self.state;
+        match object {
+            ObjectRef::Task(task) => state.task(task).map(|task| self.explain_task(task)),
+            ObjectRef::Service(service) => state.service(service).map(|service| {
+                sync::with_sync_status(state, service, self.now, self.explain_service(service))
+            }),
+            ObjectRef::Node(node) => state.node(node).map(|node| self.explain_node(node)),
+        }
+    }
+
+    /// A service with its real spec, to compare with the full state.
+    fn unmasked_service<'s>(&'s self, service: &'s Arc<Service>) -> &'s Arc<Service> {
+        self.full_state.service(service.id).unwrap_or(service)
+    }
+
+    /// A task with its real spec, to compare with the full state.
+    fn unmasked_task<'s>(&'s self, task: &'s Arc<Task>) -> &'s Arc<Task> {
+        self.full_state.task(task.id).unwrap_or(task)
+    }
+
     /// The waits that the next reconcile pass would record for an object.
     fn waits_for_subject(&self, subject: WaitSubject) -> impl Iterator<Item = &RecordedWait> {
         let first = self.pending_waits.partition_point(|wait| wait.subject < subject);

@@ -7,15 +7,15 @@ use crate::model::{Availability, Effect, Node, NodeStatus, Task};
 use crate::plan::WaitSubject;
 use crate::problems::{self, Subject};
 use crate::scheduler::{DisplayBytes, DisplayCpus};
-use crate::state::State;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl Explainer<'_> {
-    pub(super) fn explain_node(&self, node: &Arc<Node>, full_state: &State) -> Explanation {
+    pub(super) fn explain_node(&self, node: &Arc<Node>) -> Explanation {
         let (name, id) = (node.hostname.clone(), node.id.to_string());
         let live: Vec<&Arc<Task>> = self.state.tasks_on(node.id).filter(|task| task.is_live()).collect();
-        let all_tasks: Vec<&Arc<Task>> = full_state.tasks_on(node.id).filter(|task| task.is_live()).collect();
+        let all_tasks: Vec<&Arc<Task>> =
+            self.full_state.tasks_on(node.id).filter(|task| task.is_live()).collect();
         let mut explanation =
             Explanation { id, name, summary: summarize(node, all_tasks.len()), ..Explanation::default() };
         if node.status == NodeStatus::Down && !node.description.shutting_down {

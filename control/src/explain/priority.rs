@@ -15,7 +15,7 @@ impl Explainer<'_> {
         let tasks = || self.state.tasks_of(service).filter(|task| slot.is_none_or(|slot| slot == task.slot));
         let (priority, mut facts) = (spec.priority(), Vec::new());
         let has_pending = tasks().any(|task| task.observed == Observed::Pending);
-        if has_pending && self.state.services().any(|other| other.spec.priority() > priority) {
+        if has_pending && self.full_state.services().any(|other| other.spec.priority() > priority) {
             facts.push((
                 "Priority",
                 format!("{priority}; it cannot preempt tasks with the same or a higher priority"),
@@ -26,7 +26,8 @@ impl Explainer<'_> {
         let nominated = tasks()
             .filter(|task| task.observed == Observed::Pending)
             .filter_map(|task| task.status.nominated_node);
-        let stopping = nominated.flat_map(|node| self.state.tasks_on(node)).filter(|task| task.is_live());
+        let stopping =
+            nominated.flat_map(|node| self.full_state.tasks_on(node)).filter(|task| task.is_live());
         let deadlines =
             stopping.filter_map(|task| Some(task.status.preempted_at?.after(task.spec.stop_grace()?)));
         if let Some(deadline) = deadlines.max() {

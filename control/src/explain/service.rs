@@ -13,33 +13,35 @@ impl Explainer<'_> {
     pub(super) fn explain_service(&self, service: &Arc<Service>) -> Explanation {
         let (name, id) = (service.spec.name.clone(), service.id.to_string());
         let mut explanation = Explanation { id, name, ..Explanation::default() };
-        if let Some(progress) = convergence::service_progress(self.state, service.id) {
+        if let Some(progress) = convergence::service_progress(self.full_state, service.id) {
             let (running, replicas, current) = (progress.running, progress.replicas, progress.up_to_date);
-            let paused_nodes = convergence::paused_nodes_warning(self.state, service.id);
-            explanation.summary = match convergence::blocked_reason(self.state, service) {
-                Some(held) if service.held => held,
-                Some(held) => format!("is running {running}/{replicas} tasks, and its update {held}"),
-                None if service.skips_run => {
-                    "has completed before, so its rollback did not run it again".into()
-                }
-                None if progress.is_settled() && running == 0 && progress.completed > 0 => {
-                    "has completed".into()
-                }
-                None if progress.is_settled() && paused_nodes.is_none() => {
-                    format!("is running {running}/{replicas} tasks and is up to date")
-                }
-                None if current < running => {
-                    format!("is running {running}/{replicas} tasks, {current} of them up to date")
-                }
-                None => format!("is running {running}/{replicas} tasks"),
-            };
+            let paused_nodes = convergence::paused_nodes_warning(self.full_state, service.id);
+            explanation.summary =
+                match convergence::blocked_reason(self.full_state, self.unmasked_service(service)) {
+                    Some(held) if service.held => held,
+                    Some(held) => format!("is running {running}/{replicas} tasks, and its update {held}"),
+                    None if service.skips_run => {
+                        "has completed before, so its rollback did not run it again".into()
+                    }
+                    None if progress.is_settled() && running == 0 && progress.completed > 0 => {
+                        "has completed".into()
+                    }
+                    None if progress.is_settled() && paused_nodes.is_none() => {
+                        format!("is running {running}/{replicas} tasks and is up to date")
+                    }
+                    None if current < running => {
+                        format!("is running {running}/{replicas} tasks, {current} of them up to date")
+                    }
+                    None => format!("is running {running}/{replicas} tasks"),
+                };
             explanation.facts.extend(paused_nodes.map(|warning| ("Trouble", warning)));
             if let Some(problem) = progress.stuck_task {
                 explanation.facts.push(("Trouble", format!("{}: {}", problem.name, problem.message)));
             }
         }
-        let blocked = rollout::dependency_failure(self.state, service, self.now);
-        for reason in blocked.into_iter().chain(unschedulable::global_service_reasons(self.state, service.id))
+        let blocked = rollout::dependency_failure(self.full_state, self.unmasked_service(service), self.now);
+        for reason in
+            blocked.into_iter().chain(unschedulable::global_service_reasons(self.full_state, service.id))
         {
             explanation.facts.push(("Trouble", reason));
         }
@@ -94,7 +96,7 @@ impl Explainer<'_> {
     fn service_waits(&self, service: &Arc<Service>) -> Vec<Wait> {
         let mut waits = Vec::new();
         let until = rollout::deadline(service).filter(|until| *until > self.now);
-        for waiting_for in describe_unmet_dependencies(self.state, service) {
+        for waiting_for in describe_unmet_dependencies(self.full_state, self.unmasked_service(service)) {
             let (subject, since) = match service.held {
                 true => (service.spec.name.clone(), Some(service.meta.created_at)),
                 false => ("the update".into(), Some(service.rollout.at)),
@@ -130,7 +132,7 @@ impl Explainer<'_> {
         let mut slots: Vec<_> = open_slots(self.state, service.id).into_iter().collect();
         // List slots held by a task on a lost node first, because they need the user's decision.
         slots.sort_by_key(|(_, tasks)| {
-            !tasks.iter().any(|task| task.is_live() && self.state.keeps_slot(task))
+            !tasks.iter().any(|task| task.is_live() && self.full_state.keeps_slot(self.unmasked_task(task)))
         });
         for (slot, tasks) in slots {
             let task_waits =

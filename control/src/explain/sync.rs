@@ -1,6 +1,7 @@
 //! Explains a Git sync: which commit each stack runs, and why that is not the newest commit.
 
 use super::{Explanation, HistoryEntry, Wait};
+use crate::access::View;
 use crate::model::{GitSync, Service, SyncState, short_commit};
 use crate::problems::sync_problems;
 use crate::state::State;
@@ -11,7 +12,7 @@ use crate::time::Timestamp;
 const HISTORY_MAX: usize = 20;
 
 /// Like [`explain`](super::explain), for a Git sync.
-pub fn explain_sync(state: &State, sync: &GitSync, now: Timestamp) -> Explanation {
+pub fn explain_sync(state: &View, sync: &GitSync, now: Timestamp) -> Explanation {
     let (name, stacks) = (&sync.name, || sync.stacks.values());
     let mut facts: Vec<_> =
         sync_problems(state, sync, now).into_iter().map(|it| ("Problem", it.message)).collect();

@@ -46,14 +46,15 @@ impl Explainer<'_> {
         }
         explanation.facts.extend(self.lost_node_advice(task).map(|advice| ("What to do", advice)));
         if is_unscheduled(task) {
-            let rejections = scheduler::filter_failures(self.state, self.now, task);
+            let rejections = scheduler::filter_failures(self.full_state, self.now, self.unmasked_task(task));
             if let Some(rejections) = rejections {
                 explanation.node_rejections = rejections.reason_counts();
                 explanation.closest_node = rejections.describe_closest_node().to_owned();
             }
         }
         if let Some(node) = task.node.filter(|_| task.is_live()) {
-            explanation.placement = Some(scheduler::placement_rank(self.state, self.now, task, node));
+            explanation.placement =
+                Some(scheduler::placement_rank(self.full_state, self.now, self.unmasked_task(task), node));
         }
         explanation
     }
@@ -90,16 +91,17 @@ impl Explainer<'_> {
     }
 
     /// The user's options for a task that keeps its slot on a lost node.
-    pub(super) fn lost_node_advice(&self, task: &Task) -> Option<String> {
-        let waits_for_node =
-            task.is_live() && task.is_wanted() && self.state.node_loss_policy(task) == OnNodeLoss::Wait;
+    pub(super) fn lost_node_advice(&self, task: &Arc<Task>) -> Option<String> {
+        let waits_for_node = task.is_live()
+            && task.is_wanted()
+            && self.full_state.node_loss_policy(self.unmasked_task(task)) == OnNodeLoss::Wait;
         let node = &self
             .state
             .node_of_task(task)
-            .filter(|_| waits_for_node && self.state.keeps_slot(task))?
+            .filter(|_| waits_for_node && self.full_state.keeps_slot(self.unmasked_task(task)))?
             .hostname;
         let result = if self.volumes(task).is_empty() { "" } else { " without its data" };
-        let volumes = volume_use::required_volumes(self.state, task).into_iter();
+        let volumes = volume_use::required_volumes(self.full_state, self.unmasked_task(task)).into_iter();
         let restore: String = volumes.map(|volume| self.state.restore_hint(&volume.name)).collect();
         Some(format!(
             "bring {node} back, or run `rswarm node rm --force {node}` to start {} elsewhere{result}{restore}",
@@ -107,9 +109,10 @@ impl Explainer<'_> {
         ))
     }
 
-    fn volumes(&self, task: &Task) -> String {
-        let written =
-            volume_use::task_volume_uses(self.state, task).into_iter().filter(|used| used.in_placement_group);
+    fn volumes(&self, task: &Arc<Task>) -> String {
+        let written = volume_use::task_volume_uses(self.full_state, self.unmasked_task(task))
+            .into_iter()
+            .filter(|used| used.in_placement_group);
         let names: Vec<_> =
             written.map(|used| if used.source.is_empty() { used.name } else { used.source }).collect();
         if names.is_empty() { task.spec.volumes().collect::<Vec<_>>().join(", ") } else { names.join(", ") }

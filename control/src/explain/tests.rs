@@ -1,6 +1,8 @@
 use super::*;
+use crate::access::Caller;
 use crate::ids::TaskId;
-use crate::model::{Observed, Step};
+use crate::model::{AccessRole, Observed, Step};
+use crate::state::{Change, Report};
 use crate::testing::{MIB, Testbed, spec, with_task};
 use std::time::Duration;
 
@@ -137,4 +139,28 @@ fn events_are_bounded_and_survive_a_snapshot() {
     let oldest = testbed.state.events().next().expect("there are some").index;
     assert!(testbed.state.last_evicted_index() > 0 && testbed.state.last_evicted_index() < oldest);
     assert_eq!(State::restore(testbed.state.snapshot()), testbed.state);
+}
+
+fn explain_to(role: AccessRole, testbed: &Testbed, object: ObjectRef) -> Explanation {
+    let state = Arc::new(testbed.state.clone());
+    let view = crate::access::view(&state, &Caller::user("ann", role, "default"));
+    explain_in_view(&state, &view, &testbed.heartbeats, testbed.now, object).expect("it is visible")
+}
+
+#[test]
+fn an_explanation_hides_the_output_of_a_health_check_from_a_viewer() {
+    let mut testbed = Testbed::new();
+    testbed.node("n1", 64);
+    let web = testbed.service(spec("web", 1));
+    testbed.settle();
+    let task = testbed.tasks(web)[0].id;
+    let report = testbed.report_of(task, Observed::Failed);
+    let error = "unhealthy container: cannot log in with hunter2".into();
+    testbed.commit(vec![Change::Report(Report { error, ..report })]).expect("it applies");
+    testbed.tick();
+
+    let shows_output = |role, object| format!("{:?}", explain_to(role, &testbed, object)).contains("hunter2");
+    assert!(shows_output(AccessRole::Editor, ObjectRef::Task(task)));
+    assert!(!shows_output(AccessRole::Viewer, ObjectRef::Task(task)));
+    assert!(!shows_output(AccessRole::Viewer, ObjectRef::Service(web)));
 }

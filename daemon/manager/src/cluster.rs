@@ -1,8 +1,11 @@
 //! Access to the replicated state for the rest of a manager: read it, wait for it, and change it by requests.
 
+mod caller;
 mod id_lock;
 mod views;
 mod voters;
+
+pub use caller::CallerCluster;
 
 use super::load::LoadMonitor;
 use arc_swap::ArcSwap;
@@ -12,7 +15,7 @@ use id_lock::{IdGuard, IdLock};
 use rswarm_base::background::{INLINE_OBJECTS_MAX, spawn_blocking};
 use rswarm_base::blobs::ReplicatedState;
 use rswarm_base::clock;
-use rswarm_control::access::Caller;
+use rswarm_control::access::{Caller, View};
 use rswarm_control::admission::{self, Rejection, Request, RequestResult};
 use rswarm_control::level;
 use rswarm_control::state::{Change, Proposal, RequestId, State};
@@ -38,6 +41,9 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Cluster {
     log: Arc<Log>,
     view: StateView,
+    /// The client as whom requests are admitted. Set only inside a [`CallerCluster`].
+    caller: Option<Arc<Caller>>,
+    views: Arc<ViewCache>,
     id_allocation_lock: Arc<IdLock>,
     /// Lets one new request at a time run admission, so that a burst of requests cannot occupy all runtime threads.
     admission_lock: Arc<Mutex<()>>,
@@ -52,20 +58,12 @@ pub struct Cluster {
 pub struct StateView {
     state: Arc<ArcSwap<State>>,
     index: watch::Receiver<u64>,
-    /// The client whose permissions filter the state; `None` for the manager's own unrestricted view.
-    caller: Option<Arc<Caller>>,
-    views: Arc<ViewCache>,
 }
 
 impl StateView {
-    /// Returns the state as of the last applied entry. If this handle is bound to a caller, it contains only what the
-    /// caller may see.
+    /// Returns the full state as of the last applied entry.
     pub fn state(&self) -> Arc<State> {
-        let state = self.state.load_full();
-        match &self.caller {
-            Some(caller) => self.views.view(state, caller),
-            None => state,
-        }
+        self.state.load_full()
     }
 
     /// Watches the index of the last applied entry, which changes after each applied batch.
@@ -191,6 +189,8 @@ impl Cluster {
         Self {
             log,
             view,
+            caller: None,
+            views: Arc::default(),
             id_allocation_lock: Arc::default(),
             admission_lock: Arc::default(),
             object_locks,
@@ -200,22 +200,13 @@ impl Cluster {
     }
 
     /// A handle that reads only what a caller may see, and authorizes and audits its requests.
-    pub fn for_caller(&self, caller: Arc<Caller>) -> Self {
-        let mut bound = self.clone();
-        bound.view.caller = Some(caller);
-        bound
+    pub fn for_caller(&self, caller: Arc<Caller>) -> CallerCluster {
+        CallerCluster::new(self, caller)
     }
 
     /// Filters `state` down to what `caller` may see. The result is cached while that state is current.
-    pub fn view_for(&self, state: Arc<State>, caller: &Caller) -> Arc<State> {
-        self.view.views.view(state, caller)
-    }
-
-    /// Returns a handle that is not bound to a caller, and so bypasses access control.
-    pub fn unrestricted(&self) -> Self {
-        let mut unbound = self.clone();
-        unbound.view.caller = None;
-        unbound
+    pub fn view_for(&self, state: Arc<State>, caller: &Caller) -> View {
+        self.views.view(state, caller)
     }
 
     /// Acquires the ID allocation lock for the control loop, which waits only briefly behind queued requests.
@@ -298,7 +289,7 @@ impl Cluster {
             for _ in 0..RETRIES_MAX {
                 let state = self.view.state.load_full();
                 let now = clock::cluster_time_after(state.cluster_time());
-                let caller = self.view.caller.as_deref();
+                let caller = self.caller.as_deref();
                 let (mut changes, response) = self.run_admission(&state, id, request, now).await?;
                 drop(admission_guard.take());
                 if changes.is_empty() {
@@ -349,7 +340,7 @@ impl Cluster {
         request: &Request,
         now: Timestamp,
     ) -> Result<(Vec<Change>, RequestResult), WriteError> {
-        let (state, caller) = (state.clone(), self.view.caller.clone());
+        let (state, caller) = (state.clone(), self.caller.clone());
         let is_large = caller.is_some()
             && state.services().take(INLINE_OBJECTS_MAX).count() + declared_service_count(request)
                 >= INLINE_OBJECTS_MAX;
@@ -434,7 +425,7 @@ impl Fsm {
         let (index, watch) = watch::channel(0);
         (
             Self { state: State::default(), published: published.clone(), index },
-            StateView { state: published, index: watch, caller: None, views: Arc::default() },
+            StateView { state: published, index: watch },
         )
     }
 

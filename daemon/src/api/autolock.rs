@@ -6,6 +6,7 @@ use pb::change_autolock_request::Action as WireAction;
 use pb::manager_lock_server::{self, ManagerLock};
 use rswarm_base::identity::lock::{fingerprint, generate_unlock_key};
 use rswarm_base::rpc::{Reply, access};
+use rswarm_control::access::View;
 use rswarm_control::autolock::{AutolockAction, pending_managers};
 use rswarm_control::model::{NodeStatus, SecretString};
 use rswarm_control::{admission, audit};
@@ -17,7 +18,7 @@ use tonic::{Request, Response, Status};
 #[tonic::async_trait]
 impl pb::autolock_server::Autolock for Control {
     async fn get_unlock_key(&self, _: Request<pb::GetUnlockKeyRequest>) -> Reply<pb::UnlockKeyResponse> {
-        Ok(self.reveal_unlock_key(&*self.read_linearizable().await?))
+        Ok(self.reveal_unlock_key(&self.read_linearizable().await?))
     }
 
     async fn change_autolock(
@@ -52,7 +53,7 @@ impl pb::autolock_server::Autolock for Control {
 }
 
 impl Control {
-    fn reveal_unlock_key(&self, state: &rswarm_control::State) -> Response<pb::UnlockKeyResponse> {
+    fn reveal_unlock_key(&self, state: &View) -> Response<pb::UnlockKeyResponse> {
         let key = state.cluster().and_then(|cluster| cluster.unlock_key.clone());
         if key.is_some() {
             rswarm_base::audit_queue::push(audit::record(&self.caller().identity, "unlock-key.read", "", ""));

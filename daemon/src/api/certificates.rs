@@ -2,10 +2,10 @@
 
 use super::control::{Control, rejected, request_id};
 use rswarm_base::clock;
+use rswarm_control::access::View;
 use rswarm_control::admission::Request as AdmissionRequest;
 use rswarm_control::certificates;
 use rswarm_control::model::{Acme, HostCertificate};
-use rswarm_control::state::State;
 use rswarm_manager::{certificates::covered_names, internal_ca::InternalRootCa};
 use rswarm_proto::v1 as pb;
 use tonic::{Request, Status};
@@ -43,7 +43,7 @@ impl Control {
     }
 }
 
-pub(super) fn ordered_certificates(state: &State) -> Vec<pb::OrderedCertificate> {
+pub(super) fn ordered_certificates(state: &View) -> Vec<pb::OrderedCertificate> {
     state.certificates().map(|certificate| to_message(certificate)).collect()
 }
 

@@ -7,16 +7,16 @@ use pb::list_cluster_volumes_response::{Copy, Listed};
 use rswarm_base::rpc::Stream;
 use rswarm_base::rpc::dial::Purpose;
 use rswarm_control::access::Action::WriteVolume;
+use rswarm_control::access::View;
 use rswarm_control::admission::{self, VolumeAction, find_node, require_feature_level};
 use rswarm_control::model::CopyLocation;
-use rswarm_control::state::State;
 use rswarm_control::{host_access, level, volumes};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::agent_client::AgentClient;
 use std::time::Duration;
 use tonic::{Request, Status};
 
-pub(super) fn list(state: &State) -> Result<pb::ListClusterVolumesResponse, Status> {
+pub(super) fn list(state: &View) -> Result<pb::ListClusterVolumesResponse, Status> {
     require_feature_level(state, level::VOLUME_OBJECTS, "cluster volumes").map_err(rejected)?;
     let volumes = volumes::list_volumes(state).into_iter().map(|listing| {
         let copies = listing.copies.iter().map(|(node, copy)| Copy {

@@ -1,6 +1,7 @@
 //! Handles requests about secrets, configs and registry credentials.
 
 use super::control::{Control, is_already_applied, rejected, request_id};
+use rswarm_control::access::View;
 use rswarm_control::admission::{ContentSpec, Request as AdmissionRequest, RequestResult, find_content};
 use rswarm_control::model::{Content, ContentKind, RedactedBytes};
 use rswarm_control::state::State;
@@ -93,8 +94,8 @@ pub(super) fn update(request: pb::UpdateContentRequest) -> Result<AdmissionReque
 /// Builds the response to a secret, config or credential update, listing the services and cron jobs that got the new
 /// version.
 pub(super) fn update_content_response(
-    before: &State,
-    after: &State,
+    before: &View,
+    after: &View,
     content: ContentId,
 ) -> pb::UpdateContentResponse {
     let version = |state: &State| state.content(content).map(|content| content.meta.version);
@@ -115,7 +116,7 @@ pub(super) fn update_content_response(
 }
 
 /// The services that use the current version of a secret or config. Jobs are excluded, since updates skip them.
-fn services_using_current_version(state: &State, id: ContentId) -> Vec<String> {
+fn services_using_current_version(state: &View, id: ContentId) -> Vec<String> {
     let Some(content) = state.content(id) else { return Vec::new() };
     let (_, current) = content.current_version();
     let users =
@@ -127,7 +128,7 @@ fn services_using_current_version(state: &State, id: ContentId) -> Vec<String> {
 
 /// Lists the requested objects. The data of secrets and credentials is never returned.
 pub(super) fn list(
-    state: &State,
+    state: &View,
     request: &pb::ListContentsRequest,
 ) -> Result<pb::ListContentsResponse, Status> {
     let kind = kind(request.kind())?;

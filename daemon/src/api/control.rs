@@ -25,7 +25,7 @@ use rswarm_base::rpc::access::{ConfirmedState, calling_node};
 use rswarm_base::rpc::dial::Dialer;
 use rswarm_base::rpc::stale::{self, ReadView};
 use rswarm_base::rpc::{Reply, Stream, stream_from_channel};
-use rswarm_control::access::{self, Action, Caller};
+use rswarm_control::access::{self, Action, Caller, View};
 use rswarm_control::admission::{
     DataPolicy, NetworkSpec, NodeUpdate, Rejection, Request as AdmissionRequest, RequestResult, find_network,
     find_node, find_running_task, find_service, no_such_service_or_task,
@@ -36,7 +36,7 @@ use rswarm_control::model::{
 use rswarm_control::state::{ParseRequestIdError, RequestId, State};
 use rswarm_control::{address_pools, drain, volumes};
 use rswarm_manager::Manager;
-use rswarm_manager::cluster::{Cluster, rejection_status};
+use rswarm_manager::cluster::{CallerCluster, rejection_status};
 use rswarm_proto::Problem;
 use rswarm_proto::headers::{REQUEST_ID, STALE};
 use rswarm_proto::secret::random_bytes;
@@ -98,20 +98,20 @@ impl Control {
         (self.manager)().ok_or_else(|| Status::unavailable("this node is not a manager"))
     }
 
-    pub(super) fn cluster(&self) -> Result<Cluster, Status> {
+    pub(super) fn cluster(&self) -> Result<CallerCluster, Status> {
         Ok(self.manager()?.cluster().for_caller(self.caller.clone()))
     }
 
     /// Waits until a promoted node votes, so that it is safe to stop another manager. Returns `false` on timeout.
     async fn wait_for_vote(&self, node: &str) -> Result<bool, Status> {
-        let log = self.cluster()?.log().clone();
+        let log = self.manager()?.cluster().log().clone();
         let votes = |status: &rswarm_raft::Status| {
             !status.joint && status.voters.iter().any(|voter| voter.node == node)
         };
         Ok(log.wait(log.status().heartbeat_interval * PROMOTION_HEARTBEATS, votes).await.is_some())
     }
 
-    pub(super) async fn read_linearizable(&self) -> Result<Arc<State>, Status> {
+    pub(super) async fn read_linearizable(&self) -> Result<View, Status> {
         self.cluster()?.read_linearizable().await
     }
 
@@ -130,7 +130,7 @@ impl Control {
             ),
             None => cluster.state(),
         };
-        let age = Some(stale::state_age(&state, &cluster.log().status()));
+        let age = Some(stale::state_age(&state, &self.manager()?.cluster().log().status()));
         Ok(ReadView { state, age })
     }
 
@@ -142,7 +142,7 @@ impl Control {
         &self,
         request_id: Option<RequestId>,
         operation: AdmissionRequest,
-    ) -> Result<(RequestResult, Arc<State>), Status> {
+    ) -> Result<(RequestResult, View), Status> {
         self.submit(request_id, operation).await.map(|committed| (committed.result, committed.state))
     }
 }
@@ -183,7 +183,7 @@ fn parse_all<T: std::str::FromStr<Err: std::fmt::Display>>(
 }
 
 /// The tasks that are still on drained nodes, with the reason.
-fn remaining_drain_tasks(state: &State) -> Vec<pb::Remaining> {
+fn remaining_drain_tasks(state: &View) -> Vec<pb::Remaining> {
     let drained = state.nodes().filter(|node| node.availability == Availability::Drain);
     let remaining = drained.flat_map(|node| {
         let remaining = drain::remaining_tasks(state, node.id).into_iter();
@@ -240,7 +240,7 @@ fn parse_role(value: pb::Role) -> Result<Role, Status> {
     Role::try_from(value).map_err(|problem: Problem| Status::invalid_argument(format!("role: {problem}")))
 }
 
-fn join_tokens(state: &State) -> Result<pb::GetJoinTokensResponse, Status> {
+fn join_tokens(state: &View) -> Result<pb::GetJoinTokensResponse, Status> {
     let cluster = state.cluster().ok_or_else(|| Status::unavailable("the cluster is not initialized"))?;
     let tokens = format_join_tokens(&cluster.ca_cert_pem, &cluster.tokens);
     let (worker, manager) = tokens.map_err(|error| Status::internal(format!("{error:#}")))?;
@@ -359,7 +359,7 @@ impl pb::control_server::Control for Control {
         &self,
         _: Request<pb::GetJoinTokensRequest>,
     ) -> Reply<pb::GetJoinTokensResponse> {
-        let tokens = join_tokens(&*self.read_linearizable().await?)?;
+        let tokens = join_tokens(&self.read_linearizable().await?)?;
         self.audit_call("join-token.read", "", String::new());
         Ok(Response::new(tokens))
     }
@@ -385,8 +385,8 @@ impl pb::control_server::Control for Control {
     async fn list_nodes(&self, request: Request<pb::ListNodesRequest>) -> Reply<pb::ListNodesResponse> {
         let view_state = self.read_state(&request).await?;
         let state = &view_state.state;
-        let leader = rswarm_manager::leader_hint(&self.cluster()?.log().status());
-        let voters = self.cluster()?.voters();
+        let leader = rswarm_manager::leader_hint(&self.manager()?.cluster().log().status());
+        let voters = self.manager()?.cluster().voters();
         let voting = || voters.values().filter_map(|voter| state.node(voter.node));
         let demoted = voting().filter(|node| node.role == Role::Worker);
         view_state.respond(pb::ListNodesResponse {
@@ -426,7 +426,7 @@ impl pb::control_server::Control for Control {
         let state = self.read_linearizable().await?;
         if let Some(response) = request_id.and_then(|id| state.stored_response(id)) {
             if let RequestResult::Node(removed) = response {
-                self.cluster()?.wait_for_vote_removal(removed).await?;
+                self.manager()?.cluster().wait_for_vote_removal(removed).await?;
             }
             return Ok(Response::new(pb::RemoveNodeResponse { id: node, warnings: Vec::new() }));
         }
@@ -650,6 +650,7 @@ impl pb::control_server::Control for Control {
                 // only the service's own tasks.
                 rswarm_base::background::spawn(watch::stream_progress(
                     cluster.unrestricted(),
+                    self.caller.clone(),
                     service,
                     request,
                     sender,

@@ -2,13 +2,12 @@
 
 use super::control::{Control, is_already_applied, parse_spec, rejected, request_id};
 use rswarm_base::rpc::Reply;
-use rswarm_control::access::Action;
+use rswarm_control::access::{Action, View};
 use rswarm_control::admission::{CronAction, Request as AdmissionRequest, find_cron_job};
 use rswarm_control::model::{CronJob, CronSpec};
-use rswarm_control::state::{RequestId, State};
+use rswarm_control::state::RequestId;
 use rswarm_control::{WallTime, cron, cron_job_warnings, volumes};
 use rswarm_proto::v1 as pb;
-use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
 /// The number of upcoming start times that a response lists for a cron job.
@@ -114,7 +113,7 @@ impl Control {
         request_id: Option<RequestId>,
         name: &str,
         action: CronAction,
-    ) -> Result<(Arc<State>, WallTime), Status> {
+    ) -> Result<(View, WallTime), Status> {
         // Require read access, because the response is built from the caller's view. Admission authorizes the change
         // itself.
         self.authorize_object(Action::ReadObjects, name)?;
@@ -126,7 +125,7 @@ impl Control {
     }
 }
 
-fn put_response(state: &State, name: &str, warnings: Vec<String>) -> Reply<pb::PutCronJobResponse> {
+fn put_response(state: &View, name: &str, warnings: Vec<String>) -> Reply<pb::PutCronJobResponse> {
     let job: &CronJob = &*find_cron_job(state, name).map_err(rejected)?;
     let upcoming_ms = cron::upcoming_starts(job).take(UPCOMING_COUNT).map(|at| at.0).collect();
     Ok(Response::new(pb::PutCronJobResponse { cron_job: Some(job.into()), upcoming_ms, warnings }))

@@ -8,6 +8,7 @@ use prost::Message;
 use rswarm_base::background::DRY_RUNS;
 use rswarm_base::clock;
 use rswarm_control::PayloadId;
+use rswarm_control::access::View;
 use rswarm_control::admission::{Request as AdmissionRequest, RequestResult, authorize, find_content};
 use rswarm_control::dry_run::{self, DryRunOutcome};
 use rswarm_control::state::{RequestId, State, UNREFERENCED_PAYLOAD_TTL};
@@ -31,7 +32,7 @@ impl Control {
         let state = self.unrestricted_state()?;
         let outcome = self.simulate(&prepared).await?;
         wire::copy_resolved(&prepared.request, &mut message);
-        let response = dry_run_response(&state, message, &outcome);
+        let response = dry_run_response(&self.view_of(&state)?, message, &outcome);
 
         let now = clock::cluster_time_after(state.cluster_time());
         let request = prepared.request;
@@ -76,12 +77,13 @@ impl Control {
         let prepared = self.prepare_resolved(Purpose::Commit(request_id), request).await?;
         self.check_plan(&prepared, &planned).await?;
 
-        // Use the unfiltered state: the request is already authorized, and the plan may be for a namespace other than
-        // the selected one.
-        let before = self.unrestricted_state()?;
+        // The plan may be for a namespace other than the selected one.
+        let unscoped = self.without_scope();
+        let before = unscoped.cluster()?.state();
         let set = declared_set(&prepared.request, &before);
         let Committed { result, entry, .. } = self.commit(&prepared).await?;
-        let state = self.unrestricted_state()?;
+        let full_state = self.unrestricted_state()?;
+        let state = unscoped.view_of(&full_state)?;
         let mut response = pb::ApplyPlanResponse::default();
         match result {
             RequestResult::Service(id) => {
@@ -102,7 +104,7 @@ impl Control {
             }
             RequestResult::Done => match set {
                 Some(set) => {
-                    response.set = Some(set::apply_set_response(&before, &state, entry, &set));
+                    response.set = Some(set::apply_set_response(&before, &state, &full_state, entry, &set));
                     response.name = set.owner;
                 }
                 None => "cluster".clone_into(&mut response.name),
@@ -118,7 +120,7 @@ impl Control {
 }
 
 /// The response to a dry run, with a plan that the client can save.
-pub(super) fn dry_run_response(state: &State, message: What, outcome: &DryRunOutcome) -> pb::Rehearsal {
+pub(super) fn dry_run_response(state: &View, message: What, outcome: &DryRunOutcome) -> pb::Rehearsal {
     let response = pb::Rehearsal::from(outcome);
     let index = state.applied_index();
     let plan = pb::Plan {
@@ -137,7 +139,7 @@ fn cluster_id(state: &State) -> String {
 }
 
 /// Checks that the payloads of planned secrets and configs still exist: a plan only references them.
-fn check_payloads(state: &State, operation: &AdmissionRequest) -> Result<(), Status> {
+fn check_payloads(state: &View, operation: &AdmissionRequest) -> Result<(), Status> {
     match referenced_payloads(operation, state)
         .into_iter()
         .find(|(_, payload)| state.payload(*payload).is_none())

@@ -3,7 +3,7 @@
 use super::control::Control;
 use rswarm_base::rpc::{Reply, Sink, Stream, stream_from_channel};
 use rswarm_control::events::Event;
-use rswarm_manager::cluster::StateView;
+use rswarm_manager::cluster::CallerCluster;
 use rswarm_proto::errors;
 use rswarm_proto::v1 as pb;
 use std::sync::Arc;
@@ -20,21 +20,20 @@ impl pb::event_log_server::EventLog for Control {
         let cluster = self.cluster().map_err(|_| {
             errors::Reason::NotManager.status(" and does not store events\nhelp: run the command on a manager; `rswarm status` lists the managers")
         })?;
-        let view = cluster.view().clone();
         let (sender, receiver) = mpsc::channel(16);
-        rswarm_base::background::spawn(send_events(view, request.into_inner(), sender));
+        rswarm_base::background::spawn(send_events(cluster, request.into_inner(), sender));
         Ok(Response::new(stream_from_channel(receiver)))
     }
 }
 
 /// Sends the requested events until all are sent, or until the client disconnects.
-async fn send_events(view: StateView, request: pb::EventsRequest, sink: Sink<pb::EventBatch>) {
-    let mut watch = view.watch();
+async fn send_events(cluster: CallerCluster, request: pb::EventsRequest, sink: Sink<pb::EventBatch>) {
+    let mut watch = cluster.watch();
     let mut last_sent = None;
     loop {
         watch.mark_unchanged();
         let started = Instant::now();
-        let state = view.state();
+        let state = cluster.state();
         let view_time = started.elapsed();
         let new_events: Vec<Arc<Event>> = {
             let after = last_sent.unwrap_or_default();

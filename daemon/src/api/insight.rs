@@ -5,7 +5,7 @@ use super::control::{Control, rejected, request_id};
 use rswarm_base::clock;
 use rswarm_base::rpc::Reply;
 use rswarm_control::admission::{find_any, find_cron_job};
-use rswarm_control::explain::{ObjectRef, explain_cron_job, explain_in_view, mask_explanation, route_facts};
+use rswarm_control::explain::{ObjectRef, explain_cron_job, explain_in_view, route_facts};
 use rswarm_control::liveness::Heartbeats;
 use rswarm_control::state::State;
 use rswarm_control::time::Timestamp;
@@ -39,13 +39,13 @@ impl pb::insight_server::Insight for Control {
         let DecisionInputs { state, heartbeats, now } = self.decision_inputs().await?;
         let view = rswarm_control::access::view(&state, self.caller());
         let failed = |error| Status::internal(format!("cannot compute the explanation: {error}"));
+        let removed = || Status::not_found(format!("`{of}` has just been removed"));
         if r#type == "cron" || r#type.is_empty() && view.cron_job(&of).is_some() {
             let job = find_cron_job(&view, &of).map_err(rejected)?;
             let response = rswarm_base::background::DIAGNOSTICS
-                .run(move || explain_cron_job(&state, &heartbeats, now, &job))
+                .run(move || explain_cron_job(&state, &view, &heartbeats, now, &job.name))
                 .await;
-            let mut response = response.map_err(failed)?;
-            mask_explanation(&mut response, self.caller());
+            let response = response.map_err(failed)?.ok_or_else(removed)?;
             return Ok(Response::new(pb::Explanation { r#type: "cron".into(), ..response.into() }));
         }
         if r#type == "sync"
@@ -60,8 +60,9 @@ impl pb::insight_server::Insight for Control {
         if let ObjectRef::Service(id) = object
             && let Some(service) = state.service(id)
         {
-            let cluster = self.cluster()?;
-            canary_facts = cluster
+            canary_facts = self
+                .manager()?
+                .cluster()
                 .load()
                 .inspect(|reports, _| rswarm_control::canary::describe(&state, reports, service, now));
         }
@@ -78,14 +79,12 @@ impl pb::insight_server::Insight for Control {
             })
             .await;
         let response = response.map_err(failed)?;
-        let mut response =
-            response.ok_or_else(|| Status::not_found(format!("`{of}` has just been removed")))?;
+        let mut response = response.ok_or_else(removed)?;
         if let ObjectRef::Service(id) = object {
-            let load = self.cluster()?.load().inspect(|_, autoscaler| autoscaler.describe(id));
+            let load = self.manager()?.cluster().load().inspect(|_, autoscaler| autoscaler.describe(id));
             response.facts.extend(load.map(|load| ("Load", load)));
         }
         response.facts.extend(canary_facts);
-        mask_explanation(&mut response, self.caller());
         let kind = match object {
             ObjectRef::Task(_) => "task",
             ObjectRef::Service(_) => "service",

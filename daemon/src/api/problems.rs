@@ -5,7 +5,7 @@ use crate::member::Member;
 use rswarm_base::clock;
 use rswarm_base::identity::ca;
 use rswarm_base::supervisor;
-use rswarm_control::access::Caller;
+use rswarm_control::access::{Caller, View};
 use rswarm_control::conditions;
 use rswarm_control::model::{ALL_NAMESPACES, Node};
 use rswarm_control::problems::{self, Kind, Problem, Problems, Severity, Subject};
@@ -19,12 +19,12 @@ use rswarm_proto::v1 as pb;
 pub(super) fn collect_problems(
     member: &Member,
     caller: &Caller,
-    state: Option<&State>,
+    state: Option<&View>,
     messages: &[String],
     leaderless: Option<Timestamp>,
 ) -> Problems {
     let local_subject = || Subject::Node(rswarm_base::machine::hostname(), member.node);
-    let problems = all_problems(member, caller, state, leaderless.is_none());
+    let problems = all_problems(member, caller, state.map(|view| &**view), leaderless.is_none());
     let messages =
         messages.iter().map(|message| membership_problem(local_subject(), message, leaderless)).collect();
     with_membership_problems(messages, Problems::from_unsorted(problems))

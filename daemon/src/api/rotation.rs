@@ -3,10 +3,11 @@
 use rswarm_base::identity::{ca, token};
 use rswarm_base::rpc::Sink;
 use rswarm_containers::wall_clock;
+use rswarm_control::access::View;
 use rswarm_control::model::{Cluster as Model, JoinTokens, SecretString};
 use rswarm_control::root_ca::{self, NextRoot};
 use rswarm_control::state::State;
-use rswarm_manager::cluster::Cluster;
+use rswarm_manager::cluster::CallerCluster;
 use rswarm_proto::secret::random_bytes;
 use rswarm_proto::v1 as pb;
 use std::sync::Arc;
@@ -45,7 +46,7 @@ pub fn generate_next_root(state: &State) -> Result<NextRoot, Status> {
 }
 
 /// The progress of a rotation; `None` if none is in progress.
-pub fn rotation_progress(state: &State) -> Option<pb::RotationProgress> {
+pub fn rotation_progress(state: &View) -> Option<pb::RotationProgress> {
     let progress = root_ca::rotation_progress(state)?;
     let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
     let awaited = progress.pending_nodes.iter().filter_map(|node| state.node(*node)).take(LISTED_NODES_MAX);
@@ -70,7 +71,7 @@ pub fn rotation_progress(state: &State) -> Option<pb::RotationProgress> {
 }
 
 /// Returns the progress of the root CA rotation. If none is in progress, only the current root's digest is set.
-pub fn current_progress(state: &State) -> Result<pb::RotationProgress, Status> {
+pub fn current_progress(state: &View) -> Result<pb::RotationProgress, Status> {
     match rotation_progress(state) {
         Some(progress) => Ok(progress),
         None => Ok(pb::RotationProgress { digest: digest(cluster_settings(state)?)?, ..Default::default() }),
@@ -78,8 +79,8 @@ pub fn current_progress(state: &State) -> Result<pb::RotationProgress, Status> {
 }
 
 /// Sends the progress at once and after each change, until the rotation has ended or the client disconnects.
-pub async fn stream_progress(cluster: Cluster, sink: Sink<pb::RotationProgress>) {
-    let mut watch = cluster.view().watch();
+pub async fn stream_progress(cluster: CallerCluster, sink: Sink<pb::RotationProgress>) {
+    let mut watch = cluster.watch();
     let mut last = None;
     loop {
         watch.mark_unchanged();

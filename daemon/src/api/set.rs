@@ -1,9 +1,10 @@
 //! Apply sets (stacks): objects that are created, updated, removed or rolled back together by one request.
 
 use super::control::Control;
-use super::requests::Prepared;
+use super::requests::{Committed, Prepared};
 use prost::Message;
 use rswarm_control::SetReport;
+use rswarm_control::access::View;
 use rswarm_control::admission::{
     DeclaredSet, OwnedObjects, Request as AdmissionRequest, find_release, objects_by_owner,
     rollback_warnings, stack_warnings,
@@ -24,18 +25,20 @@ impl Control {
     pub(super) async fn change_set(&self, call: Request<What>) -> Result<pb::ApplySetResponse, Status> {
         let before = self.read_linearizable().await?;
         let prepared = self.prepare_call(&before, call).await?;
-        let entry = self.commit(&prepared).await?.entry;
+        let Committed { state: after, entry, .. } = self.commit(&prepared).await?;
 
         let Prepared { request, is_repeated, resolved, .. } = prepared;
         let set =
             declared_set(&request, &before).ok_or_else(|| Status::internal("the request has no stack"))?;
         // Use the unfiltered state, because warnings depend on the ports and routes of all namespaces.
-        let after = self.unrestricted_state()?;
+        let full_state = self.unrestricted_state()?;
         let response = rswarm_base::background::build_list(set.services.len(), move || {
-            let mut response = apply_set_response(&before, &after, entry, &set);
+            let mut response = apply_set_response(&before, &after, &full_state, entry, &set);
             response.warnings.extend(match request.inner() {
-                AdmissionRequest::ApplySet(_) => stack_warnings(&after, &set),
-                AdmissionRequest::RollbackSet { owner, to } => rollback_warnings(&before, &after, owner, *to),
+                AdmissionRequest::ApplySet(_) => stack_warnings(&full_state, &set),
+                AdmissionRequest::RollbackSet { owner, to } => {
+                    rollback_warnings(&before, &full_state, owner, *to)
+                }
                 _ => Vec::new(),
             });
             response
@@ -83,12 +86,13 @@ pub(super) fn parse_declared_set(wire: pb::DeclaredSet) -> Result<DeclaredSet, S
 /// Builds the response to an apply set request: the outcome for each object, and warnings such as those about volumes
 /// that several services write to.
 pub(super) fn apply_set_response(
-    before: &State,
-    after: &State,
+    before: &View,
+    after: &View,
+    full_state: &State,
     commit: RequestCommit,
     set: &DeclaredSet,
 ) -> pb::ApplySetResponse {
-    let report = SetReport::new(before, after, commit, set);
+    let report = SetReport::in_view(before, after, full_state, commit, set);
     let objects = report.objects.iter().map(|outcome| {
         let mut object = pb::apply_set_response::Object::from(outcome);
         if let Some(service) = after.service_by_name(&outcome.name).filter(|_| outcome.kind == "service") {
@@ -108,7 +112,7 @@ pub(super) fn apply_set_response(
 }
 
 /// Lists the apply sets of the given owners (all owners if `owners` is empty), with their latest releases.
-pub(super) fn list(state: &State, owners: &[String]) -> Result<pb::ListSetsResponse, Status> {
+pub(super) fn list(state: &View, owners: &[String]) -> Result<pb::ListSetsResponse, Status> {
     let mut by_owner = objects_by_owner(state);
     for release in state.releases() {
         // Include an owner whose last release was empty: it has no objects, but can still be rolled back.
@@ -123,7 +127,7 @@ pub(super) fn list(state: &State, owners: &[String]) -> Result<pb::ListSetsRespo
     })
 }
 
-fn summarize_set(state: &State, owner: String, owned: &OwnedObjects) -> pb::SetSummary {
+fn summarize_set(state: &View, owner: String, owned: &OwnedObjects) -> pb::SetSummary {
     let releases = state.releases_of(&owner);
     let contents = |kind: ContentKind| {
         let of_kind = owned.contents.iter().filter(|content| content.kind == kind);
@@ -143,7 +147,7 @@ fn summarize_set(state: &State, owner: String, owned: &OwnedObjects) -> pb::SetS
     }
 }
 
-fn summarize_cron_job(state: &State, cron: &CronJob) -> pb::set_summary::CronJob {
+fn summarize_cron_job(state: &View, cron: &CronJob) -> pb::set_summary::CronJob {
     let runs = cron.history.iter().filter_map(|run| state.service(run.service?));
     pb::set_summary::CronJob {
         name: cron.name.clone(),
@@ -157,7 +161,7 @@ fn sorted(names: impl Iterator<Item = String>) -> Vec<String> {
     names
 }
 
-fn encode_release(state: &State, release: &Release, rollback_target: Option<u64>) -> pb::Release {
+fn encode_release(state: &View, release: &Release, rollback_target: Option<u64>) -> pb::Release {
     let Release { number, at, author, rollback_to, set, outcome, reason, changes, .. } = release;
     let images = set.services.iter().filter_map(|DeclaredService { spec, .. }| {
         Some((spec.name.clone(), spec.task.containers.first()?.pinned_image()))

@@ -7,7 +7,7 @@ use crate::membership::{Daemon, Membership};
 use rswarm_base::clock;
 use rswarm_base::doctor::cgroups;
 use rswarm_containers::wall_clock;
-use rswarm_control::access::Caller;
+use rswarm_control::access::{Caller, View};
 use rswarm_control::membership::{RaftMember, vote_problems};
 use rswarm_control::model::{Availability, NodeStatus, Role};
 use rswarm_control::problems::Kind;
@@ -138,7 +138,7 @@ pub(super) fn status(daemon: &Daemon, caller: &Caller, request: pb::StatusReques
     let state = manager.map(|manager| manager.cluster().view_for(manager.cluster().state(), caller));
     let leaderless = Some(Timestamp(response.leaderless_since_ms)).filter(|since| since.0 != 0);
     problems::add_to_status(
-        &problems::collect_problems(&member, caller, state.as_deref(), &response.problems, leaderless),
+        &problems::collect_problems(&member, caller, state.as_ref(), &response.problems, leaderless),
         &mut response,
     );
     // Repeat the host problems as plain messages, because 0.1.0 clients do not show `problem_details`.
@@ -161,7 +161,7 @@ pub(super) fn count_problems(
     member: &Member,
     manager: &Manager,
     caller: &Caller,
-    state: &State,
+    state: &View,
 ) -> pb::CountProblemsResponse {
     let mut response = pb::StatusResponse::default();
     fill_manager_status(member, manager, caller, &mut response, SystemTime::now());
@@ -263,9 +263,10 @@ fn fill_manager_status(
     };
     // A caller who sees all namespaces needs no filtered view, because the status contains no value that the view would
     // mask.
-    let state = if caller.sees_everything() { state } else { manager.cluster().view_for(state, caller) };
+    let view = (!caller.sees_everything()).then(|| manager.cluster().view_for(state.clone(), caller));
+    let state = view.as_deref().unwrap_or(&state);
     // List full disks first: if they caused the quorum loss, freeing space is the fix.
-    disk_problems(manager, &state, response);
+    disk_problems(manager, state, response);
     response.role = pb::Role::Manager.into();
     response.leader_id = leader_hint(&raft).map(|leader| leader.node).unwrap_or_default();
     response.term = raft.term;
@@ -273,8 +274,8 @@ fn fill_manager_status(
     response.quorum = leader_hint(&raft).is_some();
     response.nodes = state.nodes().map(|node| (&**node).into()).collect();
     response.services = state.services().filter(|service| service.run_of.is_none()).count() as u32;
-    response.tasks_running = rswarm_control::problems::running_task_count(&state);
-    response.tasks_wanted = convergence::cluster_desired_count(&state);
+    response.tasks_running = rswarm_control::problems::running_task_count(state);
+    response.tasks_wanted = convergence::cluster_desired_count(state);
 
     let uptime = started_at.elapsed().unwrap_or_default();
     let leaderless = raft.quorum_seen_at.map_or(uptime, |at| at.elapsed());
@@ -299,7 +300,7 @@ fn fill_manager_status(
         };
         response.managers.push(pb::ManagerStatus {
             node_id: id.to_string(),
-            hostname: raft_member.name(&state),
+            hostname: raft_member.name(state),
             addr: raft_member.addr,
             leader: id.to_string() == response.leader_id,
             reachable,
@@ -324,7 +325,7 @@ fn fill_manager_status(
             .voters
             .iter()
             .map(|voter| Voter {
-                name: hostname(&state, &voter.node).unwrap_or_else(|| voter.addr.clone()),
+                name: hostname(state, &voter.node).unwrap_or_else(|| voter.addr.clone()),
                 addr: voter.addr.clone(),
                 unresponsive_for: missing(voter.id),
             })
@@ -335,7 +336,7 @@ fn fill_manager_status(
         let witness = manager.cluster().log().member_with_leader().and_then(|id| raft.member(id));
         let advice = match witness {
             Some(witness) => {
-                let name = hostname(&state, &witness.node).unwrap_or_else(|| witness.addr.clone());
+                let name = hostname(state, &witness.node).unwrap_or_else(|| witness.addr.clone());
                 quorum::cut_off_advice(&name, &voters, leaderless)
             }
             None => quorum::no_leader_advice(&voters, leaderless),
@@ -343,7 +344,7 @@ fn fill_manager_status(
         response.problems.extend(advice.problems);
         response.remedies.extend(advice.remedies);
     }
-    response.problems.extend(vote_problems(&state, &voters));
+    response.problems.extend(vote_problems(state, &voters));
     let advice = quorum::unstable_leader_advice(raft.recent_elections);
     response.problems.extend(advice.problems);
     response.remedies.extend(advice.remedies);
@@ -382,7 +383,7 @@ fn disk_problems(manager: &Manager, state: &State, response: &mut pb::StatusResp
     }
 }
 
-fn node_problems(state: &State, response: &mut pb::StatusResponse) {
+fn node_problems(state: &View, response: &mut pb::StatusResponse) {
     if let Some(rotation) = rotation::rotation_progress(state) {
         let away = |node: &&pb::rotation_progress::Awaited| node.status() != pb::NodeStatus::Ready;
         let away: Vec<&str> =
@@ -453,7 +454,7 @@ fn node_problems(state: &State, response: &mut pb::StatusResponse) {
     }
 }
 
-fn task_problems(state: &State, response: &mut pb::StatusResponse) {
+fn task_problems(state: &View, response: &mut pb::StatusResponse) {
     let waiting: Vec<_> =
         state.tasks().filter(|task| task.is_live() && task.is_wanted() && !task.note.is_empty()).collect();
     for task in waiting.iter().take(5) {

@@ -2,8 +2,8 @@
 
 use super::control::Control;
 use super::fan_out;
+use rswarm_control::access::View;
 use rswarm_control::model::{Node, NodeStatus};
-use rswarm_control::state::State;
 use rswarm_proto::v1 as pb;
 use std::sync::Arc;
 use tonic::Status;
@@ -48,7 +48,7 @@ impl Control {
 }
 
 /// Filters a node's usage report down to the node's totals and the tasks and services that the caller may see.
-fn visible_usage(view: &State, mut used: pb::NodeUse) -> pb::NodeUse {
+fn visible_usage(view: &View, mut used: pb::NodeUse) -> pb::NodeUse {
     let has_task = |id: &str| id.parse().is_ok_and(|id| view.task(id).is_some());
     used.each.retain(|task, _| has_task(task));
     if let Some(history) = &mut used.history {

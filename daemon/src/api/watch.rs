@@ -2,8 +2,9 @@
 
 use rswarm_base::clock;
 use rswarm_base::rpc::Sink;
+use rswarm_control::access::{Action, Caller, mask_probe_output};
 use rswarm_control::ids::ServiceId;
-use rswarm_control::model::{Desired, Task};
+use rswarm_control::model::{Desired, Task, namespace_of};
 use rswarm_control::rollout::{self, AwaitedChange, Stage};
 use rswarm_control::state::State;
 use rswarm_control::{Timestamp, convergence, health};
@@ -24,6 +25,7 @@ const DELAY_MAX: Duration = Duration::from_secs(2);
 /// Sends the progress until the rollout finishes or the client disconnects.
 pub async fn stream_progress(
     cluster: Cluster,
+    caller: Arc<Caller>,
     service: ServiceId,
     request: pb::WatchServiceRequest,
     sink: Sink<pb::ServiceProgress>,
@@ -41,13 +43,14 @@ pub async fn stream_progress(
         watch.mark_unchanged();
         let state = cluster.state();
         let now = clock::cluster_time_after(state.cluster_time());
-        let (progress, next) = match rollout_progress(&state, service, awaited, now) {
+        let (mut progress, next) = match rollout_progress(&state, service, awaited, now) {
             Some((progress, _)) if removal => {
                 (pb::ServiceProgress { state: Reported::Converging.into(), ..progress }, POLL_INTERVAL)
             }
             Some(found) => found,
             None => (removal_progress(&state, service, removal), POLL_INTERVAL),
         };
+        mask_progress(&mut progress, &state, service, &caller);
         let is_finished = !matches!(progress.state(), Reported::Converging | Reported::Running);
         let delay = DELAY_PER_TASK * progress.tasks.len().saturating_sub(UNDELAYED_TASKS_MAX) as u32;
         // Release the state snapshot, so that it is not kept in memory during the waits below.
@@ -70,6 +73,18 @@ pub async fn stream_progress(
             () = tokio::time::sleep(next) => {}
         }
     }
+}
+
+/// Masks the output of health checks, unless the caller may read it. A view would have to be rebuilt on every change
+/// of a rollout, in time proportional to the cluster's size.
+fn mask_progress(progress: &mut pb::ServiceProgress, state: &State, service: ServiceId, caller: &Caller) {
+    let name = state.service(service).map(|service| &service.spec.name);
+    let name = name.or_else(|| state.tasks_of(service).next().map(|task| &task.service_name));
+    if name.is_some_and(|name| caller.can(Action::ReadEnvironment, namespace_of(name))) {
+        return;
+    }
+    let messages = progress.tasks.iter_mut().map(|task| &mut task.message);
+    messages.chain([&mut progress.message]).for_each(mask_probe_output);
 }
 
 /// The progress of a removed service. If the client is waiting for the `removal`, the stream continues until the

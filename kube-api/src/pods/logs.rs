@@ -7,8 +7,8 @@ use crate::response::{self, Response};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use http::StatusCode;
+use rswarm_control::access::View;
 use rswarm_control::model::{Observed, Task};
-use rswarm_control::state::State;
 use rswarm_formats::short::{format_rfc3339, parse_time_ms};
 use rswarm_proto::v1 as pb;
 use std::time::{Duration, UNIX_EPOCH};
@@ -69,7 +69,7 @@ pub(super) async fn serve(call: &mut Call) -> Result<Response> {
 
 /// Implements `--previous`: selects the output from before the container's last in-place restart, or else that of the
 /// slot's previous task.
-fn select_previous(call: &Call, state: &State, task: &Task, request: &mut pb::LogsRequest) -> Result<()> {
+fn select_previous(call: &Call, state: &View, task: &Task, request: &mut pb::LogsRequest) -> Result<()> {
     let has_restarted =
         task.status.containers.get(target::find_container(call, task)?).is_some_and(|it| it.restarts > 0);
     if let Some(at) = task.status.last_restart_at.filter(|_| has_restarted) {

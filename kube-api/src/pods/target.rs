@@ -2,8 +2,8 @@
 
 use crate::call::Call;
 use crate::error::{ApiError, Result};
+use rswarm_control::access::View;
 use rswarm_control::model::Task;
-use rswarm_control::state::State;
 use rswarm_kubernetes::object::Object;
 use rswarm_kubernetes::resource::Resource;
 use rswarm_kubernetes::status;
@@ -14,13 +14,13 @@ pub(super) fn namespace(call: &Call) -> &str {
 }
 
 /// The Pod or Node that the request names.
-pub(super) fn find_object(call: &Call, state: &State, kind: &str) -> Result<Object> {
+pub(super) fn find_object(call: &Call, state: &View, kind: &str) -> Result<Object> {
     let found =
         Resource::for_kind(kind).and_then(|it| status::get(state, it, namespace(call), &call.target.name));
     found.ok_or_else(|| ApiError::not_found(&call.target.plural, &call.target.name))
 }
 
-pub(super) fn find_task(call: &Call, state: &State) -> Result<Arc<Task>> {
+pub(super) fn find_task(call: &Call, state: &View) -> Result<Arc<Task>> {
     let task = status::find_task(state, namespace(call), &call.target.name);
     task.cloned().ok_or_else(|| ApiError::not_found("pods", &call.target.name))
 }

@@ -3,14 +3,14 @@
 use super::{Outcome, Simulated, invalid};
 use crate::history::{Key, Step, TEAM};
 use crate::verb::{Role, Verb};
-use rswarm_control::access::{Action, Caller, view};
+use rswarm_control::WallTime;
+use rswarm_control::access::{Action, Caller, View, view};
 use rswarm_control::accounts::{self, AccountAction, AccountOperation, Login, LoginCredential};
 use rswarm_control::admission::{Rejection, Request, find_any};
-use rswarm_control::explain::{explain_in_view, mask_explanation};
+use rswarm_control::explain::explain_in_view;
 use rswarm_control::model::{AccessRole, AccountKind, DEFAULT_NAMESPACE, Grant, HashedToken, Namespace};
 use rswarm_control::namespaces::NamespaceAction;
 use rswarm_control::problems::collect_problems;
-use rswarm_control::{State, WallTime};
 use rswarm_formats::docker::service::render_service;
 use rswarm_kubernetes::resource::Resource;
 use rswarm_kubernetes::status;
@@ -63,7 +63,7 @@ impl Simulated {
     }
 
     /// What the step's user can see.
-    pub(super) fn view(&self, step: &Step) -> Arc<State> {
+    pub(super) fn view(&self, step: &Step) -> View {
         view(&Arc::new(self.world.state.clone()), &self.caller(step))
     }
 
@@ -92,8 +92,7 @@ impl Simulated {
         let view = self.view(step);
         let object = find_any(&view, &step.target, "service")?;
         let why = explain_in_view(&self.world.state, &view, &self.world.heartbeats, self.world.now, object);
-        let mut why = why.ok_or_else(|| invalid("the service is gone"))?;
-        mask_explanation(&mut why, &self.caller(step));
+        let why = why.ok_or_else(|| invalid("the service is gone"))?;
 
         let mut lines = vec![format!("why: {why:?}")];
         lines.extend(

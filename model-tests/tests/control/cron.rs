@@ -6,7 +6,7 @@ mod schedules;
 use rswarm_control::admission::{CronAction, Request, apply_cron_defaults};
 use rswarm_control::model::*;
 use rswarm_control::problems::collect_problems;
-use rswarm_control::{Timestamp, WallTime, explain};
+use rswarm_control::{Timestamp, WallTime, access, explain};
 use rswarm_model_tests::world::{World, capacity, spec};
 use std::sync::Arc;
 use std::time::Duration;
@@ -169,7 +169,9 @@ fn failures_are_one_problem_until_a_run_succeeds() {
         matches!(&found[..], [only] if only.starts_with("cron job: run job-19700101-0018 failed: exited with code 1")),
         "{found:?}"
     );
-    let why = explain::explain_cron_job(&world.state, &world.heartbeats, world.now, &job(&world));
+    let view = access::view(&Arc::new(world.state.clone()), &access::Caller::root());
+    let why = explain::explain_cron_job(&world.state, &view, &world.heartbeats, world.now, &job(&world).name)
+        .unwrap();
     assert!(found[0].ends_with(&why.facts[0].1), "{why:?}");
     update(&mut world, on(MINUTELY), template("done"));
     run_until(&mut world, 19 * MINUTE);

@@ -1,10 +1,10 @@
 //! Stale reads, which need no quorum: a manager responds from its locally applied state, and reports the state's age.
 
 use crate::rpc::Reply;
+use rswarm_control::access::View;
 use rswarm_control::state::State;
 use rswarm_proto::headers::Age;
 use rswarm_raft::Status as LogStatus;
-use std::sync::Arc;
 use std::time::Duration;
 use tonic::Response;
 
@@ -20,8 +20,8 @@ pub fn state_age(state: &State, log: &LogStatus) -> Age {
 
 /// The state from which a read is served.
 pub struct ReadView {
-    /// The state as of the last entry applied.
-    pub state: Arc<State>,
+    /// The caller's view as of the last entry applied.
+    pub state: View,
     /// The age of the state; set if the cluster might have committed newer entries.
     pub age: Option<Age>,
 }

@@ -1,7 +1,7 @@
 //! Caches the per-caller [views](access::view) of the latest state, because computing one takes time proportional to
 //! the cluster's size.
 
-use rswarm_control::access::{self, Caller, ViewKey};
+use rswarm_control::access::{self, Caller, View, ViewKey};
 use rswarm_control::state::State;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -16,13 +16,13 @@ pub(super) struct ViewCache(Mutex<VecDeque<Entry>>);
 struct Entry {
     source: Weak<State>,
     key: ViewKey,
-    view: Arc<State>,
+    view: View,
 }
 
 impl ViewCache {
-    pub(super) fn view(&self, state: Arc<State>, caller: &Caller) -> Arc<State> {
+    pub(super) fn view(&self, state: Arc<State>, caller: &Caller) -> View {
         if caller.is_cluster_admin() && caller.sees_everything() {
-            return state;
+            return access::view(&state, caller);
         }
         let entries = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (source, key) = (Arc::downgrade(&state), ViewKey::new(caller));
@@ -52,9 +52,9 @@ mod tests {
             cache.view(state.clone(), &Caller::user(name, AccessRole::Viewer, namespace))
         };
         let first = view(&state, "ann", "shop");
-        assert!(Arc::ptr_eq(&first, &view(&state, "bob", "shop")));
-        assert!(!Arc::ptr_eq(&first, &view(&state, "ann", "blog")));
-        assert!(!Arc::ptr_eq(&first, &view(&Arc::default(), "ann", "shop")));
+        assert!(std::ptr::eq(&*first, &*view(&state, "bob", "shop")));
+        assert!(!std::ptr::eq(&*first, &*view(&state, "ann", "blog")));
+        assert!(!std::ptr::eq(&*first, &*view(&Arc::default(), "ann", "shop")));
         (0..100).for_each(|number| drop(view(&state, "ann", &format!("n{number}"))));
         assert_eq!(cache.0.lock().expect("nothing has panicked").len(), VIEWS_MAX);
     }

@@ -29,7 +29,7 @@ pub(super) async fn submit_action(
 ) -> Result<Arc<State>, Status> {
     let _guard = lock_accounts(cluster).await?;
     cluster.admit_once(id, &Request::ChangeAccounts(action)).await?;
-    Ok(cluster.unrestricted().state())
+    Ok(cluster.state())
 }
 
 /// Serializes changes to accounts, because otherwise two admins could remove each other.
@@ -39,7 +39,7 @@ async fn lock_accounts(cluster: &Cluster) -> Result<MutexGuard<'static, ()>, Sta
     let guard =
         guard.map_err(|_| Status::unavailable("too many changes to accounts are waiting; try again"))?;
     // A new leader may not have applied all log entries yet.
-    cluster.unrestricted().read_linearizable().await?;
+    cluster.read_linearizable().await?;
     Ok(guard)
 }
 
@@ -51,7 +51,7 @@ impl Control {
         force: bool,
     ) -> Result<Arc<State>, Status> {
         let action = AccountAction { force, ..AccountAction::new(operation, &self.caller().identity, now()) };
-        let _guard = lock_accounts(&self.cluster()?).await?;
+        let _guard = lock_accounts(self.manager()?.cluster()).await?;
         Box::pin(self.submit(id, Request::ChangeAccounts(action))).await?;
         self.unrestricted_state()
     }

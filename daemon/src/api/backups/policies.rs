@@ -6,6 +6,7 @@ use pb::backup_event::What;
 use pb::change_backup_policy_request::Action;
 use rswarm_base::backups::{Repository, resolve};
 use rswarm_base::rpc::{Stream, stream_from_channel};
+use rswarm_control::access::View;
 use rswarm_control::admission::{self, BackupAction};
 use rswarm_control::model::BackupSpec;
 use rswarm_control::{State, backups};
@@ -92,7 +93,7 @@ pub(super) async fn watch(
         (control.cluster()?, control.manager()?.leadership().ok_or_else(leader_changed)?);
     let (sink, events) = mpsc::channel(4);
     rswarm_base::background::spawn(async move {
-        let (mut applied, mut progress) = (cluster.view().watch(), leadership.backup_progress.subscribe());
+        let (mut applied, mut progress) = (cluster.watch(), leadership.backup_progress.subscribe());
         let mut sent = None;
         let end = loop {
             if let Some(end) = backup_result(&cluster.state(), &request).transpose() {
@@ -118,10 +119,7 @@ pub(super) async fn watch(
 }
 
 /// The result of the watched backup run; `None` while it is in progress.
-fn backup_result(
-    state: &State,
-    request: &pb::WatchBackupRequest,
-) -> Result<Option<pb::BackupResult>, Status> {
+fn backup_result(state: &View, request: &pb::WatchBackupRequest) -> Result<Option<pb::BackupResult>, Status> {
     let removed = || Status::not_found("the backup was canceled, because its policy was removed");
     let policy = state.backup_policy(&request.volume).ok_or_else(removed)?;
     if policy.run.as_ref().is_some_and(|run| run.id == request.run) {

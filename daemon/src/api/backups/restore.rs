@@ -252,7 +252,8 @@ impl RestoreJob {
             state.volume(target).is_some_and(|volume| volume.origin == VolumeOrigin::Stored)
                 && !plan::has_tasks_on_stale_copy(state, target)
         };
-        wait_until(&cluster, SWITCH_TIMEOUT, |state| is_done(state) || is_lost(state, node)).await;
+        wait_until(&cluster.unrestricted(), SWITCH_TIMEOUT, |state| is_done(state) || is_lost(state, node))
+            .await;
         is_done(&cluster.state()).then_some(()).ok_or_else(|| {
             Status::aborted(format!(
                 "the snapshot has become the current copy, but {} has not confirmed that, or tasks still run on the \

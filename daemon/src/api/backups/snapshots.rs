@@ -3,7 +3,7 @@
 use crate::api::control::{Control, rejected};
 use futures_util::future::join_all;
 use rswarm_base::backups::{Access, Repository, resolve};
-use rswarm_control::access::{Action, Caller};
+use rswarm_control::access::{Action, Caller, View};
 use rswarm_control::admission::require_feature_level;
 use rswarm_control::backups::SnapshotInfo;
 use rswarm_control::backups::restore::{Catalog, check_name, known_destinations, search_destinations};
@@ -45,7 +45,7 @@ pub(super) async fn list(
 /// backup policies.
 pub(super) struct SnapshotSource {
     /// The caller's view of the state when the request arrived.
-    pub(super) state: Arc<State>,
+    pub(super) state: View,
     /// The whole state, for credentials and permissions.
     unrestricted: Arc<State>,
     caller: Arc<Caller>,

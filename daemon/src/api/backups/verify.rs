@@ -15,7 +15,7 @@ use rswarm_control::backups::restore::LATEST;
 use rswarm_control::backups::verify::{LEASE, Verification, renew_lease, scratch_volumes};
 use rswarm_control::model::BackupVerification;
 use rswarm_control::state::State;
-use rswarm_manager::cluster::Cluster;
+use rswarm_manager::cluster::CallerCluster;
 use rswarm_proto::secret::random_bytes;
 use rswarm_proto::v1 as pb;
 use std::time::Duration;
@@ -61,7 +61,7 @@ pub(super) async fn verify(
 
 struct VerifyJob {
     control: Control,
-    cluster: Cluster,
+    cluster: CallerCluster,
     source: SnapshotSource,
     request: pb::VerifyVolumeBackupRequest,
     id: u64,

@@ -163,7 +163,7 @@ impl BuildNode {
     /// The cluster's state on a manager. Without a quorum it may be stale.
     async fn state(&self) -> Option<Arc<State>> {
         let manager = self.call.daemon.member().ok()?.manager()?;
-        let current = tokio::time::timeout(READ_TIMEOUT, self.control().read_linearizable()).await;
+        let current = tokio::time::timeout(READ_TIMEOUT, manager.cluster().read_linearizable()).await;
         Some(current.ok().and_then(Result::ok).unwrap_or_else(|| manager.cluster().state()))
     }
 }

@@ -6,7 +6,6 @@ use super::{
 use rswarm_base::rpc::Reply;
 use rswarm_control::admission::{Request as AdmissionRequest, find_service};
 use rswarm_control::model::AutoscalePolicy;
-use rswarm_control::service_warnings;
 use rswarm_control::state::RequestId;
 use rswarm_proto::v1 as pb;
 use tonic::{Request, Response, Status};
@@ -49,7 +48,7 @@ impl Control {
             (is_already_applied(&state, request_id), find_service(&state, name).map_err(rejected)?);
         let committed =
             self.submit(request_id, with_author(author, operation(before.id.to_string()))).await?;
-        let warnings = service_warnings(&*self.unrestricted_state()?, before.id);
+        let warnings = self.service_warnings(&state, before.id)?;
         Ok(Response::new(update_service_response(&committed, &before, repeated, warnings)))
     }
 }

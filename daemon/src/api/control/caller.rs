@@ -1,7 +1,7 @@
 //! Helpers with which request handlers identify, authorize and audit their caller.
 
 use super::{Control, rejected};
-use rswarm_control::access::{Action, Caller};
+use rswarm_control::access::{Action, Caller, View};
 use rswarm_control::audit;
 use rswarm_control::model::{AuditRecord, IdentityKind, namespace_of};
 use rswarm_control::state::State;
@@ -28,6 +28,11 @@ impl Control {
     /// The state of all namespaces. The handler must return nothing from it that the caller may not see.
     pub(in crate::api) fn unrestricted_state(&self) -> Result<Arc<State>, Status> {
         Ok(self.manager()?.cluster().state())
+    }
+
+    /// What the caller may see of a full state.
+    pub(in crate::api) fn view_of(&self, state: &Arc<State>) -> Result<View, Status> {
+        Ok(self.manager()?.cluster().view_for(state.clone(), &self.caller))
     }
 
     /// Checks that the caller may perform `action` on the object with this qualified name, and that the object is in

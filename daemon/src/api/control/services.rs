@@ -5,6 +5,7 @@ use super::super::requests::Committed;
 use super::{Control, is_already_applied, rejected, request_id, update_service_response, with_author};
 use rswarm_base::background::{INLINE_OBJECTS_MAX, build_list};
 use rswarm_base::rpc::Reply;
+use rswarm_control::access::View;
 use rswarm_control::admission::{
     Rejection, Request as AdmissionRequest, RequestResult, TaskSelection, find_service,
     service_rollback_warnings,
@@ -37,7 +38,7 @@ impl Control {
 
         let version = state.service(id).map_or(0, |service| entry.version(service));
         let ResolvedImages { images, mut warnings } = prepared.resolved;
-        warnings.extend(service_warnings(&*self.unrestricted_state()?, id));
+        warnings.extend(self.service_warnings(&state, id)?);
         Ok(Response::new(pb::CreateServiceResponse { id: id.to_string(), warnings, version, images }))
     }
 
@@ -51,7 +52,7 @@ impl Control {
         let committed = self.commit(&prepared).await?;
 
         let ResolvedImages { images, mut warnings } = prepared.resolved;
-        warnings.extend(service_warnings(&*self.unrestricted_state()?, before.id));
+        warnings.extend(self.service_warnings(&committed.state, before.id)?);
         let updated = update_service_response(&committed, &before, prepared.is_repeated, warnings);
         Ok(Response::new(pb::UpdateServiceResponse { images, ..updated }))
     }
@@ -66,7 +67,7 @@ impl Control {
         let prepared = self.prepare_call(&view, request.map(What::RollbackService)).await?;
         let committed = self.commit(&prepared).await?;
 
-        let mut warnings = service_warnings(&*self.unrestricted_state()?, before.id);
+        let mut warnings = self.service_warnings(&committed.state, before.id)?;
         if let Some(service) = committed.state.service(before.id) {
             warnings.extend(service_rollback_warnings(&view, service, to));
         }
@@ -189,13 +190,15 @@ impl Control {
         let (state, brief) = (state.clone(), *brief);
         view_state.respond(build_list(count, move || list_tasks(&state, &requested, brief)).await?)
     }
+
+    /// The warnings about a service in `view`. They depend on the ports and routes of all namespaces.
+    pub(super) fn service_warnings(&self, view: &View, id: ServiceId) -> Result<Vec<String>, Status> {
+        let full_state = self.unrestricted_state()?;
+        Ok(view.service(id).map(|service| service_warnings(&full_state, service.id)).unwrap_or_default())
+    }
 }
 
-fn list_tasks(
-    state: &rswarm_control::state::State,
-    requested: &TaskSelection,
-    brief: bool,
-) -> pb::ListTasksResponse {
+fn list_tasks(state: &View, requested: &TaskSelection, brief: bool) -> pb::ListTasksResponse {
     let tasks: Vec<&Task> = requested.select_from(state).map(|task| &**task).collect();
     // Build lookup tables once: thousands of tasks share only a few services and nodes.
     let services_of: BTreeMap<ServiceId, &String> =

@@ -1,6 +1,7 @@
 //! Resolves the services, stack and labels of a log search to containers.
 
 use super::{LogSource, LogTarget, log_sources};
+use rswarm_control::access::View;
 use rswarm_control::admission::{Rejection, find_running_task, find_service, no_such_service_or_task};
 use rswarm_control::ids::ContainerId;
 use rswarm_control::model::{Labels, QualifiedName, STACK_LABEL, Service, sibling};
@@ -33,7 +34,7 @@ pub(super) struct ContainerLog {
 impl Selection {
     /// Resolves a request in the caller's view of the state. `authorize` takes a service's name.
     pub fn resolve(
-        state: &State,
+        state: &View,
         request: &pb::SearchLogsRequest,
         authorize: impl Fn(&str) -> Result<(), Status>,
     ) -> Result<Self, Status> {

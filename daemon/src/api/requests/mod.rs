@@ -8,13 +8,13 @@ use super::control::{Control, NamespaceLocks, is_already_applied, rejected, requ
 use super::image_digests::ResolvedImages;
 use rswarm_base::background::DRY_RUNS;
 use rswarm_base::clock;
+use rswarm_control::access::View;
 use rswarm_control::admission::{self, Request, RequestResult};
 use rswarm_control::dry_run::{DryRunOutcome, simulate_as};
 use rswarm_control::rollout::RequestCommit;
 use rswarm_control::state::{RequestId, State};
 use rswarm_proto::v1::declared_set::ResolveImage;
 use rswarm_proto::v1::planned_request::What;
-use std::sync::Arc;
 use tonic::Status;
 
 /// A request as a client has sent it.
@@ -71,7 +71,7 @@ impl Prepared {
 pub(super) struct Committed {
     pub result: RequestResult,
     /// The caller's view of the state, which may be newer than the request's log entry.
-    pub state: Arc<State>,
+    pub state: View,
     pub entry: RequestCommit,
 }
 
@@ -79,7 +79,7 @@ impl Control {
     /// Prepares the request of a call, against the caller's `view`.
     pub(super) async fn prepare_call(
         &self,
-        view: &State,
+        view: &View,
         call: tonic::Request<What>,
     ) -> Result<Prepared, Status> {
         let id = request_id(&call)?;
@@ -92,7 +92,7 @@ impl Control {
         &self,
         purpose: Purpose,
         origin_node: &str,
-        view: &State,
+        view: &View,
         mut submitted: Submitted,
     ) -> Result<Prepared, Status> {
         let is_repeated = is_already_applied(view, purpose.request_id());
@@ -126,7 +126,7 @@ impl Control {
     /// Predicts what committing the request would do.
     pub(super) async fn simulate(&self, prepared: &Prepared) -> Result<DryRunOutcome, Status> {
         let request = prepared.proposal().clone();
-        self.cluster()?.check_quorum(None, &request).await?;
+        self.manager()?.cluster().check_quorum(None, &request).await?;
 
         let state = self.unrestricted_state()?;
         let now = clock::cluster_time_after(state.cluster_time());

@@ -5,7 +5,7 @@ use crate::api::control::{Control, rejected};
 use crate::api::image_digests::ResolvedImages;
 use crate::api::set_images::keep_existing_digests;
 use futures_util::future::try_join_all;
-use rswarm_control::access::Action;
+use rswarm_control::access::{Action, View};
 use rswarm_control::admission::{
     OwnedObjects, Request, check_older_client, find_content, find_release, find_service,
 };
@@ -20,7 +20,7 @@ impl Control {
     pub(super) fn resolve_names(
         &self,
         origin_node: &str,
-        view: &State,
+        view: &View,
         submitted: &mut Submitted,
         is_repeated: bool,
     ) -> Result<(), Status> {
@@ -67,7 +67,7 @@ impl Control {
     pub(super) async fn resolve_images(
         &self,
         origin_node: &str,
-        view: &State,
+        view: &View,
         submitted: &mut Submitted,
     ) -> Result<ResolvedImages, Status> {
         match submitted.request.inner_mut() {

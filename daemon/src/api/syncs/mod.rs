@@ -6,13 +6,13 @@ use super::control::{Control, is_already_applied, rejected, request_id};
 use super::set::apply_set_response;
 use crate::sync::source::check_allowed_signers;
 use rswarm_base::rpc::Reply;
-use rswarm_control::access::Action;
+use rswarm_control::access::{Action, View};
 use rswarm_control::admission::{
     Request as AdmissionRequest, SyncAction, admit_as, find_sync, sync_rollback_targets,
 };
 use rswarm_control::http::webhooks;
 use rswarm_control::model::{DeclaredSet, GitSync, QualifiedName, SyncSecrets, SyncSpec};
-use rswarm_control::state::{RequestId, State};
+use rswarm_control::state::RequestId;
 use rswarm_manager::Leadership;
 use rswarm_proto::v1 as pb;
 use std::sync::Arc;
@@ -166,10 +166,13 @@ impl Control {
         operation: AdmissionRequest,
         sets: &[DeclaredSet],
     ) -> Reply<pb::SyncResponse> {
-        let before = self.unrestricted_state()?;
+        let unscoped = self.without_scope();
+        let before = unscoped.cluster()?.state();
         let commit = self.submit(id, operation).await?.entry;
-        let after = self.unrestricted_state()?;
-        let stacks = sets.iter().map(|set| apply_set_response(&before, &after, commit, set)).collect();
+        let full_state = self.unrestricted_state()?;
+        let after = unscoped.view_of(&full_state)?;
+        let stacks =
+            sets.iter().map(|set| apply_set_response(&before, &after, &full_state, commit, set)).collect();
         Ok(Response::new(pb::SyncResponse { stacks }))
     }
 
@@ -212,7 +215,7 @@ fn add_action(sync: &GitSync) -> SyncAction {
     SyncAction::Add { spec: Box::new(spec), secrets, confirmed_commit }
 }
 
-fn select(state: &State, name: &str) -> Result<Vec<Arc<GitSync>>, Status> {
+fn select(state: &View, name: &str) -> Result<Vec<Arc<GitSync>>, Status> {
     Ok(if name.is_empty() {
         state.syncs().cloned().collect()
     } else {

@@ -67,7 +67,8 @@ pub async fn download(
             .any(|it| it.name == target && (it.location, it.generation) == (CopyLocation::Stale, generation))
     };
     let cluster = control.cluster()?;
-    wait_until(&cluster, REPORT_TIMEOUT, |state| is_reported(state) || is_lost(state, node)).await;
+    wait_until(&cluster.unrestricted(), REPORT_TIMEOUT, |state| is_reported(state) || is_lost(state, node))
+        .await;
     if !is_reported(&cluster.state()) {
         return Err(interrupted());
     }

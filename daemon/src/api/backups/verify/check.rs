@@ -58,7 +58,7 @@ impl VerifyJob {
                     .find_verification_task(state)
                     .is_some_and(|task| task.observed >= Observed::Running && !is_awaited(&task))
         };
-        wait_until(&self.cluster, limit, is_decided).await;
+        wait_until(&self.cluster.unrestricted(), limit, is_decided).await;
         let task = self.task()?;
         if task.observed < Observed::Starting || task.observed == Observed::Rejected {
             return Err(Status::failed_precondition(format!(

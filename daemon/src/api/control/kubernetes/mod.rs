@@ -26,11 +26,8 @@ impl pb::kubernetes_server::Kubernetes for Control {
         let view = if *after_index == 0 {
             self.read_linearizable().await?
         } else {
-            let _ = tokio::time::timeout(
-                POLL_TIMEOUT,
-                cluster.view().wait_for_index(after_index.saturating_add(1)),
-            )
-            .await;
+            let _ = tokio::time::timeout(POLL_TIMEOUT, cluster.wait_for_index(after_index.saturating_add(1)))
+                .await;
             cluster.state()
         };
         if let Some(key) = secrets {

@@ -1,10 +1,9 @@
 //! Converts Kubernetes write requests and their results to and from protobuf messages.
 
 use prost::Message as _;
-use rswarm_control::access::Caller;
+use rswarm_control::access::{Caller, View};
 use rswarm_control::dry_run::DryRunOutcome;
 use rswarm_control::model::DEFAULT_NAMESPACE;
-use rswarm_control::state::State;
 use rswarm_kubernetes::FieldValidation;
 use rswarm_kubernetes::diagnostic::Severity;
 use rswarm_kubernetes::object::{Object, ObjectKey};
@@ -64,7 +63,7 @@ pub(super) fn parse(request: &pb::WriteObjectsRequest, caller: &Caller) -> Resul
 pub(super) fn response(
     write: &Write,
     plan: &Plan,
-    states: Option<(&State, &State)>,
+    states: Option<(&View, &View)>,
 ) -> pb::WriteObjectsResponse {
     let key = |ObjectKey { namespace, kind, name }| Some(pb::KubernetesKey { namespace, kind, name });
     let diagnostics = plan.diagnostics.0.iter().cloned().map(|it| Diagnostic {
@@ -90,7 +89,7 @@ pub(super) fn response(
 
 /// The result of a dry run, with a plan that is valid while its objects keep their versions.
 pub(super) fn dry_run_response(
-    state: &State,
+    state: &View,
     mut request: pb::WriteObjectsRequest,
     plan: &Plan,
     outcome: &DryRunOutcome,

@@ -3,9 +3,10 @@
 
 use super::super::{Control, is_already_applied, rejected};
 use super::wire;
-use crate::api::{requests::Purpose, set::apply_set_response, set_images::keep_existing_digests};
+use crate::api::requests::{Committed, Purpose};
+use crate::api::{set::apply_set_response, set_images::keep_existing_digests};
 use futures_util::future::BoxFuture;
-use rswarm_control::access::Caller;
+use rswarm_control::access::{self, Caller};
 use rswarm_control::admission::{self, BatchStep, Rejection, Request, preview_batch};
 use rswarm_control::dry_run::DryRunOutcome;
 use rswarm_control::model::{CLUSTER_NETWORK, ContentKind, namespace_of};
@@ -75,7 +76,7 @@ impl Control {
     }
 
     /// Drops the caller's namespace scope, because each object specifies its own namespace.
-    pub(super) fn without_scope(&self) -> Self {
+    pub(in crate::api) fn without_scope(&self) -> Self {
         self.for_caller(Arc::new(Caller::new(self.caller.identity.clone(), self.caller.grants().to_vec())))
     }
 
@@ -100,14 +101,15 @@ impl Control {
             self.preview(full_plan.steps).await?;
         }
         let (before, mut warnings) =
-            (self.unrestricted_state()?, self.pin_images(origin_node, &mut plan).await?);
+            (self.cluster()?.state(), self.pin_images(origin_node, &mut plan).await?);
         let purpose = if matches!(mode, Mode::DryRun(_)) { Purpose::DryRun } else { Purpose::Commit(id) };
         let prepared = self.prepare_resolved(purpose, Request::Batch(plan.steps.clone())).await?;
         match mode {
             Mode::Commit(_) => {}
             Mode::DryRun(request) => {
                 let outcome = self.simulate(&prepared).await?;
-                let after = self.preview(plan.steps.clone()).await?;
+                let preview = Arc::new(self.preview(plan.steps.clone()).await?);
+                let after = access::view(&preview, self.caller());
                 let request =
                     pb::WriteObjectsRequest { namespace: write.namespace.clone(), ..request.clone() };
                 let rehearsal = Some(wire::dry_run_response(&before, request, &plan, &outcome));
@@ -119,10 +121,11 @@ impl Control {
             }
             Mode::Planned(_, planned) => self.check_plan(&prepared, planned).await?,
         }
-        let commit = self.commit(&prepared).await?.entry;
-        let after = self.unrestricted_state()?;
+        let Committed { state: after, entry: commit, .. } = self.commit(&prepared).await?;
+        let full_state = self.unrestricted_state()?;
         let sets = plan.steps.iter_mut().filter_map(BatchStep::declared_set);
-        let mut sets = Vec::from_iter(sets.map(|set| apply_set_response(&before, &after, commit, set)));
+        let mut sets =
+            Vec::from_iter(sets.map(|set| apply_set_response(&before, &after, &full_state, commit, set)));
         sets.iter_mut().for_each(|it| warnings.append(&mut it.warnings));
         Ok(pb::WriteObjectsResponse {
             sets,
