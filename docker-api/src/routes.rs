@@ -54,7 +54,7 @@ pub(crate) async fn dispatch(api: &Api, call: &mut Call) -> Result<Reply, Failur
         ("GET", ["containers", name, "logs"]) => containers::logs(api, call, name).await,
         ("GET", ["containers", name, "stats"]) => containers::stats(api, call, name).await,
         ("GET", ["containers", name, "top"]) => containers::top(api, call, name).await,
-        ("POST", ["containers", "prune"]) => Ok(containers::prune()),
+        ("POST", ["containers", "prune"]) => containers::prune(call),
         ("POST", ["containers", name, "attach"]) => exec::attach(api, call, name).await,
         ("POST", ["containers", name, "exec"]) => exec::create(api, call, name).await,
         ("POST", ["containers", name, "resize"]) => exec::resize_container(api, call, name).await,

@@ -46,7 +46,7 @@ pub(crate) fn revert_canary(
     let stable = match service.active_canary().and(service.stable_revision()) {
         _ if *service.spec.task == *task => return None,
         Some(stable) => &stable.spec.task,
-        None if service.has_rejected_canary() => &service.spec.task,
+        None if service.has_undone_canary() => &service.spec.task,
         None => return None,
     };
 

@@ -5,7 +5,9 @@
 
 mod history;
 
-pub(crate) use history::{current_outcome, last_settled_revision, released_version, revision_records};
+pub(crate) use history::{
+    current_outcome, has_undone_canary, last_settled_revision, released_version, revision_records,
+};
 
 use crate::model::{PendingReason, TaskReason};
 

@@ -66,16 +66,20 @@ impl Service {
     /// Whether the latest change of the tasks was a rollback.
     pub(crate) fn has_returned(&self) -> bool {
         let first = self.records().into_iter().find(|record| record.spec_version == self.spec_version);
-        first.is_some_and(|record| record.cause.is_rollback()) || self.has_rejected_canary()
+        first.is_some_and(|record| record.cause.is_rollback())
+            || (self.record.is_none() && super::legacy::has_undone_canary(self))
     }
 
-    /// Whether the latest change of the tasks has ended a canary by returning to the stable revision.
-    pub(crate) fn has_rejected_canary(&self) -> bool {
-        let mut earlier_revisions =
-            self.previous.iter().rev().skip_while(|it| it.spec.task == self.spec.task);
-        self.canary().is_none()
-            && earlier_revisions.next().is_some_and(|it| it.unpromoted)
-            && earlier_revisions.find(|it| !it.unpromoted).is_some_and(|it| it.spec.task == self.spec.task)
+    /// Whether the latest change of the tasks was the rollback of a canary.
+    pub(crate) fn has_undone_canary(&self) -> bool {
+        if self.record.is_none() {
+            return super::legacy::has_undone_canary(self);
+        }
+        let undone = self
+            .previous
+            .iter()
+            .rfind(|revision| revision.record.is_some_and(|record| record.spec_version != self.spec_version));
+        self.canary().is_none() && undone.is_some_and(|undone| undone.unpromoted) && self.has_returned()
     }
 
     fn last_good_stable(&self) -> Option<StableRevision> {

@@ -142,7 +142,7 @@ fn judge_service(
     let is_waiting = service.is_waiting_for_dependencies();
     let is_one_shot = must_complete || service.spec.mode.is_job();
     let (verdict, reason) = match status.stage {
-        Stage::Superseded if service.has_rejected_canary() => {
+        Stage::Superseded if service.has_undone_canary() => {
             (Verdict::Aborted, format!("{name}: its canary was rolled back manually"))
         }
         Stage::Superseded => {

@@ -110,7 +110,7 @@ impl State {
         service: &'a Service,
     ) -> impl Iterator<Item = &'a ContentFile> {
         let canary =
-            service.previous.iter().rfind(|it| it.unpromoted).filter(|_| service.has_rejected_canary());
+            service.previous.iter().rfind(|it| it.unpromoted).filter(|_| service.has_undone_canary());
         canary.into_iter().flat_map(move |canary| {
             service.spec.task.content_files().filter(move |file| {
                 !self.is_current_data(file)

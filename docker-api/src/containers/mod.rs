@@ -213,8 +213,9 @@ pub(crate) async fn remove(api: &Api, name: &str) -> Result<Reply, Failure> {
 }
 
 /// Removes nothing: exited containers are retained as long as their tasks are in the task history.
-pub(crate) fn prune() -> Reply {
-    Reply::json(&json!({ "ContainersDeleted": [], "SpaceReclaimed": 0 }))
+pub(crate) fn prune(call: &Call) -> Result<Reply, Failure> {
+    crate::filters::Filters::read(call.query("filters"), &["label", "label!", "until"])?.until_ms()?;
+    Ok(Reply::json(&json!({ "ContainersDeleted": [], "SpaceReclaimed": 0 })))
 }
 
 /// Rejects requests for standalone containers.

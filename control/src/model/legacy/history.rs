@@ -86,3 +86,12 @@ pub(crate) fn last_settled_revision(service: &Service) -> Option<&Revision> {
     let others = || service.previous.iter().rev().filter(has_other_tasks);
     others().find(|revision| revision.settled).or_else(|| others().next())
 }
+
+/// Whether the latest change of a service's tasks has ended a canary by returning to the stable ones.
+pub(crate) fn has_undone_canary(service: &Service) -> bool {
+    let is_current = |revision: &Revision| revision.spec.task == service.spec.task;
+    let mut earlier = service.previous.iter().rev().skip_while(|revision| is_current(revision));
+    service.canary().is_none()
+        && earlier.next().is_some_and(|undone| undone.unpromoted)
+        && earlier.find(|revision| !revision.unpromoted).is_some_and(is_current)
+}
