@@ -8,8 +8,8 @@ use crate::ids::{NodeId, RaftId};
 use crate::level;
 use crate::membership;
 use crate::model::Activity::{self, Alerts, Backups, Certificates, CronJobs, Deletions, OneShots, Syncs};
-use crate::model::{Availability, Description, NodeStatus, Role};
-use crate::state::{Change, Proposal, State};
+use crate::model::{Availability, Cluster, Description, NodeStatus, Role};
+use crate::state::{Change, Proposal, Replacement, State};
 use crate::time::{Timestamp, WallTime};
 use Policy::{Hold, Keep, Reset};
 
@@ -133,8 +133,8 @@ pub fn restore(
     if let Some(cluster) =
         state.cluster().filter(|cluster| level >= level::RESTORE_HOLDS && cluster.level < level)
     {
-        let changes = vec![Change::SetLevel { version: cluster.meta.version, level }];
-        apply(&mut state, &Proposal { changes, proposed_at: at })?;
+        let raised = Cluster { level, ..Cluster::clone(cluster) };
+        state.replace(Replacement::Cluster(raised.into()));
     }
 
     let mut changes = Vec::new();

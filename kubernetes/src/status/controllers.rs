@@ -58,6 +58,11 @@ pub(super) fn with_status(workload: &Workload<'_>) -> Object {
         _ => json!({"fullyLabeledReplicas": pods}),
     };
     status["observedGeneration"] = object.0["metadata"]["generation"].clone();
+    if object.kind() != "Deployment" && workload.is_reverted() {
+        // Only a Deployment can report a failure. The clients of other kinds wait until they time out.
+        status["observedGeneration"] =
+            status["observedGeneration"].as_u64().map(|generation| generation.saturating_sub(1)).into();
+    }
     if object.kind() != "DaemonSet" {
         meta::set(&mut object, "spec", "replicas", desired);
         for (key, count) in [("replicas", pods), ("readyReplicas", ready), ("availableReplicas", ready)] {

@@ -105,16 +105,17 @@ impl<'a> Workload<'a> {
     /// Whether an automatic rollback has undone the latest write, so that the clients that wait for it must fail.
     pub(super) fn is_reverted(&self) -> bool {
         let Some((manifest, service)) = self.manifest.zip(self.service) else { return false };
-        let is_automatic = service.update_status.as_ref().is_some_and(|status| status.automatic);
+        let Some(rollback) = service.update_status.as_ref().filter(|status| status.automatic) else {
+            return false;
+        };
         let is_ahead =
             self.revisions.last().map(|latest| latest.hash.as_str()) != template_hash_of(&service.spec.task);
 
         // A later `helm rollback` finds the workload as it wants it, and writes only its own record.
-        let is_later_record = |other: &Arc<Manifest>| other.is_readable && other.version > manifest.version;
-        is_automatic
-            && (is_ahead
-                || (manifest.is_reverted
-                    && !self.state.manifests_in(&manifest.namespace).any(is_later_record)))
+        let is_later_record =
+            |other: &Arc<Manifest>| other.is_readable && other.created_at > rollback.started_at;
+        is_ahead
+            || (manifest.is_reverted && !self.state.manifests_in(&manifest.namespace).any(is_later_record))
     }
 
     /// The number of pods that should run.

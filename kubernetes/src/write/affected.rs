@@ -88,6 +88,7 @@ impl Planner<'_> {
             OwnedObjects::declared_spec(self.baseline, name) != OwnedObjects::declared_spec(self.state, name);
         if manifest.fingerprint.is_empty()
             || is_unblocked
+            || (has_new_data && self.has_old_data(&key))
             || is_rolled_back
             || !is_same_apart_from_endpoint(previous, workload)
         {

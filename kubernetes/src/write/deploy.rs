@@ -53,9 +53,6 @@ impl Planner<'_> {
             }
             let has_new_data =
                 changed_contents.iter().any(|content| content.is_mounted_by(&workload.service.spec));
-            if has_new_data {
-                self.forget_old_data(&workload.object.key());
-            }
             let outdated = self.find_outdated(&workload, previous, has_new_data);
             let scope = self.find_scope(&workload, previous, outdated, has_new_data);
             self.declare_workload(workload, outdated, scope, is_deferring, &mut sets, &mut last);

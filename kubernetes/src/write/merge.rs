@@ -205,6 +205,9 @@ impl Planner<'_> {
         } else if before.is_some_and(|it| it.deleted_at.is_some()) {
             diagnostics.warn(&root, "the object's pending deletion is canceled");
         }
+        if before.is_some_and(|stored| self.undoes_automatic_rollback(stored, object)) {
+            diagnostics.error(&root, "it was rolled back automatically, so its previous template is the one that failed; to try that again, apply it");
+        }
         if secrets::has_placeholder(object) {
             diagnostics.error(
                 &root,
@@ -214,6 +217,17 @@ impl Planner<'_> {
         if !self.submitted.insert(key) {
             diagnostics.error(&root, "the object is declared twice");
         }
+    }
+
+    /// Whether the write is the `rollout undo` with which a script reacts to a failure that is already rolled back.
+    fn undoes_automatic_rollback(&self, stored: &Manifest, object: &Object) -> bool {
+        let is_explicit =
+            self.write.field_manager.as_ref().is_some_and(|manager| manager.name.starts_with("kubectl-set"));
+        let failed = stored.revisions.iter().nth_back(1).zip(object.pod_template());
+        stored.is_reverted
+            && self.effect == Some(crate::operation::Effect::RollBack)
+            && !is_explicit
+            && failed.is_some_and(|(failed, template)| failed.hash == revision_hash(self.state, &template))
     }
 
     /// The object as clients read it, with its derived fields; `None` if it does not exist or is read-only.

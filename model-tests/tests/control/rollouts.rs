@@ -419,6 +419,7 @@ fn a_rotated_secret_outlasts_deployments_until_its_file_changes() {
     shop.deploy(with(5, edited));
     shop.world.submit(&rotation).expect("it exists");
     shop.deploy(DeclaredSet { prune: true, ..project(6, "done", "app") });
+    shop.pass(60);
     assert_eq!(current(&shop), None);
     shop.world
         .submit(&Request::RollbackSet { owner: "shop".into(), to: first })
@@ -605,8 +606,9 @@ fn a_failed_migration_leaves_the_old_ports_open() {
     let mut moved = with("broken", 82);
     moved.services.push(declared(spec("front", 1, "app")));
     moved.services[2].spec.endpoint.ports = vec![port(81)];
-    let rejected = shop.world.submit(&Request::ApplySet(moved)).expect_err("web keeps its port for now");
-    assert!(rejected.to_string().contains("two steps"), "{rejected}");
+    shop.run(Request::ApplySet(moved), 5);
+    assert_eq!(shop.service("front").endpoint.ports[0].published, 81, "it may start, so it takes the port");
+    assert_eq!(shop.running("web"), [1, 1]);
 }
 
 #[derive(Clone, Debug)]

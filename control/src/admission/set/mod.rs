@@ -176,7 +176,8 @@ fn plan_release(
         !last.withdrawn_services.is_empty() && rollback_to.is_some_and(|to| to != last.number)
     });
     let is_change = leaves_withdrawn
-        || is_pruning_deferred
+        || (is_pruning_deferred && !pruning::is_already_planned(state, &after, set))
+        || pruning::takes_back(state, set)
         || changes.iter().any(|change| !compose::is_adoption_only(state, change))
         || source::is_edited(state, set);
     if set.source_kind() != Source::KubernetesApi

@@ -3,8 +3,8 @@
 
 use super::super::{Rejection, RequestOptions};
 use super::draft::{Draft, Entry};
-use super::{Done, OwnedObjects, Pruning};
-use crate::model::{DeclaredSet, ObjectKind, ObjectRef, Release, Service};
+use super::{Done, OwnedObjects, Pruning, object_outcomes};
+use crate::model::{DeclaredSet, ObjectKind, ObjectRef, Release, ReleaseOutcome, RevisionCause, Service};
 use crate::state::{Change, State};
 use crate::time::Timestamp;
 use std::sync::Arc;
@@ -19,9 +19,37 @@ pub(super) fn can_wait(draft: &Draft<'_>, set: &DeclaredSet) -> bool {
     prunes && !is_urgent && (state.is_from_sync(set) || (state.stores_history() && draft.has_rollout(set)))
 }
 
+/// Whether the stack's unfinished release is going to remove all that a set would.
+pub(super) fn is_already_planned(before: &State, pruned: &State, set: &DeclaredSet) -> bool {
+    let Some(last) = before.releases_of(&set.owner).pop() else { return false };
+    let mut removed = object_outcomes(before, pruned, set)
+        .into_iter()
+        .filter(|outcome| matches!(outcome.change, Done::Removed | Done::Leaving));
+    matches!(last.outcome, Some(ReleaseOutcome::InProgress | ReleaseOutcome::Failed))
+        && !before.is_from_sync(set)
+        && !before.is_from_sync(&last.set)
+        && removed.all(|outcome| {
+            ObjectKind::of(outcome.kind).is_some_and(|kind| drops(last, ObjectRef::new(kind, &outcome.name)))
+        })
+}
+
+/// Whether a set declares a dropped object again. Only a new release keeps that from being pruned.
+pub(super) fn takes_back(state: &State, set: &DeclaredSet) -> bool {
+    let releases = state.releases_of(&set.owner);
+    let Some(last) = releases.last() else { return false };
+    let mut changed = releases.iter().flat_map(|release| release.changed_objects());
+    changed.any(|(object, done)| {
+        matches!(done, Done::Removed | Done::Leaving) && set.declares(object) && !last.set.declares(object)
+    })
+}
+
 /// The removals for a release that has just succeeded. A sync prunes by itself, since it also waits for other stacks.
 pub(crate) fn prune_after_success(state: &State, release: &Release, now: Timestamp) -> Vec<Change> {
-    if state.is_from_sync(&release.set) { Vec::new() } else { deferred_removals(state, release, now) }
+    if !release.set.prune || state.is_from_sync(&release.set) || is_called_off(state, release) {
+        Vec::new()
+    } else {
+        deferred_removals(state, release, now)
+    }
 }
 
 /// The removals that wait for a release. Secrets and configs stay if another service has begun to use one.
@@ -61,6 +89,17 @@ pub(super) fn spare_unpruned_objects(state: &State, owner: &str, to: u64, remova
         releases.iter().any(|later| later.number > to && later.change_of(object) == Some(Done::Created))
     };
     removable.retain(|object| !drops(target, object) || is_recreated(object));
+}
+
+/// Whether a user has stopped one of a release's rollouts by scaling it to zero, which ends it without proving anything.
+fn is_called_off(state: &State, release: &Release) -> bool {
+    release.set.services.iter().filter(|declared| declared.spec.mode.replicas() != Some(0)).any(|declared| {
+        state.service_by_name(&declared.spec.name).is_some_and(|service| {
+            service.spec.mode.replicas() == Some(0)
+                && service.spec_since >= release.at
+                && service.current_record().cause == RevisionCause::Scale
+        })
+    })
 }
 
 fn dropped_objects(state: &State, release: &Release) -> OwnedObjects {

@@ -285,8 +285,11 @@ fn declare_content(
     let last = earlier_versions
         .flat_map(|it| &it.set.contents)
         .find(|it| (it.kind, &it.name) == (spec.kind, &spec.name));
-    let is_repeated =
-        !options.restores_secrets && last.is_some_and(|it| bytes(it.payload) == bytes(spec.payload));
+    // A manifest follows manual updates, so another value in it is always a change. Only its rollback prunes.
+    let is_manifest_write = set.source_kind().is_kubernetes() && !set.prune && state.writes_through();
+    let is_repeated = !is_manifest_write
+        && !options.restores_secrets
+        && last.is_some_and(|it| bytes(it.payload) == bytes(spec.payload));
     let (id, payload) = (content.id.to_string(), Some(spec.payload).filter(|_| !is_repeated));
     let (mut changes, _) = content::update(state, spec.kind, &id, None, Some(&spec.labels), payload)?;
     push_declaration(&mut changes, Object::Content(content.id), content.declaration.as_ref(), declaration);

@@ -100,6 +100,8 @@ fn a_port_moves_from_one_service_of_a_set_to_another_in_any_order() {
     apply(&mut testbed, &shop(&[], vec![with("a", None), with("b", Some(80))])).expect("the port is free");
     apply(&mut testbed, &shop(&[], vec![with("a", Some(80)), with("b", None)])).expect("b gives it up");
     apply(&mut testbed, &shop(&[], vec![with("c", Some(80))])).expect("a is removed");
+    assert!(testbed.state.service_by_name("a").is_none() && testbed.state.service_by_name("b").is_some());
+    testbed.roll_out();
     assert_eq!(testbed.state.services().count(), 1);
 }
 

@@ -150,7 +150,9 @@ impl Transaction {
         self.put_service(service);
         let new = self.require_service(id)?;
         self.reject_canary_data(old, &new);
-        if reversal.is_some() {
+        let is_within_version =
+            reversal.is_some_and(|reversal| reversal.version == old.current_record().version);
+        if is_within_version && rollback.is_some() && old.active_canary().is_none() {
             self.reject_undone_rotations(old, &new);
         }
         self.stop_discarded_tasks(old, &new)

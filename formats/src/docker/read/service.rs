@@ -127,10 +127,12 @@ fn parse_update_config(from: &mut Fields, key: &str, before: &UpdateConfig) -> U
     let defaults = UpdateConfig::default();
     // In Docker, an update config without `Parallelism` replaces all tasks at once.
     let parallelism = if from.has(key) { 0 } else { defaults.parallelism };
+    // Go clients omit a zero, so they cannot send back that of a Kubernetes workload.
+    let monitor = if from.has(key) && before.monitor.is_zero() { before.monitor } else { defaults.monitor };
     from.object(key, |from| UpdateConfig {
         parallelism: from.number("Parallelism").unwrap_or(parallelism),
         delay: from.duration("Delay").unwrap_or(defaults.delay),
-        monitor: from.duration("Monitor").unwrap_or(defaults.monitor),
+        monitor: from.duration("Monitor").unwrap_or(monitor),
         order: from.parse_enum("Order").unwrap_or(defaults.order),
         failure_action: from.parse_enum("FailureAction").unwrap_or(defaults.failure_action),
         max_failure_permille: from.permille("MaxFailureRatio").unwrap_or(defaults.max_failure_permille),

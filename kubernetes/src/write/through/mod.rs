@@ -127,6 +127,13 @@ pub(super) fn reflect(
         if let Some(hash) = translated_spec(state, &name).and_then(|old| template_hash_of(&old.task)) {
             set_template_hash(spec, hash);
         }
+        // As in Kubernetes, a workload tolerates any number of failures, so a failure action alone would never apply.
+        if translated_spec(state, &name).is_some_and(|old| {
+            old.update.failure_action != spec.update.failure_action && old.update.max_failure_permille == 1000
+        }) && spec.update.max_failure_permille == 1000
+        {
+            spec.update.max_failure_permille = 0;
+        }
         updated = Some(name);
     }
     let mut steps = Vec::from_iter(request.clone().map(BatchStep::from));

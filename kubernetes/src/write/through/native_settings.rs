@@ -110,11 +110,9 @@ impl Planner<'_> {
         workload.autoscale = settings.autoscale;
     }
 
-    /// Records that a workload gets new values of its ConfigMaps or Secrets.
-    pub(in crate::write) fn forget_old_data(&mut self, key: &ObjectKey) {
-        let mut differences = self.differences_of(key);
-        differences.remove(OLD_DATA);
-        self.set_differences(key, &differences);
+    /// Whether a rollback has given a workload earlier values of its ConfigMaps or Secrets.
+    pub(in crate::write) fn has_old_data(&self, key: &ObjectKey) -> bool {
+        self.manifests[key].differences.contains(OLD_DATA)
     }
 
     fn surviving_differences(&self, workload: &Workload<'_>, previous: &Workload<'_>) -> Names {

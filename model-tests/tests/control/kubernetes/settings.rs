@@ -83,7 +83,7 @@ fn the_widest_role_applies_and_a_revocation_reaches_its_binding() {
 #[test]
 fn an_upgrade_attributes_equal_settings_to_their_objects() {
     for native in [None, Some(9)] {
-        let mut cluster = Cluster(World::init(7, "n1", Availability::Active, NOW));
+        let mut cluster = Cluster(World::init(7, "m1", Availability::Active, NOW));
         cluster.tick();
         cluster.write(api(&(pod_quota(3) + &group_binding("edit"))));
         native.into_iter().for_each(|tasks| cluster.set_task_quota(tasks).unwrap());

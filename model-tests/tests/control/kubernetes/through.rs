@@ -246,7 +246,7 @@ fn values_schedules_and_autoscalers_follow_native_commands() {
 
 #[test]
 fn an_upgrade_writes_earlier_changes_through_and_alters_no_service() {
-    let mut cluster = Cluster(World::init(7, "n1", Availability::Active, NOW));
+    let mut cluster = Cluster(World::init(7, "m1", Availability::Active, NOW));
     cluster.tick();
     cluster.write(api(&[
         deployment("web", CONSUMER),
@@ -326,4 +326,36 @@ fn a_write_is_audited_like_the_native_command() {
         lines,
         ["service.create image=app", "service.update image=app:2", "service.rollback image=app"]
     );
+}
+
+#[test]
+fn applying_a_stack_again_restores_a_value_in_the_object_and_its_pods() {
+    let yaml = deployment("web", CONSUMER) + &config_map("old");
+    let mut cluster = Cluster::new();
+    cluster.write(stack(&yaml));
+    let payload = cluster.add_payload(&Caller::root(), RedactedBytes(b"new"[..].into())).ok();
+    cluster.send(Request::UpdateContent {
+        kind: ContentKind::Config,
+        content: "conf_key".into(),
+        version: None,
+        labels: None,
+        payload,
+    });
+    cluster.write(stack(&yaml));
+    assert_eq!([cluster.column("ConfigMap", "data.key"), cluster.mounted("web")], ["old"; 2]);
+}
+
+#[test]
+fn an_automatic_rollback_fails_the_rollout_and_is_not_undone() {
+    let mut cluster = Cluster::serving(&deployment("web", PLAIN));
+    cluster.update_web(|spec| spec.update.failure_action = FailureAction::Rollback);
+    cluster.set_web_image("broken");
+    let failed = cluster.shown_web("/spec/template");
+    cluster.run(Duration::from_secs(60));
+    cluster.follow_up(0);
+    assert_eq!(cluster.shown_web(&format!("{CONTAINER}/image")), "app");
+    assert_eq!(cluster.shown_web("/status/conditions/1/reason"), "ProgressDeadlineExceeded");
+
+    let undo = cluster.patch_of("Deployment", "web", |spec| spec["template"] = failed);
+    cluster.assert_rejects(&Caller::root(), undo, "rolled back automatically");
 }

@@ -180,7 +180,7 @@ fn with_report(mut set: DeclaredSet) -> Request {
 fn rolling_back_a_failed_migration_takes_back_the_cron_jobs_that_wait_for_it() {
     let mut shop = Shop::new();
     shop.run(with_report(project(1, "done", "app")), 20);
-    shop.run(with_report(project(2, "crash", "app")), 20);
+    shop.run(with_report(project(2, "broken", "app")), 20);
     shop.run(service_rollback("migrate", None), 1);
     assert_eq!(mark_of(&shop.world.state.cron_job("report").expect("it is deployed").job.task), 1);
 }

@@ -23,7 +23,7 @@ fn named(mark: u32, migration: &str, name: &str, ports: &[u16]) -> Request {
 #[test]
 fn an_old_service_serves_until_the_release_has_succeeded() {
     let mut shop = Shop::deployed();
-    shop.run(named(2, "crash", "api", &[]), 60);
+    shop.run(named(2, "broken", "api", &[]), 60);
     assert_eq!(shop.running("web"), [1, 1]);
 
     shop.run(named(3, "done", "api", &[]), 3);
@@ -37,7 +37,7 @@ fn an_old_service_serves_until_the_release_has_succeeded() {
 fn a_predecessor_keeps_its_port_until_its_successor_may_start() {
     let mut shop = Shop::new();
     shop.run(named(1, "done", "web", &[8080]), 30);
-    for (mark, migration) in [(2, "crash"), (3, "work")] {
+    for (mark, migration) in [(2, "broken"), (3, "work")] {
         shop.run(named(mark, migration, "api", &[8080]), 5);
         assert_eq!(shop.running("web"), [1, 1]);
         assert_eq!(shop.service("web").endpoint.ports[0].published, 8080);
@@ -47,4 +47,17 @@ fn a_predecessor_keeps_its_port_until_its_successor_may_start() {
     assert_eq!(shop.running("api"), [3, 3]);
     assert_eq!(shop.service("api").endpoint.ports[0].published, 8080);
     assert_eq!(shop.outcomes().last(), Some(&"succeeded"));
+}
+
+#[test]
+fn a_release_that_is_stopped_or_taken_back_prunes_nothing() {
+    let stop = Request::ScaleService { service: "api".into(), replicas: 0 };
+    let mut both = project(2, "work", "app");
+    both.services[1] = project(1, "done", "app").services.remove(1);
+    for request in [stop, Request::ApplySet(both)] {
+        let mut shop = Shop::deployed();
+        shop.run(named(2, "work", "api", &[]), 2);
+        shop.run(request, 60);
+        assert_eq!(shop.running("web"), [1, 1]);
+    }
 }
