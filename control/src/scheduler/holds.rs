@@ -1,6 +1,6 @@
 //! The tasks that a restored cluster does not place until it is resumed.
 
-use crate::model::{Activity, BackupPolicy, Service, Task, VolumeOrigin, VolumeState};
+use crate::model::{Activity, BackupPolicy, NodeStatus, Service, Task, VolumeOrigin, VolumeState};
 use crate::state::State;
 use crate::state::one_shots::is_one_shot;
 use crate::volume_use::VolumeUse;
@@ -13,17 +13,28 @@ pub(super) fn reason_to_wait(state: &State, task: &Task, volume_uses: &[VolumeUs
     {
         return Some("the restored cluster is isolated; `rswarm backup resume --all` lets this run".into());
     }
-    let name = volume_uses.iter().map(|used| &used.name).find(|name| awaits_restore(state, name))?;
-    Some(format!(
-        "volume {name} may have backups from before the cluster was restored; `rswarm volume restore {name}` restores \
-         it, and `rswarm volume backup resume {name}` starts it empty"
-    ))
+    volume_uses.iter().find_map(|used| reason_not_to_create(state, &used.name))
 }
 
-fn awaits_restore(state: &State, name: &str) -> bool {
-    state.backup_policy(name).is_some_and(|policy| policy.suspended == BackupPolicy::SUSPENDED_BY_RESTORE)
-        && state.volume(name).is_none_or(|volume| {
+/// Why a volume may have data that the backup did not know of.
+fn reason_not_to_create(state: &State, name: &str) -> Option<String> {
+    let is_new = || {
+        state.volume(name).is_none_or(|volume| {
             volume.state == VolumeState::Unplaced && volume.origin != VolumeOrigin::Empty
-        })
-        && !state.volumes().any(|(_, names)| names.contains(name))
+        }) && !state.volumes().any(|(_, names)| names.contains(name))
+    };
+    if let Some(policy) = state.backup_policy(name) {
+        return (policy.suspended == BackupPolicy::SUSPENDED_BY_RESTORE && is_new()).then(|| format!(
+            "volume {name} may have backups from before the cluster was restored; `rswarm volume restore {name}` restores \
+             it, and `rswarm volume backup resume {name}` starts it empty"
+        ));
+    }
+    let restored_at = state.restore_holds()?.since;
+    let absent =
+        state.nodes().find(|node| node.status != NodeStatus::Ready && node.meta.created_at <= restored_at)?;
+    is_new().then(|| format!(
+        "volume {name} may be on node {}, which is missing from the restored cluster; rejoin or remove that node, or \
+         start the volume empty with `rswarm backup resume --all`",
+        absent.hostname
+    ))
 }

@@ -152,7 +152,10 @@ impl Oracle {
             return;
         }
         // If the disks are gone and no backup has the volume, nothing can know that it had rows.
-        let is_forgotten = self.machines.has_lost_disks && !self.volumes.off_site.contains(volume);
+        // The same holds for the disk of a missing node, once a user has chosen to go on without it (recovery.md).
+        let is_given_up = self.machines.was_restored_without_node && !self.volumes.are_backups_held;
+        let is_forgotten =
+            (self.machines.has_lost_disks || is_given_up) && !self.volumes.off_site.contains(volume);
         let cause = if self.machines.is_restored { Cause::Command(Verb::Restore) } else { Cause::Unknown };
         let note = if self.machines.has_lost_disks {
             ", whose disk is lost"
