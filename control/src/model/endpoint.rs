@@ -123,6 +123,20 @@ impl Endpoint {
 }
 
 impl EndpointSpec {
+    /// Whether both ask for the same published port or route.
+    pub(crate) fn overlaps(&self, other: &Self) -> bool {
+        let mut ports = self.ports.iter().filter(|port| port.published.is_some());
+        ports.any(|port| {
+            other
+                .ports
+                .iter()
+                .any(|theirs| theirs.published == port.published && theirs.protocol == port.protocol)
+        }) || self
+            .http
+            .iter()
+            .any(|route| other.http.iter().any(|theirs| theirs.host_and_path() == route.host_and_path()))
+    }
+
     /// The named endpoint with this name.
     pub fn find_named(&self, name: &str) -> Option<&NamedEndpoint> {
         self.named.iter().find(|it| it.name().eq_ignore_ascii_case(name))

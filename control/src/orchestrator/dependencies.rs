@@ -107,9 +107,58 @@ pub(crate) fn unmet_dependencies<'a>(
 ) -> impl Iterator<Item = (&'a str, Condition)> {
     service
         .is_waiting_for_dependencies()
-        .then(|| unmet_for_spec(state, service, service.desired_spec()))
+        .then(|| {
+            let own = unmet_for_spec(state, service, service.desired_spec());
+            if own.is_empty() { runs_before_takeover(state, service) } else { own }
+        })
         .into_iter()
         .flatten()
+}
+
+/// The one-shot services that `holder` awaits. Its clients keep their ports and routes until those have completed, unless
+/// one of them needs the `taker` first.
+pub(crate) fn runs_awaited_by<'a>(
+    state: &'a State,
+    holder: &'a Service,
+    taker: &Service,
+) -> Vec<(&'a str, Condition)> {
+    let needs_taker = |name: &str| {
+        let awaited = state.service_by_name(name).map(|run| all_unmet(state, run)).unwrap_or_default();
+        name == taker.spec.name || awaited.iter().any(|(other, _)| *other == taker.spec.name)
+    };
+    let mut awaited = all_unmet(state, holder);
+    awaited.retain(|(name, condition)| *condition == Condition::Completed && !needs_taker(name));
+    awaited
+}
+
+/// What a pending spec waits for because it takes a port or route from another waiting service.
+fn runs_before_takeover<'a>(state: &'a State, taker: &Service) -> Vec<(&'a str, Condition)> {
+    let wanted = &taker.desired_spec().endpoint;
+    if *wanted == taker.spec.endpoint {
+        return Vec::new();
+    }
+    let holders = state.services().filter(|other| {
+        other.pending.is_some()
+            && other.id != taker.id
+            && are_in_one_stack(other, taker)
+            && other.spec.endpoint.overlaps(wanted)
+    });
+    holders.flat_map(|holder| runs_awaited_by(state, holder, taker)).collect()
+}
+
+/// The unmet dependencies that a service declares, and theirs in turn.
+fn all_unmet<'a>(state: &'a State, service: &'a Service) -> Vec<(&'a str, Condition)> {
+    let mut unmet = Vec::new();
+    let mut next = vec![service];
+    while let Some(waiting) = next.pop() {
+        for dependency in unmet_for_spec(state, waiting, waiting.desired_spec()) {
+            if !unmet.contains(&dependency) {
+                unmet.push(dependency);
+                next.extend(state.service_by_name(dependency.0).map(AsRef::as_ref));
+            }
+        }
+    }
+    unmet
 }
 
 /// Whether the dependencies of a service's current spec are met.

@@ -19,8 +19,8 @@ mod update;
 
 pub(crate) use data::moving_volume;
 pub(crate) use dependencies::{
-    are_dependencies_met, blocking_services, describe_unmet_dependencies, start, unmet_dependencies,
-    waits_only_for_jobs, was_rolled_back,
+    are_dependencies_met, blocking_services, describe_unmet_dependencies, runs_awaited_by, start,
+    unmet_dependencies, waits_only_for_jobs, was_rolled_back,
 };
 pub(crate) use global::{can_slot_get_task, desired_task_count, eligible_node_count};
 pub use job::failed_attempt_count;

@@ -606,9 +606,15 @@ fn a_failed_migration_leaves_the_old_ports_open() {
     let mut moved = with("broken", 82);
     moved.services.push(declared(spec("front", 1, "app")));
     moved.services[2].spec.endpoint.ports = vec![port(81)];
-    shop.run(Request::ApplySet(moved), 5);
-    assert_eq!(shop.service("front").endpoint.ports[0].published, 81, "it may start, so it takes the port");
-    assert_eq!(shop.running("web"), [1, 1]);
+    let ports = |shop: &Shop| {
+        ["web", "front"].map(|name| shop.service(name).endpoint.ports.first().map(|port| port.published))
+    };
+    shop.run(Request::ApplySet(moved.clone()), 60);
+    assert_eq!(ports(&shop), [Some(81), None]);
+
+    moved.services[0] = with("done", 82).services.remove(0);
+    shop.run(Request::ApplySet(moved), 60);
+    assert_eq!(ports(&shop), [Some(82), Some(81)]);
 }
 
 #[derive(Clone, Debug)]

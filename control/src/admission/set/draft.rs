@@ -8,6 +8,7 @@ use super::{OwnedObjects, fields};
 use crate::ids::ServiceId;
 use crate::model::{DeclaredSet, Endpoint, Reversal, RevisionOutcome, Service, ServiceSpec};
 use crate::orchestrator::are_dependencies_met;
+use crate::orchestrator::runs_awaited_by;
 use crate::state::{Change, State, Transaction};
 use crate::time::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +22,7 @@ pub(super) struct Draft<'a> {
     pub intents: BTreeMap<ServiceId, ServiceIntent>,
     /// The services whose earlier pending specs the set replaces or cancels.
     pub redeclared: BTreeSet<ServiceId>,
-    /// The new services that wait for their dependencies.
+    /// The new services that wait for their dependencies, or for their ports and routes.
     pub held: BTreeSet<ServiceId>,
     /// Whether services exchange ports or routes.
     pub has_exchange: bool,
@@ -132,6 +133,31 @@ impl<'a> Draft<'a> {
                 continue;
             }
             self.redeclared.insert(new.id);
+        }
+        if self.before.stores_history() {
+            self.gate_takeovers(set);
+        }
+    }
+
+    /// Makes a service wait for the migrations of those whose ports or routes it takes.
+    fn gate_takeovers(&mut self, set: &DeclaredSet) {
+        let gated = self.intents.iter().filter(|(_, intent)| intent.is_gated);
+        let holders: Vec<_> = gated
+            .filter_map(|(id, _)| self.before.service(*id).zip(self.end.service(*id)))
+            .filter(|(old, new)| old.spec.endpoint != new.spec.endpoint)
+            .collect();
+        for taker in set.services.iter().filter_map(|declared| self.end.service_by_name(&declared.spec.name))
+        {
+            let has_to_wait = holders.iter().any(|(old, new)| {
+                old.id != taker.id
+                    && old.spec.endpoint.overlaps(&taker.spec.endpoint)
+                    && !runs_awaited_by(&self.end, new, taker).is_empty()
+            });
+            if let Some(intent) = self.intents.get_mut(&taker.id) {
+                intent.is_gated |= has_to_wait;
+            } else if has_to_wait {
+                self.held.insert(taker.id);
+            }
         }
     }
 
