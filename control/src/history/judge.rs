@@ -53,7 +53,7 @@ fn judge(state: &State, service: &Service, now: Timestamp) -> Finding {
     if !has_history || is_rolling_out || service.current_outcome() == RevisionOutcome::Served {
         return Finding::Open;
     }
-    if update.is_none() && has_starting_task(state, service) {
+    if service.stopped_unproven_at().is_some() || (update.is_none() && has_starting_task(state, service)) {
         return Finding::Open;
     }
     let Some(progress) = convergence::service_progress(state, service.id) else { return Finding::Open };

@@ -88,11 +88,5 @@ fn is_rotation(state: &State, service: &Service, content: &Content, version: &Co
     let owners = service.declaration.as_ref().zip(content.declaration.as_ref());
     let Some((stack, _)) = owners.filter(|(one, other)| one.owner == other.owner) else { return true };
 
-    // Below feature level 8, a rotation shows only in that no release has its data.
-    let releases = state.releases_of(&stack.owner);
-    let is_unmarked =
-        releases.first().is_some_and(|oldest| oldest.versions.is_empty() && oldest.at < version.created_at);
-    let mut declared = releases.iter().flat_map(|release| &release.set.contents);
-    version.rotated
-        || (is_unmarked && !declared.any(|spec| state.has_same_data(spec.payload, version.payload)))
+    super::contents::is_rotation(state, &stack.owner, version)
 }

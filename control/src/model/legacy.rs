@@ -4,9 +4,11 @@
 //! Codes are derived when they are read, never stored, so that managers of both versions keep identical state.
 
 mod history;
+pub(crate) mod sync;
 
 pub(crate) use history::{
-    current_outcome, has_undone_canary, last_settled_revision, released_version, revision_records,
+    current_outcome, has_undone_canary, is_rotation, last_settled_revision, released_version,
+    revision_records,
 };
 
 use crate::model::{PendingReason, TaskReason};

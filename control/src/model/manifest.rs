@@ -114,6 +114,11 @@ impl Manifest {
             }
         }
     }
+
+    /// Whether both are versions of one Kubernetes object.
+    pub(crate) fn is_same_object(&self, other: &Self) -> bool {
+        self.name == other.name && self.kind == other.kind && self.namespace == other.namespace
+    }
 }
 
 declare! {

@@ -133,15 +133,16 @@ declare! {
         pub release: u64,
         /// The deployment deadline. Set while `release` is rolling out, even if a newer commit is waiting.
         pub deadline: Option<SyncDeadline>,
-        /// The last release that succeeded; 0 for none. It is retained regardless of its age.
+        /// The last release that succeeded; 0 for none. Like `failed_release` and `failed_commits`, it only informs
+        /// clients and older managers.
         pub good_release: u64,
         /// The newest commit that is equivalent to `good_release`.
         pub good_commit: String,
         /// The release that failed after `good_release`; 0 for none.
         pub failed_release: u64,
-        /// Why `failed_release` failed.
+        /// Why `commit_release` failed; empty if it has not.
         pub failure: String,
-        /// The latest commits whose deployment failed. They are not retried.
+        /// The latest commits whose deployment failed.
         pub failed_commits: Vec<String>,
         /// The objects that were changed manually, such as `service shop_web`.
         pub drift: BTreeSet<String>,
@@ -153,8 +154,9 @@ declare! {
         pub replaced_by: BTreeSet<String>,
         /// For a stack whose files have dropped services: the directories of the stacks that they may have moved to.
         pub prune_after: BTreeSet<String> [level 8],
-        /// The release that a user has rolled back, and that commits with the same files leave undeployed; 0 for none.
-        pub held_release: u64 [level 8],
+        /// The release with the files of the last commit that was deployed, whatever became of it; 0 for none. Commits
+        /// with the same files deploy nothing.
+        pub commit_release: u64 [level 8],
     }
 }
 
@@ -279,6 +281,42 @@ impl SyncedStack {
             (self.commit, self.state, self.since) = (commit.to_owned(), state, now);
         }
         self.message = message;
+    }
+
+    /// Whether the stack's status is the failure of a release, and not that of a commit that could not be deployed.
+    pub(crate) fn shows_failed_release(&self) -> bool {
+        self.state == SyncState::Failed && !self.failure.is_empty() && self.message == self.failure
+    }
+
+    /// Lets the next commit be deployed even if its files have failed or were rolled back.
+    pub(crate) fn forget_commit_release(&mut self) {
+        self.commit_release = 0;
+        self.failed_release = 0;
+        self.failure.clear();
+    }
+
+    /// Reports the current release as good.
+    pub(crate) fn report_success(&mut self) {
+        self.good_release = self.release;
+        self.good_commit.clone_from(&self.applied_commit);
+    }
+
+    /// Reports the current release as failed.
+    pub(crate) fn report_failure(&mut self, reason: String) {
+        const FAILED_COMMITS_MAX: usize = 10;
+        self.failed_release = self.release;
+        self.failure = reason;
+        self.failed_commits.push(self.applied_commit.clone());
+        self.failed_commits.drain(..self.failed_commits.len().saturating_sub(FAILED_COMMITS_MAX));
+    }
+
+    /// The newest commit that is known to have the files of a release that has served.
+    pub(crate) fn newest_commit_of(&self, spec: &SyncSpec, release: &super::Release) -> String {
+        if self.good_release == release.number {
+            self.good_commit.clone()
+        } else {
+            spec.commit_of(release).to_owned()
+        }
     }
 
     /// Makes a release the current one, without drift or a deadline.

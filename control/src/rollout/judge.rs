@@ -33,6 +33,8 @@ pub(crate) enum Verdict {
     Crashing,
     DependencyFailed,
     Failed,
+    /// A user has scaled a service to zero before it had served.
+    Stopped,
     /// A service was rolled back automatically.
     RolledBack,
     /// A user has rolled back a canary.
@@ -79,7 +81,7 @@ pub(crate) fn record_release_outcomes(builder: &mut PlanBuilder) {
 pub(crate) fn outcome_change(release: &Release, verdict: Verdict, reason: &str) -> Option<Change> {
     let outcome = match verdict {
         Verdict::Succeeded => ReleaseOutcome::Succeeded,
-        Verdict::DependencyFailed | Verdict::Failed => ReleaseOutcome::Failed,
+        Verdict::DependencyFailed | Verdict::Failed | Verdict::Stopped => ReleaseOutcome::Failed,
         Verdict::RolledBack => ReleaseOutcome::RolledBack,
         Verdict::Aborted | Verdict::Superseded => ReleaseOutcome::Superseded,
         Verdict::Monitoring
@@ -149,6 +151,9 @@ fn judge_service(
             (Verdict::Superseded, format!("{name} was changed during the deployment, by {}", status.reason))
         }
         Stage::RollingBack | Stage::RolledBack => described(Verdict::RolledBack),
+        _ if is_stopped(release, service) => {
+            (Verdict::Stopped, format!("{name} was scaled to 0 before it had rolled out"))
+        }
         Stage::Failed | Stage::TimedOut if is_waiting => described(Verdict::DependencyFailed),
         Stage::Failed | Stage::Paused | Stage::TimedOut => described(Verdict::Failed),
         Stage::CanaryReady | Stage::Inconclusive if service.active_canary().is_some() => {
@@ -176,6 +181,17 @@ fn judge_service(
     };
     let dependency_deadline = rollout::deadline(service).filter(|due| *due > now);
     Some(Judgment { verdict, reason, next: status.next.or(dependency_deadline) })
+}
+
+fn is_stopped(release: &Release, service: &Service) -> bool {
+    let wants_tasks = || {
+        release.set.services.iter().any(|declared| {
+            declared.spec.name == service.spec.name && declared.spec.mode.replicas() != Some(0)
+        })
+    };
+    service.meta.version > release.index
+        && service.stopped_unproven_at().is_some_and(|at| at >= release.at)
+        && wants_tasks()
 }
 
 /// Whether a restart or a rotation has continued the release's version below feature level 8, where its rollout does

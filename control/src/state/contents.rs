@@ -93,7 +93,7 @@ impl State {
     }
 
     /// Whether two payloads have the same bytes. Identical data can be stored under two IDs.
-    pub(crate) fn has_same_data(&self, one: PayloadId, other: PayloadId) -> bool {
+    pub fn has_same_data(&self, one: PayloadId, other: PayloadId) -> bool {
         one == other || self.payload(one).zip(self.payload(other)).is_some_and(|(a, b)| a.bytes == b.bytes)
     }
 

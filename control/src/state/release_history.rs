@@ -1,7 +1,8 @@
 //! A stack's releases as candidates for a rollback. A release's version is the number of its original.
 
 use crate::model::history::target::{Candidate, Selector, Standing, Target, rollback_target};
-use crate::model::{DeclaredSet, Release, ReleaseOutcome, Service};
+use crate::model::legacy;
+use crate::model::{DeclaredSet, Release, ReleaseOutcome};
 use crate::rejection::Rejection;
 use crate::state::State;
 use std::sync::Arc;
@@ -78,22 +79,9 @@ fn version(state: &State, release: &Release) -> u64 {
 
 fn has_served(state: &State, release: &Release) -> bool {
     let has_succeeded = release.outcome.is_none_or(|outcome| outcome == ReleaseOutcome::Succeeded);
-    // Before releases had versions, a sync judged its own.
-    match state.sync_of(&release.set.owner).filter(|_| release.versions.is_empty()) {
-        Some((_, stack)) => {
-            let has_failed = release.number == stack.failed_release
-                || stack.failed_commits.iter().any(|commit| release.set.origin.ends_with(commit));
-            release.number == stack.good_release || (has_succeeded && !has_failed)
-        }
-        None => has_succeeded && !has_unserved_manifest(state, release),
-    }
-}
-
-/// Whether a release has the manifest of a rollout that never served, and that its own outcome ignores.
-fn has_unserved_manifest(state: &State, release: &Release) -> bool {
-    let mut omitted = release.unnamed.iter().filter_map(|name| state.service_by_name(name));
-    let has_served = |service: &Service| service.has_served(release.version_of(service)?);
-    omitted.any(|service| service.has_manifest() && has_served(service) == Some(false))
+    let verdict =
+        state.sync_of(&release.set.owner).and_then(|(_, stack)| legacy::sync::sync_verdict(stack, release));
+    verdict.unwrap_or(has_succeeded)
 }
 
 fn declares_the_same(state: &State, one: &Release, other: &Release) -> bool {

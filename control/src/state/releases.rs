@@ -1,8 +1,10 @@
 //! State accessors for the release history of stacks and other apply sets.
 
 use super::State;
+use super::release_history::original_release;
 use super::release_history::release_target;
 use crate::model::history::Selector;
+use crate::model::legacy;
 use crate::model::{Release, ReleaseOutcome};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,19 +42,24 @@ impl State {
     pub(super) fn truncate_releases(&mut self, owner: &str, count: usize) {
         let releases = self.releases_of(owner);
         let surplus: Vec<u64> = releases.iter().rev().skip(count).map(|release| release.number).collect();
-        let mut spared = Vec::new();
-        if count > 0 {
-            spared.extend(
-                self.sync_of(owner)
-                    .into_iter()
-                    .flat_map(|(_, stack)| [stack.good_release, stack.held_release]),
-            );
-            let target = release_target(self, owner, Selector::Default).ok();
-            spared.extend(target.filter(|_| self.stores_history()).map(|target| target.entry.number));
-        }
+        let spared = if count > 0 { self.needed_releases(owner) } else { Vec::new() };
         for number in surplus.into_iter().filter(|number| !spared.contains(number)) {
             self.releases.remove(&(owner.to_owned(), number));
         }
+    }
+
+    fn needed_releases(&self, owner: &str) -> Vec<u64> {
+        let synced = self.sync_of(owner).map(|(_, stack)| stack);
+        if !self.stores_history() {
+            return Vec::from_iter(synced.map(legacy::sync::retained_release));
+        }
+        let target = release_target(self, owner, Selector::Default).ok().map(|target| target.entry);
+        let mut needed = Vec::from_iter(target.map(|target| target.number));
+        if let Some(stack) = synced {
+            needed.extend([stack.release, stack.commit_release]);
+            needed.extend(target.map(|target| original_release(self, target).number));
+        }
+        needed
     }
 }
 

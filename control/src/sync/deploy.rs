@@ -165,27 +165,23 @@ fn deploy_stack(
         let is_ongoing = (stack.state, progress) == (SyncState::Deploying, SyncState::Deploying);
         let message = if is_ongoing { stack.message.clone() } else { String::new() };
         stack.set_state(commit, progress, message, now);
-        stack.applied_commit = commit.into();
-        stack.held_release = 0;
+        holds::record_commit(state, stack, commit);
         if progress == SyncState::Synced {
-            stack.good_commit = commit.into();
+            stack.report_success();
         }
         return Ok(Vec::new());
     }
-    if let Some(held) = holds::held_release(state, &set.owner, stack).filter(|held| matches(held.number)) {
-        let message = match stack.state {
-            SyncState::Held => stack.message.clone(),
-            _ => format!("release {} has the same files, and was rolled back", held.number),
+    let deployed = holds::commit_release(state, &set.owner, stack);
+    if matches(deployed) {
+        let (undone, message) = if stack.state == SyncState::Held {
+            (SyncState::Held, stack.message.clone())
+        } else if stack.failure.is_empty() {
+            (SyncState::Held, format!("release {deployed} has the same files, and was rolled back"))
+        } else {
+            (SyncState::Failed, stack.failure.clone())
         };
-        holds::hold(state, &set.owner, stack, commit, message, now);
+        stack.set_state(commit, undone, message, now);
         return Ok(Vec::new());
-    }
-    if matches(stack.failed_release) {
-        stack.set_state(commit, SyncState::Failed, stack.failure.clone(), now);
-        return Ok(Vec::new());
-    }
-    if stack.failed_commits.iter().any(|failed| failed == commit) {
-        return Err(Rejection::FailedPrecondition("this commit has failed before".into()));
     }
     let mut changes = pruning::admit_set(state, sync, head, &set, now)?;
     if !changes.iter().any(|change| matches!(change, Change::AddRelease(_))) {
@@ -196,20 +192,20 @@ fn deploy_stack(
     }
     let releases = state.releases_of(&set.owner);
     // For a newly adopted or resumed stack, show the last manually deployed release as the good one.
-    if let Some(manual) = releases.last().filter(|it| stack.release == 0 && it.number != stack.failed_release)
+    if let Some(manual) = releases.last().filter(|last| stack.release == 0 && last.number != deployed)
         && manual.outcome.is_none_or(|it| it == ReleaseOutcome::Succeeded)
     {
-        (stack.good_release, stack.good_commit) = (manual.number, "manual".into());
+        stack.good_release = manual.number;
+        stack.good_commit = "manual".into();
     }
     stack.set_release(releases.last().map_or(0, |last| last.number) + 1);
-    stack.held_release = 0;
     stack.deadline = Some(SyncDeadline {
         since: Some(now),
         remaining: sync.spec.deadline,
         needs_decision: false,
         awaits_run: false,
     });
-    stack.applied_commit = commit.into();
+    holds::record_commit(state, stack, commit);
     stack.set_state(commit, SyncState::Deploying, String::new(), now);
     Ok(changes)
 }

@@ -10,7 +10,6 @@ use crate::state::{Change, State};
 use crate::time::Timestamp;
 use std::time::Duration;
 
-const FAILED_COMMITS_MAX: usize = 10;
 /// The shortest time between attempts to revert drift.
 const REVERT_RETRY_DELAY: Duration = Duration::from_secs(60);
 
@@ -59,10 +58,7 @@ impl GitSync {
 /// Whether the stack has a failed release that was not rolled back and can still converge, for example once a node
 /// joins.
 fn may_recover(stack: &SyncedStack) -> bool {
-    stack.release == 0
-        && stack.failed_release != 0
-        && stack.state == SyncState::Failed
-        && stack.message == stack.failure
+    stack.release == 0 && stack.shows_failed_release()
 }
 
 /// The evaluation of one synced stack. Its methods update `stack` in place, and return any other changes to propose.
@@ -78,11 +74,11 @@ impl Evaluation<'_> {
     fn run(&mut self) -> Option<Vec<Change>> {
         let state = self.state;
         if may_recover(self.stack) {
-            let release = state.release(self.name, self.stack.failed_release)?;
+            let release = state.release(self.name, holds::commit_release(state, self.name, self.stack))?;
             if judge_release(state, release, self.now).verdict == Verdict::Succeeded {
                 let removals = self.prune(release).ok()?;
-                self.stack.failed_commits.retain(|commit| *commit != self.stack.applied_commit);
-                (self.stack.release, self.stack.state) = (release.number, SyncState::Deploying);
+                self.stack.release = release.number;
+                self.stack.state = SyncState::Deploying;
                 self.succeed();
                 return Some(removals);
             }
@@ -138,8 +134,10 @@ impl Evaluation<'_> {
             Verdict::DependencyFailed | Verdict::Failed | Verdict::RolledBack | Verdict::Aborted => {
                 changes.extend(self.roll_back(target, &reason).unwrap_or_default());
             }
-            // Neither a rollback nor drift correction is safe after a user has replaced the new tasks.
-            Verdict::Superseded => self.fail(&format!("{reason}; the stack stays as it is")),
+            // Neither a rollback nor drift correction is safe after a user has stopped or replaced the new tasks.
+            Verdict::Stopped | Verdict::Superseded => {
+                self.fail(&format!("{reason}; the stack stays as it is"))
+            }
             Verdict::OneShot | Verdict::Canary | Verdict::AwaitingPromotion => {
                 self.stack.deadline =
                     Some(SyncDeadline { since: None, remaining, needs_decision, awaits_run });
@@ -173,9 +171,11 @@ impl Evaluation<'_> {
     }
 
     fn succeed(&mut self) {
-        let stack = &mut *self.stack;
-        (stack.good_release, stack.good_commit) = (stack.release, stack.applied_commit.clone());
-        (stack.deadline, stack.failed_release, stack.failure) = Default::default();
+        let commit = self.stack.applied_commit.clone();
+        holds::record_commit(self.state, self.stack, &commit);
+        self.stack.deadline = None;
+        self.stack.failed_commits.retain(|failed| *failed != commit);
+        self.stack.report_success();
         self.finish(SyncState::Synced, String::new());
     }
 
@@ -184,33 +184,28 @@ impl Evaluation<'_> {
             self.fail(&format!("{reason}; there is no good release to return to"));
             return None;
         };
-        let good_release = target.number;
-        let action = SyncAction::Restore { stack: self.name.to_owned(), release: good_release };
+        let number = target.number;
+        let action = SyncAction::Restore { stack: self.name.to_owned(), release: number };
         let request = Request::ChangeSync { name: self.sync.name.clone(), action };
         let changes = admit(self.state, self.sync, &request, self.now)
             .inspect_err(|error| {
-                self.fail(&format!("{reason}; cannot roll back to release {good_release}: {error}"))
+                self.fail(&format!("{reason}; cannot roll back to release {number}: {error}"))
             })
             .ok()?;
-        if self.stack.good_release != good_release {
-            self.stack.good_release = good_release;
-            self.stack.good_commit = self.sync.spec.commit_of(target).to_owned();
-        }
-        let commit = self.stack.good_commit.clone();
+        let commit = self.stack.newest_commit_of(&self.sync.spec, target);
         self.fail(&format!(
-            "{reason}; rolled back to release {good_release} ({}), which does not undo database migrations",
+            "{reason}; rolled back to release {number} ({}), which does not undo database migrations",
             short_commit(&commit)
         ));
-        (self.stack.release, self.stack.applied_commit) = (good_release, commit);
+        self.stack.release = number;
+        self.stack.applied_commit = commit;
+        self.stack.report_success();
         Some(changes)
     }
 
     fn fail(&mut self, message: &str) {
-        let stack = &mut *self.stack;
-        stack.failed_commits.push(stack.applied_commit.clone());
-        stack.failed_commits.drain(..stack.failed_commits.len().saturating_sub(FAILED_COMMITS_MAX));
-        (stack.failed_release, stack.failure) = (stack.release, sanitize(message));
-        stack.set_release(0);
+        self.stack.report_failure(sanitize(message));
+        self.stack.set_release(0);
         self.finish(SyncState::Failed, sanitize(message));
     }
 

@@ -32,7 +32,7 @@ pub fn synced_stack_of<'a>(sync: &GitSync, service: &'a Service) -> Option<&'a s
 
 /// Whether the sync has returned a stack to an earlier release, because its newest commit failed.
 pub fn is_rolled_back(stack: &SyncedStack) -> bool {
-    !stack.paused && stack.state == SyncState::Failed && stack.release != 0 && stack.message == stack.failure
+    !stack.paused && stack.release != 0 && stack.shows_failed_release()
 }
 
 /// How far the services of a sync's rolled-back stacks have come.

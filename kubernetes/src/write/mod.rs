@@ -264,6 +264,8 @@ pub fn plan(
     let mut written_through = BTreeMap::new();
     if let Some(request) = &write.stack_change {
         plan.steps.push(Request::clone(request).into());
+        let after = preview_batch(state, caller, &plan.steps, now)?;
+        plan.steps.extend(through::reflect_kept_values(&after, caller, request, now)?);
     } else if let Some(change) = &write.native_change {
         let reflection = through::reflect(state, caller, &write.namespace, change, now)?;
         plan.steps = reflection.steps;

@@ -40,11 +40,8 @@ pub(super) fn forget_service(changes: &mut [Change], name: &str) {
 
 /// Finds an earlier step's write of the same object.
 pub(super) fn find_manifest<'a>(changes: &'a mut [Change], manifest: &Manifest) -> Option<&'a mut Manifest> {
-    let is_same = |other: &Manifest| {
-        other.name == manifest.name && other.kind == manifest.kind && other.namespace == manifest.namespace
-    };
     changes.iter_mut().find_map(|change| match change {
-        Change::PutManifest(other) if is_same(other) => Some(&mut **other),
+        Change::PutManifest(other) if manifest.is_same_object(other) => Some(&mut **other),
         _ => None,
     })
 }

@@ -17,14 +17,12 @@ mod release;
 mod removal;
 mod result;
 mod rollback;
-mod rotation;
 mod scheduled;
 mod source;
 mod step;
 pub(super) mod synced;
 #[cfg(test)]
 mod tests;
-mod versions;
 mod warnings;
 
 pub use created_paths::limit_created_paths;
@@ -166,7 +164,11 @@ fn plan_release(
         !declared_names.contains(it.spec.name.as_str())
     }));
     if let Some(target) = target {
-        changes.extend(manifests::restore(state, &set.owner, &target.entry.manifests)?);
+        changes.extend(manifests::restore(
+            state,
+            &set.owner,
+            &rollback::manifests_to_restore(state, target.entry),
+        )?);
     } else if set.prune {
         // Sets from manifests never prune, so the stack no longer has any.
         changes.extend(manifests::restore(state, &set.owner, &[])?);

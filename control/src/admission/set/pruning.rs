@@ -4,7 +4,7 @@
 use super::super::{Rejection, RequestOptions};
 use super::draft::{Draft, Entry};
 use super::{Done, OwnedObjects, Pruning, object_outcomes};
-use crate::model::{DeclaredSet, ObjectKind, ObjectRef, Release, ReleaseOutcome, RevisionCause, Service};
+use crate::model::{DeclaredSet, ObjectKind, ObjectRef, Release, ReleaseOutcome, Service};
 use crate::state::{Change, State};
 use crate::time::Timestamp;
 use std::sync::Arc;
@@ -45,7 +45,7 @@ pub(super) fn takes_back(state: &State, set: &DeclaredSet) -> bool {
 
 /// The removals for a release that has just succeeded. A sync prunes by itself, since it also waits for other stacks.
 pub(crate) fn prune_after_success(state: &State, release: &Release, now: Timestamp) -> Vec<Change> {
-    if !release.set.prune || state.is_from_sync(&release.set) || is_called_off(state, release) {
+    if !release.set.prune || state.is_from_sync(&release.set) {
         Vec::new()
     } else {
         deferred_removals(state, release, now)
@@ -89,17 +89,6 @@ pub(super) fn spare_unpruned_objects(state: &State, owner: &str, to: u64, remova
         releases.iter().any(|later| later.number > to && later.change_of(object) == Some(Done::Created))
     };
     removable.retain(|object| !drops(target, object) || is_recreated(object));
-}
-
-/// Whether a user has stopped one of a release's rollouts by scaling it to zero, which ends it without proving anything.
-fn is_called_off(state: &State, release: &Release) -> bool {
-    release.set.services.iter().filter(|declared| declared.spec.mode.replicas() != Some(0)).any(|declared| {
-        state.service_by_name(&declared.spec.name).is_some_and(|service| {
-            service.spec.mode.replicas() == Some(0)
-                && service.spec_since >= release.at
-                && service.current_record().cause == RevisionCause::Scale
-        })
-    })
 }
 
 fn dropped_objects(state: &State, release: &Release) -> OwnedObjects {

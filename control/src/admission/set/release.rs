@@ -1,6 +1,7 @@
 //! Releases: each apply set that changes something is recorded, so that the cluster can roll back to it.
 
-use super::{DeclaredSet, Done, OwnedObjects, find_release, object_outcomes, rotation};
+use super::{DeclaredSet, Done, OwnedObjects, find_release, object_outcomes};
+use crate::history;
 use crate::ids::{ContentId, PayloadId};
 use crate::model::{
     ContentKind, DeclaredService, ObjectKind, ObjectRef, Release, ReleaseOutcome, Service, ServiceSpec,
@@ -40,9 +41,9 @@ pub(super) fn record(
     }
     let mut versions = inherit_specs(&mut set.services[declared_count..], before, &set.owner);
     if let Some(target_release) = rollback_to.and_then(|to| find_release(before, &set.owner, Some(to)).ok()) {
-        set.contents = rotation::recorded_contents(before, target_release, set.contents);
+        history::contents::record_reverted(before, target_release, &mut set.contents);
     }
-    let overwritten = rotation::overwritten_contents(before, after, &set);
+    let overwritten = history::contents::overwritten(before, after, &set);
     let unnamed = set.services[declared_count..].iter().map(|service| service.spec.name.clone()).collect();
     // An orphaned migration is still one after a rollback to this release.
     let omitted = set.services[declared_count..]
@@ -130,14 +131,8 @@ fn add_omitted_objects(set: &mut DeclaredSet, last: &DeclaredSet, after: &State)
             .iter()
             .any(|existing| (existing.kind, &existing.name) == (previous.kind, &previous.name))
     });
-    let releases = after.releases_of(&set.owner);
     set.contents.extend(contents.map(|content| {
-        let accepted = super::versions::trim_rejected_releases(after, &releases, content).last();
-        let mut earlier = accepted.into_iter().flat_map(|release| &release.set.contents);
-        earlier
-            .find(|earlier| earlier.kind == content.kind && earlier.name == content.name)
-            .unwrap_or(content)
-            .clone()
+        history::contents::last_declared(after, &set.owner, content).unwrap_or(content).clone()
     }));
 }
 

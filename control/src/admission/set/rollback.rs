@@ -2,9 +2,10 @@
 
 use super::super::{AdmissionResult, Rejection, RequestOptions, uploads};
 use super::draft::{Draft, Entry};
-use super::{OwnedObjects, plan_release, release, rotation};
+use super::{OwnedObjects, plan_release, release};
 use crate::history::{self, CanaryReversion, Selector, Standing, Target};
 use crate::ids::PayloadId;
+use crate::model::Manifest;
 use crate::model::{DeclaredSet, QualifiedName, Release, ReleaseOutcome, Reversal, Service};
 use crate::orchestrator::one_shot;
 use crate::state::{Change, State};
@@ -51,7 +52,14 @@ pub(super) fn mark_reversals(draft: &mut Draft<'_>, target: &Target<'_, Arc<Rele
             Entry::Change(Change::CreateService(service)) => {
                 service.skips_run = state.stores_history() && skips_run(service)
             }
-            Entry::Change(Change::UpdateContent { content, payload: Some(_), .. }) => restored.push(*content),
+            Entry::Change(Change::UpdateContent { content, payload: Some(payload), is_rotation, .. }) => {
+                restored.push(*content);
+                *is_rotation = state.stores_history()
+                    && state.content(*content).is_some_and(|content| {
+                        history::contents::overwritten_since(state, release, content.kind, &content.name)
+                            == Some(*payload)
+                    });
+            }
             _ => {}
         }
     }
@@ -79,6 +87,26 @@ pub(super) fn mark_reversals(draft: &mut Draft<'_>, target: &Target<'_, Arc<Rele
     }
 }
 
+/// The Kubernetes objects of a release. Its outcome ignores the workloads that it has only inherited, so one that never
+/// served gives way to its last manifest that did.
+pub(super) fn manifests_to_restore(state: &State, target: &Release) -> Vec<Manifest> {
+    let mut history = state.releases_of(&target.set.owner);
+    history.retain(|release| release.number <= target.number);
+    let last_served = |manifest: &Manifest| {
+        let name = target.unnamed.iter().find(|name| {
+            state.workload_manifest(name).is_some_and(|workload| workload.is_same_object(manifest))
+        })?;
+        let service = state.service_by_name(name)?;
+        let has_served = |release: &Release| service.has_served(release.version_of(service)?);
+        let source = history.iter().rfind(|release| {
+            has_served(release) != Some(false)
+                && (release.number == target.number || !release.withdrawn_services.contains(name))
+        })?;
+        source.manifests.iter().find(|earlier| earlier.is_same_object(manifest))
+    };
+    target.manifests.iter().map(|manifest| last_served(manifest).unwrap_or(manifest).clone()).collect()
+}
+
 /// Whether a one-shot service has completed in the version that it has in `target`.
 fn has_completed(target: &Target<'_, Arc<Release>>, service: &Service) -> bool {
     let has_served = target.entry.version_of(service).and_then(|version| service.has_served(version));
@@ -89,7 +117,7 @@ fn rollback_set(state: &State, target: &Release, options: RequestOptions) -> Dec
     let mut set = uploads::rollback_set(state, release::build_rollback_set(state, target));
     if !options.restores_secrets {
         for content in &mut set.contents {
-            content.payload = rotation::rollback_payload(state, target, content);
+            content.payload = history::contents::revert(state, target, content).applied;
         }
         unpin_external_data(state, &mut set);
     }

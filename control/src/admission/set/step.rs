@@ -12,7 +12,7 @@ use super::fields::three_way_merge;
 use super::owned::resolve_owner;
 use super::{OwnedObjects, compose, removal, scheduled};
 use crate::ids::{ContentId, NetworkId, ServiceId};
-use crate::model::{BackupSpec, CronSpec, Endpoint, Release, Service, ServiceSpec, dependency_order};
+use crate::model::{BackupSpec, CronSpec, Endpoint, Service, ServiceSpec, dependency_order};
 use crate::model::{ContentSpec, Declaration, DeclaredService, DeclaredSet, Network, NetworkSpec};
 use crate::orchestrator::one_shot;
 use crate::state::{Change, Object, State};
@@ -27,8 +27,7 @@ pub(super) struct ApplyContext<'a> {
     options: RequestOptions,
     /// The cluster state before any part of the apply set is applied.
     before: &'a State,
-    /// The stack's existing releases, oldest first.
-    releases: Vec<&'a Arc<Release>>,
+
     /// The services whose completion other services wait for.
     awaited_services: BTreeSet<&'a str>,
     /// The static addresses of the set's services. They must not be allocated as virtual IPs.
@@ -42,7 +41,7 @@ impl<'a> ApplyContext<'a> {
         Self {
             set,
             before: state,
-            releases: state.releases_of(&set.owner),
+
             awaited_services: one_shot::awaited_in(set).collect(),
             options,
             static_addresses,
@@ -258,7 +257,7 @@ fn immutable_conflict(network: &Network, spec: &NetworkSpec) -> Option<(&'static
 
 fn declare_content(
     state: &State,
-    ApplyContext { set, releases, options, .. }: &ApplyContext<'_>,
+    ApplyContext { set, options, .. }: &ApplyContext<'_>,
     spec: &ContentSpec,
     now: Timestamp,
 ) -> Result<Vec<Change>, Rejection> {
@@ -278,13 +277,7 @@ fn declare_content(
     }
     // If the value is unchanged since the last release, keep any manual update made since then.
     let bytes = |payload| state.payload(payload).map(|payload| &payload.bytes);
-    let earlier_versions = super::versions::trim_rejected_releases(state, releases, spec).iter().rev();
-    // If the stack still owns the secret or config, search all releases, because recent ones may have omitted it while
-    // its removal was deferred.
-    let earlier_versions = earlier_versions.take(if content.declaration.is_some() { usize::MAX } else { 1 });
-    let last = earlier_versions
-        .flat_map(|it| &it.set.contents)
-        .find(|it| (it.kind, &it.name) == (spec.kind, &spec.name));
+    let last = history::contents::last_declared(state, &set.owner, spec);
     // A manifest follows manual updates, so another value in it is always a change. Only its rollback prunes.
     let is_manifest_write = set.source_kind().is_kubernetes() && !set.prune && state.writes_through();
     let is_repeated = !is_manifest_write

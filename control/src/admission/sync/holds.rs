@@ -1,7 +1,6 @@
 //! Keeps a sync from deploying what a user has rolled back, until a commit changes that stack.
 
-use crate::history;
-use crate::model::{Release, SyncState, SyncedStack};
+use crate::model::{SyncState, SyncedStack, legacy};
 use crate::state::State;
 use crate::time::Timestamp;
 
@@ -14,10 +13,7 @@ pub(crate) fn hold(
     message: String,
     now: Timestamp,
 ) {
-    if state.stores_history() {
-        let held = held_release(state, name, stack).map(|release| release.number);
-        stack.held_release = held.unwrap_or(stack.release.max(stack.failed_release));
-    }
+    store_commit_release(state, name, stack);
     stack.set_state(commit, SyncState::Held, message, now);
 }
 
@@ -28,22 +24,32 @@ pub(crate) fn hold_if_withdrawn(state: &State, name: &str, stack: &mut SyncedSta
     let message = format!("service {service} was rolled back, and stays so until a commit changes the stack");
     if stack.state == SyncState::Waiting {
         // A newer commit is still to be deployed.
-        stack.held_release = stack.release;
+        store_commit_release(state, name, stack);
     } else {
         hold(state, name, stack, &stack.commit.clone(), message, now);
     }
     stack.set_release(0);
 }
 
-/// The release whose files are not deployed again.
-pub(crate) fn held_release<'a>(state: &'a State, name: &str, stack: &SyncedStack) -> Option<&'a Release> {
-    let mut releases = state.releases_of(name).into_iter().map(AsRef::as_ref);
-    match stack.held_release {
-        // Below feature level 8, only the state says so.
-        0 if stack.state == SyncState::Held => {
-            let deployed_last = releases.rfind(|release| release.rollback_to.is_none());
-            deployed_last.filter(|release| history::is_withdrawn(state, release))
-        }
-        number => releases.find(|release| release.number == number),
+/// Reads [`SyncedStack::commit_release`], at any feature level.
+pub(crate) fn commit_release(state: &State, name: &str, stack: &SyncedStack) -> u64 {
+    match stack.commit_release {
+        0 => legacy::sync::commit_release(stack, &state.releases_of(name)),
+        number => number,
+    }
+}
+
+/// Records that the stack's current release has the files of `commit`.
+pub(crate) fn record_commit(state: &State, stack: &mut SyncedStack, commit: &str) {
+    stack.applied_commit = commit.into();
+    stack.forget_commit_release();
+    if state.stores_history() {
+        stack.commit_release = stack.release;
+    }
+}
+
+fn store_commit_release(state: &State, name: &str, stack: &mut SyncedStack) {
+    if state.stores_history() {
+        stack.commit_release = commit_release(state, name, stack);
     }
 }

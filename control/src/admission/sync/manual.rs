@@ -32,13 +32,17 @@ fn pause(state: &State, owner: &str, is_removed: bool) -> Option<Change> {
     let mut sync = state.sync_of(owner)?.0.clone();
     let stack = sync.stacks.get_mut(owner)?;
     stack.paused = true;
-    stack.held_release = 0;
+    // Resuming deploys the repository's files again, unless they have failed.
+    if is_removed || stack.failure.is_empty() {
+        stack.forget_commit_release();
+    }
     stack.clear_progress();
     stack.set_release(0);
     if is_removed {
         // Forget the recorded releases and commits, because release numbers restart after a stack is removed.
-        (stack.good_release, stack.failed_release, stack.good_commit, stack.applied_commit) =
-            Default::default();
+        stack.good_release = 0;
+        stack.good_commit.clear();
+        stack.applied_commit.clear();
     }
     sync.into_change(state)
 }

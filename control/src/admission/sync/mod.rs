@@ -149,8 +149,7 @@ pub(super) fn apply_action(
                 sync.stacks.values_mut().filter(|it| matches!(it.state, SyncState::Failed | SyncState::Held))
             {
                 stack.failed_commits.retain(|commit| *commit != stack.commit);
-                stack.failed_release = 0;
-                stack.held_release = 0;
+                stack.forget_commit_release();
                 stack.set_state("", SyncState::Waiting, "a retry was requested".into(), now);
             }
         }

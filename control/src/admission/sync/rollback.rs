@@ -147,9 +147,8 @@ pub(super) fn roll_back(
         );
         super::holds::hold(state, &release.set.owner, stack, newest, message, now);
         stack.set_release(release.number);
-        stack.good_release = release.number;
-        stack.good_commit = commit.into();
         stack.applied_commit = commit.into();
+        stack.report_success();
     }
     admit_each(state, targets, now, |state, release| {
         set::rollback(state, &release.set.owner, Some(release.number), options, now)

@@ -178,6 +178,19 @@ impl Service {
         self.record.map_or_else(|| legacy::current_outcome(self), |record| record.outcome)
     }
 
+    /// When a user scaled the service to zero, if its tasks had not served by then. Having none proves nothing.
+    pub(crate) fn stopped_unproven_at(&self) -> Option<crate::time::Timestamp> {
+        if self.effective_mode().replicas() != Some(0) || self.record?.outcome == RevisionOutcome::Served {
+            return None;
+        }
+        if let Some(autoscale) = &self.autoscale {
+            let decided_at = autoscale.decisions.last()?.at;
+            return (autoscale.is_suspended && decided_at >= self.version_since).then_some(decided_at);
+        }
+        let last_running = self.previous.iter().rfind(|revision| revision.spec.mode.replicas() != Some(0))?;
+        (last_running.record?.spec_version == self.spec_version).then_some(last_running.replaced_at)
+    }
+
     /// The version of the [desired spec](Self::desired_spec).
     pub(crate) fn desired_version(&self) -> u64 {
         match &self.pending {

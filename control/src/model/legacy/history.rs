@@ -1,6 +1,10 @@
 //! Derives the records of revisions and releases that were stored below feature level 8.
 
-use crate::model::{Release, Revision, RevisionCause, RevisionOutcome, RevisionRecord, Service, ServiceSpec};
+use crate::ids::PayloadId;
+use crate::model::{
+    ContentVersion, Release, Revision, RevisionCause, RevisionOutcome, RevisionRecord, Service, ServiceSpec,
+};
+use std::sync::Arc;
 
 /// The records of all revisions, oldest first. A version is the number of its first revision, which is lower than the
 /// log index of any later one.
@@ -27,6 +31,18 @@ pub(crate) fn revision_records(service: &Service) -> Vec<RevisionRecord> {
     }
     add_outcomes(service, &specs, &mut records);
     records
+}
+
+/// Whether an unmarked version of a secret or config was set by hand, which shows in that no release had its data yet.
+pub(crate) fn is_rotation(
+    version: &ContentVersion,
+    releases: &[&Arc<Release>],
+    is_its_data: impl Fn(PayloadId) -> bool,
+) -> bool {
+    let is_unmarked =
+        releases.first().is_some_and(|oldest| oldest.versions.is_empty() && oldest.at < version.created_at);
+    let until_then = releases.iter().filter(|release| release.at <= version.created_at);
+    is_unmarked && !until_then.flat_map(|release| &release.set.contents).any(|spec| is_its_data(spec.payload))
 }
 
 /// Without a completed update, the leader judges the current revision by its tasks.

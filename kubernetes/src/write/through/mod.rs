@@ -167,6 +167,35 @@ pub(super) fn reflect(
     Ok(Reflection { steps, services: reflector.services })
 }
 
+/// The step that gives the manifests of a rolled-back stack the rotated values that it has kept. `after` is the state
+/// after the request.
+pub(super) fn reflect_kept_values(
+    after: &State,
+    caller: &Caller,
+    request: &Request,
+    now: Timestamp,
+) -> Result<Option<BatchStep>, Rejection> {
+    let Request::RollbackSet { owner, .. } = request.inner() else { return Ok(None) };
+    let owner = QualifiedName::normalize(owner);
+    let mut reflector = Reflector {
+        before: after,
+        context: Context::new(namespace_of(owner), after, &[]),
+        request: Some(request.inner()),
+        updated: None,
+        caller,
+        now,
+        manifests: BTreeMap::new(),
+        services: BTreeMap::new(),
+        new_hash: None,
+    };
+    for manifest in
+        after.manifests_of(owner).filter(|manifest| after.writes_through() && !manifest.values.is_empty())
+    {
+        reflector.reflect_values(manifest, stored::parse(manifest))?;
+    }
+    Ok((!reflector.manifests.is_empty()).then(|| reflector.manifest_step()))
+}
+
 struct Reflector<'a> {
     before: &'a State,
     /// The stored objects, with the state after the request.

@@ -7,6 +7,7 @@ use crate::translate::namespace::granted_roles;
 use crate::translate::pod::content_name;
 use rswarm_control::accounts::AccountOperation;
 use rswarm_control::admission::Rejection;
+use rswarm_control::admission::Request;
 use rswarm_control::model::{ContentKind, Manifest, qualify};
 use rswarm_control::state::State;
 
@@ -14,12 +15,18 @@ impl Reflector<'_> {
     pub(super) fn reflect_values(&mut self, stored: &Manifest, mut object: Object) -> Result<(), Rejection> {
         let kind = if stored.kind == "Secret" { ContentKind::Secret } else { ContentKind::Config };
         let mut manifest = stored.clone();
-        for key in stored.values.keys() {
+        let is_rollback = matches!(self.request, Some(Request::RollbackSet { .. }));
+        for (key, shown) in &stored.values {
             let name = qualify(&stored.namespace, &content_name(&stored.name, key));
             let payload =
                 |state: &State| Some(state.content_by_name(kind, &name)?.current_version().1.payload);
             let new = payload(self.context.state);
-            if new == payload(self.before) {
+            let is_reflected = if is_rollback {
+                new.is_none_or(|new| self.before.has_same_data(new, *shown)) || object.0["immutable"] == true
+            } else {
+                new == payload(self.before)
+            };
+            if is_reflected {
                 continue;
             }
             if object.0["immutable"] == true {

@@ -359,3 +359,21 @@ fn an_automatic_rollback_fails_the_rollout_and_is_not_undone() {
     let undo = cluster.patch_of("Deployment", "web", |spec| spec["template"] = failed);
     cluster.assert_rejects(&Caller::root(), undo, "rolled back automatically");
 }
+
+#[test]
+fn a_rolled_back_stack_shows_the_rotated_value_that_it_keeps() {
+    let yaml = deployment("web", CONSUMER) + &config_map("old");
+    let mut cluster = Cluster::new();
+    cluster.write(stack(&yaml));
+    cluster.write(stack(&(yaml + &deployment("api", PLAIN))));
+    let payload = cluster.add_payload(&Caller::root(), RedactedBytes(b"new"[..].into())).ok();
+    cluster.send(Request::UpdateContent {
+        kind: ContentKind::Config,
+        content: "conf_key".into(),
+        version: None,
+        labels: None,
+        payload,
+    });
+    cluster.send(Request::RollbackSet { owner: stack("").stack, to: Some(1) });
+    assert_eq!([cluster.column("ConfigMap", "data.key"), cluster.mounted("web")], ["new"; 2]);
+}

@@ -61,3 +61,14 @@ fn a_release_that_is_stopped_or_taken_back_prunes_nothing() {
         assert_eq!(shop.running("web"), [1, 1]);
     }
 }
+
+#[test]
+fn a_release_that_is_scaled_to_zero_succeeds_only_once_it_runs() {
+    let mut shop = Shop::deployed();
+    shop.run(named(2, "work", "api", &[]), 2);
+    for (replicas, outcome) in [(0, ReleaseOutcome::Failed), (1, ReleaseOutcome::Succeeded)] {
+        shop.run(Request::ScaleService { service: "api".into(), replicas }, 60);
+        assert_eq!(shop.world.state.releases_of("shop")[1].outcome, Some(outcome));
+        assert_eq!(shop.world.state.service_by_name("web").is_some(), replicas == 0);
+    }
+}

@@ -1,0 +1,117 @@
+//! The history of a stack's secrets and configs.
+//!
+//! A release stores the values from the project's files, so that the next deployment can tell whether a file has
+//! changed. A rotated value is either still current, or was saved in the release that overwrote it.
+
+use crate::ids::PayloadId;
+use crate::model::{
+    ContentKind, ContentSpec, ContentVersion, DeclaredSet, ObjectRef, Release, ReleaseOutcome,
+};
+use crate::state::State;
+use std::sync::Arc;
+
+/// What a stack's rollback does with a secret or config.
+pub(crate) struct ContentReversion {
+    /// The value that it declares. Declaring the last one again changes nothing, and so keeps a rotation.
+    pub applied: PayloadId,
+    /// The value that its release stores as the file's.
+    pub recorded: PayloadId,
+}
+
+/// Decides on a secret or config that `target` declares as `spec`.
+pub(crate) fn revert(state: &State, target: &Release, spec: &ContentSpec) -> ContentReversion {
+    let owner = &target.set.owner;
+    let recreated =
+        state.content_by_name(spec.kind, &spec.name).filter(|content| content.declaration.is_none());
+    if let Some(content) = recreated {
+        return ContentReversion { applied: content.current_version().1.payload, recorded: spec.payload };
+    }
+    if let Some(last) = rotated_value(state, owner, spec).and(last_declared(state, owner, spec)) {
+        return ContentReversion { applied: last.payload, recorded: last.payload };
+    }
+    let applied = overwritten_since(state, target, spec.kind, &spec.name).unwrap_or(spec.payload);
+    ContentReversion { applied, recorded: spec.payload }
+}
+
+/// Gives the secrets and configs that a rollback has applied the values that its release stores.
+pub(crate) fn record_reverted(state: &State, target: &Release, applied: &mut [ContentSpec]) {
+    for content in applied {
+        let declared = find(&target.set.contents, content.kind, &content.name);
+        if let Some(declared) = declared.filter(|declared| declared.payload != content.payload) {
+            content.payload = revert(state, target, declared).recorded;
+        }
+    }
+}
+
+/// The rotated values that deploying `set` overwrites or prunes.
+pub(crate) fn overwritten(before: &State, after: &State, set: &DeclaredSet) -> Vec<ContentSpec> {
+    let declared = before.releases_of(&set.owner).pop().into_iter().flat_map(|last| &last.set.contents);
+    let overwritten = declared.filter_map(|spec| {
+        let payload = rotated_value(before, &set.owner, spec)?;
+        let next = find(&set.contents, spec.kind, &spec.name).and(current_version(after, spec));
+        next.is_none_or(|next| next.payload != payload).then(|| ContentSpec { payload, ..spec.clone() })
+    });
+    overwritten.collect()
+}
+
+/// The latest rotated value that a release after `target` has overwritten.
+pub(crate) fn overwritten_since(
+    state: &State,
+    target: &Release,
+    kind: ContentKind,
+    name: &str,
+) -> Option<PayloadId> {
+    let releases = state.releases_of(&target.set.owner).into_iter().rev();
+    let mut later = releases.take_while(|release| release.number > target.number);
+    later.find_map(|release| find(&release.overwritten_contents, kind, name)).map(|spec| spec.payload)
+}
+
+/// A stack's last declaration of a secret or config, apart from data that a canary has rejected.
+pub(crate) fn last_declared<'a>(
+    state: &'a State,
+    owner: &str,
+    spec: &ContentSpec,
+) -> Option<&'a ContentSpec> {
+    let content = state.content_by_name(spec.kind, &spec.name)?;
+    let declared_in = |release: &'a Arc<Release>| find(&release.set.contents, spec.kind, &spec.name);
+    let is_rejected = |release: &&'a Arc<Release>| {
+        // A release that omits services says nothing about the data that it has only inherited.
+        let has_tried = release.unnamed.is_empty()
+            || release.change_of(ObjectRef::new(spec.kind.into(), &spec.name)).is_some();
+        let has_served = has_tried && release.outcome == Some(ReleaseOutcome::Succeeded);
+        let version = declared_in(release).and_then(|declared| {
+            content.versions.values().rfind(|version| state.has_same_data(version.payload, declared.payload))
+        });
+        !has_served && version.is_some_and(|version| version.rejected)
+    };
+    let mut accepted = state.releases_of(owner).into_iter().rev().skip_while(is_rejected);
+    // Recent releases may have omitted it while its removal was deferred.
+    if content.declaration.is_some() {
+        accepted.find_map(declared_in)
+    } else {
+        accepted.next().and_then(declared_in)
+    }
+}
+
+/// Whether a version of a stack's secret or config was set by hand.
+pub(super) fn is_rotation(state: &State, owner: &str, version: &ContentVersion) -> bool {
+    version.rotated
+        || crate::model::legacy::is_rotation(version, &state.releases_of(owner), |payload| {
+            state.has_same_data(payload, version.payload)
+        })
+}
+
+/// The current value, unless a release has set it.
+fn rotated_value(state: &State, owner: &str, spec: &ContentSpec) -> Option<PayloadId> {
+    let current = current_version(state, spec)?;
+    let is_declared = state.has_same_data(last_declared(state, owner, spec)?.payload, current.payload);
+    (!is_declared || is_rotation(state, owner, &current)).then_some(current.payload)
+}
+
+fn current_version(state: &State, spec: &ContentSpec) -> Option<ContentVersion> {
+    Some(state.content_by_name(spec.kind, &spec.name)?.current_version().1)
+}
+
+fn find<'a>(contents: &'a [ContentSpec], kind: ContentKind, name: &str) -> Option<&'a ContentSpec> {
+    contents.iter().find(|spec| spec.kind == kind && spec.name == name)
+}
