@@ -59,6 +59,9 @@ declare! {
         pub differences: BTreeSet<String> [level 8],
         /// Whether an automatic rollback has restored the workload's template, and nothing has changed it since.
         pub is_reverted: bool [level 8],
+        /// For a default deny NetworkPolicy, whether the default network is also isolated natively, and so stays isolated
+        /// without the policy.
+        pub keeps_isolation: bool [level 8],
     }
 }
 

@@ -8,6 +8,7 @@ mod deferral;
 mod deletion;
 mod deploy;
 mod due;
+mod isolation;
 mod merge;
 mod namespace;
 mod node_ports;

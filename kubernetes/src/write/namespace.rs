@@ -58,6 +58,7 @@ impl Planner<'_> {
             let steps = self.settings_steps(&prepared, &context, &settings);
             self.prepare(&mut prepared, steps)?;
 
+            self.keep_native_isolation(name, &mut translation.network);
             let mut previous = previous_objects.translate(name, baseline);
             self.connect(&prepared, &translation.network, &mut previous);
             let requests = self.connect(&prepared, &translation.network, &mut translation.workloads);

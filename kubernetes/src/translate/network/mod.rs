@@ -14,6 +14,7 @@ mod tests;
 
 pub use plan::NetworkPlan;
 pub(crate) use pods::PodClass;
+pub(crate) use policy::is_default_deny;
 pub use service::is_placeholder;
 pub(crate) use service::{protocol, selects, target_port};
 

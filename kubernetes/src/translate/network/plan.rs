@@ -48,6 +48,11 @@ impl NetworkPlan {
         }
     }
 
+    /// Leaves the default network isolated even if its last default deny policy is removed.
+    pub(crate) fn keep_isolation(&mut self) {
+        self.isolation = self.isolation.filter(|isolated| *isolated);
+    }
+
     /// Attaches workloads to the cross-namespace network, and returns the requests to apply before deploying them. An
     /// existing workload keeps its connectivity no matter who updates it, unless its service is in `replaced`. A new
     /// one is attached if it `may_join`.

@@ -92,7 +92,7 @@ fn extend_allow_list<'a, 'b>(
 }
 
 /// Whether a policy selects all pods and allows nothing.
-pub(super) fn is_default_deny(policy: &Object) -> bool {
+pub(crate) fn is_default_deny(policy: &Object) -> bool {
     let spec = &policy.0["spec"];
     has_type(policy, "Ingress") && selects_all(&spec["podSelector"]) && spec["ingress"].items().is_empty()
 }

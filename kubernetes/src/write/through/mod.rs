@@ -14,7 +14,7 @@ pub(super) use workload_settings::Names;
 
 use super::blocked::translated_spec;
 use super::deploy::is_translated;
-use super::{settings, stored};
+use super::{isolation, settings, stored};
 use crate::names::{PLACEHOLDER_LABEL, template_hash_of};
 use crate::object::{Object, ObjectKey};
 use crate::translate::Context;
@@ -22,7 +22,8 @@ use rswarm_control::Timestamp;
 use rswarm_control::access::Caller;
 use rswarm_control::accounts::AccountOperation;
 use rswarm_control::admission::{
-    Authority, BatchStep, CronAction, Rejection, Request, find_content, find_service, preview_batch,
+    Authority, BatchStep, CronAction, Rejection, Request, find_content, find_network, find_service,
+    preview_batch,
 };
 use rswarm_control::model::{Manifest, QualifiedName, ServiceSpec, namespace_of};
 use rswarm_control::state::State;
@@ -64,6 +65,13 @@ pub(super) fn affected_namespace(state: &State, request: &Request) -> Option<Str
         }
         Request::UpdateContent { kind, content, .. } | Request::RemoveContent { kind, content } => {
             find_content(state, *kind, content).ok()?.declaration.clone()?
+        }
+        Request::UpdateNetwork { network, .. } => {
+            let network = find_network(state, network).ok().filter(|network| network.is_default())?;
+            let namespace = namespace_of(&network.name);
+            let has_default_deny =
+                state.manifests_in(namespace).any(|manifest| isolation::isolates(manifest));
+            return has_default_deny.then(|| namespace.to_owned());
         }
         Request::ChangeAccounts(action) => {
             let AccountOperation::Revoke { grant, .. } = &*action.operation else { return None };

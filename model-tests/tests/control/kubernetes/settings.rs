@@ -100,3 +100,38 @@ fn an_upgrade_attributes_equal_settings_to_their_objects() {
         assert_eq!((cluster.task_quota(), cluster.group_role()), (native, None));
     }
 }
+
+#[test]
+fn native_isolation_outlasts_default_deny_policies() {
+    #[derive(Debug)]
+    enum Step {
+        Isolate(bool),
+        Apply(&'static str),
+        Delete(&'static str),
+    }
+    use Step::{Apply, Delete, Isolate};
+
+    let cases: [(&[Step], bool); 7] = [
+        (&[Apply("a")], true),
+        (&[Apply("a"), Apply("b"), Delete("a"), Delete("b")], false),
+        (&[Isolate(true), Apply("a"), Delete("a")], true),
+        (&[Apply("a"), Isolate(true), Apply("a"), Delete("a")], true),
+        (&[Isolate(true), Apply("a"), Apply("b"), Delete("a"), Delete("b")], true),
+        (&[Isolate(true), Apply("a"), Isolate(false), Delete("a")], false),
+        (&[Isolate(true), Apply("a"), Delete("a"), Isolate(false), Apply("a"), Delete("a")], false),
+    ];
+    let policy = |name| object("networking.k8s.io/v1", "NetworkPolicy", name, "spec: {podSelector: {}}");
+    for (steps, expected) in cases {
+        let mut cluster = Cluster::new();
+        for step in steps {
+            match *step {
+                Isolate(isolated) => {
+                    cluster.send(Request::UpdateNetwork { network: "default".into(), isolated })
+                }
+                Apply(name) => _ = cluster.write(api(&policy(name))),
+                Delete(name) => _ = cluster.write(deletion_of(&policy(name))),
+            }
+        }
+        assert_eq!(cluster.state.network_by_name("default").unwrap().isolated, expected, "{steps:?}");
+    }
+}
