@@ -1,8 +1,10 @@
 //! The audit log. A change and its audit record share one Raft log entry, so neither exists without the other. Records
 //! of other requests pass through a [`Queue`] on the manager that serves them.
 
+mod names;
 mod queue;
 
+pub use names::with_object_name;
 pub use queue::Queue;
 
 use crate::access::{Action, Caller};

@@ -52,7 +52,8 @@ impl pb::audit_server::Audit for Control {
 }
 
 async fn append(cluster: &Cluster, records: &[AuditRecord]) -> Result<(), Status> {
-    let changes = records.iter().map(|record| Change::Audit(Box::new(record.clone().sanitized()))).collect();
+    let named = records.iter().map(|record| audit::with_object_name(&cluster.state(), record.clone()));
+    let changes = named.map(|record| Change::Audit(Box::new(record.sanitized()))).collect();
     cluster.commit(changes, clock::cluster_time_after(cluster.state().cluster_time())).await?;
     Ok(())
 }

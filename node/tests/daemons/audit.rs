@@ -1,7 +1,7 @@
 //! The audit log on real daemons.
 
 use crate::sandbox::{Node, Sandbox, cluster};
-use crate::teams::{enable_api, rswarm_as, token};
+use crate::teams::{docker_as, enable_api, rswarm_as, token};
 use std::fs;
 
 const FORMAT: &str = "{{.Kind}} {{.Address}} {{.Action}} {{.Object}} {{.Result}}";
@@ -61,4 +61,23 @@ fn the_audit_file_catches_up_once_it_is_writable() {
     node.until("the problem is gone", |node| !is_reported(node));
     let text = fs::read_to_string(file).expect("the audit file");
     assert_eq!(text.matches(r#""Action":"network.create""#).count(), 1, "{text}");
+}
+
+#[test]
+fn a_denied_request_for_an_id_is_recorded_under_the_name() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.manager("n1");
+    enable_api(&node);
+    node.rswarm(&["namespace", "create", "shop"]).success();
+    let [editor, viewer] = ["editor", "viewer"].map(|role| token(&node, role, "shop"));
+    let id =
+        rswarm_as(&node, &editor, &["service", "create", "-d", "--name", "web", "rswarm/demo"]).success();
+
+    rswarm_as(&node, &viewer, &["service", "update", "-d", "--env-add", "A=b", id.trim()])
+        .rejected(1, &["role"]);
+    await_record(&node, &["service.update shop/web denied"]);
+
+    let (status, body) = docker_as(&node, &viewer, "DELETE", &format!("/services/{}", id.trim()), "");
+    assert_eq!(status, 403, "{body}");
+    await_record(&node, &["service.write shop/web denied"]);
 }

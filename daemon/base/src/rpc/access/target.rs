@@ -1,6 +1,7 @@
 //! Identifies the object that a denied call targeted, for the audit log, by decoding the first bytes of the request.
 
 use prost::Message as _;
+use rswarm_control::ServiceId;
 use rswarm_control::access::{Action, Caller};
 use rswarm_control::model::{DEFAULT_NAMESPACE, is_namespace_name, qualify};
 use rswarm_proto::names::{Field, Layout, METHODS, first_name};
@@ -73,6 +74,8 @@ impl Target {
             _ if name.is_empty() || UNQUALIFIED_NAME_METHODS.contains(&self.method()) => scope,
             Some((namespace, _)) if is_namespace_name(namespace) => namespace,
             None if !scope.is_empty() => return (scope.to_owned(), qualify(scope, name)),
+            // An ID can belong to any namespace. The leader looks it up when it stores the record.
+            None if name.parse::<ServiceId>().is_ok() => "",
             // Assume the default namespace only if the caller can see it. Otherwise the bare name is probably the ID of
             // an object in another namespace.
             None if caller.sees_namespace(DEFAULT_NAMESPACE) => DEFAULT_NAMESPACE,
