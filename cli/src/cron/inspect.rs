@@ -1,9 +1,9 @@
 //! `rswarm cron inspect --pretty report`
 
-use crate::Context;
 use crate::output::units::{format_duration, format_schedule, format_scheduled};
 use crate::output::{inspect, table};
 use crate::service::inspect::write_task;
+use crate::{Context, IntoMessage, pb};
 use anyhow::Result;
 use rswarm_control::cron::next_start;
 use rswarm_control::model::CronJob;
@@ -33,7 +33,10 @@ impl Inspect {
         }
         if self.pretty {
             let networks = client.networks(&[]).await?.into_iter().map(|it| (it.id, it.name)).collect();
-            let texts: Result<Vec<String>> = jobs.iter().map(|job| format_pretty(job, &networks)).collect();
+            let is_held =
+                client.cron.list_cron_jobs(pb::ListCronJobsRequest::default()).await.into_message()?.held;
+            let texts: Result<Vec<String>> =
+                jobs.iter().map(|job| format_pretty(job, is_held, &networks)).collect();
             return cx.print(&texts?.join("\n"));
         }
         let view = |job| inspect::with_response_age(render_cron_job(job), cx.response_age());
@@ -42,11 +45,11 @@ impl Inspect {
     }
 }
 
-fn format_pretty(cron: &CronJob, networks: &BTreeMap<String, String>) -> Result<String> {
+fn format_pretty(cron: &CronJob, is_held: bool, networks: &BTreeMap<String, String>) -> Result<String> {
     let CronJob { name, spec, job, succeeded, failed, missed, skipped, .. } = cron;
-    let mut text = format!("Name:\t\t{name}\nState:\t\t{}\n", super::ls::state(cron));
+    let mut text = format!("Name:\t\t{name}\nState:\t\t{}\n", super::ls::state(cron, is_held));
     writeln!(text, "Schedule:\t{}", format_schedule(&spec.schedule))?;
-    if let Some(next) = next_start(cron) {
+    if let Some(next) = next_start(cron).filter(|_| !is_held) {
         writeln!(text, " Next:\t\t{}", format_scheduled(&spec.schedule, next))?;
     }
     writeln!(text, " Overlap:\t{}\n Catch up:\t{}", spec.overlap, format_duration(spec.catch_up))?;

@@ -1,8 +1,8 @@
 //! `rswarm cron ls`
 
-use crate::Context;
 use crate::output::{ListFormat, ListOptions, Struct, filter, natural_cmp, units};
 use crate::service::ls::without_digest;
+use crate::{Context, IntoMessage, pb};
 use anyhow::Result;
 use rswarm_control::cron::next_start;
 use rswarm_control::model::{CronJob, CronRun, CronRunState};
@@ -35,44 +35,52 @@ const LISTING: ListFormat = ListFormat {
 impl Ls {
     pub async fn run(mut self, cx: &mut Context) -> Result<()> {
         filter::validate_keys(&self.options.filters, &["label", "name", "stack", "state"])?;
-        filter::validate_values(&self.options.filters, "state", &["idle", "running", "suspended"])?;
-        let jobs = cx.client().await?.cron_jobs().await?;
+        filter::validate_values(&self.options.filters, "state", &["held", "idle", "running", "suspended"])?;
+        let listed = cx
+            .client()
+            .await?
+            .cron
+            .list_cron_jobs(pb::ListCronJobsRequest::default())
+            .await
+            .into_message()?;
+        let jobs: Vec<CronJob> = rswarm_client::decode_all(listed.cron_jobs)?;
         self.options.age = cx.response_age();
-        cx.print(&render(&jobs, &self.options, units::now_ms())?)
+        cx.print(&render(&jobs, listed.held, &self.options, units::now_ms())?)
     }
 }
 
 /// The list of the cron jobs that match the filters.
-pub fn render(jobs: &[CronJob], options: &ListOptions, now_ms: u64) -> Result<String> {
+pub fn render(jobs: &[CronJob], is_held: bool, options: &ListOptions, now_ms: u64) -> Result<String> {
     let filters = &options.filters;
     let mut jobs: Vec<&CronJob> = jobs.iter().collect();
     jobs.retain(|job| {
         filter::matches_any(filters, "name", |name| job.name.starts_with(name))
             && filter::matches_any(filters, "stack", |name| stack(job) == name)
-            && filter::matches_any(filters, "state", |name| state(job).eq_ignore_ascii_case(name))
+            && filter::matches_any(filters, "state", |name| state(job, is_held).eq_ignore_ascii_case(name))
             && filter::labels(filters, "label", &job.job.labels)
     });
     jobs.sort_by(|a, b| natural_cmp(&a.name, &b.name));
-    LISTING.print(&Vec::from_iter(jobs.iter().map(|job| table_row(job, now_ms))), "Name", options)
+    LISTING.print(&Vec::from_iter(jobs.iter().map(|job| table_row(job, is_held, now_ms))), "Name", options)
 }
 
-fn table_row(job: &CronJob, now_ms: u64) -> Struct {
+fn table_row(job: &CronJob, is_held: bool, now_ms: u64) -> Struct {
     let schedule = &job.spec.schedule;
     // Ignore skipped runs, which would hide the result of the run that they overlapped.
     let has_result = |run: &&CronRun| !run.is_active() && run.state != CronRunState::Skipped;
     let last = job.history.iter().rfind(has_result).map(|run| {
         format!("{} {}", run.state, units::format_age(run.finished_at.unwrap_or(run.scheduled_at), now_ms))
     });
+    let next = next_start(job).filter(|_| !is_held);
     Struct::new("cron")
         .with("Image", job.job.task.containers.first().map_or("", |main| without_digest(&main.image)))
         .with("LastResult", last.unwrap_or_default())
         .with("Missed", job.missed.to_string())
         .with("Name", &job.name)
-        .with("Next", next_start(job).map(|at| units::format_scheduled(schedule, at)).unwrap_or_default())
+        .with("Next", next.map(|at| units::format_scheduled(schedule, at)).unwrap_or_default())
         .with("Schedule", schedule.expressions.join("; "))
         .with("Skipped", job.skipped.to_string())
         .with("Stack", stack(job))
-        .with("State", state(job))
+        .with("State", state(job, is_held))
         .with("Timezone", rswarm_formats::docker::schedules::timezone(schedule))
 }
 
@@ -80,10 +88,11 @@ fn stack(job: &CronJob) -> &str {
     job.declaration.as_ref().map_or("", |set| &set.owner)
 }
 
-pub(super) fn state(job: &CronJob) -> &'static str {
+pub(super) fn state(job: &CronJob, is_held: bool) -> &'static str {
     match job.history.iter().any(CronRun::is_active) {
         _ if job.suspended => "suspended",
         true => "running",
+        false if is_held => "held",
         false => "idle",
     }
 }

@@ -1,8 +1,10 @@
 use super::*;
-use crate::admission::{Request, RequestResult};
+use crate::admission::{BootstrapNode, Request, RequestResult, RestoreMode, admit, restore};
 use crate::endpoints;
 use crate::ids::{ContentId, NodeId, PayloadId};
-use crate::model::{ChallengeResponse, NodeStatus, PortMode, RedactedBytes, Settings};
+use crate::model::{
+    Availability, ChallengeResponse, Description, NodeStatus, PortMode, RedactedBytes, Settings,
+};
 use crate::problems::collect_problems;
 use crate::testing::{Testbed, port, spec};
 
@@ -507,4 +509,28 @@ fn the_internal_ca_is_a_fallback_from_the_first_enable_unless_the_user_chooses()
         let setting = super::internal_ca_after_enable(current, requested, is_first);
         assert_eq!(setting, expected, "{current:?} {requested:?} {is_first}");
     }
+}
+
+#[test]
+fn an_isolated_restore_orders_no_certificate_until_it_is_resumed() {
+    let Testbed { state: backup, now, .. } = cluster(&["a.test"]);
+    let manager = BootstrapNode {
+        hostname: "new".into(),
+        addr: "192.0.2.99:2377".into(),
+        availability: Availability::Active,
+        description: Description { level: crate::level::LATEST, ..Description::default() },
+    };
+    let restored = |mode| restore(&backup, &manager, 99, mode, now).expect("a valid backup").state;
+    let orders = |state: &State| due_work(state, &BTreeSet::new(), now, Duration::ZERO).hosts_to_order;
+    assert_eq!(orders(&restored(RestoreMode::Recover)), ["a.test"]);
+
+    let mut state = restored(RestoreMode::Isolate);
+    assert!(orders(&state).is_empty());
+
+    let resume = Request::ResumeCluster { now: crate::WallTime(now.0) };
+    let (changes, _) = admit(&state, &resume, now).expect("a valid request");
+    state
+        .apply(state.applied_index() + 1, &crate::Proposal { changes, proposed_at: now })
+        .expect("it applies");
+    assert_eq!(orders(&state), ["a.test"]);
 }

@@ -25,7 +25,8 @@ impl pb::cron_jobs_server::CronJobs for Control {
             name => vec![find_cron_job(&view.state, name).map_err(rejected)?],
         };
         let cron_jobs = jobs.iter().map(|job| pb::CronJob::from(&**job)).collect();
-        view.respond(pb::ListCronJobsResponse { cron_jobs })
+        let held = view.state.holds(rswarm_control::model::Activity::CronJobs);
+        view.respond(pb::ListCronJobsResponse { cron_jobs, held })
     }
 
     async fn create_cron_job(

@@ -112,3 +112,34 @@ fn a_manager_reports_quorum_loss_without_a_leader() {
     drop(nodes.remove(0));
     webhook.wait_for(&nodes[0], "/ops", "no quorum");
 }
+
+#[test]
+fn an_isolated_restore_holds_alerts_and_cron_jobs_until_it_is_resumed() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let webhook = Webhook::start(&sandbox);
+    let mut node = sandbox.manager("n1");
+    run(&node, "service create -d --name web --constraint node.labels.a==b rswarm/demo").success();
+    run(&node, "cron create --name report --schedule @yearly rswarm/demo").success();
+    // Delivery fails, so the alert is still due in the backup.
+    run(&node, "alert add ops --webhook http://127.0.0.1:9099/broken --heartbeat http://127.0.0.1:9099/beat")
+        .success();
+    webhook.wait_for(&node, "/broken", "web.1 is pending");
+
+    let [backup, passphrase] = ["backup", "passphrase"].map(|name| sandbox.path(name).display().to_string());
+    std::fs::write(&passphrase, "a passphrase for tests\n").expect("a file");
+    node.rswarm(&["backup", "-o", &backup, "--passphrase-file", &passphrase]).success();
+    node.stop();
+    let node = sandbox.daemon("n2");
+    webhook.0.lock().unwrap().clear();
+    let restore = ["restore", &backup, "--passphrase-file", &passphrase];
+    node.rswarm(&[&restore[..], &["--isolated", "--listen-addr", "127.0.0.2:2377"]].concat()).success();
+
+    assert_eq!(run(&node, "cron ls --format {{.State}}:{{.Next}}").success(), "held:\n");
+    // Without the hold, a heartbeat would follow the first evaluation.
+    std::thread::sleep(std::time::Duration::from_secs(12));
+    assert_eq!(*webhook.0.lock().unwrap(), []);
+
+    run(&node, "backup resume --all").success();
+    assert_eq!(run(&node, "cron ls --format {{.State}}").success(), "idle\n");
+    webhook.wait_for(&node, "/broken", "web.1 is pending");
+}
