@@ -169,6 +169,7 @@ impl Restore {
             key: bytes::Bytes::new(),
             resume: self.resume,
             isolated: self.isolated,
+            supports_holds: true,
         }
     }
 

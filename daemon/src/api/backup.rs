@@ -188,12 +188,7 @@ impl Local {
         self.require_no_cluster()?;
         let host_services = self.daemon.host_services.clone();
         let state_dir = host_services.config.state_dir.clone();
-        let mode = match (head.resume, head.isolated) {
-            (false, false) => RestoreMode::Recover,
-            (true, false) => RestoreMode::Resume,
-            (false, true) => RestoreMode::Isolate,
-            (true, true) => anyhow::bail!("a restore cannot be both resumed and isolated"),
-        };
+        let mode = restore_mode(&head)?;
         let availability = local::availability(head.availability())?;
         let (listen_addr, advertise) =
             local::addresses(&host_services, &head.listen_addr, &head.advertise_addr)?;
@@ -308,5 +303,28 @@ impl Local {
                 .any(|policy| !policy.volume.is_empty() || backup.cluster_volumes().next().is_some()),
             has_backup_policies: backup.backup_policies().next().is_some(),
         })
+    }
+}
+
+fn restore_mode(head: &pb::RestoreHead) -> Result<RestoreMode> {
+    Ok(match (head.resume, head.isolated) {
+        (false, false) if head.supports_holds => RestoreMode::Recover,
+        // The `backup resume --all` of 0.2.0 only resumes each backup policy, so it would never lift a hold.
+        (_, false) => RestoreMode::Resume,
+        (false, true) => RestoreMode::Isolate,
+        (true, true) => anyhow::bail!("a restore cannot be both resumed and isolated"),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_that_cannot_lift_holds_gets_none() {
+        for (supports_holds, expected) in [(false, RestoreMode::Resume), (true, RestoreMode::Recover)] {
+            let head = pb::RestoreHead { supports_holds, ..Default::default() };
+            assert_eq!(restore_mode(&head).expect("valid options"), expected);
+        }
     }
 }
