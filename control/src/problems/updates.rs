@@ -5,7 +5,7 @@ use crate::model::{Canary, CanaryPhase, Service, UpdateState};
 use crate::orchestrator::one_shot;
 use crate::state::State;
 use crate::time::Timestamp;
-use crate::{convergence, rollout};
+use crate::{convergence, rollout, route_status};
 use std::time::Duration;
 
 /// Time for which a completed automatic rollback is reported.
@@ -66,7 +66,11 @@ fn classify_update(state: &State, service: &Service, now: Timestamp) -> Option<(
         | UpdateState::RollbackStarted
         | UpdateState::RollbackCompleted => return None,
     };
-    Some((kind, since, status.message.clone()))
+    let mut message = status.message.clone();
+    if status.automatic {
+        message = route_status::with_rollback_warnings(state, service, message);
+    }
+    Some((kind, since, message))
 }
 
 /// Reports a service that uses a secret or config version that another service's canary rejected. A service that

@@ -42,14 +42,8 @@ pub(super) fn removed_protections(
             current.iter().find(is_same).or_else(|| Some(find_unprotected_route(&old_route, router)?.1))?;
         let lost: Vec<&str> =
             access_restrictions(&old_route).difference(&access_restrictions(successor)).copied().collect();
-        (!lost.is_empty() && successor.reaches_tasks()).then(|| {
-            format!(
-                "service {}: {} is now served without {}",
-                previous.name,
-                describe_route(&old_route),
-                lost.join(" and ")
-            )
-        })
+        (!lost.is_empty() && successor.reaches_tasks())
+            .then(|| format!("{} is now served without {}", describe_route(&old_route), lost.join(" and ")))
     });
     warnings.collect()
 }

@@ -13,7 +13,7 @@ pub use certificate::{CertificateStatus, ParsedCertificate};
 pub use exposure::describe_settings_effects as settings_warnings;
 pub(crate) use warnings::ignored_labels_reason;
 pub(crate) use warnings::warnings_by_service;
-pub use warnings::{cluster_warnings, service_warnings};
+pub use warnings::{cluster_warnings, service_warnings, with_rollback_warnings};
 
 use crate::http::{self, GATEWAY_PORTS, ServiceRoutes};
 use crate::model::{ContentKind, Protocol, Service, Settings, Task, same_namespace};

@@ -24,16 +24,11 @@ pub(crate) fn warnings_by_service(state: &State, ids: &[ServiceId]) -> BTreeMap<
     let mut by_service = BTreeMap::new();
     for service in ids.iter().filter_map(|id| state.service(*id)) {
         let mut warnings = Vec::from_iter(unread_labels_warning(settings, service));
-        let had_routes = service.previous.last().is_some_and(|it| {
-            !it.spec.endpoint.http.is_empty() || http::has_traefik_labels(settings, &it.spec)
-        });
-        if had_routes || http::is_routed(state, settings, service) {
-            warnings.extend(exposure::removed_protections(
-                settings,
-                service,
-                &routed_services,
-                &inspector.router,
-            ));
+        if had_routes(settings, service) || http::is_routed(state, settings, service) {
+            let removed =
+                exposure::removed_protections(settings, service, &routed_services, &inspector.router);
+            warnings
+                .extend(removed.iter().map(|warning| format!("service {}: {warning}", service.spec.name)));
             let own_gaps = gaps.iter().filter(|(names, _)| names.contains(&service.spec.name.as_str()));
             warnings.extend(own_gaps.map(|(_, text)| text.clone()));
             if let Some(routed) = routed_services.iter().find(|routed| routed.service.id == service.id) {
@@ -48,6 +43,24 @@ pub(crate) fn warnings_by_service(state: &State, ids: &[ServiceId]) -> BTreeMap<
 /// The problems of one service's routes that will not resolve on their own.
 pub fn service_warnings(state: &State, id: ServiceId) -> Vec<String> {
     warnings_by_service(state, &[id]).remove(&id).unwrap_or_default()
+}
+
+/// Adds the protections that an automatic rollback has removed from a service's routes to the message about it. Such a
+/// rollback has no response that could carry a warning.
+pub fn with_rollback_warnings(state: &State, service: &Service, message: String) -> String {
+    let settings = state.cluster().map(|cluster| &cluster.settings);
+    let Some(settings) = settings.filter(|settings| had_routes(settings, service)) else { return message };
+
+    let routed_services = http::routed_services(state);
+    let router = http::build_router(&routed_services);
+    let removed = exposure::removed_protections(settings, service, &routed_services, &router);
+    removed.iter().fold(message, |message, warning| format!("{message}; {warning}"))
+}
+
+fn had_routes(settings: &Settings, service: &Service) -> bool {
+    service.previous.last().is_some_and(|previous| {
+        !previous.spec.endpoint.http.is_empty() || http::has_traefik_labels(settings, &previous.spec)
+    })
 }
 
 fn current_route_warnings(

@@ -7,7 +7,7 @@ use rswarm_control::ids::ServiceId;
 use rswarm_control::model::{Desired, Task, namespace_of};
 use rswarm_control::rollout::{self, AwaitedChange, Stage};
 use rswarm_control::state::State;
-use rswarm_control::{Timestamp, convergence, health};
+use rswarm_control::{Timestamp, convergence, health, route_status};
 use rswarm_manager::cluster::Cluster;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::service_progress::State as Reported;
@@ -129,6 +129,10 @@ fn rollout_progress(
         .collect();
     tasks.sort_by_key(|task| (task.slot, task.meta.number));
     let canary = state.service(service)?.active_canary().filter(|_| !hides_tasks);
+    let message = match stage {
+        Stage::RolledBack => route_status::with_rollback_warnings(state, state.service(service)?, reason),
+        _ => reason,
+    };
     let progress = pb::ServiceProgress {
         has_canary: canary.is_some(),
         inconclusive: stage == Stage::Inconclusive,
@@ -140,7 +144,7 @@ fn rollout_progress(
         completed: progress.completed,
         desired: progress.replicas,
         tasks: tasks.into_iter().map(|task| task_progress(state, task)).collect(),
-        message: reason,
+        message,
         failing_task_id: progress
             .stuck_task
             .as_ref()

@@ -71,3 +71,4 @@ mod volume_backups;
 mod volume_restores;
 mod volumes;
 mod wake;
+mod watch;
