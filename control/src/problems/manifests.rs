@@ -1,9 +1,10 @@
 //! Kubernetes objects whose latest version is not in effect.
 
 use super::{Kind, ObjectType, Problem, Severity, Subject};
-use crate::model::Manifest;
+use crate::model::{ContainerSpec, Manifest, TEMPLATE_HASH_LABEL};
 use crate::state::State;
 use crate::time::Timestamp;
+use crate::volumes::has_work;
 use std::time::Duration;
 
 /// How long a deferred rollout or a namespace deletion may be pending before it is reported. Deferred rollouts normally
@@ -12,28 +13,48 @@ const DEFERRAL_MAX: Duration = Duration::from_secs(30);
 
 pub(super) fn manifest_problems(state: &State, now: Timestamp) -> impl Iterator<Item = Problem> {
     let differences = state.manifests().filter_map(|manifest| difference(manifest));
-    let ineffective = state.manifests().filter_map(move |it| {
-        if let Some(problem) = pending_deletion(state, it, now) {
+    let ineffective = state.manifests().filter_map(move |manifest| {
+        if let Some(problem) = pending_deletion(state, manifest, now) {
             return Some(problem);
         }
-        let since = it.deferred_at.filter(|at| now.since(*at) > DEFERRAL_MAX);
-        let blocked = Some(it.blocked.as_str()).filter(|it| !it.is_empty());
+        let since = manifest.deferred_at.filter(|at| now.since(*at) > DEFERRAL_MAX);
+        let blocked = Some(manifest.blocked.as_str())
+            .filter(|reason| !reason.is_empty() && !has_finished(state, manifest));
         let reason = blocked.or(since.map(
             |_| "the leader cannot start its rollout; repeat the change with `kubectl replace` to see why",
         ))?;
         Some(Problem {
             severity: Severity::Degraded,
             kind: Kind::Manifest,
-            subject: subject(it),
+            subject: subject(manifest),
             since,
             message: format!(
                 "{}/{} in namespace {} is not in effect: {reason}",
-                it.kind, it.name, it.namespace
+                manifest.kind, manifest.name, manifest.namespace
             ),
-            command: format!("kubectl describe -n {} {}/{}", it.namespace, it.kind.to_lowercase(), it.name),
+            command: format!(
+                "kubectl describe -n {} {}/{}",
+                manifest.namespace,
+                manifest.kind.to_lowercase(),
+                manifest.name
+            ),
         })
     });
     ineffective.chain(differences)
+}
+
+/// Whether a workload has run to its end, and so no longer needs the objects that it refers to.
+fn has_finished(state: &State, manifest: &Manifest) -> bool {
+    let Some(template) = manifest.revisions.last() else { return false };
+    let has_template =
+        |container: &ContainerSpec| container.labels.get(TEMPLATE_HASH_LABEL) == Some(&template.hash);
+    state.service_by_name(&crate::model::qualify(&manifest.namespace, &manifest.name)).is_some_and(
+        |service| {
+            service.spec.mode.is_job()
+                && service.spec.task.containers.iter().any(has_template)
+                && !has_work(state, service)
+        },
+    )
 }
 
 fn difference(manifest: &Manifest) -> Option<Problem> {

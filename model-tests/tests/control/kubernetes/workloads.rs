@@ -292,3 +292,20 @@ fn a_new_image_does_not_run_a_finished_pod_again() {
         }
     }
 }
+
+#[test]
+fn a_missing_config_map_is_a_problem_only_until_its_job_completes() {
+    let spec = format!("spec: {{template: {{spec: {{restartPolicy: Never, {CONSUMER}}}}}}}");
+    let mut job = Running::new(&(config_map("one") + &object("batch/v1", "Job", "job", &spec)));
+    let is_reported = |cluster: &Cluster| {
+        let problems = rswarm_control::problems::collect_problems(&cluster.state, cluster.now);
+        problems
+            .iter()
+            .any(|problem| problem.message.contains("Job/job in namespace default is not in effect"))
+    };
+
+    job.cluster.write(deletion_of(&config_map("one")));
+    assert!(is_reported(&job.cluster));
+    job.exit(Observed::Completed);
+    assert!(!is_reported(&job.cluster));
+}
