@@ -257,7 +257,11 @@ fn final_outcome(
         let detail =
             if progress.message.is_empty() { String::new() } else { format!(": {}", progress.message) };
         let failure = Failure::new(exit, format!("`{name}` {summary}{failing}{detail}"));
-        let help = format!("see `rswarm service ps --no-trunc {name}` and `rswarm service logs {name}`");
+        let help = if progress.paused_by_spec {
+            "the change takes effect after `kubectl rollout resume`".to_owned()
+        } else {
+            format!("see `rswarm service ps --no-trunc {name}` and `rswarm service logs {name}`")
+        };
         Some(Err(failure.with_help(help)))
     };
     match progress.state() {
@@ -400,6 +404,13 @@ mod tests {
               help: see `rswarm service ps --no-trunc web` and `rswarm service logs web`
         "#]]
         .assert_eq(&crate::failure::format_error(&failure.into()));
+    }
+
+    #[test]
+    fn a_paused_deployment_points_to_rollout_resume() {
+        let paused = pb::ServiceProgress { paused_by_spec: true, ..progress(State::Paused, 0, 2) };
+        let failure = final_outcome("web", &paused, false).expect("a final state").expect_err("it is paused");
+        assert!(crate::failure::format_error(&failure.into()).contains("kubectl rollout resume"));
     }
 
     #[test]

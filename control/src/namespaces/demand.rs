@@ -113,10 +113,17 @@ fn check_growth(
     additional: u64,
 ) -> Result<(), Rejection> {
     let reject = |resource: QuotaResource, used, limit, needed: String| {
-        let (name, used, limit) = (&namespace.name, resource.format(used), resource.format(limit));
+        let name = &namespace.name;
+        let remedy = if namespace.declared_limits.get(resource.word()) == Some(&limit) {
+            format!("raise the ResourceQuota that sets it; `kubectl get quota -n {name}` shows which")
+        } else {
+            format!("run `rswarm namespace update {name} --quota {resource}=…`")
+        };
+        let used = resource.format(used);
+        let limit = resource.format(limit);
         Err(Rejection::FailedPrecondition(format!(
             "{resource} quota of namespace {name} exceeded: {used} of {limit} used, and the request needs {needed}\n\
-             help: free some, or have a cluster admin run `rswarm namespace update {name} --quota {resource}=…`"
+             help: free some, or have a cluster admin {remedy}"
         )))
     };
     match (namespace.limit(resource), namespace.limit(VolumeBytes)) {

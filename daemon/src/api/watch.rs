@@ -137,6 +137,7 @@ fn rollout_progress(
         has_canary: canary.is_some(),
         inconclusive: stage == Stage::Inconclusive,
         canary_duration_ms: canary.map_or(0, |canary| canary.config.duration.as_millis() as u64),
+        paused_by_spec: stage == Stage::Paused && state.service(service)?.is_update_suspended(),
         state: reported.into(),
         superseded: stage == Stage::Superseded,
         running: if progress.is_job { progress.running } else { progress.up_to_date },

@@ -135,3 +135,16 @@ fn native_isolation_outlasts_default_deny_policies() {
         assert_eq!(cluster.state.network_by_name("default").unwrap().isolated, expected, "{steps:?}");
     }
 }
+
+#[test]
+fn an_exceeded_quota_points_to_what_sets_it() {
+    for (pods, expected) in [(9, "rswarm namespace update"), (4, "raise the ResourceQuota")] {
+        let mut cluster = Cluster::new();
+        cluster.set_task_quota(5).unwrap();
+        cluster.write(api(&(pod_quota(pods) + &deployment("web", PLAIN))));
+
+        let scale = Request::ScaleService { service: "web".into(), replicas: 6 };
+        let error = cluster.send_as(&Caller::root(), scale).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+}
