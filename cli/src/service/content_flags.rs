@@ -164,6 +164,13 @@ mod tests {
     }
 
     #[test]
+    fn adding_an_attached_secret_by_its_id_replaces_its_mount() {
+        let before = RuntimeOptions { secrets: vec![file("key", 1, 3)], ..RuntimeOptions::default() };
+        let after = changed(&before, &["--secret-add", &ContentId(1).to_string()]);
+        assert_eq!(after.secrets, [file("key", 0, 0)]);
+    }
+
+    #[test]
     fn pretty_output_shows_the_source_of_a_secret() {
         let mut container = ContainerSpec::new("i");
         container.options.secrets = vec![file("source=key,on-change=signal=HUP", 1, 3)];

@@ -445,3 +445,12 @@ configs:
     assert_eq!(docker.run(&["stack", "ls", "--format", "{{.Name}}"]), "");
     assert_eq!(docker.run(&["network", "ls", "-f", "name=shop", "--format", "{{.Name}}"]), "");
 }
+
+#[test]
+fn pruning_containers_rejects_an_invalid_until() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.manager("n1");
+    let path = |until: &str| format!("/containers/prune?filters=%7B%22until%22:[%22{until}%22]%7D");
+    assert_eq!(call_ok(&node, "POST", &path("10m"), &Json::Null)["ContainersDeleted"], json!([]));
+    assert_rejected(&node, "POST", &path("soon"), &Json::Null, 400, "is not a time");
+}
