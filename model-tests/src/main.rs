@@ -129,6 +129,18 @@ fn shrink(seeds: &[u64]) -> bool {
 fn replay(steps: &[Step]) -> bool {
     let run = Run::replay(steps, true);
     print!("{}", run.transcript.unwrap_or_default());
+    for release in run.cluster.world.state.releases() {
+        let outcome = release.outcome.map_or("unknown", |outcome| outcome.word());
+        println!(
+            "release {} of {}: {outcome}; versions {:?}, omitted {:?}, withdrawn {:?}, rollback to {:?}",
+            release.number,
+            release.set.owner,
+            release.versions,
+            release.unnamed,
+            release.withdrawn_services,
+            release.rollback_to
+        );
+    }
     let violations = run.oracle.verdicts.violations;
     violations.iter().for_each(|violation| println!("step {}: {}", violation.step + 1, Group::of(violation)));
     violations.iter().all(|violation| matches!(Group::of(violation), Group::Known(_)))

@@ -86,8 +86,10 @@ impl Service {
         let has_failed = self.update_status.as_ref().is_some_and(|status| status.state.is_paused());
         let last_settled = || super::legacy::last_settled_revision(self);
         let revision = match self.record {
-            Some(_) => crate::model::history::fallback_revision(self)
-                .or_else(|| last_settled().filter(|_| has_failed))?,
+            Some(_) => crate::model::history::fallback_revision(self).or_else(|| {
+                last_settled()
+                    .filter(|settled| has_failed && settled.record.is_none_or(|record| !record.withdrawn))
+            })?,
             None => last_settled()?,
         };
         if let Some(record) = revision.record {

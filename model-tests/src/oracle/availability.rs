@@ -91,6 +91,8 @@ impl Oracle {
             file.image(Key::Web).is_some_and(|image| image.fails_at_once() && web.image() == Some(image));
         // A port or a volume that the commit needs is given up at once (git.md).
         let is_early = is_failing && !web.answers.is_empty() && old.ports.is_empty() && old.volume.is_none();
+        // A workload goes with its manifest, as under `kubectl apply --prune`.
+        let is_early = is_early && !self.previous.workloads.contains_key(service);
         let holds = if is_declared { !self.record(service).is_handmade } else { !is_early };
         let declared = self.repository.values().flat_map(Step::requested_images).map(|(name, _)| name);
         if !holds && self.is_quota_full(file.namespace(), &Vec::from_iter(declared)) {

@@ -1,6 +1,7 @@
 //! Jobs: a one-shot service that has started finishes, and one that has completed runs again only on request.
 
 use super::Oracle;
+use crate::history::SECRET;
 use crate::history::{Key, Step};
 use crate::law::Law;
 use crate::observation::{Container, End};
@@ -13,6 +14,7 @@ impl Oracle {
             // A manual run is named after the clock, which may repeat.
             self.unique_runs.clear();
         }
+        self.file_secrets.extend(step.own_secret());
         let service = step.service(Key::Migrate);
         let Some(image) = step.image(Key::Migrate) else {
             // A file that sets the migration's secret changes it, as of the next file that names it.
@@ -26,8 +28,14 @@ impl Oracle {
         let definition = |step: &Step| {
             (step.verb, step.has(Key::Job), step.image(Key::Migrate), step.options.get(&Key::Secret).cloned())
         };
+        // After a rollback, the same file changes the secret again.
+        let current = self.previous.secrets.get(&format!("{}_{SECRET}", step.target));
+        let is_reverted = step
+            .own_secret()
+            .zip(current)
+            .is_some_and(|(own, current)| own != *current && self.file_secrets.contains(current));
         let record = self.record(&service);
-        let is_same = record.declaration.as_ref().map(definition) == Some(definition(step));
+        let is_same = !is_reverted && record.declaration.as_ref().map(definition) == Some(definition(step));
         let has_secret = record.spec.as_ref().is_some_and(|spec| spec.has_secret);
         if !is_same || step.has(Key::OnlyMigrate) || has_secret != step.has(Key::Secret) {
             record.may_rerun = Some(image);

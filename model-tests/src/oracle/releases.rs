@@ -210,6 +210,11 @@ impl Oracle {
         // Its release stays withdrawn, so this is a change by hand.
         let was_withdrawn = std::mem::take(&mut record.version(to).is_withdrawn);
         record.version(to).is_from_stack &= !was_withdrawn;
+        if record.spec.as_ref().is_some_and(|spec| spec.has_canary) {
+            // It has to pass its canary again.
+            let version = record.version(to);
+            version.served = version.served.min(Served::Perhaps);
+        }
         record.version(to).migration = None;
         record.unstarted_rollback = Some(record.cause);
 

@@ -772,3 +772,12 @@ proptest! {
         prop_assert!(!is_open(&history), "{open:?} {:?}", history.shop.outcomes());
     }
 }
+
+#[test]
+fn omitting_the_default_tag_replaces_no_task() {
+    let mut shop = Shop::new();
+    for image in ["app:latest", "app"] {
+        shop.run(Request::ApplySet(project(1, "done", image)), 20);
+        assert_eq!(shop.service("web").spec_version, 1);
+    }
+}

@@ -208,7 +208,7 @@ fn yield_endpoints(state: &State, set: &DeclaredSet, steps: &[ApplyStep<'_>]) ->
         handover::yield_endpoint(
             state,
             service,
-            &fields::three_way_merge(&declared.spec, &declared.fields, service, &set.owner),
+            &fields::three_way_merge(state, &declared.spec, &declared.fields, service, &set.owner),
         )
     });
     yielded.collect()

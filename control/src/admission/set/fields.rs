@@ -1,6 +1,8 @@
 //! The service fields that an apply set may declare or leave unchanged.
 
-use crate::model::{Declaration, Service, ServiceSpec};
+use crate::model::{Declaration, Release, Service, ServiceSpec};
+use crate::state::State;
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -138,18 +140,50 @@ pub fn copy(name: &str, from: &ServiceSpec, into: &mut ServiceSpec) {
 /// Three-way merge. A field declared in neither this apply set nor the owner's previous set keeps the service's current
 /// value. A field that is no longer declared returns to its default.
 pub(super) fn three_way_merge(
+    state: &State,
     spec: &ServiceSpec,
     declared: &BTreeSet<String>,
     service: &Service,
     owner: &str,
 ) -> ServiceSpec {
     let mut spec = spec.clone();
-    let last = service.declaration.as_ref().filter(|last| last.is_owned_by(owner));
-    keep_undeclared(&mut spec, declared, service.desired_spec(), last);
+    let mut last = service.declaration.as_ref().filter(|last| last.is_owned_by(owner)).map(Cow::Borrowed);
+    if let Some((last, restored)) = last.as_mut().zip(restored_fields(state, service, owner)) {
+        last.to_mut().fields.extend(restored.iter().cloned());
+    }
+    keep_undeclared(&mut spec, declared, service.desired_spec(), last.as_deref());
     // The force-update counter is not declarative: a different value would replace all tasks.
     Arc::make_mut(&mut spec.task).force = service.spec.task.force;
     spec.spelling.clone_from(&service.spec.spelling);
+    if !service.has_manifest() {
+        keep_image_spelling(&mut spec, &service.spec);
+    }
     spec
+}
+
+/// Docker's CLI adds the default tag to the images of a Compose file, which is no reason to replace their tasks.
+fn keep_image_spelling(spec: &mut ServiceSpec, current: &ServiceSpec) {
+    for (new, old) in Arc::make_mut(&mut spec.task).containers.iter_mut().zip(&current.task.containers) {
+        if old.image.strip_suffix(":latest") == Some(&new.image) && new.image_digest == old.image_digest {
+            new.image.clone_from(&old.image);
+        }
+    }
+}
+
+/// The fields of the earlier release that a service runs, if its last deployment was rolled back or canceled. Their
+/// values come from the stack, although its last files may have dropped them.
+fn restored_fields<'a>(state: &'a State, service: &Service, owner: &str) -> Option<&'a BTreeSet<String>> {
+    let name = &service.spec.name;
+    let mut releases = state.releases_of(owner);
+    releases.retain(|release| release.versions.contains_key(name) && !release.unnamed.contains(name));
+    let is_in_effect = |release: &Release| {
+        release.versions[name] <= service.desired_version() && !release.withdrawn_services.contains(name)
+    };
+    if service.has_manifest() || is_in_effect(releases.last()?) {
+        return None;
+    }
+    let release = releases.into_iter().rfind(|release| is_in_effect(release))?;
+    release.set.services.iter().find(|declared| declared.spec.name == *name).map(|declared| &declared.fields)
 }
 
 /// Keeps the `current` value of each field that is declared neither now (`declared`) nor by the previous deployment

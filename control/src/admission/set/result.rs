@@ -63,7 +63,12 @@ pub fn object_outcomes(before: &State, after: &State, set: &DeclaredSet) -> Vec<
     });
     let owned = OwnedObjects::for_owner(before, &set.owner);
     let gone_services = owned.services.iter().filter_map(|service| {
-        let done = removal(after.service(service.id).map(|remaining| &remaining.declaration))?;
+        let remaining = after.service(service.id);
+        // A rollback gives an adopted service its earlier spec back.
+        let is_disowned = service.declaration.is_some()
+            && remaining.is_some_and(|remaining| remaining.declaration.is_none());
+        let done = removal(remaining.map(|remaining| &remaining.declaration))
+            .or(is_disowned.then_some(Done::Updated))?;
         Some(ObjectOutcome::new("service", &service.spec.name, service.id, done))
     });
     let gone_networks = owned.networks.iter().filter_map(|network| {

@@ -322,7 +322,7 @@ fn declare_service(
     };
     check_ownership(resolve_owner(&spec.name, service.declaration.as_ref(), &service.spec.labels), set)?;
     attachment::attach_declared(state, networks, &mut spec)?;
-    let mut spec = three_way_merge(&spec, fields, service, &set.owner);
+    let mut spec = three_way_merge(state, &spec, fields, service, &set.owner);
     if !fields.contains("depends-on") {
         // Nothing could ever meet a dependency on a service that the stack prunes.
         let is_kept = |name: &String| {

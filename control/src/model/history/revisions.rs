@@ -70,9 +70,12 @@ pub(crate) fn keep_later_scaling(service: &Service, target: &Revision, spec: &mu
     }
 }
 
-/// The revision whose tasks run beside a canary. Returning to it starts nothing, so it needs no proof.
+/// The revision whose tasks run beside a canary. Returning to it starts nothing, so it needs no proof until the
+/// canary is promoted.
 fn serving_stable_revision(service: &Service) -> Option<u64> {
-    service.traffic_split().and(service.stable()).map(|stable| stable.revision)
+    let stable = service.traffic_split().and(service.stable_revision())?;
+    let has_served = stable.record.and_then(|record| service.has_served(record.version));
+    (service.active_canary().is_some() || has_served != Some(false)).then_some(stable.number)
 }
 
 fn candidates(service: &Service) -> Vec<Candidate<'_, Revision>> {
