@@ -4,7 +4,9 @@ use super::{
     AdmissionResult, OwnedObjects, Rejection, attachment, copy_field, find_service, pending, service,
 };
 use crate::history::{self, Selector, Standing};
-use crate::model::{DeclaredService, Reversal, Service, ServiceSpec, TaskSpec};
+use crate::model::{
+    DeclaredService, Reversal, RevisionCause, RevisionRecord, Service, ServiceSpec, TaskSpec,
+};
 use crate::state::State;
 
 /// The spec that would be stored for a declared service, with its references resolved.
@@ -44,7 +46,14 @@ pub(super) fn adjust(state: &State, from: &ServiceSpec, fields: &[&str]) -> Admi
 /// Makes the deployment of an earlier pod template a rollback to its latest revision.
 pub(super) fn reversal_to(service: &Service, task: &TaskSpec) -> Option<Reversal> {
     let hash = Some(task.template_hash()).filter(|hash| *hash != service.spec.task.template_hash())?;
-    let revision = service.previous.iter().rfind(|revision| revision.spec.task.template_hash() == hash)?;
+    // A write that also changes a ConfigMap first gives its values to the old template, in a revision that never runs.
+    let has_run = |pair: &[RevisionRecord]| {
+        pair[0].version != pair[1].version || pair[1].cause != RevisionCause::Deploy
+    };
+    let records = service.records();
+    let mut revisions = service.previous.iter().zip(records.windows(2));
+    let (revision, _) =
+        revisions.rfind(|(revision, pair)| revision.spec.task.template_hash() == hash && has_run(pair))?;
     let target = history::revision_target(service, Selector::Named(revision.number)).ok()?;
 
     // The template gets the current ConfigMaps and digests, with which it may never have run.

@@ -135,6 +135,14 @@ impl Oracle {
                 // The rotation itself may be what is undone.
                 self.record(service).rotated_secrets.clear();
                 self.forget_sibling_releases(service, 0);
+                let record = self.record(service);
+                if record.version(image).is_repeated {
+                    // A return to the image's earlier version withdraws those in between.
+                    record
+                        .versions
+                        .values_mut()
+                        .for_each(|version| version.served = version.served.min(Served::Perhaps));
+                }
             }
             return;
         }

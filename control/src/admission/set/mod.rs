@@ -164,11 +164,7 @@ fn plan_release(
         !declared_names.contains(it.spec.name.as_str())
     }));
     if let Some(target) = target {
-        changes.extend(manifests::restore(
-            state,
-            &set.owner,
-            &rollback::manifests_to_restore(state, target.entry),
-        )?);
+        changes.extend(manifests::restore(state, &set.owner, &target.entry.manifests)?);
     } else if set.prune {
         // Sets from manifests never prune, so the stack no longer has any.
         changes.extend(manifests::restore(state, &set.owner, &[])?);

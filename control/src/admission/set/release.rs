@@ -156,7 +156,7 @@ fn inherit_specs(unnamed: &mut [DeclaredService], state: &State, owner: &str) ->
     versions
 }
 
-fn has_sound_version(release: &Release, service: &Service) -> bool {
+pub(super) fn has_sound_version(release: &Release, service: &Service) -> bool {
     let name = &service.spec.name;
     if release.withdrawn_services.contains(name) || release.set.cron_jobs.contains_key(name) {
         return false;
@@ -191,7 +191,7 @@ fn unchanged_versions(
     unchanged.collect()
 }
 
-fn declaration_in<'a>(release: &'a Release, name: &str) -> Option<&'a DeclaredService> {
+pub(super) fn declaration_in<'a>(release: &'a Release, name: &str) -> Option<&'a DeclaredService> {
     release.set.services.iter().find(|declared| declared.spec.name == name)
 }
 

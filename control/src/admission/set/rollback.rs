@@ -30,6 +30,8 @@ pub(in crate::admission) fn rollback(
     now: Timestamp,
 ) -> AdmissionResult {
     let target = history::release_target(state, QualifiedName::normalize(owner), Selector::for_stack(to))?;
+    let release = Arc::new(without_unserved_versions(state, target.entry));
+    let target = Target { entry: &release, ..target };
     plan_release(state, &rollback_set(state, target.entry, options), Some(&target), options, now)
 }
 
@@ -87,24 +89,41 @@ pub(super) fn mark_reversals(draft: &mut Draft<'_>, target: &Target<'_, Arc<Rele
     }
 }
 
-/// The Kubernetes objects of a release. Its outcome ignores the workloads that it has only inherited, so one that never
-/// served gives way to its last manifest that did.
-pub(super) fn manifests_to_restore(state: &State, target: &Release) -> Vec<Manifest> {
-    let mut history = state.releases_of(&target.set.owner);
-    history.retain(|release| release.number <= target.number);
-    let last_served = |manifest: &Manifest| {
-        let name = target.unnamed.iter().find(|name| {
+/// A release's outcome ignores the services that it has only inherited. Those that never served give way to their last
+/// declarations that did.
+fn without_unserved_versions(state: &State, target: &Release) -> Release {
+    let mut sound = target.clone();
+    let releases = state.releases_of(&target.set.owner);
+    for declared in
+        sound.set.services.iter_mut().filter(|declared| target.unnamed.contains(&declared.spec.name))
+    {
+        let Some(service) = state.service_by_name(&declared.spec.name) else { continue };
+        let name = &service.spec.name;
+        if target.versions.get(name).and_then(|version| service.has_served(*version)) != Some(false) {
+            continue;
+        }
+        let mut earlier = releases
+            .iter()
+            .rev()
+            .filter(|earlier| earlier.number < target.number && release::has_sound_version(earlier, service));
+        let Some((source, served)) =
+            earlier.find_map(|earlier| Some((earlier, release::declaration_in(earlier, name)?)))
+        else {
+            continue;
+        };
+
+        declared.clone_from(served);
+        sound.versions.extend(source.version_of(service).map(|version| (name.clone(), version)));
+        let is_its_workload = |manifest: &Manifest| {
             state.workload_manifest(name).is_some_and(|workload| workload.is_same_object(manifest))
-        })?;
-        let service = state.service_by_name(name)?;
-        let has_served = |release: &Release| service.has_served(release.version_of(service)?);
-        let source = history.iter().rfind(|release| {
-            has_served(release) != Some(false)
-                && (release.number == target.number || !release.withdrawn_services.contains(name))
-        })?;
-        source.manifests.iter().find(|earlier| earlier.is_same_object(manifest))
-    };
-    target.manifests.iter().map(|manifest| last_served(manifest).unwrap_or(manifest).clone()).collect()
+        };
+        if let Some(manifest) = sound.manifests.iter_mut().find(|manifest| is_its_workload(manifest))
+            && let Some(served) = source.manifests.iter().find(|manifest| is_its_workload(manifest))
+        {
+            manifest.clone_from(served);
+        }
+    }
+    sound
 }
 
 /// Whether a one-shot service has completed in the version that it has in `target`.
