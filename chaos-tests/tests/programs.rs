@@ -6,6 +6,8 @@
 #[path = "machines/cluster.rs"]
 #[allow(dead_code, reason = "shared with other tests, which use other parts of it")]
 mod cluster;
+#[path = "programs/migrations.rs"]
+mod migrations;
 #[path = "programs/projects.rs"]
 mod projects;
 #[path = "programs/volumes.rs"]
