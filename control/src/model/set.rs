@@ -179,6 +179,8 @@ declare! {
         pub versions: BTreeMap<String, u64> [level 8],
         /// The services whose versions a rollback has withdrawn, and with them this release.
         pub withdrawn_services: BTreeSet<String> [level 8],
+        /// The declarations of the objects that follow another front end than `set` does, keyed as in `changes`.
+        pub other_sources: BTreeMap<String, super::Declaration> [level 8],
     }
 }
 

@@ -108,7 +108,7 @@ impl Planner<'_> {
     ) -> Vec<BatchStep> {
         let desired = BTreeSet::from_iter(workloads.iter().map(|it| &it.service.spec.name));
         let is_gone = |name: &String, declaration: &Option<Declaration>| {
-            // A rollback gives the origin of its release to all that it recreates, even to a stack's Compose services.
+            // Below feature level 8, a rollback gives the origin of its release to all that it recreates.
             let is_workload = || {
                 previous.contains_key(name)
                     || OwnedObjects::declared_spec(self.state, name).is_some_and(has_workload_label)

@@ -151,11 +151,19 @@ impl Oracle {
         if self.volumes.per_node.contains(volume) || self.volumes.terminating.remove(volume) {
             return;
         }
-        // If the disks are gone and no backup has the volume, nothing can know that it had rows.
+        let mut declarations = self
+            .ledger
+            .services
+            .values()
+            .filter(|record| record.spec.as_ref().is_some_and(|spec| spec.volume.as_deref() == Some(volume)))
+            .filter_map(|record| record.declaration.as_ref());
+        let has_policy = self.previous.backup_destinations.contains_key(volume)
+            || declarations.any(|step| step.has(Key::Backup));
+        // If the disks are gone and no policy leads to a backup of the volume, nothing can know that it had rows.
         // The same holds for the disk of a missing node, once a user has chosen to go on without it (recovery.md).
         let is_given_up = self.machines.was_restored_without_node && !self.volumes.are_backups_held;
-        let is_forgotten =
-            (self.machines.has_lost_disks || is_given_up) && !self.volumes.off_site.contains(volume);
+        let is_forgotten = (self.machines.has_lost_disks || is_given_up)
+            && !(self.volumes.off_site.contains(volume) && has_policy);
         let cause = if self.machines.is_restored { Cause::Command(Verb::Restore) } else { Cause::Unknown };
         let note = if self.machines.has_lost_disks {
             ", whose disk is lost"

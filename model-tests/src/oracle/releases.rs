@@ -39,6 +39,10 @@ impl Oracle {
                     version.served = version.served.max(Served::Perhaps);
                 }
             }
+            // The rotated value goes with it, so a rollback can only warn that it restores the file's.
+            Verb::SecretRm => {
+                self.record(&step.target.replace(SECRET, Key::Web.word())).rotated_secrets.clear()
+            }
             Verb::KubectlUndo => self.record(&step.target).stable = None,
             _ => self.record_declaration(step),
         }

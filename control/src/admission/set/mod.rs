@@ -11,6 +11,7 @@ mod declaration;
 mod draft;
 mod emit;
 mod fields;
+mod other_sources;
 mod owned;
 pub(super) mod pruning;
 mod release;
@@ -125,6 +126,7 @@ fn plan_release(
     let mut draft = Draft::new(state, set, &owned, &adopted, options, now)?;
     if let Some(target) = target {
         rollback::mark_reversals(&mut draft, target);
+        other_sources::restore(&mut draft, target.entry);
     } else if options.restores_template && state.stores_history() {
         for (id, intent) in &mut draft.intents {
             intent.reversal = state

@@ -80,6 +80,7 @@ pub(super) fn record(
         at: now,
         author,
         rollback_to,
+        other_sources: super::other_sources::record(after, &set),
         set,
         index: 0,
         outcome,
@@ -150,7 +151,13 @@ fn inherit_specs(unnamed: &mut [DeclaredService], state: &State, owner: &str) ->
             sources.find_map(|release| Some((release, declaration_in(release, name)?)))
         {
             declared.clone_from(source);
-            versions.extend(release.version_of(service).map(|version| (name.clone(), version)));
+            if release.withdrawn_services.contains(name) && !service.has_manifest() {
+                // It has returned to a version that no retained release has.
+                declared.spec = service.spec.as_submitted().into_owned();
+                declared.networks.clear();
+            } else {
+                versions.extend(release.version_of(service).map(|version| (name.clone(), version)));
+            }
         }
     }
     versions
