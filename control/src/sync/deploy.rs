@@ -183,6 +183,15 @@ fn deploy_stack(
         stack.set_state(commit, undone, message, now);
         return Ok(Vec::new());
     }
+    // Deleting a Kubernetes object affects others, which only a write of manifests can plan.
+    if set.prune
+        && let Some(manifest) = state.manifests_of(&set.owner).next()
+    {
+        return Err(Rejection::FailedPrecondition(format!(
+            "the stack has Kubernetes objects, such as {}/{}, which a sync does not prune\nhelp: delete them with kubectl, then run `rswarm sync now --retry {}`",
+            manifest.kind, manifest.name, sync.name
+        )));
+    }
     let mut changes = pruning::admit_set(state, sync, head, &set, now)?;
     if !changes.iter().any(|change| matches!(change, Change::AddRelease(_))) {
         // The commit matches an earlier manual change, so nothing changes. Record a release anyway, because drift

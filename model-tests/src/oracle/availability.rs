@@ -69,8 +69,14 @@ impl Oracle {
         let has_machines =
             self.machines.off.is_empty() && self.now > self.machines.recovered_at && self.has_all_nodes();
         let has_data = self.has_data(spec);
-        let migration = self.record(service).version(spec.image).migration.clone();
-        let awaits_migration = migration.is_some_and(|migration| !self.ever_completed.contains(&migration));
+        // A service that has never started keeps waiting, whatever image it is given.
+        let record = &self.ledger.services[service];
+        let awaits_migration = record
+            .versions
+            .iter()
+            .filter(|(image, _)| **image == spec.image || !record.has_answered)
+            .filter_map(|(_, version)| version.migration.as_ref())
+            .any(|migration| !self.ever_completed.contains(migration));
         let record = self.record(service);
         // Kubernetes keeps the old ReplicaSet of a rollout that does not progress.
         let keeps_old = spec.volume.is_none() && spec.replicas.is_some() && record.has_old_replica_set;
@@ -91,8 +97,6 @@ impl Oracle {
             file.image(Key::Web).is_some_and(|image| image.fails_at_once() && web.image() == Some(image));
         // A port or a volume that the commit needs is given up at once (git.md).
         let is_early = is_failing && !web.answers.is_empty() && old.ports.is_empty() && old.volume.is_none();
-        // A workload goes with its manifest, as under `kubectl apply --prune`.
-        let is_early = is_early && !self.previous.workloads.contains_key(service);
         let holds = if is_declared { !self.record(service).is_handmade } else { !is_early };
         let declared = self.repository.values().flat_map(Step::requested_images).map(|(name, _)| name);
         if !holds && self.is_quota_full(file.namespace(), &Vec::from_iter(declared)) {

@@ -107,7 +107,12 @@ impl Oracle {
             return (!wants_none).then(|| "does not exist".into());
         };
         if !image.is_server() {
+            // A sync's rollback restores a migration as completed, even if a later attempt has failed.
+            let is_restored = step.uses_sync()
+                && !self.command.touched.contains(service)
+                && self.ever_completed.contains(&(service.to_owned(), image));
             let is_done = image.program == Program::Report
+                || is_restored
                 || record.completed_since_backup == Some(image)
                 || self.ledger.completed.contains(&(service.to_owned(), image));
             return (!is_done).then(|| format!("has not completed {image}"));

@@ -176,6 +176,7 @@ fn plan_release(
         !last.withdrawn_services.is_empty() && rollback_to.is_some_and(|to| to != last.number)
     });
     let is_change = leaves_withdrawn
+        || target.is_some_and(|target| !target.entry.set.keep.is_empty())
         || (is_pruning_deferred && !pruning::is_already_planned(state, &after, set))
         || pruning::takes_back(state, set)
         || changes.iter().any(|change| !compose::is_adoption_only(state, change))

@@ -217,7 +217,8 @@ pub(super) fn build_rollback_set(state: &State, target_release: &Release) -> Dec
         OwnedObjects::declared_spec(state, name).is_some()
             && !later_releases().any(|release| has_changed(release, name))
     };
-    let keep: BTreeSet<String> = target_release.unnamed.iter().filter(is_untouched).cloned().collect();
+    let keep: BTreeSet<String> =
+        target_release.unnamed.iter().filter(is_untouched).chain(&target_release.set.keep).cloned().collect();
     let mut set = DeclaredSet { prune: true, ..target_release.set.clone() };
     set.services.retain(|service| !keep.contains(&service.spec.name));
     set.autoscale.retain(|name, _| !keep.contains(name));

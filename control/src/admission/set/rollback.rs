@@ -5,7 +5,6 @@ use super::draft::{Draft, Entry};
 use super::{OwnedObjects, plan_release, release};
 use crate::history::{self, CanaryReversion, Selector, Standing, Target};
 use crate::ids::PayloadId;
-use crate::model::Manifest;
 use crate::model::{DeclaredSet, QualifiedName, Release, ReleaseOutcome, Reversal, Service};
 use crate::orchestrator::one_shot;
 use crate::state::{Change, State};
@@ -90,8 +89,8 @@ pub(super) fn mark_reversals(draft: &mut Draft<'_>, target: &Target<'_, Arc<Rele
 }
 
 /// A release's outcome ignores the services that it has only inherited. Those that never served give way to their last
-/// declarations that did.
-fn without_unserved_versions(state: &State, target: &Release) -> Release {
+/// declarations that did, or else stay as they are now.
+pub(super) fn without_unserved_versions(state: &State, target: &Release) -> Release {
     let mut sound = target.clone();
     let releases = state.releases_of(&target.set.owner);
     for declared in
@@ -106,21 +105,22 @@ fn without_unserved_versions(state: &State, target: &Release) -> Release {
             .iter()
             .rev()
             .filter(|earlier| earlier.number < target.number && release::has_sound_version(earlier, service));
-        let Some((source, served)) =
-            earlier.find_map(|earlier| Some((earlier, release::declaration_in(earlier, name)?)))
-        else {
-            continue;
-        };
-
-        declared.clone_from(served);
-        sound.versions.extend(source.version_of(service).map(|version| (name.clone(), version)));
-        let is_its_workload = |manifest: &Manifest| {
-            state.workload_manifest(name).is_some_and(|workload| workload.is_same_object(manifest))
-        };
-        if let Some(manifest) = sound.manifests.iter_mut().find(|manifest| is_its_workload(manifest))
-            && let Some(served) = source.manifests.iter().find(|manifest| is_its_workload(manifest))
+        let source = earlier.find_map(|earlier| Some((earlier, release::declaration_in(earlier, name)?)));
+        let mut workload = state.workload_manifest(name).map(|current| &**current);
+        if let Some((source, served)) = source {
+            declared.clone_from(served);
+            sound.versions.extend(source.version_of(service).map(|version| (name.clone(), version)));
+            workload = workload.and_then(|current| {
+                source.manifests.iter().find(|manifest| manifest.is_same_object(current))
+            });
+        } else {
+            sound.set.keep.insert(name.clone());
+        }
+        if let Some(workload) = workload
+            && let Some(manifest) =
+                sound.manifests.iter_mut().find(|manifest| manifest.is_same_object(workload))
         {
-            manifest.clone_from(served);
+            manifest.clone_from(workload);
         }
     }
     sound

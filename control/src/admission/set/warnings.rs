@@ -14,6 +14,11 @@ pub fn rollback_warnings(before: &State, after: &State, owner: &str, to: Option<
     let set = &target.entry.set;
     let mut warnings = stack_warnings(after, set);
     warnings.extend(target.standing.warning(&format!("release {} of {owner}", target.entry.number)));
+    for service in super::rollback::without_unserved_versions(before, target.entry).set.keep {
+        warnings.push(format!(
+            "service {service} stays as it is, because it had never rolled out successfully by that release"
+        ));
+    }
     for secret in set.contents.iter().filter(|it| it.kind == ContentKind::Secret) {
         let has_declared_data = |state: &State| {
             let content = state.content_by_name(secret.kind, &secret.name);

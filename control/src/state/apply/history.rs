@@ -52,7 +52,13 @@ impl Transaction {
             new.skips_run = false;
         }
         if let Some(reversal) = reversal {
-            self.withdraw(old, &mut earlier, reversal.version);
+            // An automatic rollback says nothing about the update that still waits.
+            let spared = old
+                .pending
+                .as_ref()
+                .map(|pending| pending.version)
+                .filter(|version| is_automatic && *version != old.current_record().version);
+            self.withdraw(old, &mut earlier, reversal.version, spared);
         }
 
         for (revision, record) in new.previous.iter_mut().zip(earlier) {
@@ -139,10 +145,17 @@ impl Transaction {
     }
 
     /// Withdraws the versions that a return to `target` undoes, and the releases that have them.
-    fn withdraw(&mut self, service: &Service, records: &mut [RevisionRecord], target: u64) {
+    fn withdraw(
+        &mut self,
+        service: &Service,
+        records: &mut [RevisionRecord],
+        target: u64,
+        spared: Option<u64>,
+    ) {
         // A canary is older than its stable revision if a user has named it in a rollback.
         let canary = service.active_canary().map(|_| service.current_record().version);
-        let is_affected = |version: u64| version >= target || Some(version) == canary;
+        let is_affected =
+            |version: u64| (version >= target || Some(version) == canary) && Some(version) != spared;
         for record in records.iter_mut().filter(|record| is_affected(record.version)) {
             record.withdrawn = record.version != target;
         }
