@@ -12,17 +12,28 @@ use std::time::Duration;
 /// The minimum time for which a finished manual run is kept, so that `cron run` can read its logs.
 const MANUAL_RETENTION: Duration = Duration::from_secs(10);
 
-/// Updates runs that are still blocked on dependencies to the current job template. Otherwise, a new release's
-/// dependencies would unblock the previous release's job.
+/// Updates runs that still wait for their dependencies or for a node to the current job template. Otherwise, a new release's
+/// dependencies would unblock the previous release's job, and a run could start with code that was rolled back.
 pub(super) fn update_blocked_runs(builder: &mut PlanBuilder, job: &CronJob) {
     for run in job.active_runs() {
         let service = run.service.and_then(|id| builder.state().service(id));
-        let Some(service) = service.filter(|it| it.held).cloned() else { continue };
+        let Some(service) =
+            service.filter(|service| service.held || awaits_node(builder.state(), job, service)).cloned()
+        else {
+            continue;
+        };
         let spec = job.run_spec(run);
         if spec != service.spec {
             builder.propose(set_spec(&service, spec));
         }
     }
+}
+
+/// As in Kubernetes, the Job of a CronJob keeps its template.
+fn awaits_node(state: &State, job: &CronJob, run: &Service) -> bool {
+    let is_kubernetes =
+        job.declaration.as_ref().is_some_and(|declaration| declaration.source_kind().is_kubernetes());
+    !is_kubernetes && run.spec.mode == job.job.mode && state.tasks_of(run.id).all(|task| task.node.is_none())
 }
 
 pub(super) fn record_results(builder: &mut PlanBuilder, job: &CronJob, now: WallTime) {
