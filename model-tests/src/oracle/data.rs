@@ -65,6 +65,17 @@ impl Oracle {
         self.command.left_volumes.extend(left.filter(|_| request.is_some() && !self.machines.is_restored));
     }
 
+    /// Resuming a cluster again starts the volumes empty that have been waiting since (recovery.md).
+    pub(super) fn record_resumption(&mut self, step: &Step) {
+        if step.verb == Verb::ClusterResume && self.machines.is_restored && !self.volumes.are_backups_held {
+            let has_copy =
+                |volume: &String| self.previous.volumes.get(volume).is_some_and(|homes| !homes.is_empty());
+            self.volumes
+                .off_site
+                .retain(|volume| has_copy(volume) || !self.previous.backup_destinations.contains_key(volume));
+        }
+    }
+
     pub(super) fn check_volume_switches(&mut self, step: &Step, reply: &Reply) {
         for volume in std::mem::take(&mut self.command.left_volumes) {
             let holds = reply.text.contains(&volume);

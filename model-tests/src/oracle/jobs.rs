@@ -14,7 +14,9 @@ impl Oracle {
             // A manual run is named after the clock, which may repeat.
             self.unique_runs.clear();
         }
-        self.file_secrets.extend(step.own_secret());
+        if step.verb == Verb::SecretUpdate {
+            self.replaced_by_hand.extend(self.previous.secrets.get(&step.target));
+        }
         let service = step.service(Key::Migrate);
         let Some(image) = step.image(Key::Migrate) else {
             // A file that sets the migration's secret changes it, as of the next file that names it.
@@ -33,7 +35,7 @@ impl Oracle {
         let is_reverted = step
             .own_secret()
             .zip(current)
-            .is_some_and(|(own, current)| own != *current && self.file_secrets.contains(current));
+            .is_some_and(|(own, current)| own != *current && !self.replaced_by_hand.contains(&own));
         let record = self.record(&service);
         let is_same = !is_reverted && record.declaration.as_ref().map(definition) == Some(definition(step));
         let has_secret = record.spec.as_ref().is_some_and(|spec| spec.has_secret);
