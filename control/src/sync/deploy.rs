@@ -25,6 +25,9 @@ pub fn deploy(state: &State, name: &str, commit: &Commit, now: Timestamp) -> Vec
         return super::record_error(state, name, &error);
     }
     let mut sync = GitSync { commit: commit.id.clone(), error: String::new(), ..GitSync::clone(stored) };
+    for (name, stack) in &mut sync.stacks {
+        holds::store_commit_release(state, name, stack);
+    }
     if sync.history.last().is_none_or(|last| last.id != commit.id) {
         let removes_stacks = !pruning::removed_stacks(state, stored, commit).is_empty();
         sync.history.push(SyncCommit { id: commit.id.clone(), index: state.applied_index(), removes_stacks });

@@ -2,7 +2,7 @@
 
 use super::{Done, OwnedObjects};
 use crate::history::{self, Selector};
-use crate::model::{ContentKind, DeclaredSet};
+use crate::model::{ContentKind, DeclaredSet, ObjectKind};
 use crate::state::State;
 
 /// The [`stack_warnings`] of a rollback, plus one for each secret that returns to the value in that release's
@@ -55,7 +55,7 @@ pub fn stack_warnings(state: &State, set: &DeclaredSet) -> Vec<String> {
     warnings
         .extend(set.backups.iter().flat_map(|(volume, spec)| crate::backups::warnings(state, volume, spec)));
     warnings.extend(early_prune_warning(state, set));
-    if set.compose.is_some() {
+    if set.compose.is_some() && !set.prune {
         let mut owned =
             OwnedObjects::for_owner(state, &set.owner).only_declared().without_services(&set.keep);
         owned.services.retain(|it| set.services.iter().all(|named| named.spec.name != it.spec.name));
@@ -73,15 +73,15 @@ pub fn stack_warnings(state: &State, set: &DeclaredSet) -> Vec<String> {
     warnings
 }
 
-/// Warns if a deployment prunes a service while a canary is still running. GitOps syncs are exempt, because they defer
-/// pruning until after the canary.
+/// Warns if a deployment has pruned a service although a canary is still running, as it does with `--interrupt`.
 fn early_prune_warning(state: &State, set: &DeclaredSet) -> Option<String> {
-    let is_synced = state.is_from_sync(set);
-    let mut services = set.services.iter().filter_map(|it| state.service_by_name(&it.spec.name));
-    let name = &services.find(|it| !is_synced && it.active_canary().is_some())?.spec.name;
-    let mut changes = state.releases_of(&set.owner).pop()?.changes.iter();
-    let (object, _) =
-        changes.find(|(object, done)| object.starts_with("service ") && *done == Done::Removed.word())?;
+    let mut services = set.services.iter().filter_map(|declared| state.service_by_name(&declared.spec.name));
+    let name = &services.find(|service| service.active_canary().is_some())?.spec.name;
+    let (object, _) = state.releases_of(&set.owner).pop()?.changed_objects().find(|(object, done)| {
+        object.kind == ObjectKind::Service
+            && *done == Done::Removed
+            && state.service_by_name(object.name).is_none()
+    })?;
     Some(format!(
         "{object} is removed before the canary of {name} is promoted; if the stable tasks need it, prune in a later \
          deployment"

@@ -48,7 +48,8 @@ pub(crate) fn record_commit(state: &State, stack: &mut SyncedStack, commit: &str
     }
 }
 
-fn store_commit_release(state: &State, name: &str, stack: &mut SyncedStack) {
+/// Stores what was only derived so far, before the status that it is derived from changes.
+pub(crate) fn store_commit_release(state: &State, name: &str, stack: &mut SyncedStack) {
     if state.stores_history() {
         stack.commit_release = commit_release(state, name, stack);
     }

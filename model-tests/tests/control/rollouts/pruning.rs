@@ -72,3 +72,13 @@ fn a_release_that_is_scaled_to_zero_succeeds_only_once_it_runs() {
         assert_eq!(shop.world.state.service_by_name("web").is_some(), replicas == 0);
     }
 }
+
+#[test]
+fn a_service_that_waits_to_be_pruned_is_no_orphan() {
+    let mut shop = Shop::deployed();
+    let mut set = DeclaredSet { prune: true, compose: Some(Default::default()), ..project(2, "work", "app") };
+    set.services[1].spec.name = "api".into();
+    shop.run(Request::ApplySet(set.clone()), 1);
+    assert_eq!(shop.running("web"), [1, 1]);
+    assert_eq!(stack_warnings(&shop.world.state, &set), [""; 0]);
+}

@@ -36,15 +36,16 @@ fn a_failed_canary_prunes_nothing() {
 }
 
 #[test]
-fn a_manual_deployment_warns_that_it_prunes_before_the_promotion() {
-    let mut ops = Ops::new(&shop("web=v1 cache=v1"));
-    let set = DeclaredSet { prune: true, ..shop("web=v2")[0].set.clone().unwrap() };
-    ops.submit(&Request::ApplySet(set.clone()));
-    assert!(
-        rswarm_control::admission::stack_warnings(&ops.world.state, &set)
-            .concat()
-            .contains("shop_cache is removed before")
-    );
+fn a_manual_deployment_warns_only_if_it_prunes_before_the_promotion() {
+    for interrupts in [false, true] {
+        let mut ops = Ops::new(&shop("web=v1 cache=v1"));
+        let set = DeclaredSet { prune: true, ..shop("web=v2")[0].set.clone().unwrap() };
+        let options = rswarm_control::admission::RequestOptions { interrupts, ..Default::default() };
+        ops.submit(&Request::ApplySet(set.clone()).with_options(options));
+        let warnings = rswarm_control::admission::stack_warnings(&ops.world.state, &set).concat();
+        assert_eq!(warnings.contains("shop_cache is removed before"), interrupts);
+        assert_eq!(ops.world.state.service_by_name("shop_cache").is_none(), interrupts);
+    }
 }
 
 #[test]
