@@ -31,7 +31,7 @@ services:
     image: @IMAGE
     init: true
     command: python3 -m alembic -c /alembic/alembic.ini upgrade rev@V
-    deploy: {mode: replicated-job}
+    restart: "no"
     depends_on: {db: {condition: service_healthy}}
   web:
     image: @IMAGE
@@ -119,6 +119,8 @@ fn three_commits(name: &str, push_third: impl FnOnce(&Shop<'_>) -> Result<()>) {
         shop.finish_migration(3)?;
         shop.await_status("synced")?;
 
+        let listing = cluster.ok("n1", &["sync", "ls"])?;
+        ensure!(!listing.contains("shop_migrate"), "{listing}");
         let steps = shop.sql("select string_agg(step, ' ' order by id) from steps")?;
         ensure!(steps == "begin0 end0 begin1 end1 begin2 end2 begin3 end3", "{steps}");
         ensure!(shop.sql("select * from alembic_version")? == "rev3");

@@ -65,9 +65,11 @@ impl Ls {
 async fn note_missing_tasks(client: &mut Client, syncs: &mut [GitSync]) -> Result<()> {
     let request = pb::ListServicesRequest { previous_max: Some(0), ..Default::default() };
     let listed = client.control.list_services(request).await.into_message()?;
-    for (service, counts) in listed.services.into_iter().zip(listed.statuses) {
-        let service = Service::try_from(service)?;
-        if service.spec.mode.is_job() || counts.running + counts.completed >= counts.desired {
+    let services =
+        listed.services.into_iter().map(Service::try_from).collect::<std::result::Result<Vec<_>, _>>()?;
+    let servers = rswarm_control::sync::long_running(&services);
+    for (service, counts) in services.into_iter().zip(listed.statuses) {
+        if !servers.contains(&service.id) || counts.running >= counts.desired {
             continue;
         }
         for sync in syncs.iter_mut() {

@@ -18,7 +18,8 @@ pub use evaluate::evaluate;
 pub(crate) use notices::describe_drift;
 pub use notices::{drift_warning, pause_notice};
 pub use progress::{
-    RollbackProgress, has_succeeded, is_busy, is_rolled_back, rollback_progress, synced_stack_of,
+    RollbackProgress, has_succeeded, is_busy, is_rolled_back, long_running, rollback_progress,
+    synced_stack_of,
 };
 pub use pruning::removed_stacks;
 

@@ -1,6 +1,8 @@
 //! How far a sync has come with its newest commit, for clients that wait for it.
 
-use crate::model::{GitSync, Service, SyncState, SyncedStack, UpdateStatus};
+use crate::ids::ServiceId;
+use crate::model::{Condition, GitSync, Service, SyncState, SyncedStack, UpdateStatus};
+use std::collections::BTreeSet;
 
 /// Whether a sync is still deploying, and needs no decision from a user.
 pub fn is_busy(sync: &GitSync) -> bool {
@@ -28,6 +30,19 @@ pub fn synced_stack_of<'a>(sync: &GitSync, service: &'a Service) -> Option<&'a s
     let declaration = service.declaration.as_ref().filter(|declaration| !declaration.abandoned)?;
     let stack = sync.stacks.get(&declaration.owner).filter(|_| service.run_of.is_none())?;
     (sync.status_of(stack) == SyncState::Synced.word()).then_some(&declaration.owner)
+}
+
+/// The services that are meant to keep running, unlike jobs and those whose completion another one awaits.
+pub fn long_running(services: &[Service]) -> BTreeSet<ServiceId> {
+    let dependencies = services.iter().flat_map(|service| &service.desired_spec().depends_on);
+    let awaited: BTreeSet<_> = dependencies
+        .filter(|(_, condition)| **condition == Condition::Completed)
+        .map(|(name, _)| name)
+        .collect();
+    let is_one_shot = |service: &Service| {
+        service.spec.mode.is_job() || service.skips_run || awaited.contains(&service.spec.name)
+    };
+    services.iter().filter(|service| !is_one_shot(service)).map(|service| service.id).collect()
 }
 
 /// Whether the sync has returned a stack to an earlier release, because its newest commit failed.
