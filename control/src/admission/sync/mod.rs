@@ -198,20 +198,34 @@ pub(super) fn apply_action(
     Ok((sync.into_change(state).into_iter().chain(changes).collect(), RequestResult::Done))
 }
 
-/// Combines requests for several stacks into one proposal.
-fn admit_each<T>(
+/// Combines requests for several stacks into one proposal. One may need a port or route that another frees, so a
+/// rejected one is tried again after the others.
+fn admit_each<T: Copy>(
     state: &State,
     items: impl IntoIterator<Item = T>,
     now: Timestamp,
     admit: impl Fn(&State, T) -> AdmissionResult,
 ) -> Result<Vec<Change>, Rejection> {
-    let (mut transaction, mut all_changes) =
-        (Transaction::new(state.clone(), state.applied_index() + 1, now), Vec::new());
-    for item in items {
-        for change in admit(&transaction.state, item)?.0 {
-            transaction.apply(&change).map_err(|stale| Rejection::Conflict(stale.to_string()))?;
-            all_changes.push(change);
+    let mut transaction = Transaction::new(state.clone(), state.applied_index() + 1, now);
+    let mut all_changes = Vec::new();
+    let mut waiting = Vec::from_iter(items);
+    while !waiting.is_empty() {
+        let mut rejected = Vec::new();
+        for item in &waiting {
+            match admit(&transaction.state, *item) {
+                Ok((changes, _)) => {
+                    for change in changes {
+                        transaction.apply(&change).map_err(|stale| Rejection::Conflict(stale.to_string()))?;
+                        all_changes.push(change);
+                    }
+                }
+                Err(error) => rejected.push((*item, error)),
+            }
         }
+        if rejected.len() == waiting.len() {
+            return Err(rejected.swap_remove(0).1);
+        }
+        waiting = rejected.into_iter().map(|(item, _)| item).collect();
     }
     Ok(all_changes)
 }

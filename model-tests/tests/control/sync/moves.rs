@@ -75,3 +75,20 @@ fn neither_a_typo_nor_a_new_name_skips_the_confirmation_of_an_empty_volume() {
         assert_eq!(names(&ops), "blog_db blog_web news_web");
     }
 }
+
+#[test]
+fn a_rollback_moves_a_route_back_between_stacks() {
+    let routed_in = |holder| {
+        ["blog", "news"].map(|name| {
+            let mut set = set(name, "web=v1");
+            set.services[0].fields.insert("http".into());
+            set.services[0].spec.endpoint.http.extend((name == holder).then(|| "shop.test".parse().unwrap()));
+            StackSource::new(name, set)
+        })
+    };
+    let has_route =
+        |ops: &Ops| !ops.world.state.service_by_name("blog_web").unwrap().spec.endpoint.http.is_empty();
+    let mut ops = Ops::new(&routed_in("blog"));
+    assert!(!has_route(ops.push(&routed_in("news")).run(30)));
+    assert!(has_route(ops.roll_back()));
+}
