@@ -56,6 +56,7 @@ fn absorb(release: &mut Release, earlier: Release) {
     release.unnamed.retain(|name| earlier.unnamed.contains(name));
     // Versions that the earlier step has created are not known before the entry has its index.
     release.versions.retain(|name, version| earlier.versions.get(name) == Some(version));
+    release.other_sources.extend(earlier.other_sources);
     release.adopted.extend(earlier.adopted);
     release.adopted_contents.splice(..0, earlier.adopted_contents);
     release.overwritten_contents.splice(..0, earlier.overwritten_contents);
