@@ -80,6 +80,9 @@ impl Evaluation<'_> {
                 self.stack.release = release.number;
                 self.stack.state = SyncState::Deploying;
                 self.succeed();
+                // Changes by hand were not recorded while it had failed.
+                self.stack.drift = drifted_objects(state, release, self.now);
+                self.stack.drift_since = (!self.stack.drift.is_empty()).then_some(self.now);
                 return Some(removals);
             }
             return None;

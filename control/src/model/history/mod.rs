@@ -188,7 +188,9 @@ impl Service {
             return (autoscale.is_suspended && decided_at >= self.version_since).then_some(decided_at);
         }
         let last_running = self.previous.iter().rfind(|revision| revision.spec.mode.replicas() != Some(0))?;
-        (last_running.record?.spec_version == self.spec_version).then_some(last_running.replaced_at)
+        let stopped = last_running.record.filter(|record| record.outcome != RevisionOutcome::Served)?;
+        (stopped.spec_version == self.spec_version || stopped.version == self.record?.version)
+            .then_some(last_running.replaced_at)
     }
 
     /// The version of the [desired spec](Self::desired_spec).
