@@ -50,8 +50,15 @@ fn judge(state: &State, service: &Service, now: Timestamp) -> Finding {
     let update = service.update_status.as_ref();
     let is_rolling_out = service.held || update.is_some_and(|status| status.state.is_in_progress());
     let has_history = state.stores_history() && service.run_of.is_none();
-    if !has_history || is_rolling_out || service.current_outcome() == RevisionOutcome::Served {
+    if !has_history || service.current_outcome() == RevisionOutcome::Served {
         return Finding::Open;
+    }
+    if is_rolling_out {
+        return if has_completed_run(state, service) {
+            Finding::Decided(RevisionOutcome::Served)
+        } else {
+            Finding::Open
+        };
     }
     if service.stopped_unproven_at().is_some() || (update.is_none() && has_starting_task(state, service)) {
         return Finding::Open;
@@ -84,6 +91,17 @@ fn judge(state: &State, service: &Service, now: Timestamp) -> Finding {
         }
         None => Finding::Decided(RevisionOutcome::Served),
     }
+}
+
+/// Whether a one-shot service has done its work, although its update may still be monitored.
+fn has_completed_run(state: &State, service: &Service) -> bool {
+    service.may_complete()
+        && state
+            .tasks_of(service.id)
+            .any(|task| task.observed == Observed::Completed && task.spec_version == service.spec_version)
+        && one_shot::is_one_shot(state, service)
+        && convergence::service_progress(state, service.id)
+            .is_some_and(|progress| progress.completed >= progress.replicas)
 }
 
 /// A quick test, which spares each pass the count of a large service's tasks while they start.

@@ -82,8 +82,14 @@ impl Oracle {
         let keeps_old = spec.volume.is_none() && spec.replicas.is_some() && record.has_old_replica_set;
         let has_served = record.version(spec.image).served > Served::No && !awaits_migration;
         let has_version = spec.image.is_good() && has_served || spec.image.fails_at_once() && keeps_old;
+        let lacks_address = self
+            .previous
+            .problems
+            .iter()
+            .any(|problem| problem.starts_with(service) && problem.contains("no free address"));
+        let note = if lacks_address { " on a full network" } else { "" };
         self.check_service(Law::Recovers, service, !(has_machines && has_data && has_version), || {
-            format!("stays down with {}", spec.image)
+            format!("stays down with {}{note}", spec.image)
         });
     }
 

@@ -1,7 +1,6 @@
 //! Jobs: a one-shot service that has started finishes, and one that has completed runs again only on request.
 
 use super::Oracle;
-use crate::history::SECRET;
 use crate::history::{Key, Step};
 use crate::law::Law;
 use crate::observation::{Container, End};
@@ -13,9 +12,6 @@ impl Oracle {
         if step.verb == Verb::CronRun {
             // A manual run is named after the clock, which may repeat.
             self.unique_runs.clear();
-        }
-        if step.verb == Verb::SecretUpdate {
-            self.replaced_by_hand.extend(self.previous.secrets.get(&step.target));
         }
         let service = step.service(Key::Migrate);
         let Some(image) = step.image(Key::Migrate) else {
@@ -30,14 +26,8 @@ impl Oracle {
         let definition = |step: &Step| {
             (step.verb, step.has(Key::Job), step.image(Key::Migrate), step.options.get(&Key::Secret).cloned())
         };
-        // After a rollback, the same file changes the secret again.
-        let current = self.previous.secrets.get(&format!("{}_{SECRET}", step.target));
-        let is_reverted = step
-            .own_secret()
-            .zip(current)
-            .is_some_and(|(own, current)| own != *current && !self.replaced_by_hand.contains(&own));
         let record = self.record(&service);
-        let is_same = !is_reverted && record.declaration.as_ref().map(definition) == Some(definition(step));
+        let is_same = record.declaration.as_ref().map(definition) == Some(definition(step));
         let has_secret = record.spec.as_ref().is_some_and(|spec| spec.has_secret);
         if !is_same || step.has(Key::OnlyMigrate) || has_secret != step.has(Key::Secret) {
             record.may_rerun = Some(image);
@@ -56,6 +46,7 @@ impl Oracle {
             let has_completed = self.ledger.completed.remove(&(service.clone(), *image));
             let record = self.record(service);
             record.completed_since_backup = None;
+            record.last_run = Some(*image);
             let is_requested = record.may_rerun.take_if(|requested| requested == image).is_some();
             let cause = record.unstarted_rollback.take().unwrap_or(record.cause);
             self.check(Law::RunsOnce, service, cause, !has_completed || is_requested, || {

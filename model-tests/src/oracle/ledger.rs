@@ -50,6 +50,8 @@ pub(super) struct Record {
     pub completed_since_backup: Option<Image>,
     /// The one-shot image that someone has asked to run, even if it has completed.
     pub may_rerun: Option<Image>,
+    /// The one-shot image that has started last.
+    pub last_run: Option<Image>,
     /// The rollback that has restored its one-shot image, until that starts.
     pub unstarted_rollback: Option<Cause>,
     /// Whether clients are known to disagree about its image.
@@ -114,6 +116,15 @@ pub(super) enum Served {
 impl Record {
     pub fn image(&self) -> Option<Image> {
         self.spec.as_ref().map(|spec| spec.image)
+    }
+
+    /// A return to an image may be one to its earlier version, which withdraws those in between.
+    pub fn forget_order_if_repeated(&mut self, image: Image) {
+        if self.version(image).is_repeated {
+            self.versions
+                .values_mut()
+                .for_each(|version| version.served = version.served.min(Served::Perhaps));
+        }
     }
 
     pub fn version(&mut self, image: Image) -> &mut VersionRecord {

@@ -46,8 +46,7 @@ pub struct Oracle {
     kept_service: Option<String>,
     /// The values of the secrets that stacks declare.
     own_secrets: BTreeSet<u32>,
-    /// The values that `secret update` has replaced.
-    replaced_by_hand: BTreeSet<u32>,
+
     /// The one-shot programs that have completed, whatever was removed or restored since.
     ever_completed: BTreeSet<(String, Image)>,
     /// The scheduled runs that must not start again.

@@ -139,14 +139,7 @@ impl Oracle {
                 // The rotation itself may be what is undone.
                 self.record(service).rotated_secrets.clear();
                 self.forget_sibling_releases(service, 0);
-                let record = self.record(service);
-                if record.version(image).is_repeated {
-                    // A return to the image's earlier version withdraws those in between.
-                    record
-                        .versions
-                        .values_mut()
-                        .for_each(|version| version.served = version.served.min(Served::Perhaps));
-                }
+                self.record(service).forget_order_if_repeated(image);
             }
             return;
         }
@@ -189,7 +182,9 @@ impl Oracle {
     fn record_deployment(&mut self, service: &str, image: Image) {
         self.deployments += 1;
         let order = self.deployments;
-        self.ledger.completed.remove(&(service.to_owned(), image));
+        if self.record(service).last_run != Some(image) {
+            self.ledger.completed.remove(&(service.to_owned(), image));
+        }
         let record = self.record(service);
         record.requested = record.requested.filter(|requested| *requested != image);
         record.unstarted_rollback = None;
@@ -219,6 +214,7 @@ impl Oracle {
                 record.pushed.remove(image);
             }
         }
+        record.forget_order_if_repeated(to);
         // Its release stays withdrawn, so this is a change by hand.
         let was_withdrawn = std::mem::take(&mut record.version(to).is_withdrawn);
         record.version(to).is_from_stack &= !was_withdrawn;
@@ -260,6 +256,7 @@ impl Oracle {
             matches!(record.cause, Cause::Command(Verb::ServiceRollback | Verb::DockerRollback));
         let is_toggle = is_of_service && target.served > Served::No;
 
+        let has_kept_serving = old.has_canary && target.served > Served::No && record.answers.contains(&to);
         let candidates = record.versions.iter().filter(|(image, version)| {
             let is_in_history = is_of_service || version.is_from_stack;
             **image != from && version.served == Served::Yes && !version.is_withdrawn && is_in_history
@@ -274,7 +271,7 @@ impl Oracle {
             return;
         }
         let kind = if target.is_aborted_canary { "the aborted canary" } else { "the version" };
-        let may_return = !target.is_withdrawn || target.is_repeated || is_toggle;
+        let may_return = !target.is_withdrawn || target.is_repeated || is_toggle || has_kept_serving;
         self.check_service(Law::StaysWithdrawn, service, may_return, || {
             format!("has returned to {kind} {to}")
         });

@@ -356,7 +356,7 @@ fn declare_service(
     }
     let should_rerun =
         !is_replaced && (is_rerun_requested || compose::should_rerun(state, set, service, is_awaited));
-    if is_recreated || should_rerun {
+    if is_recreated || should_rerun || (is_rerun_requested && service.skips_run) {
         Arc::make_mut(&mut spec.task).force += 1;
         (changes, _) = update(&spec)?;
     }

@@ -47,7 +47,8 @@ impl Transaction {
             unfinished.for_each(|record| record.outcome = ending);
             record.spec_version = new.spec_version;
             record.outcome = RevisionOutcome::InProgress;
-            new.skips_run = reversal.is_some_and(|reversal| reversal.skips_run);
+            new.skips_run =
+                reversal.map_or_else(|| self.repeats_last_run(old, &new.spec), |reversal| reversal.skips_run);
         } else if reversal.is_none() && new.spec.mode.replicas() > old.spec.mode.replicas() {
             new.skips_run = false;
         }
@@ -135,13 +136,37 @@ impl Transaction {
         }
     }
 
+    /// Whether a one-shot service gets the spec back with which it last ran and completed. Its rollback has kept that work.
+    fn repeats_last_run(&self, service: &Service, spec: &ServiceSpec) -> bool {
+        if !service.skips_run || spec.mode != service.spec.mode {
+            return false;
+        }
+        let mut revisions = service.previous.iter().zip(service.records());
+        let last_run = revisions
+            .rfind(|(_, record)| !record.cause.is_rollback() && record.cause != RevisionCause::Scale);
+        let Some((run, record)) = last_run.filter(|(_, record)| record.withdrawn) else { return false };
+
+        let mut spec = spec.clone();
+        spec.copy_data_from(&run.spec, |file| {
+            self.is_rotated(file)
+                || run
+                    .spec
+                    .task
+                    .matching_content_file(file)
+                    .is_some_and(|used| self.state.has_same_data(used.payload, file.payload))
+        });
+        let is_restart = spec.task.force != service.spec.task.force;
+        record.outcome == RevisionOutcome::Served && spec.task == run.spec.task && !is_restart
+    }
+
     fn classify(&self, old: &ServiceSpec, new: &ServiceSpec) -> RevisionCause {
-        let is_rotated = |file: &ContentFile| {
-            let version =
-                self.state.content(file.content).and_then(|content| content.versions.get(&file.version));
-            version.is_some_and(|version| version.rotated)
-        };
-        RevisionCause::between(old, new, is_rotated)
+        RevisionCause::between(old, new, |file| self.is_rotated(file))
+    }
+
+    fn is_rotated(&self, file: &ContentFile) -> bool {
+        let version =
+            self.state.content(file.content).and_then(|content| content.versions.get(&file.version));
+        version.is_some_and(|version| version.rotated)
     }
 
     /// Withdraws the versions that a return to `target` undoes, and the releases that have them.
