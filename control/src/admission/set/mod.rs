@@ -171,12 +171,15 @@ fn plan_release(
         // Sets from manifests never prune, so the stack no longer has any.
         changes.extend(manifests::restore(state, &set.owner, &[])?);
     }
-    // If its services have already returned one by one, the rollback still has to count, or the next would not go further.
+    // If its services have already returned one by one, or stay as they are, the rollback still has to count.
+    // Otherwise the next would not go further.
     let leaves_withdrawn = state.releases_of(&set.owner).pop().is_some_and(|last| {
-        !last.withdrawn_services.is_empty() && rollback_to.is_some_and(|to| to != last.number)
+        let spares_services =
+            last.rollback_to != rollback_to && target.is_some_and(|target| !target.entry.set.keep.is_empty());
+        (spares_services || !last.withdrawn_services.is_empty())
+            && rollback_to.is_some_and(|to| to != last.number)
     });
     let is_change = leaves_withdrawn
-        || target.is_some_and(|target| !target.entry.set.keep.is_empty())
         || (is_pruning_deferred && !pruning::is_already_planned(state, &after, set))
         || pruning::takes_back(state, set)
         || changes.iter().any(|change| !compose::is_adoption_only(state, change))
