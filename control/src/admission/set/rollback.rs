@@ -79,7 +79,9 @@ pub(super) fn mark_reversals(draft: &mut Draft<'_>, target: &Target<'_, Arc<Rele
             Some(CanaryReversion::Rotated) => intent.skips_strategy = false,
             None => {}
         }
-        let version = release.version_of(service).filter(|_| state.stores_history());
+        // A service that stays only gets the restored secrets and configs, and returns to no version.
+        let returns = state.stores_history() && !release.set.keep.contains(&service.spec.name);
+        let version = release.version_of(service).filter(|_| returns);
         intent.reversal = version.map(|version| Reversal {
             version,
             uses_strategy: !intent.skips_strategy,
