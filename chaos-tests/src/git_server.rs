@@ -28,6 +28,7 @@ struct ServerState {
     stalled: Option<Vec<TcpStream>>,
     redirect: Option<String>,
     lacks_version_2: bool,
+    fails_filtered_requests: bool,
     poll_count: u64,
     sent_bytes: u64,
 }
@@ -120,6 +121,17 @@ impl GitServer {
         lock(&self.state).lacks_version_2 = true;
     }
 
+    /// Makes the server filter packs and send any object, as the large hosts do.
+    pub fn allow_partial_clones(&self) -> Result<()> {
+        self.git(&["config", "uploadpack.allowFilter", "true"])?;
+        self.git(&["config", "uploadpack.allowAnySHA1InWant", "true"]).map(drop)
+    }
+
+    /// Makes the server answer each request that has a filter with an internal error.
+    pub fn set_failing_filters(&self, is_failing: bool) {
+        lock(&self.state).fails_filtered_requests = is_failing;
+    }
+
     /// The number of polls and fetches that clients have begun.
     pub fn poll_count(&self) -> u64 {
         lock(&self.state).poll_count
@@ -136,7 +148,7 @@ fn lock(state: &Mutex<ServerState>) -> MutexGuard<'_, ServerState> {
 }
 
 /// Git, without this machine's configuration.
-fn git_command() -> Command {
+pub fn git_command() -> Command {
     let mut git = Command::new("git");
     git.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path))).env("GIT_CONFIG_NOSYSTEM", "1");
     for setting in ["user.name=Ann", "user.email=ann@example.org", "maintenance.auto=false"] {
@@ -174,20 +186,27 @@ fn respond(mut stream: TcpStream, root: &Path, shared: &Mutex<ServerState>) -> R
         return Ok(write!(stream, "{headers}invalid credentials {}", login.escape_ascii())?);
     }
     let protocol = if state.lacks_version_2 { "" } else { header("git-protocol") };
+    let fails_filtered_requests = state.fails_filtered_requests;
     drop(state);
+
+    let mut body = Vec::new();
+    reader.take(header("content-length").parse().unwrap_or(0)).read_to_end(&mut body)?;
+    if fails_filtered_requests && String::from_utf8_lossy(&body).contains("filter blob:") {
+        return Ok(write!(stream, "HTTP/1.0 500 Internal Server Error\r\n\r\n")?);
+    }
 
     let mut backend = git_command()
         .arg("http-backend")
         .env("GIT_PROJECT_ROOT", root)
         .envs([("GIT_HTTP_EXPORT_ALL", "1"), ("GIT_PROTOCOL", protocol), ("REQUEST_METHOD", method)])
         .envs([("PATH_INFO", path), ("QUERY_STRING", query), ("CONTENT_TYPE", header("content-type"))])
+        .env("HTTP_CONTENT_ENCODING", header("content-encoding"))
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
         .spawn()?;
-    let mut body = reader.take(header("content-length").parse().unwrap_or(0));
     // If this fails, the backend's output says why.
-    let _ = backend.stdin.take().map(|mut input| std::io::copy(&mut body, &mut input));
+    let _ = backend.stdin.take().map(|mut input| input.write_all(&body));
     let output = backend.wait_with_output()?.stdout;
     lock(shared).sent_bytes += output.len() as u64;
     let (status, rest) =

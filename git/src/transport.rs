@@ -1,6 +1,6 @@
 //! Git's smart HTTP transport, as in gitprotocol-http(5).
 
-use crate::limits::{REFS_BYTES_MAX, TooLarge};
+use crate::limits::{Fix, REFS_BYTES_MAX, TooLarge};
 use crate::remote::Remote;
 use anyhow::{Context as _, Result, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -139,7 +139,10 @@ async fn read_body(mut body: Incoming, bytes_max: usize) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     while let Some(frame) = body.frame().await {
         let data = frame.context("the download was interrupted")?.into_data().unwrap_or_default();
-        ensure!(bytes.len() + data.len() <= bytes_max, TooLarge::bytes("the download", bytes_max));
+        ensure!(
+            bytes.len() + data.len() <= bytes_max,
+            TooLarge::bytes("the download", bytes_max, Fix::ShrinkRepository)
+        );
         bytes.extend_from_slice(&data);
     }
     Ok(bytes)

@@ -1,8 +1,10 @@
 //! Turns a commit into the apply sets of its stacks, with the permissions of the sync.
 
-use super::planned::{self, FetchKey};
+use super::planned;
 use super::source::{self, ErrorKind, Head, Layout, PrepareOptions, Remote, Revision, SourceError, Sources};
+use super::source::{FetchRequest, Outcome, PreparedStack};
 use crate::member::Member;
+use bytes::Bytes;
 use futures_util::future::join_all;
 use rswarm_base::rpc::Connector;
 use rswarm_control::model::{DeclaredSet, GitSync, local_name, namespace_of, sibling};
@@ -12,9 +14,9 @@ use rswarm_proto::v1 as pb;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-/// Limits on the concurrent child processes of all syncs. Fetches, parsers and builds have separate limits, so that
-/// slow Git servers and builds do not block other work.
-static FETCH_PERMITS: Semaphore = Semaphore::const_new(8);
+/// Limits on the concurrent child processes of all syncs. Each kind of job has its own limit, as fetches do, so that slow
+/// Git servers and builds do not block other work.
+static DISCOVER_PERMITS: Semaphore = Semaphore::const_new(4);
 static PARSE_PERMITS: Semaphore = Semaphore::const_new(4);
 static BUILD_PERMITS: Semaphore = Semaphore::const_new(4);
 /// Parsing a commit above this size takes two permits instead of one, because each parser process holds its own
@@ -77,16 +79,16 @@ impl Reader {
         head: &Head,
         dry_run: bool,
     ) -> Result<Checkout, SourceError> {
-        let _permit = FETCH_PERMITS.acquire().await;
-        let key = FetchKey {
+        let request = FetchRequest {
             remote: remote(sync),
             head: head.clone(),
             allowed_signers: sync.spec.allowed_signers.clone(),
+            path: sync.spec.path.clone(),
         };
-        let cached = if dry_run { None } else { planned::take(&key) };
+        let cached = if dry_run { None } else { planned::take(&request) };
         let commit = match cached {
             Some(commit) => commit,
-            None => self.sources.fetch(&key.remote, head, &key.allowed_signers).await?,
+            None => self.sources.fetch(request).await?,
         };
         let state = self.cluster.state();
         let known_stacks = state.sync(&sync.name).into_iter().flat_map(|it| it.stacks.values());
@@ -95,14 +97,19 @@ impl Reader {
             .map(|it| it.path.clone())
             .collect();
         drop(state);
-        let stacks = self.sources.discover(&commit, &Layout { deployed, ..layout(sync) }).await?;
+        let layout = &Layout { deployed, ..layout(sync) };
+        let discover = |files: Bytes| async move {
+            let _permit = DISCOVER_PERMITS.acquire().await;
+            self.sources.discover(&files, layout).await
+        };
+        let stacks = commit.read(discover).await?;
         if stacks.len() > STACKS_MAX {
             let message =
                 format!("the repository has more than {STACKS_MAX} stacks; select some with --path");
             return Err(SourceError { kind: ErrorKind::Invalid, message });
         }
         if dry_run {
-            planned::keep(key, commit.clone());
+            planned::keep(commit.clone());
         }
         Ok(Checkout { commit, head: head.clone(), stacks })
     }
@@ -167,29 +174,32 @@ impl Reader {
                 .last()
                 .is_some_and(|it| it.set.compose.is_some()),
         };
-        let permit = match options.build && !dry_run {
-            true => BUILD_PERMITS.acquire().await,
-            false => {
-                PARSE_PERMITS.acquire_many(if commit.files.len() > LARGE_COMMIT_BYTES { 2 } else { 1 }).await
-            }
-        };
-        let api = self
-            .connector
-            .connect(sync.identity())
-            .map_err(|error| Blocker::Unavailable(format!("cannot connect to the daemon: {error}")))?;
-        let prepared =
-            self.sources.prepare(commit, &layout(sync), &options, api).await.map_err(
-                |error| match error.kind {
-                    ErrorKind::Invalid => Blocker::Invalid(error.message),
-                    ErrorKind::Unavailable | ErrorKind::MissingExternal => {
-                        Blocker::Unavailable(error.message)
-                    }
-                },
-            )?;
-        drop(permit);
+        let prepared = commit.read(|files| self.try_prepare(sync, files, &options)).await;
+        let prepared = prepared.map_err(|error| match error.kind {
+            ErrorKind::Invalid => Blocker::Invalid(error.message),
+            ErrorKind::Unavailable | ErrorKind::MissingExternal => Blocker::Unavailable(error.message),
+        })?;
         let (owner, origin) = (stack.name.clone(), sync.spec.origin(&commit.id));
         self.checks.resolve_set(sync, pb::DeclaredSet { owner, origin, ..prepared.set }, stack).await?;
         Ok(prepared.warnings)
+    }
+
+    async fn try_prepare(
+        &self,
+        sync: &GitSync,
+        files: Bytes,
+        options: &PrepareOptions,
+    ) -> Result<Outcome<PreparedStack>, SourceError> {
+        let _permit = if options.build && !options.dry_run {
+            BUILD_PERMITS.acquire().await
+        } else {
+            PARSE_PERMITS.acquire_many(if files.len() > LARGE_COMMIT_BYTES { 2 } else { 1 }).await
+        };
+        let api = self.connector.connect(sync.identity());
+        let api = api.map_err(|error| {
+            ErrorKind::Unavailable.error(format!("cannot connect to the daemon: {error}"))
+        })?;
+        self.sources.prepare(&files, &layout(sync), options, api).await
     }
 }
 

@@ -1,7 +1,6 @@
-use super::{assert_fails, fetch, start_server};
+use super::{assert_fails, fetch, sh, start_server};
 use crate::Revision::{Branch, DefaultBranch, Tag};
 use crate::{Remote, check_out};
-use std::process::Command;
 use std::sync::Arc;
 use tokio::net::{TcpListener, TcpStream};
 
@@ -90,10 +89,7 @@ async fn a_private_ca_must_be_named_and_a_redirect_cannot_drop_tls() {
 #[tokio::test]
 async fn a_tag_with_5000_files_and_deltas_equals_git_archive_and_its_history_is_not_fetched() {
     let Some((server, remote)) = start_server() else { return };
-    let sh = |script: &str| {
-        let status = Command::new("sh").args(["-ec", script]).current_dir(server.directory()).status();
-        assert!(status.unwrap().success(), "{script}");
-    };
+    let sh = |script: &str| sh(&server, script);
     sh("head -c 3000000 /dev/urandom >history");
     server.commit(&[]).unwrap();
     sh("rm history; ln -s a/1 link; mkdir a; text=$(head -c 600 /dev/urandom | base64)

@@ -1,5 +1,8 @@
 use super::assert_fails;
-use crate::{Commit, Head};
+use crate::commit::VerifiedCommit;
+use crate::listing::Listing;
+use crate::objects::{Extent, Objects};
+use crate::{Commit, Head, Selection};
 use anyhow::Result;
 use flate2::{Compression, write::ZlibEncoder};
 use gix_hash::{Kind::Sha1, ObjectId};
@@ -40,8 +43,16 @@ impl Pack {
 
     fn read(self, tree: ObjectId) -> Result<Commit> {
         let (bytes, head) = self.finish(tree);
-        Commit::from_pack(bytes, &head, None)
+        read_commit(bytes, &head)
     }
+}
+
+fn read_commit(pack: Vec<u8>, head: &Head) -> Result<Commit> {
+    let objects = Objects::new(Extent::Whole, pack.into())?;
+    let commit = VerifiedCommit::read(&objects, head, None)?;
+    let selection = Selection::default();
+    let listing = Listing::new(&objects, commit.tree, &selection)?;
+    commit.with_files(listing, &objects, &selection)
 }
 
 #[test]
@@ -58,7 +69,7 @@ fn a_path_cannot_leave_the_tree() {
 fn an_object_or_delta_of_10_gb_is_not_expanded() {
     let mut pack = Pack::default();
     pack.add_entry(Header::Blob, 10 << 30, b"");
-    assert_fails(pack.read(Sha1.null()), "limit of 64 MiB");
+    assert_fails(pack.read(Sha1.null()), "limit of 2048 MiB");
 
     let mut pack = Pack::default();
     let base_id = pack.add(Header::Blob, &[0; 1 << 16]);
@@ -71,13 +82,24 @@ fn an_object_or_delta_of_10_gb_is_not_expanded() {
 #[test]
 fn repeated_trees_count_toward_the_limits() {
     let files = ["100644 a", "100644 b"];
-    for (count, size, limit) in [(2, 1, "5000 files"), (2, 1 << 16, "20 MiB"), (0, 0, "10000 directories")] {
+    for (count, size, depth, limit) in
+        [(2, 1, 40, "5000 files"), (2, 1 << 16, 10, "20 MiB"), (0, 0, 40, "10000 directories")]
+    {
         let mut pack = Pack::default();
         let blob = pack.add(Header::Blob, &vec![0; size]);
         let leaf = pack.add_tree(&files[..count], blob);
-        let root = (0..40).fold(leaf, |tree, _| pack.add_tree(&["40000 a", "40000 b"], tree));
+        let root = (0..depth).fold(leaf, |tree, _| pack.add_tree(&["40000 a", "40000 b"], tree));
         assert_fails(pack.read(root), limit);
     }
+}
+
+#[test]
+fn a_delta_against_itself_does_not_hide_its_base() {
+    let mut pack = Pack::default();
+    let base_id = pack.add(Header::Blob, b"abc");
+    pack.add(Header::RefDelta { base_id }, b"\x03\x03\x90\x03");
+    let tree = pack.add_tree(&["100644 a"], base_id);
+    assert!(pack.read(tree).unwrap().files.ends_with(b"abc"));
 }
 
 #[test]
@@ -87,7 +109,7 @@ fn a_delta_may_precede_its_base_and_damage_never_changes_a_file() {
     pack.add(Header::Blob, b"abc");
     let tree = pack.add_tree(&["100644 a"], id(b"abcd"));
     let (bytes, head) = pack.finish(tree);
-    let files = |bytes| Commit::from_pack(bytes, &head, None).ok().map(|commit| commit.files);
+    let files = |bytes| read_commit(bytes, &head).ok().map(|commit| commit.files);
     let intact = files(bytes.clone()).unwrap();
     assert!(intact.ends_with(b"abcd"));
     for bit in 0..bytes.len() * 8 {

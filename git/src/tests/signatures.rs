@@ -1,5 +1,7 @@
-use super::{assert_fails, fetch, start_server};
+use super::{assert_fails, fetch, fetch_selection, start_server};
 use crate::Revision::{DefaultBranch, Tag};
+use crate::Selection;
+use bytes::Bytes;
 use std::fs;
 use std::process::Command;
 
@@ -46,6 +48,15 @@ async fn only_an_allowed_signature_on_the_commit_or_its_tag_is_accepted() {
     let tag = async || fetch(&remote, &Tag("v*".into()), Some(&signer)).await;
     git("tag -s -m release v1");
     assert_eq!(tag().await.unwrap().id, id);
+
+    server.allow_partial_clones().unwrap();
+    let partial = async |revision| {
+        let mut selection = Selection { path: "stacks".into(), ..Selection::default() };
+        fetch_selection(&remote, &revision, Some(&signer), &mut selection, &Bytes::new()).await
+    };
+    assert_eq!(partial(Tag("v*".into())).await.unwrap().id, id);
+    assert_fails(partial(DefaultBranch).await, "not signed");
+
     git("update-ref refs/tags/v2 refs/tags/v1");
     assert_fails(tag().await, "signed under the name v1");
 }

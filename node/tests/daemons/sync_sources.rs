@@ -70,6 +70,94 @@ fn repositories_are_read_while_another_server_hangs() {
     });
 }
 
+#[test]
+fn a_stack_in_a_large_repository_gets_the_files_outside_its_path() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    if !GitServer::is_available() {
+        return rswarm_testing::skip_missing_program!("git is not installed");
+    }
+    let nodes = cluster(&sandbox, 1, 0);
+
+    let partial = Repository::new(&nodes[0]);
+    partial.server.allow_partial_clones().unwrap();
+    references_leave_the_path(&partial, "partial");
+    let sent = partial.server.sent_bytes();
+    assert!(sent < 10 << 20, "{sent} bytes");
+    a_file_that_is_too_large_is_named(&partial, "partial");
+
+    let whole = Repository::new(&nodes[0]);
+    references_leave_the_path(&whole, "whole");
+    a_file_that_is_too_large_is_named(&whole, "whole");
+}
+
+/// Each reference leads into another top directory, so that none is fetched along with another.
+fn references_leave_the_path(repository: &Repository<'_>, name: &str) {
+    let compose = format!(
+        "name: {name}\ninclude: [../../included/extra.yaml]
+secrets: {{key: {{file: ../../secrets/key}}}}
+services:
+  web:
+    extends: {{file: ../../bases/web.yaml, service: web}}
+    env_file: [{{path: ../../optional/web.env, required: false}}, {{path: ../../absent/web.env, required: false}}]
+    secrets: [key]
+    volumes: ['../../site:/site:ro', '../../seed:/data', './linked:/linked:ro']
+  app:
+    build: {{context: ../.., dockerfile: images/Dockerfile}}
+    {SHORT_MONITOR}"
+    );
+    let service = |key| format!("services: {{{key}: {{image: rswarm/demo, {SHORT_MONITOR}}}}}");
+    let files = [
+        ("stacks/shop/compose.yaml", &*compose),
+        ("overrides/prod.yaml", "services: {web: {environment: {STAGE: '${STAGE}'}}}"),
+        ("variables/prod.env", "STAGE=from-variables"),
+        ("included/extra.yaml", &service("extra")),
+        ("bases/web.yaml", &service("web")),
+        ("optional/web.env", "OPTIONAL=from-optional"),
+        ("absent/other.env", ""),
+        ("secrets/key", "a key"),
+        (".rswarmignore", "*.private"),
+        ("site/a/b/index", "a page"),
+        ("site/a/notes.private", "private"),
+        ("seed/table", "a row"),
+        ("targets/config", "a target"),
+        ("images/Dockerfile", "FROM rswarm/demo\nCOPY sources/app /app"),
+        ("sources/app/main", name),
+    ];
+    repository.sh("mkdir -p stacks/shop sources many; ln -s ../../targets/config stacks/shop/linked
+        head -c 33M /dev/urandom >sources/video; cd many; seq 16000 | xargs touch");
+    repository.server.git(&["config", "core.compression", "0"]).unwrap();
+    repository.server.commit(&files).unwrap();
+
+    let options = "--file compose.yaml --file ../../overrides/prod.yaml --env-file ../../variables/prod.env";
+    repository.add(&format!("--name {name} --path stacks --build {options}")).success();
+    let web = format!("{name}_web");
+    for (path, text) in [
+        ("/site/a/b/index", "a page"),
+        ("/data/table", "a row"),
+        ("/linked", "a target"),
+        ("/run/secrets/key", "a key"),
+    ] {
+        repository.wait_for_file(&web, 1, path, text);
+    }
+    repository.wait_for_file(&format!("{name}_app"), 1, "/app/main", name);
+    assert_eq!(repository.tasks(&format!("{name}_extra")).lines().count(), 1);
+    let spec = repository.run(&format!("service inspect {web}")).out;
+    assert!(spec.contains("OPTIONAL=from-optional") && spec.contains("STAGE=from-variables"), "{spec}");
+
+    let task = repository.tasks(&web);
+    let pid = repository.run(&format!("inspect --format {{{{.Status.ContainerStatus.PID}}}} {task}")).out;
+    let names = fs::read_dir(format!("/proc/{}/root/site/a", pid.trim())).unwrap();
+    assert_eq!(Vec::from_iter(names.map(|entry| entry.unwrap().file_name())), ["b"]);
+}
+
+fn a_file_that_is_too_large_is_named(repository: &Repository<'_>, name: &str) {
+    let compose =
+        "services: {web: {image: rswarm/demo, env_file: [{path: ../sources/video, required: false}]}}";
+    repository.server.commit(&[("player/compose.yaml", compose)]).unwrap();
+    let added = repository.add(&format!("--name {name}-player --path player"));
+    assert_failed(&added, &["cannot fetch `sources/video`", "limit of 20 MiB"]);
+}
+
 fn a_hanging_server_times_out(repository: &Repository<'_>) {
     repository.server.set_hanging(true);
     assert_failed(&repository.add("--name hanging"), &["did not respond within 20 s"]);

@@ -1,13 +1,14 @@
 //! The sandboxed child process of a Git sync. Each process performs one job and exits.
 
-use super::protocol::{COMMAND, Job, json_line, split_message};
+use super::protocol::{COMMAND, FetchRequest, Fetched, Job, Reading, json_line, split_message};
+use super::relay;
 use super::sandbox::{confine_to_checkout, confine_to_network, enter_sync_cgroup};
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use prost::Message as _;
 use rswarm_formats::files::repository::{ErrorKind, Layout, PrepareOptions, SourceError, StackSource};
 use rswarm_formats::short::glob;
-use rswarm_git::{AllowedSigners, Client, Commit, Remote, TooLarge};
+use rswarm_git::{AllowedSigners, Client, FetchError, Paths, Placeholders, Remote, Selection, TooLarge};
 use rswarm_proto::v1 as pb;
 use serde_json::{Value, json};
 use std::io::{self, Read as _, Write as _};
@@ -16,11 +17,15 @@ use std::os::fd::AsFd as _;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::ExitCode;
+use std::sync::{Arc, Mutex};
 use tokio::runtime::{Builder, Runtime};
 
 type Discover = fn(&Path, &Layout) -> Result<Vec<StackSource>, SourceError>;
 type Prepare =
     fn(&Path, &Layout, &PrepareOptions, UnixStream) -> Result<(pb::DeclaredSet, Vec<String>), SourceError>;
+
+/// The JSON result of a job, and the parts of its attachment.
+type Response = (Value, Vec<Bytes>);
 
 /// Runs a sync process, if this process was started for that purpose. The CLI's crate supplies the functions that read
 /// Compose files.
@@ -28,47 +33,104 @@ pub fn dispatch(discover: Discover, prepare: Prepare) -> Option<ExitCode> {
     std::env::args_os().nth(1).filter(|first| first == COMMAND)?;
     // Continue if the cgroup cannot be created, because the Git client and the Compose parser enforce their own limits.
     let _ = enter_sync_cgroup(&std::env::args().nth(2)?);
-    Some(if serve_sync_job(discover, prepare).is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    respond(perform_sync_job(discover, prepare))
 }
 
-fn serve_sync_job(discover: Discover, prepare: Prepare) -> Result<()> {
-    let (mut daemon, mut message) = (UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?), Vec::new());
-    daemon.read_to_end(&mut message)?;
-    let (outcome, attachment) = match perform_sync_job(message, discover, prepare) {
+/// Sends the only response of this process, and exits.
+fn respond(result: Result<Response>) -> ! {
+    static RESPONDING: Mutex<()> = Mutex::new(());
+    let _responding = RESPONDING.lock();
+    std::process::exit(if write_response(result).is_ok() { 0 } else { 1 })
+}
+
+fn write_response(result: Result<Response>) -> Result<()> {
+    let (outcome, attachment) = match result {
         Ok((value, attachment)) => (Ok(value), attachment),
         Err(error) => {
             let kind = if error.is::<TooLarge>() { ErrorKind::Invalid } else { ErrorKind::Unavailable };
-            (Err(error.downcast().unwrap_or_else(|error| kind.error(error))), Bytes::new())
+            (Err(error.downcast().unwrap_or_else(|error| kind.error(error))), Vec::new())
         }
     };
+    let mut daemon = daemon_socket()?;
     daemon.write_all(json_line(&outcome)?.as_bytes())?;
-    Ok(daemon.write_all(&attachment)?)
+    Ok(attachment.iter().try_for_each(|part| daemon.write_all(part))?)
 }
 
-fn perform_sync_job(message: Vec<u8>, discover: Discover, prepare: Prepare) -> Result<(Value, Bytes)> {
-    let (job, files) = split_message(message)?;
-    let check_out = |layout: &Layout| confine_to_checkout(files, &layout.repository_name);
-    Ok(match job {
+fn daemon_socket() -> io::Result<UnixStream> {
+    Ok(io::stdin().as_fd().try_clone_to_owned()?.into())
+}
+
+fn perform_sync_job(discover: Discover, prepare: Prepare) -> Result<Response> {
+    let mut message = Vec::new();
+    daemon_socket()?.read_to_end(&mut message)?;
+    let (job, mut attachment) = split_message(message)?;
+    match job {
         Job::Poll(remote, revision) => {
             let (mut client, runtime) = confined_client(remote)?;
             let refs = runtime.block_on(client.list_refs(&revision))?;
-            (json!(revision.select(refs, glob::matches)?), Bytes::new())
+            Ok((json!(revision.select(refs, glob::matches)?), Vec::new()))
         }
-        Job::Fetch { remote, head, signers } => {
-            let (mut client, runtime) = confined_client(remote)?;
-            let signers = (!signers.is_empty()).then(|| AllowedSigners::parse(&signers)).transpose()?;
-            let commit =
-                Commit::from_pack(runtime.block_on(client.download(&head))?, &head, signers.as_ref());
-            let commit = commit.map_err(|error| ErrorKind::Invalid.error(error))?;
-            (json!(commit), commit.files)
+        Job::Fetch { request, read_ahead, needed_bytes } => {
+            let needed = Paths::decode(&attachment.split_to(needed_bytes))?;
+            let selection = Selection { path: request.path.clone(), needed, read_ahead };
+            fetch(request, selection, &attachment)
         }
-        Job::Discover(layout) => (json!(discover(&check_out(&layout)?, &layout)?), Bytes::new()),
-        Job::Prepare(layout, options) => {
-            let api = io::stdout().as_fd().try_clone_to_owned()?.into();
-            let (set, warnings) = prepare(&check_out(&layout)?, &layout, &options, api)?;
-            (json!(warnings), set.encode_to_vec().into())
+        Job::Discover(layout) => {
+            let (root, placeholders) = confine_to_checkout(attachment, &layout.repository_name)?;
+            let stacks = discover(&root, &layout);
+            exit_if_files_are_missing(&placeholders);
+            Ok((json!(Reading::Done(stacks?)), Vec::new()))
         }
-    })
+        Job::Prepare(layout, options) => prepare_stack(prepare, attachment, &layout, &options),
+    }
+}
+
+fn fetch(request: FetchRequest, mut selection: Selection, packs: &Bytes) -> Result<Response> {
+    let FetchRequest { remote, head, allowed_signers, .. } = request;
+    let (mut client, runtime) = confined_client(remote)?;
+    let signers =
+        (!allowed_signers.is_empty()).then(|| AllowedSigners::parse(&allowed_signers)).transpose()?;
+    let commit =
+        runtime.block_on(rswarm_git::fetch(&mut client, &head, signers.as_ref(), &mut selection, packs));
+    let commit = commit.map_err(|error| match error {
+        FetchError::Unavailable(error) => ErrorKind::Unavailable.error(error),
+        FetchError::Invalid(error) => ErrorKind::Invalid.error(error),
+    })?;
+
+    let files_bytes = commit.files.len();
+    let fetched = Fetched { subject: commit.subject, read_ahead: selection.read_ahead, files_bytes };
+    Ok((json!(fetched), vec![commit.files, commit.packs]))
+}
+
+fn prepare_stack(
+    prepare: Prepare,
+    files: Bytes,
+    layout: &Layout,
+    options: &PrepareOptions,
+) -> Result<Response> {
+    let mut api = UnixStream::from(io::stdout().as_fd().try_clone_to_owned()?);
+    // The sandbox does not allow blocking socket pairs.
+    let (relayed_api, relay_end) = UnixStream::pair()?;
+    let (root, placeholders) = confine_to_checkout(files, &layout.repository_name)?;
+    let placeholders = Arc::new(placeholders);
+    if !placeholders.is_empty() {
+        let placeholders = placeholders.clone();
+        relay::start(relay_end, api, move || exit_if_files_are_missing(&placeholders))?;
+        api = relayed_api;
+    }
+
+    let prepared = prepare(&root, layout, options, api);
+    exit_if_files_are_missing(&placeholders);
+    let (set, warnings) = prepared?;
+    Ok((json!(Reading::Done(warnings)), vec![set.encode_to_vec().into()]))
+}
+
+/// Asks the daemon for the placeholders that the job has used. Neither its result nor its error means anything then.
+fn exit_if_files_are_missing(placeholders: &Placeholders) {
+    let used = placeholders.used();
+    if !used.is_empty() {
+        respond(Ok((json!(Reading::<()>::NeedsFiles), vec![used.encode().into()])));
+    }
 }
 
 fn confined_client(remote: Remote) -> Result<(Client, Runtime)> {

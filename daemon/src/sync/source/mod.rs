@@ -2,19 +2,25 @@
 //! git's formats nor Compose files. Dropping a future kills its process.
 
 mod child;
+mod commit;
 mod process;
 mod protocol;
+mod relay;
 mod sandbox;
 
 pub use child::dispatch;
+pub use commit::Commit;
+pub use protocol::{FetchRequest, Outcome};
 pub use rswarm_formats::files::repository::{ErrorKind, Layout, PrepareOptions, SourceError, StackSource};
-pub use rswarm_git::{Commit, Head, Remote, Revision};
+pub use rswarm_git::{Head, Remote, Revision};
 
+use bytes::Bytes;
 use process::{run_child, sanitize};
 use prost::Message as _;
-use protocol::Job;
-use rswarm_git::{AllowedSigners, is_object_id};
+use protocol::{Job, Reading};
+use rswarm_git::{AllowedSigners, Paths, is_object_id};
 use rswarm_proto::v1 as pb;
+use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 
 const WARNINGS_MAX: usize = 50;
@@ -52,46 +58,63 @@ impl Sources {
         Ok(Head { reference: sanitize(&head.reference), ..head })
     }
 
-    /// Downloads a commit. Unless `allowed_signers` is empty, one of them must have signed it or its tag.
-    pub async fn fetch(
-        &self,
-        remote: &Remote,
-        head: &Head,
-        allowed_signers: &str,
-    ) -> Result<Commit, SourceError> {
-        let job =
-            Job::Fetch { remote: remote.clone(), head: head.clone(), signers: allowed_signers.to_owned() };
-        let (Commit { author, subject, .. }, files) = run_child(&self.cgroup, job, &[], None).await?;
-        Ok(Commit { id: head.commit.clone(), author: sanitize(&author), subject: sanitize(&subject), files })
+    /// Downloads the selected directory of a commit. [`Commit::read`] adds what a job needs beyond that.
+    pub async fn fetch(&self, request: FetchRequest) -> Result<Commit, SourceError> {
+        Commit::fetch(&self.cgroup, request).await
     }
 
-    /// Lists a commit's stacks. It is an error if there are none.
-    pub async fn discover(&self, commit: &Commit, layout: &Layout) -> Result<Vec<StackSource>, SourceError> {
+    /// Lists the stacks in a commit's files. It is an error if there are none.
+    pub async fn discover(
+        &self,
+        files: &[u8],
+        layout: &Layout,
+    ) -> Result<Outcome<Vec<StackSource>>, SourceError> {
         let job = Job::Discover(layout.clone());
-        let (stacks, _) = run_child::<Vec<StackSource>>(&self.cgroup, job, &commit.files, None).await?;
-        let stacks = stacks.into_iter().map(|StackSource { directory, name }| StackSource {
-            directory: sanitize(&directory),
-            name: name.map(|name| sanitize(&name)).map_err(|error| sanitize(&error)),
-        });
-        Ok(stacks.collect())
+        self.read_files(job, files, None, |stacks: Vec<StackSource>, _| {
+            let stacks = stacks.into_iter().map(|StackSource { directory, name }| StackSource {
+                directory: sanitize(&directory),
+                name: name.map(|name| sanitize(&name)).map_err(|error| sanitize(&error)),
+            });
+            Ok(stacks.collect())
+        })
+        .await
     }
 
     /// Runs all steps of `stack deploy` except the final apply request: parsing, uploading files and building images.
     /// `api` is a daemon connection with the sync's identity.
     pub async fn prepare(
         &self,
-        commit: &Commit,
+        files: &[u8],
         layout: &Layout,
         options: &PrepareOptions,
         api: UnixStream,
-    ) -> Result<PreparedStack, SourceError> {
+    ) -> Result<Outcome<PreparedStack>, SourceError> {
         let job = Job::Prepare(layout.clone(), options.clone());
-        let (warnings, set) = run_child::<Vec<String>>(&self.cgroup, job, &commit.files, Some(api)).await?;
-        let set = pb::DeclaredSet::decode(set).map_err(|error| ErrorKind::Invalid.error(error))?;
-        Ok(PreparedStack {
-            set: pb::DeclaredSet { owner: options.name.clone(), origin: sanitize(&set.origin), ..set },
-            warnings: warnings.iter().take(WARNINGS_MAX).map(|warning| sanitize(warning)).collect(),
+        self.read_files(job, files, Some(api), |warnings: Vec<String>, set| {
+            let set = pb::DeclaredSet::decode(set).map_err(|error| ErrorKind::Invalid.error(error))?;
+            Ok(PreparedStack {
+                set: pb::DeclaredSet { owner: options.name.clone(), origin: sanitize(&set.origin), ..set },
+                warnings: warnings.iter().take(WARNINGS_MAX).map(|warning| sanitize(warning)).collect(),
+            })
         })
+        .await
+    }
+
+    /// Runs a job on a commit's files. `parse` gets the result and the attachment of a job that is done.
+    async fn read_files<R: DeserializeOwned, T>(
+        &self,
+        job: Job,
+        files: &[u8],
+        api: Option<UnixStream>,
+        parse: impl FnOnce(R, Bytes) -> Result<T, SourceError>,
+    ) -> Result<Outcome<T>, SourceError> {
+        let (reading, attachment) = run_child::<Reading<R>>(&self.cgroup, job, &[files], api).await?;
+        match reading {
+            Reading::Done(result) => parse(result, attachment).map(Outcome::Done),
+            Reading::NeedsFiles => Paths::decode(&attachment)
+                .map(Outcome::Needs)
+                .map_err(|error| ErrorKind::Invalid.error(error)),
+        }
     }
 
     /// Kills the remaining processes, and removes their cgroup.

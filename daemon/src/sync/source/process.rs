@@ -20,7 +20,7 @@ const TEXT_BYTES_MAX: usize = 2000;
 pub(super) async fn run_child<T: DeserializeOwned>(
     cgroup: &str,
     job: Job,
-    attachment: &[u8],
+    attachment: &[&[u8]],
     api: Option<UnixStream>,
 ) -> Result<(T, Bytes), SourceError> {
     let (seconds, failure) = match &job {
@@ -48,7 +48,7 @@ pub(super) fn sanitize(text: &str) -> String {
 async fn exchange_messages(
     cgroup: &str,
     job: &Job,
-    attachment: &[u8],
+    attachment: &[&[u8]],
     api: Option<UnixStream>,
 ) -> Result<Vec<u8>> {
     let (socket, input) = std::os::unix::net::UnixStream::pair()?;
@@ -69,7 +69,9 @@ async fn exchange_messages(
     let (line, mut response) = (json_line(job)?, Vec::new());
     let exchange = async {
         socket.write_all(line.as_bytes()).await?;
-        socket.write_all(attachment).await?;
+        for part in attachment {
+            socket.write_all(part).await?;
+        }
         socket.shutdown().await?;
         (&mut socket).take(MESSAGE_BYTES_MAX).read_to_end(&mut response).await
     };

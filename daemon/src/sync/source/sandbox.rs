@@ -5,6 +5,7 @@ use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use rswarm_base::backups::confinement::{RESOLVER_FILES, STREAM_PAIR, isolate_process, network_rules};
 use rswarm_base::gateway::sandbox::{allow, apply_seccomp_with, argument_equals};
+use rswarm_git::Placeholders;
 use rswarm_shim::cgroup::{Cgroup, CgroupLayout, Limits};
 use rustix::event::{PollFd, PollFlags};
 use serde_json::{Value, json};
@@ -42,18 +43,20 @@ pub(super) fn confine_to_network() -> Result<()> {
     finish_confinement(network_rules())
 }
 
-/// Sandboxes the process with only a checkout of `files`, and returns the checkout's directory. The directory is named
-/// after the repository, which is the default name of a stack at its root.
-pub(super) fn confine_to_checkout(files: Bytes, repository_name: &str) -> Result<PathBuf> {
+/// Sandboxes the process with only a checkout of `files`, and returns the checkout's directory and placeholders. The
+/// directory is named after the repository, which is the default name of a stack at its root.
+pub(super) fn confine_to_checkout(files: Bytes, repository_name: &str) -> Result<(PathBuf, Placeholders)> {
     let root = Path::new("/").join(Path::new(repository_name).file_name().unwrap_or("repository".as_ref()));
+    let mut placeholders = None;
     let populate = || {
         std::fs::create_dir_all(&root)?;
-        rswarm_git::check_out(&files, &root)
+        placeholders = Some(rswarm_git::check_out(&files, &root)?);
+        Ok(())
     };
     isolate_process(SYNC_UID, &[], populate).context("cannot check out the commit")?;
     let socket_pairs = allow("socketpair", argument_equals(1, STREAM_PAIR));
     finish_confinement(vec![allow(CHECKOUT_SYSCALLS, json!([])), socket_pairs])?;
-    Ok(root)
+    Ok((root, placeholders.context("the commit is not checked out")?))
 }
 
 fn finish_confinement(rules: Vec<Value>) -> Result<()> {
