@@ -1,6 +1,6 @@
 //! `rswarm bench all`
 
-use crate::{Kind, Options, Size};
+use crate::{Kind, Options, RepositorySize, Size};
 use anyhow::Result;
 use rswarm_chaos::drill;
 use std::io::Write;
@@ -14,7 +14,7 @@ pub struct Command {
     #[arg(value_enum, default_value = "all")]
     kind: Kind,
     /// Number of trials per benchmark [default: 20; 100 for leader-kill and task-exit, 40 for exec and
-    /// observe, 10 for node-loss, 5 for raft, restart, rollout, stack, ports, schedule, log-search and lab, 3 for
+    /// observe, 10 for node-loss, 5 for raft, restart, rollout, stack, ports, schedule, log-search, sync and lab, 3 for
     /// volume-move, cluster, build, gateway and page, 1 for join]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1000))]
     trials: Option<u16>,
@@ -33,6 +33,12 @@ pub struct Command {
     /// Number of tasks to start at once on the large cluster [default: 30000; 20000 for page]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     tasks: Option<u32>,
+    /// Number of files in the repository of the sync benchmark
+    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1_000..=1_000_000))]
+    files: u32,
+    /// Size of each of those files, in bytes
+    #[arg(long, default_value_t = 20_000, value_parser = clap::value_parser!(u32).range(16..=100_000))]
+    file_bytes: u32,
     /// Print one line of JSON for each result
     #[arg(long)]
     json: bool,
@@ -62,6 +68,7 @@ impl Command {
             grants: self.grants,
             name: self.name,
             size,
+            repository: RepositorySize { files: self.files, file_bytes: self.file_bytes },
         };
         // Read before the benchmark, so that the load is not the benchmark's own.
         let (commit, machine) = (drill::commit(), drill::machine());

@@ -28,6 +28,7 @@ mod rollout;
 mod schedule;
 mod stack;
 mod start;
+mod sync;
 mod task_exit;
 mod testbed;
 mod volume_move;
@@ -41,6 +42,7 @@ use rswarm_control::model::{ContainerSpec, PortMode, PortSpec, Protocol, Service
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+pub use sync::RepositorySize;
 use testbed::Testbed;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -76,6 +78,8 @@ pub enum Kind {
     VolumeMove,
     /// Searching 1 GB of logs on three nodes, compared with grep
     LogSearch,
+    /// Reading one stack from a repository of 100,000 files and 2 GB, compared with git's sparse clone
+    Sync,
     /// Time from a node failure until its tasks run elsewhere
     NodeLoss,
     /// Time from a leader failure until writes succeed again
@@ -99,7 +103,7 @@ pub enum Kind {
     /// Time to create and to remove a five-node lab
     Lab,
     /// All of the above except leader-kill, exec, rollout, build, stack, api, gateway, observe, page, task-exit,
-    /// ports, volume-move, log-search and lab, in this order
+    /// ports, volume-move, log-search, sync and lab, in this order
     All,
 }
 
@@ -120,6 +124,8 @@ pub struct Options {
     pub name: String,
     /// The size of the cluster without containers.
     pub size: Size,
+    /// The size of the repository that is synced.
+    pub repository: RepositorySize,
 }
 
 /// Runs the benchmarks in a lab of their own, which is removed in every case. Progress goes to standard error,
@@ -273,6 +279,7 @@ async fn run_on_cluster(
         Kind::TaskExit => task_exit::NODES,
         Kind::VolumeMove => volume_move::NODES,
         Kind::LogSearch => log_search::NODES,
+        Kind::Sync => sync::NODES,
         _ => testbed::NODES,
     };
     let testbed = create_lab(options, nodes, interrupted.clone()).await?;
@@ -311,6 +318,9 @@ async fn run_on_cluster(
     }
     if options.kind == Kind::LogSearch {
         figures.extend(log_search::run(&testbed, trials(5)).await.context("log-search")?);
+    }
+    if options.kind == Kind::Sync {
+        figures.extend(sync::run(&testbed, options.repository, trials(5)).await.context("sync")?);
     }
     if is_selected(Kind::NodeLoss) {
         figures.extend(node_loss::run(&testbed, trials(10)).await.context("node-loss")?);
