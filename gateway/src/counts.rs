@@ -29,9 +29,12 @@ pub struct RequestCounts {
     /// The number of requests that the client abandoned before the response. Not counted in any status class.
     #[serde(default)]
     pub aborted: u64,
-    /// The number of responses that broke off or had a gRPC server error, although their status was no error.
+    /// The number of responses that broke off, stalled or had a gRPC server error, although their status was no error.
     #[serde(default)]
     pub broken: u64,
+    /// The number of responses in progress that would be broken if they stalled.
+    #[serde(default)]
+    pub unfinished: u64,
 }
 
 /// The live request counters for one spec version of a service.
@@ -44,6 +47,7 @@ pub(crate) struct Counters {
     latency_us: AtomicU64,
     aborted: AtomicU64,
     broken: AtomicU64,
+    unfinished: AtomicU64,
 }
 
 impl Counters {
@@ -68,6 +72,14 @@ impl Counters {
         self.broken.fetch_add(1, Ordering::Relaxed);
     }
 
+    pub(crate) fn begin_body(&self) {
+        self.unfinished.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn end_body(&self) {
+        self.unfinished.fetch_sub(1, Ordering::Relaxed);
+    }
+
     fn count(&self) -> RequestCounts {
         let load = |count: &AtomicU64| count.load(Ordering::Relaxed);
         RequestCounts {
@@ -78,6 +90,7 @@ impl Counters {
             latency_us: load(&self.latency_us),
             aborted: load(&self.aborted),
             broken: load(&self.broken),
+            unfinished: load(&self.unfinished),
         }
     }
 }

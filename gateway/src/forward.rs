@@ -6,10 +6,10 @@ use crate::connector::{UpstreamTarget, is_unreachable};
 use crate::gateway::Gateway;
 use crate::headers;
 use crate::meter::OpenRequest;
-use crate::response_watch::ResponseWatch;
+use crate::response_watch::{Expectation, ResponseWatch};
 use crate::upload::Upload;
 use crate::view::{LoadGuard, Service, Task};
-use http::header::{HOST, UPGRADE};
+use http::header::HOST;
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{Method, Request, Response, Uri, Version};
 use hyper::body::{Body as _, Incoming};
@@ -197,17 +197,13 @@ impl Gateway {
             };
             let load = (task.begin(), None);
             let request = delivery.request.take().ok_or(Failure::NoResponse)?;
-            let wants_websocket = attempt.is_some()
-                && request
-                    .headers()
-                    .get(UPGRADE)
-                    .is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"websocket"));
+            let expectation = Expectation::of(request.headers());
             let spare = is_retryable.then(|| clone_without_body(&request));
             let mut error = match connection.send(request).await {
                 Ok(response) => {
                     let watch = ResponseWatch::begin(
                         &response,
-                        wants_websocket,
+                        expectation,
                         task.counters.clone(),
                         attempt.take(),
                         delivery.upload.clone(),

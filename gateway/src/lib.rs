@@ -34,6 +34,7 @@ mod passwords;
 mod proxy_protocol;
 mod request_line;
 mod response_watch;
+mod silence;
 mod socket_pool;
 mod stream;
 pub mod table;
@@ -51,7 +52,7 @@ mod webhook;
 mod when_woken;
 mod workers;
 
-pub use canary::{CanaryCounts, Outcomes};
+pub use canary::{AttemptId, CanaryCounts, CanaryLedger, Outcome, Outcomes, Phase, SILENCES_MS};
 pub use certificates::{certificate_names, check_key_pair};
 pub use connector::{Connector, DaemonClient};
 pub use counts::{LATENCIES_MS, RequestCounts};
@@ -61,5 +62,6 @@ pub use daemon_protocol::{
 };
 pub use gateway::Gateway;
 pub use meter::{DemandCounts, LoadCounts};
+pub use response_watch::Quality;
 pub use timeouts::ClientTimeouts;
 pub use workers::Workers;

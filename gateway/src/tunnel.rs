@@ -28,13 +28,13 @@ pub(crate) fn open(
     client: OnUpgrade,
     task: OnUpgrade,
     connection: Option<Arc<ConnectionActivity>>,
-    watch: ResponseWatch,
+    mut watch: ResponseWatch,
     guard: impl Send + 'static,
 ) {
     tokio::spawn(async move {
         let _guard = guard;
         let opened_at = Instant::now();
-        if let Err(error) = join(client, task, connection).await {
+        if let Err(error) = join(client, task, connection, &mut watch).await {
             tracing::debug!("tunnel failed: {error:#}");
         }
         // Either side may be the first to close after the task has sent an error.
@@ -42,12 +42,25 @@ pub(crate) fn open(
     });
 }
 
-async fn join(client: OnUpgrade, task: OnUpgrade, connection: Option<Arc<ConnectionActivity>>) -> Result<()> {
+async fn join(
+    client: OnUpgrade,
+    task: OnUpgrade,
+    connection: Option<Arc<ConnectionActivity>>,
+    watch: &mut ResponseWatch,
+) -> Result<()> {
     let (mut task, mut to_task) = (TokioIo::new(task.await?), Direction::default());
     // Do not return early if the client's upgrade failed, because the task's connection must still be reset.
     let mut client = client.await.map(TokioIo::new);
+    let watch_task = |from_task: &mut Direction| {
+        if std::mem::take(&mut from_task.has_received) {
+            watch.receive_data();
+        }
+        if from_task.pending.is_empty() && !from_task.is_eof {
+            watch.await_data();
+        }
+    };
     let result = match &mut client {
-        Ok(client) => copy_bidirectional(client, &mut task, &mut to_task).await,
+        Ok(client) => copy_bidirectional(client, &mut task, &mut to_task, watch_task).await,
         Err(error) => Err(io::Error::other(error.to_string())),
     };
     // Propagate errors to both sides as a TCP reset, except for an unexpected EOF: many TLS peers close without
@@ -67,8 +80,14 @@ async fn join(client: OnUpgrade, task: OnUpgrade, connection: Option<Arc<Connect
     Ok(result?)
 }
 
-/// Copies bytes in both directions until both reach EOF. `forward` is the direction from `one` to `other`.
-async fn copy_bidirectional<A, B>(mut one: A, mut other: B, forward: &mut Direction) -> io::Result<()>
+/// Copies bytes in both directions until both reach EOF. `forward` is the direction from `one` to `other`, and
+/// `watch_backward` sees the other direction after each step.
+async fn copy_bidirectional<A, B>(
+    mut one: A,
+    mut other: B,
+    forward: &mut Direction,
+    mut watch_backward: impl FnMut(&mut Direction),
+) -> io::Result<()>
 where
     A: AsyncRead + AsyncWrite + Unpin,
     B: AsyncRead + AsyncWrite + Unpin,
@@ -76,8 +95,9 @@ where
     let mut backward = Direction::default();
     poll_fn(|cx| {
         let forward = forward.poll(cx, Pin::new(&mut one), Pin::new(&mut other))?;
-        let backward = backward.poll(cx, Pin::new(&mut other), Pin::new(&mut one))?;
-        if forward.is_ready() && backward.is_ready() { Poll::Ready(Ok(())) } else { Poll::Pending }
+        let backward_step = backward.poll(cx, Pin::new(&mut other), Pin::new(&mut one))?;
+        watch_backward(&mut backward);
+        if forward.is_ready() && backward_step.is_ready() { Poll::Ready(Ok(())) } else { Poll::Pending }
     })
     .await
 }
@@ -87,6 +107,8 @@ where
 struct Direction {
     /// Bytes that have not been written to the receiver yet.
     pending: Bytes,
+    /// Whether the sender has sent bytes since this was last reset.
+    has_received: bool,
     /// Whether the sender has reached EOF.
     is_eof: bool,
     /// Whether the EOF has been passed to the receiver.
@@ -122,6 +144,7 @@ impl Direction {
             let bytes = buffer.filled();
             self.is_eof = bytes.is_empty();
             if !self.is_eof {
+                self.has_received = true;
                 let written = match to.as_mut().poll_write(cx, bytes)? {
                     Poll::Ready(written) => written,
                     Poll::Pending => 0,
@@ -157,7 +180,7 @@ mod tests {
         let (far, task) = duplex(70_000);
         let bytes = |count: usize| (0..count).map(|at| (at % 251) as u8).collect::<Vec<u8>>();
         let mut forward = Direction::default();
-        let carried = copy_bidirectional(near, far, &mut forward);
+        let carried = copy_bidirectional(near, far, &mut forward, |_| ());
         let (to_client, to_task, carried) =
             tokio::join!(exchange(client, bytes(50_000)), exchange(task, bytes(300_000)), carried);
         carried.expect("nothing broke");

@@ -1,7 +1,7 @@
 //! Compares the requests of a canary with those of its stable revision.
 
 use crate::ids::{NodeId, ServiceId};
-use crate::load::{Comparison, Histogram, LATENCY_BOUNDS_MS, LoadReports, Outcomes};
+use crate::load::{Comparison, Histogram, LATENCY_BOUNDS_MS, LoadReports, Outcomes, SILENCE_BOUNDS_MS};
 use crate::state::State;
 use crate::time::Timestamp;
 
@@ -13,7 +13,7 @@ const ERROR_RATE_MAX: f64 = 0.01;
 const ERROR_RATE_CEILING: f64 = 0.5;
 /// The tolerated share of requests beyond the latency threshold.
 const SLOW_RATE_MAX: f64 = 0.05;
-/// The tolerated rise in the share of rejected requests.
+/// The tolerated rise in the share of rejected requests, and in that of redirected ones.
 const REJECTION_RISE_MAX: f64 = 0.05;
 /// The lowest latency threshold.
 const THRESHOLD_MIN_MS: u32 = 100;
@@ -102,7 +102,11 @@ impl Evidence {
             };
             let errors = errors(outcomes);
             let aborts = sum(&outcomes.aborts).saturating_sub(outcomes.waiting);
-            let others = [(outcomes.rejections, "rejected"), (outcomes.waiting, "waiting")];
+            let others = [
+                (outcomes.rejections, "rejected"),
+                (outcomes.redirects, "redirected"),
+                (outcomes.waiting, "waiting"),
+            ];
             let others: String = others
                 .iter()
                 .filter(|(count, _)| *count > 0)
@@ -167,30 +171,43 @@ fn most_significant_regression(Comparison { stable, canary }: &Comparison) -> Op
         let description = format!("took longer than {} ms", LATENCY_BOUNDS_MS[bucket]);
         check_doubling(slow_share(canary, bucket), slow_share(stable, bucket), SLOW_RATE_MAX, &description)
     });
-    let stalling = threshold_bucket(&stable.durations).and_then(|bucket| {
+    let check_tail = |canary: &Histogram, stable: &Histogram, bucket: usize, description: &str| {
+        check_doubling(tail_share(canary, bucket), tail_share(stable, bucket), SLOW_RATE_MAX, description)
+    };
+    let dragging = threshold_bucket(&stable.durations).and_then(|bucket| {
         let description = format!("took longer than {} ms to finish", LATENCY_BOUNDS_MS[bucket]);
-        let share = |outcomes: &Outcomes| Share {
-            count: sum(&outcomes.durations[bucket + 1..]),
-            total: sum(&outcomes.durations),
-        };
-        check_doubling(share(canary), share(stable), SLOW_RATE_MAX, &description)
+        check_tail(&canary.durations, &stable.durations, bucket, &description)
     });
-    let rejecting = rejection_limit(rejections(stable)).and_then(|limit| {
-        check(rejections(canary), rejections(stable), limit, "were rejected, as with a 4xx status")
+    let stalling = silence_threshold_bucket(stable).and_then(|bucket| {
+        let description = format!("for a stream stalled for over {} ms", SILENCE_BOUNDS_MS[bucket]);
+        check_tail(&canary.final_silences, &stable.final_silences, bucket, &description)
     });
-    [failing, lagging, stalling, rejecting]
+
+    let check_odds = |count: fn(&Outcomes) -> u64, description: &str| {
+        let baseline = response_share(stable, count(stable));
+        check(response_share(canary, count(canary)), baseline, rejection_limit(baseline)?, description)
+    };
+    let rejecting = check_odds(|outcomes| outcomes.rejections, "were rejected, as with a 4xx status");
+    let redirecting = check_odds(|outcomes| outcomes.redirects, "were redirected");
+
+    [failing, lagging, dragging, stalling, rejecting, redirecting]
         .into_iter()
         .flatten()
         .min_by(|one, other| one.0.total_cmp(&other.0))
 }
 
-fn rejections(outcomes: &Outcomes) -> Share {
+fn response_share(outcomes: &Outcomes, count: u64) -> Share {
     let total = sum(&outcomes.responses);
-    Share { count: outcomes.rejections.min(total), total }
+    Share { count: count.min(total), total }
 }
 
-/// The tolerated share of rejections, if the stable revision gives a baseline. It doubles the odds instead of the rate,
-/// because some sites normally reject most requests.
+/// The share of a histogram beyond the upper bound of `bucket`.
+fn tail_share(histogram: &Histogram, bucket: usize) -> Share {
+    Share { count: sum(&histogram[bucket + 1..]), total: sum(histogram) }
+}
+
+/// The tolerated share of rejections or redirects, if the stable revision gives a baseline. It doubles the odds instead
+/// of the rate, because some sites normally reject most requests.
 fn rejection_limit(stable: Share) -> Option<f64> {
     let rate = stable.rate();
     (stable.total > 0).then(|| (2.0 * rate / (1.0 + rate)).max(rate + REJECTION_RISE_MAX))
@@ -221,10 +238,22 @@ fn threshold_bucket(stable: &Histogram) -> Option<usize> {
     LATENCY_BOUNDS_MS.iter().position(|bound| *bound >= THRESHOLD_MIN_MS.max(2 * baseline))
 }
 
+/// The bucket whose bound is the longest tolerated silence, if the stable revision has streams. The baseline is their
+/// longest silence, because streams that share a heartbeat are all in the same phase of it.
+fn silence_threshold_bucket(stable: &Outcomes) -> Option<usize> {
+    let streams = &stable.longest_silences;
+    let baseline = percentile_95_bucket(streams).filter(|_| sum(streams) > 0)?;
+    Some(baseline + 1).filter(|bucket| *bucket < SILENCE_BOUNDS_MS.len())
+}
+
 fn percentile_95_ms(responses: &Histogram) -> Option<u32> {
-    let tail_max = sum(responses) / 20;
-    let mut bounds = LATENCY_BOUNDS_MS.iter().enumerate();
-    bounds.find(|(bucket, _)| sum(&responses[bucket + 1..]) <= tail_max).map(|(_, bound)| *bound)
+    percentile_95_bucket(responses).map(|bucket| LATENCY_BOUNDS_MS[bucket])
+}
+
+/// `None` for the last bucket, which has no bound.
+fn percentile_95_bucket(histogram: &Histogram) -> Option<usize> {
+    let tail_max = sum(histogram) / 20;
+    (0..histogram.len() - 1).find(|bucket| sum(&histogram[bucket + 1..]) <= tail_max)
 }
 
 /// The probability of at least `successes` in `trials`, for a number of successes above the mean.

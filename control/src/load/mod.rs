@@ -5,6 +5,7 @@ mod report;
 
 pub use report::{
     CanaryTraffic, Comparison, CpuSample, Histogram, LATENCY_BOUNDS_MS, LoadReport, Outcomes, RequestLoad,
+    SILENCE_BOUNDS_MS,
 };
 
 use crate::ids::{NodeId, ServiceId, TaskId};

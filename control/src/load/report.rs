@@ -6,7 +6,12 @@ use std::time::Duration;
 /// The upper bounds of the latency buckets, in milliseconds. One more bucket holds slower requests.
 pub const LATENCY_BOUNDS_MS: [u32; 13] = [1, 2, 5, 10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000];
 
-/// A number of requests for each latency bucket.
+/// The upper bounds of the buckets for a stream's silence, in milliseconds. Each is twice the one before.
+pub const SILENCE_BOUNDS_MS: [u32; LATENCY_BOUNDS_MS.len()] = [
+    600, 1_200, 2_400, 4_800, 9_600, 19_200, 38_400, 76_800, 153_600, 307_200, 614_400, 1_228_800, 2_457_600,
+];
+
+/// A number of requests for each bucket.
 pub type Histogram = [u64; LATENCY_BOUNDS_MS.len() + 1];
 
 /// A node's report, which replaces its previous one.
@@ -91,6 +96,12 @@ pub struct Outcomes {
     pub rejections: u64,
     /// A histogram of the responses, measured until their end or else until now.
     pub durations: Histogram,
+    /// How many of the responses had a 3xx status other than 304.
+    pub redirects: u64,
+    /// A histogram of the streams, which are the responses and tunnels that lasted a second, by their longest silence.
+    pub longest_silences: Histogram,
+    /// A histogram of the streams, by how long they had been silent at their end, or else are now.
+    pub final_silences: Histogram,
 }
 
 impl Comparison {
@@ -107,6 +118,9 @@ impl Comparison {
             waiting: operation(a.waiting, b.waiting),
             rejections: operation(a.rejections, b.rejections),
             durations: histogram(a.durations, b.durations),
+            redirects: operation(a.redirects, b.redirects),
+            longest_silences: histogram(a.longest_silences, b.longest_silences),
+            final_silences: histogram(a.final_silences, b.final_silences),
         };
         Self { stable: outcomes(self.stable, other.stable), canary: outcomes(self.canary, other.canary) }
     }

@@ -7,7 +7,7 @@ use rswarm_base::clock;
 use rswarm_base::doctor::{NodeFacts, apparmor_condition, cgroups, disk, egress, kernel, ports, routes};
 use rswarm_base::timer::sleep_coalesced;
 use rswarm_control::conditions::clock_skew_condition;
-use rswarm_control::load::failures::{FailureWatch, RequestTally, SAMPLE_INTERVAL};
+use rswarm_control::load::failures::{FailureWatch, SAMPLE_INTERVAL};
 use rswarm_control::model::{NodeCondition, Subnet};
 use rswarm_control::problems::{self, Kind, Subject};
 use rswarm_control::time::Timestamp;
@@ -192,15 +192,7 @@ async fn watch_daemon(member: &Member) {
 async fn watch_requests(member: &Member) {
     let mut watch = FailureWatch::default();
     loop {
-        let mut totals = BTreeMap::<String, RequestTally>::new();
-        for count in rswarm_base::gateway::read_counts(&member.host_services().config.run_dir).await.counts {
-            let server_errors = count.classes.get(4).copied().unwrap_or_default();
-            // The gateway's own redirects and denials say nothing about the tasks.
-            let requests = if count.version == 0 { server_errors } else { count.classes.iter().sum() };
-            let total = totals.entry(count.service).or_default();
-            total.requests += requests + count.aborted;
-            total.failures += server_errors + count.broken + count.aborted;
-        }
+        let totals = rswarm_base::gateway::read_request_tallies(&member.host_services().config.run_dir).await;
         publish(member, "requests", watch.observe(totals));
         sleep_coalesced(SAMPLE_INTERVAL).await;
     }

@@ -27,8 +27,9 @@ messages! {
     CanaryTraffic = wire::CanaryTraffic { service [service_id], spec_version, total, recent }
     Comparison = wire::Comparison [unless default] { stable, canary }
     Outcomes = wire::Outcomes [unless default] {
-        responses, server_errors, failed_attempts, aborts, waiting, rejections, durations;
-        |it| check_counts(&[it.server_errors, it.failed_attempts, it.waiting, it.rejections])
+        responses, server_errors, failed_attempts, aborts, waiting, rejections, durations, redirects,
+        longest_silences, final_silences;
+        |it| check_counts(&[it.server_errors, it.failed_attempts, it.waiting, it.rejections, it.redirects])
     }
 }
 
@@ -72,6 +73,9 @@ mod tests {
             waiting: 5,
             rejections: 6,
             durations: [7; 14],
+            redirects: 8,
+            longest_silences: [9; 14],
+            final_silences: [10; 14],
         };
         let (total, last_client) = (Comparison { canary, ..Comparison::default() }, "::1".into());
         let report = LoadReport {

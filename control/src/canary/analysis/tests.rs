@@ -66,6 +66,34 @@ fn rejections_count_only_against_those_of_the_stable_revision() {
 }
 
 #[test]
+fn redirects_count_only_against_those_of_the_stable_revision() {
+    let site = |redirects| Outcomes { redirects, rejections: 300, ..outcomes(1_000, 0, 0) };
+    let verdict = evidence(site(0), site(100)).verdict();
+    assert!(matches!(&verdict, Verdict::Failed(text) if text.contains("were redirected")), "{verdict:?}");
+    assert_eq!(evidence(site(600), site(650)).verdict(), Verdict::Passed);
+}
+
+#[test]
+fn a_stream_stalls_if_it_stays_silent_for_twice_as_long_as_stable_streams_ever_are() {
+    let streams = |longest: usize, last: usize| {
+        let mut outcomes = outcomes(200, 0, 0);
+        outcomes.longest_silences[longest] = 200;
+        outcomes.final_silences[last] = 200;
+        outcomes
+    };
+    let verdict = evidence(streams(5, 0), streams(7, 7)).verdict();
+    assert!(matches!(&verdict, Verdict::Failed(text) if text.contains("over 38400 ms")), "{verdict:?}");
+
+    for (case, stable, canary) in [
+        ("another phase of the heartbeat", streams(5, 0), streams(5, 5)),
+        ("a pause that is over", streams(0, 0), streams(3, 0)),
+        ("streams that are always idle", streams(13, 13), streams(13, 13)),
+    ] {
+        assert_eq!(evidence(stable, canary).verdict(), Verdict::Passed, "{case}");
+    }
+}
+
+#[test]
 fn a_waiting_request_is_not_called_aborted() {
     let canary = Outcomes { waiting: 2, ..with_aborts(Outcomes::default(), SLOW, 3) };
     assert!(evidence(Outcomes::default(), canary).describe()[1].ends_with("1 aborted, 2 waiting"));

@@ -1,7 +1,7 @@
 //! Reports this node's load to the leader, but only while a service is autoscaled or has a canary.
 
 #[cfg(test)]
-mod canary_tests;
+mod tests;
 mod traffic;
 
 use super::session::Outbox;

@@ -75,8 +75,7 @@ impl CanaryHistory {
         let [stable, canary] = [0, 1].map(|revision| Outcomes {
             aborts: counts.waiting[revision],
             waiting: counts.waiting[revision].iter().sum(),
-            durations: counts.streaming[revision],
-            ..Outcomes::default()
+            ..outcomes(counts.unfinished[revision])
         });
         let (waiting, spec_version) = (Comparison { stable, canary }, counts.version);
         self.last = counts;
@@ -86,18 +85,23 @@ impl CanaryHistory {
 }
 
 fn comparison(counts: &CanaryCounts) -> Comparison {
-    let [stable, canary] = counts.outcomes.map(|outcomes| {
-        let rswarm_gateway::Outcomes {
-            responses,
-            server_errors,
-            failed_attempts,
-            aborts,
-            rejections,
-            durations,
-        } = outcomes;
-        Outcomes { responses, server_errors, failed_attempts, aborts, waiting: 0, rejections, durations }
-    });
+    let [stable, canary] = counts.outcomes.map(outcomes);
     Comparison { stable, canary }
+}
+
+fn outcomes(counted: rswarm_gateway::Outcomes) -> Outcomes {
+    Outcomes {
+        responses: counted.responses,
+        server_errors: counted.server_errors,
+        failed_attempts: counted.failed_attempts,
+        aborts: counted.aborts,
+        waiting: 0,
+        rejections: counted.rejections,
+        durations: counted.durations,
+        redirects: counted.redirects,
+        longest_silences: counted.longest_silences,
+        final_silences: counted.final_silences,
+    }
 }
 
 #[cfg(test)]
@@ -107,6 +111,7 @@ mod tests {
     #[test]
     fn reports_stay_correct_across_restarts_of_the_daemon_and_the_gateway() {
         assert_eq!(rswarm_gateway::LATENCIES_MS, rswarm_control::load::LATENCY_BOUNDS_MS);
+        assert_eq!(rswarm_gateway::SILENCES_MS, rswarm_control::load::SILENCE_BOUNDS_MS);
         let (mut history, start) = (TrafficHistory::default(), Instant::now());
         for (case, second, (series, version, age, count), expected) in [
             ("a new daemon finds an old gateway", 0, (1, 2, 600, 100), (None, 100, 0)),

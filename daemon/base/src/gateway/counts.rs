@@ -2,10 +2,12 @@
 //! for a routing table update.
 
 use super::{frames, socket_directory};
+use rswarm_control::load::failures::RequestTally;
 use rswarm_gateway::{Gateway, LATENCIES_MS, LoadCounts, RequestCounts};
 use rswarm_proto::v1 as pb;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::UnixListener as StdListener;
@@ -71,6 +73,25 @@ pub async fn read_counts(run_dir: &Path) -> pb::HttpCounts {
 /// Reads the counts for canaries and autoscaling; `None` if no gateway responds.
 pub async fn read_load_counts(run_dir: &Path) -> Option<LoadCounts> {
     query(run_dir, LOAD_SOCKET).await
+}
+
+/// Reads the [`request_tallies`] of the gateway in this run directory. They are empty if no gateway is running.
+pub async fn read_request_tallies(run_dir: &Path) -> BTreeMap<String, RequestTally> {
+    request_tallies(query(run_dir, SOCKET).await.unwrap_or_default())
+}
+
+/// For each service, the requests to its tasks whose outcome is known.
+pub fn request_tallies(counts: Vec<RequestCounts>) -> BTreeMap<String, RequestTally> {
+    let mut tallies = BTreeMap::<String, RequestTally>::new();
+    for count in counts {
+        let [.., server_errors] = count.classes;
+        // The gateway's own redirects and denials say nothing about the tasks.
+        let responses: u64 = if count.version == 0 { server_errors } else { count.classes.iter().sum() };
+        let tally = tallies.entry(count.service).or_default();
+        tally.requests += responses.saturating_sub(count.unfinished) + count.aborted;
+        tally.failures += server_errors + count.broken + count.aborted;
+    }
+    tallies
 }
 
 async fn query<T: DeserializeOwned>(run_dir: &Path, socket: &str) -> Option<T> {

@@ -19,7 +19,7 @@ pub mod ui_relay;
 mod unreachable;
 mod wakeups;
 
-pub use counts::{read_counts, read_load_counts};
+pub use counts::{read_counts, read_load_counts, read_request_tallies, request_tallies};
 pub use leader_link::LeaderLink;
 pub use ports::PortStatus;
 pub use route_updates::{RouteReceiver, RouteSender, channel};
