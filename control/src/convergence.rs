@@ -81,13 +81,16 @@ pub fn desired_task_count(state: &State, service: &Service) -> u32 {
 }
 
 /// The number of tasks that should be running in the cluster, excluding one-shot tasks that have completed and the
-/// runs of cron jobs.
+/// runs of cron jobs. It includes canary and standby tasks.
 pub fn cluster_desired_count(state: &State) -> u32 {
     let is_one_shot = |service: &&Arc<Service>| service.may_complete();
     let completed =
         state.services().filter(is_one_shot).filter_map(|it| Some(service_progress(state, it.id)?.completed));
     let services = state.services().filter(|service| service.run_of.is_none());
-    services.map(|service| desired_task_count(state, service)).sum::<u32>().saturating_sub(completed.sum())
+    let counts = services.map(|service| {
+        desired_task_count(state, service) + orchestrator::canary::additional_task_count(state, service)
+    });
+    counts.sum::<u32>().saturating_sub(completed.sum())
 }
 
 /// A service's total desired number of tasks, or of completions for a job.

@@ -82,6 +82,26 @@ pub(crate) fn ready_count(state: &State, service: &Service, canary: Canary) -> (
     (serving_tasks(state, service).count(), canary.config.task_count(slots))
 }
 
+/// The number of tasks that a service should run beside its replicas: canary tasks, or old ones that stand by.
+pub(crate) fn additional_task_count(state: &State, service: &Service) -> u32 {
+    let count = match service.active_canary() {
+        _ if service.traffic_split().is_none() || service.is_stopped() => 0,
+        Some(canary) => ready_count(state, service, canary).1,
+        None => standby_tasks(state, service).count(),
+    };
+    u32::try_from(count).unwrap_or(u32::MAX)
+}
+
+/// The old tasks that could take over from a promoted blue/green revision. They are not replaced.
+fn standby_tasks<'a>(state: &'a State, service: &'a Service) -> impl Iterator<Item = &'a Arc<Task>> {
+    state.tasks_of(service.id).filter(|task| {
+        task.spec_version != service.spec_version
+            && task.is_wanted()
+            && task.is_serving()
+            && !state.is_lost(task)
+    })
+}
+
 /// The canary tasks that are serving.
 pub(crate) fn serving_tasks<'a>(
     state: &'a State,

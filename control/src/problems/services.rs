@@ -66,8 +66,6 @@ fn service_problems(inspector: &SlotInspector<'_>, service: &Service) -> Vec<Pro
             1 => "; 1 more task has the same problem".into(),
             suffix => format!("; {suffix} more tasks have the same problem"),
         };
-        // A canary's tasks come on top of the replicas.
-        let running = running.min(desired);
         let count = match (is_job, desired) {
             (true, _) | (false, 0) => String::new(),
             (false, 1) => format!("{running} of 1 task running; "),

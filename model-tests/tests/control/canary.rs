@@ -6,7 +6,7 @@ use rswarm_control::history::{Selector, revision_target};
 use rswarm_control::load::{CanaryTraffic, Comparison, LoadReport, LoadReports};
 use rswarm_control::model::*;
 use rswarm_control::rollout::{self, AwaitedChange, Stage};
-use rswarm_control::{Change, TaskId, canary, problems};
+use rswarm_control::{Change, TaskId, canary, convergence, problems};
 use rswarm_model_tests::world::{World, capacity, spec};
 use std::sync::Arc;
 use std::time::Duration;
@@ -305,6 +305,22 @@ fn blue_green_switches_at_once_and_keeps_the_old_tasks_for_five_minutes() {
             (expected, None, number)
         );
     }
+}
+
+#[test]
+fn status_counts_canary_and_standby_tasks_among_those_that_should_run() {
+    let counts = |web: &Web| {
+        (problems::running_task_count(&web.0.state), convergence::cluster_desired_count(&web.0.state))
+    };
+    let mut web = Web::routed();
+    web.start("image=v2", TENTH);
+    assert_eq!(counts(&web), (4, 4));
+    web.start("image=v3", BLUE_GREEN);
+    assert_eq!(counts(&web), (6, 6));
+    web.promote().unwrap();
+    assert_eq!(counts(&web), (6, 6));
+    web.0.run_coarsely(Duration::from_secs(310));
+    assert_eq!(counts(&web), (3, 3));
 }
 
 #[test]
