@@ -7,7 +7,8 @@ use super::update::{self, AUTO_ROLLBACK_AUTHOR, exit_reason, format_seconds};
 use crate::ids::TaskId;
 use crate::model::history::{self, Selector};
 use crate::model::{
-    Canary, CanaryPhase, Desired, Observed, Reversal, Service, ServiceSpec, Slot, Task, UpdateState,
+    Canary, CanaryPhase, Desired, FailureAction, Observed, Reversal, Service, ServiceSpec, Slot, Task,
+    UpdateState,
 };
 use crate::plan::{OccupiedSlots, PlanBuilder, WaitReason, WaitSubject};
 use crate::state::{Change, Rollback, State};
@@ -149,23 +150,23 @@ pub(super) fn reconcile(builder: &mut PlanBuilder, service: &Service) -> bool {
 /// The canary's next phase change or rollback, if one is due given the state of its tasks and the elapsed time.
 fn next_phase(builder: &mut PlanBuilder, service: &Service, canary: Canary, slots: &Slots) -> Option<Change> {
     let (since, now) = (service.update_status.as_ref()?.since, builder.now);
-    if canary.phase == CanaryPhase::Standby {
+    let tasks =
+        || slots.values().flatten().filter(|it| it.spec_version == service.spec_version && it.is_wanted());
+    let is_promoted = canary.phase == CanaryPhase::Standby;
+    if let Some(task) = tasks().find(|task| has_failed(task))
+        && (!is_promoted || has_fallen_back(builder.state(), service))
+    {
+        let why = if task.is_kept_unhealthy() { task.status_text() } else { exit_reason(task) };
+        let when = if is_promoted { " after the promotion" } else { "" };
+        let reason = format!("task {} ({}) failed{when}: {why}", task.name(), task.id);
+        return rollback(builder.state(), service, &reason, Some(task.id));
+    }
+    if is_promoted {
         if now < since.after(STANDBY_TIME) {
             builder.wake_at(since.after(STANDBY_TIME));
             return None;
         }
         return phase_change(service, CanaryPhase::Promoted, "update completed".into(), now);
-    }
-    let tasks =
-        || slots.values().flatten().filter(|it| it.spec_version == service.spec_version && it.is_wanted());
-    if let Some(task) = tasks().find(|task| has_failed(task)) {
-        let why = if task.is_kept_unhealthy() { task.status_text() } else { exit_reason(task) };
-        return rollback(
-            builder.state(),
-            service,
-            &format!("task {} ({}) failed: {why}", task.name(), task.id),
-            Some(task.id),
-        );
     }
     if canary.phase != CanaryPhase::Starting {
         return None;
@@ -190,6 +191,17 @@ fn next_phase(builder: &mut PlanBuilder, service: &Service, canary: Canary, slot
     let reason =
         format!("it was not ready within {}{}", format_seconds(deadline), detail.unwrap_or_default());
     rollback(builder.state(), service, &reason, waiting.map(|task| task.id))
+}
+
+/// Whether the traffic of a promoted blue/green revision has returned to the standby tasks, and should stay there.
+/// Otherwise it would change sides with each restart.
+fn has_fallen_back(state: &State, service: &Service) -> bool {
+    let stable = service.stable().map(|stable| stable.revision);
+    let target = history::revision_target(service, Selector::Default);
+    service.spec.update.failure_action != FailureAction::Continue
+        && serving_tasks(state, service).next().is_none()
+        && standby_tasks(state, service).next().is_some()
+        && target.is_ok_and(|target| Some(target.entry.number) == stable)
 }
 
 fn has_failed(task: &Task) -> bool {

@@ -324,6 +324,24 @@ fn status_counts_canary_and_standby_tasks_among_those_that_should_run() {
 }
 
 #[test]
+fn a_promoted_revision_is_rolled_back_once_its_crashes_send_the_traffic_to_the_standby_tasks() {
+    let mut web = Web::routed();
+    let blue = web.ids("v1");
+    web.start("image=v2", BLUE_GREEN);
+    web.promote().unwrap();
+    web.0.exit(web.ids("v2")[0], 1);
+    web.run(20);
+    assert_eq!(web.slots(), "1:v1 1:v2 2:v1 2:v2 3:v1 3:v2", "the other new tasks kept serving");
+
+    for task in web.ids("v2") {
+        web.0.exit(task, 1);
+    }
+    web.run(30);
+    assert_eq!((web.slots().as_str(), web.ids("v1")), ("1:v1 2:v1 3:v1", blue));
+    assert!(web.problems().contains("failed after the promotion"), "{}", web.problems());
+}
+
+#[test]
 fn a_declared_canary_applies_to_updates_but_not_to_restarts_or_rollbacks() {
     let mut web = Web::routed();
     web.update("force", |it| it.canary = Some(TENTH)).unwrap();
