@@ -143,7 +143,7 @@ pub fn simulate_as(
         differences,
         placements,
         peak_reservations: simulation.peak_reservations(),
-        min_duration: simulation.elapsed(),
+        min_duration: simulation.elapsed(&affected),
         converges: settled,
     };
     Ok((outcome, response))

@@ -27,8 +27,8 @@ pub(super) struct Simulation {
     heartbeats: Heartbeats,
     now: Timestamp,
     started_at: Timestamp,
-    /// When a service was last changed.
-    last_change_at: Timestamp,
+    /// When each service, or one of its tasks, was last changed.
+    last_changes: BTreeMap<ServiceId, Timestamp>,
     control_loop: ControlLoop,
     /// Number of rounds in which services waiting for dependencies were unblocked.
     dependency_rounds: usize,
@@ -54,7 +54,7 @@ impl Simulation {
             heartbeats,
             now,
             started_at: now,
-            last_change_at: now,
+            last_changes: BTreeMap::new(),
             control_loop: ControlLoop::default(),
             dependency_rounds: 0,
             changed_services: BTreeSet::new(),
@@ -71,9 +71,10 @@ impl Simulation {
         &self.state
     }
 
-    /// The simulated time that the cluster took to converge.
-    pub(super) fn elapsed(&self) -> Duration {
-        self.last_change_at.since(self.started_at)
+    /// The simulated time that these services took to converge.
+    pub(super) fn elapsed(&self, services: &[ServiceId]) -> Duration {
+        let last_change = services.iter().filter_map(|service| self.last_changes.get(service)).max();
+        last_change.map_or(Duration::ZERO, |time| time.since(self.started_at))
     }
 
     pub(super) fn changed_services(&self) -> &BTreeSet<ServiceId> {
@@ -94,9 +95,12 @@ impl Simulation {
                 }
                 _ => None,
             };
-            if task.is_some() || matches!(change, Change::SetUpdateStatus { .. } | Change::Report(_)) {
-                self.last_change_at = self.now;
-            }
+            let progressing = match change {
+                Change::SetUpdateStatus { service, .. } => Some(*service),
+                Change::Report(report) => self.state.task(report.task).map(|task| task.service),
+                _ => task,
+            };
+            self.last_changes.extend(progressing.map(|service| (service, self.now)));
             self.changed_services.extend(task);
         }
         let before = self.state.clone();

@@ -342,6 +342,16 @@ fn a_promoted_revision_is_rolled_back_once_its_crashes_send_the_traffic_to_the_s
 }
 
 #[test]
+fn the_time_of_a_plan_leaves_out_the_standby_of_another_service() {
+    let mut web = Web::routed();
+    web.start("image=v2", BLUE_GREEN);
+    web.promote().unwrap();
+    let create = Request::CreateService { spec: spec("other", 1, "v1"), networks: Vec::new() };
+    let (plan, _) = rswarm_control::dry_run::simulate(&web.0.state, &create, web.0.now).unwrap();
+    assert_eq!((plan.min_duration, plan.converges), (Duration::ZERO, true));
+}
+
+#[test]
 fn a_declared_canary_applies_to_updates_but_not_to_restarts_or_rollbacks() {
     let mut web = Web::routed();
     web.update("force", |it| it.canary = Some(TENTH)).unwrap();
