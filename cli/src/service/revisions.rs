@@ -113,10 +113,7 @@ fn render(service: &Service, now_ms: u64, options: &ListOptions) -> Result<Strin
             .with("Since", units::format_time_ago(since.0, now_ms))
             .with("Author", format_author(author, authors, options))
             .with("Image", main.map(ContainerSpec::pinned_image).unwrap_or_default())
-            .with(
-                "Replicas",
-                spec.mode.replicas().map_or(spec.mode.name().into(), |replicas| replicas.to_string()),
-            )
+            .with("Replicas", format_replicas(service, number, spec, options))
             .with("State", state)
             .with("At", Value::time_ms(since.0))
             .with("Cause", record.cause.word())
@@ -142,6 +139,16 @@ fn render(service: &Service, now_ms: u64, options: &ListOptions) -> Result<Strin
         row(revision.number, revision.since, &revision.author, &revision.spec, state, record)
     }));
     LISTING.print(&rows, "Revision", options)
+}
+
+/// An autoscaler overrides the count in each spec, and its earlier counts are not part of any revision.
+fn format_replicas(service: &Service, revision: u64, spec: &ServiceSpec, options: &ListOptions) -> String {
+    let Some(declared) = spec.mode.replicas() else { return spec.mode.name().into() };
+    match &service.autoscale {
+        Some(autoscale) if revision == service.revision => autoscale.replicas.to_string(),
+        Some(_) if options.format.is_none() => "auto".into(),
+        _ => declared.to_string(),
+    }
 }
 
 impl Rollback {
@@ -214,7 +221,15 @@ mod tests {
     use super::*;
     use crate::view::samples;
     use expect_test::expect;
-    use rswarm_control::model::Revision;
+    use rswarm_control::model::{Autoscale, Revision};
+
+    #[test]
+    fn an_autoscaled_service_shows_the_replicas_that_it_runs() {
+        let mut service = samples::sample_service("web");
+        service.autoscale = Some(Box::new(Autoscale { replicas: 7, ..Autoscale::default() }));
+        let replicas = |revision| format_replicas(&service, revision, &service.spec, &ListOptions::default());
+        assert_eq!([service.revision, service.revision - 1].map(replicas), ["7", "auto"]);
+    }
 
     #[test]
     fn the_newest_revision_comes_first_and_incomplete_ones_are_marked() {
