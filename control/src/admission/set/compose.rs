@@ -8,6 +8,7 @@ use crate::model::{
 use crate::orchestrator::{has_finished, open_slots, will_not_restart};
 use crate::stability::STABILITY_PERIOD;
 use crate::state::{Change, Object, State};
+use crate::time::Timestamp;
 use crate::{support, uploads};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -38,30 +39,35 @@ pub(super) fn should_rerun(state: &State, set: &DeclaredSet, service: &Service, 
     (is_awaited || set.compose.is_some()) && has_exited(state, service, is_awaited)
 }
 
-/// Whether one of a migration's dependencies has lost its data since the migration was deployed, or does so now.
+/// Whether one of a migration's dependencies is created again with an empty volume, or was since the migration was
+/// deployed. A dependency without volumes, such as a cache, has nothing that the migration could have left there.
 pub(super) fn has_emptied_dependency(before: &State, set: &DeclaredSet, migration: &Service) -> bool {
-    let starts_empty = |spec: &ServiceSpec| {
-        let existing = before.service_by_name(&spec.name);
-        let created_at = existing
-            .map(|service| service.meta.created_at)
-            .filter(|time| *time > migration.spec_since.max(migration.version_since));
-        let has_earlier_data = |name: &str| {
-            let is_new = before.volume(name).zip(created_at).is_some_and(|(volume, time)| {
-                volume.placed_at >= time && volume.origin != VolumeOrigin::Copy
-            });
-            !is_new && !uploads::nodes_with_copy(before, name).is_empty()
-        };
-        let has_data = spec.task.mounts().any(|mount| mount.writable_data_path().is_some())
-            || spec.task.volumes().any(has_earlier_data);
-        let has_tmpfs = spec.task.mounts().any(|mount| matches!(mount, Mount::Tmpfs { .. }));
-        !has_data
-            && (created_at.is_some() || existing.is_none_or(|service| service.is_stopped() && has_tmpfs))
+    let deployed_at = migration.spec_since.max(migration.version_since);
+    let is_emptied = |spec: &ServiceSpec| {
+        let created_at = before.service_by_name(&spec.name).map(|service| service.meta.created_at);
+        created_at.is_none_or(|time| time > deployed_at)
+            && spec.task.mounts().any(|mount| starts_empty(before, mount, created_at))
     };
     let is_server_dependency = |spec: &&ServiceSpec| {
         migration.spec.depends_on.get(&spec.name).is_some_and(|condition| *condition != Condition::Completed)
     };
     set.compose.is_some()
-        && set.services.iter().map(|declared| &declared.spec).filter(is_server_dependency).any(starts_empty)
+        && set.services.iter().map(|declared| &declared.spec).filter(is_server_dependency).any(is_emptied)
+}
+
+/// Whether a mount is a data volume that is no older than its service. `created_at` is `None` for a service that is
+/// about to be created.
+fn starts_empty(state: &State, mount: &Mount, created_at: Option<Timestamp>) -> bool {
+    let Mount::Volume { source, read_only: false, spec, upload: None, .. } = mount else { return false };
+    // The state does not tell what is on another file system, or in the volumes that a template stands for.
+    if !spec.options.is_empty() || source.contains("{{") {
+        return false;
+    }
+    let is_new = state
+        .volume(source)
+        .zip(created_at)
+        .is_some_and(|(volume, time)| volume.placed_at >= time && volume.origin != VolumeOrigin::Copy);
+    source.is_empty() || is_new || uploads::nodes_with_copy(state, source).is_empty()
 }
 
 /// Whether a service has ended for good, other than by completing its work.

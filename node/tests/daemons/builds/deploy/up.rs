@@ -22,7 +22,8 @@ fn a_migration_follows_the_data_of_its_database() {
         project.write("compose.yaml", "name: fresh
 services:
   db: {image: base, command: sleep 600, stop_grace_period: 0s, volumes: ['rows:/rows']}
-  migrate: {image: base, restart: 'no', command: sh -c 'echo run >>/log/runs', volumes: ['log:/log'], depends_on: [db]}
+  cache: {image: base, command: sleep 600, stop_grace_period: 0s, tmpfs: /scratch}
+  migrate: {image: base, restart: 'no', command: sh -c 'echo run >>/log/runs', volumes: ['log:/log'], depends_on: [db, cache]}
   report: {image: base, command: cat /log/runs, volumes: ['log:/log'], x-cron: '@yearly', depends_on: {migrate: {condition: service_completed_successfully}}}
 volumes: {rows: {}, log: {}}");
         let runs_after = |commands: &str| {
@@ -34,6 +35,9 @@ volumes: {rows: {}, log: {}}");
             1
         );
         assert_eq!(runs_after("rswarm compose rm -f; rswarm down db; rswarm up -d"), 1);
+        assert_eq!(runs_after("rswarm down -v cache; rswarm up -d"), 1);
+        assert_eq!(runs_after("rswarm down cache db; rswarm up -d cache db; rswarm up -d"), 1);
+        assert_eq!(runs_after("rswarm compose stop; rswarm up -d"), 1);
         assert_eq!(runs_after("rswarm down -v db; rswarm up -d"), 2);
         assert_eq!(runs_after("rswarm down -v db; rswarm up -d db; rswarm up -d; rswarm up -d"), 3);
         assert_eq!(project.sh("rswarm compose exec db ls /rows").success(), "");
