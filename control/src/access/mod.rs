@@ -4,6 +4,7 @@
 mod action;
 mod caller;
 mod masking;
+mod removed_logs;
 mod view;
 
 pub use action::Action;

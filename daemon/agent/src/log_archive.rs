@@ -9,6 +9,7 @@ use rswarm_containers::executor::{
     CREATED_LABEL, Container, Executor, LogQuery, LogReceiver, NAME_LABEL, read_saved_log,
 };
 use rswarm_control::ids::ContainerId;
+use rswarm_control::model::STACK_LABEL;
 use rswarm_proto::v1 as pb;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
@@ -129,6 +130,7 @@ fn describe(container: &Container) -> Option<pb::StoredLog> {
             .map(|spec| spec.name.clone())
             .unwrap_or_default(),
         created_at_ms: container.labels.get(CREATED_LABEL).and_then(|time| time.parse().ok()).unwrap_or(0),
+        stack: container.labels.get(STACK_LABEL).cloned().unwrap_or_default(),
         ..pb::StoredLog::default()
     })
 }

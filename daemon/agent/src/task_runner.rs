@@ -144,6 +144,9 @@ impl TaskRunner {
         labels.extend(group_store::layout_label(&assigned_task.spec));
         labels.extend([super::route_ports::exposed_port_label(&config.exposed_ports)]);
         labels.insert(CREATED_LABEL.to_owned(), rswarm_base::clock::now().0.to_string());
+        let stack =
+            assigned_task.spec.containers.iter().find_map(|container| container.labels.get(STACK_LABEL));
+        labels.extend(stack.map(|stack| (STACK_LABEL.to_owned(), stack.clone())));
         let servers = spec.options.dns.servers.iter().enumerate();
         labels.extend(servers.map(|(order, server)| (format!("{DNS_LABEL}{order:03}"), server.to_string())));
         labels.extend(task_sockets::labels(spec));

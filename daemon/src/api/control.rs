@@ -687,13 +687,9 @@ impl pb::control_server::Control for Control {
         let (state, request) = (self.read_linearizable().await?, request.into_inner());
         let authorize = |service: &str| self.authorize_object(Action::ReadLogs, service);
         let view = self.cluster()?.unrestricted().view().clone();
-        let removed = logs::removed::RemovedLogs::find(&view.state(), &request, &self.dialer()?).await;
-        let caller = self.caller();
-        let may_read = |service: &str| {
-            caller.sees(service) && caller.can(Action::ReadLogs, rswarm_control::model::namespace_of(service))
-        };
-        let selection =
-            logs::selection::Selection::resolve(&state, &request, removed.filter(may_read), authorize)?;
+        let removed =
+            logs::removed::RemovedLogs::find(&view.state(), self.caller(), &request, &self.dialer()?).await;
+        let selection = logs::selection::Selection::resolve(&state, &request, removed, authorize)?;
         logs::search::start(view, selection, request, self.dialer()?).await
     }
 

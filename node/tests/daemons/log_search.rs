@@ -152,8 +152,12 @@ fn logs_outlive_their_tasks_but_not_the_reuse_of_their_namespace() {
     let matches = |node: &Node<'_>, selector: &str| {
         team(node, &format!("logs --raw --grep ^line.1\\b {selector}")).success().lines().count()
     };
-    team(node, "service create --name shop_web --replicas 2 --label tier=web rswarm/demo --print-every 20ms")
-        .success();
+    let labels = "--label tier=web --container-label com.docker.stack.namespace=shop";
+    team(
+        node,
+        &format!("service create --name shop_web --replicas 2 {labels} rswarm/demo --print-every 20ms"),
+    )
+    .success();
     node.until("both tasks have logged", |node| matches(node, "shop_web") == 2);
 
     team(node, "service scale shop_web=0").success();
@@ -170,4 +174,36 @@ fn logs_outlive_their_tasks_but_not_the_reuse_of_their_namespace() {
     run(node, "namespace rm team").success();
     run(node, "namespace create team").success();
     team(node, "logs --grep line").rejected(1, &["no service matches"]);
+}
+
+#[test]
+fn the_logs_of_a_removed_stack_keep_their_owner_and_are_missed_while_their_node_is_down() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let mut nodes = cluster(&sandbox, 1, 1);
+    let [manager, worker] = &mut nodes[..] else { panic!("two nodes") };
+    let file = sandbox.path("compose.yaml");
+    let placement = "deploy: {placement: {constraints: [node.role==worker]}}";
+    let service = format!("image: rswarm/demo, command: [--print-every, 20ms], {placement}");
+    fs::write(&file, format!("services: {{web: {{{service}}}}}")).expect("a writable directory");
+    let search = |selector: &str| run(manager, &format!("logs --grep ^line.1\\b {selector}"));
+    for stack in ["lg", "lg_two"] {
+        run(manager, &format!("stack deploy -d -c {} {stack}", file.display())).success();
+        manager.until("the task has logged", |_| search(&format!("--stack={stack}")).out.contains("line 1"));
+        run(manager, &format!("stack rm {stack}")).success();
+    }
+    for stack in ["lg", "lg_two"] {
+        let output = search(&format!("--stack={stack}")).success();
+        assert!(output.lines().count() == 1 && output.contains(&format!("{stack}_web.1")), "{output}");
+    }
+
+    run(manager, "service create --name api --constraint node.role==manager rswarm/demo --print-every 20ms")
+        .success();
+    manager.until("the task has logged", |_| search("api").out.contains("line 1"));
+    worker.stop();
+    let skipped = "cannot search the logs of removed tasks on node";
+    let partial = search("-i");
+    assert!(partial.out.contains("api.1"), "{partial}");
+    partial.rejected(1, &[skipped, "incomplete"]);
+    search("--stack=lg").rejected(1, &[skipped]);
+    search("api.1").success();
 }

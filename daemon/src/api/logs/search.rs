@@ -122,9 +122,9 @@ impl Search {
             ))
             .await;
         }
-        if let [first, others @ ..] = &selection.removed.skipped_nodes[..] {
-            let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
-            self.send_note(format!("the logs of removed tasks on node {first}{more} are not searched")).await;
+        if let Some(note) = selection.removed.describe_skipped_nodes() {
+            self.is_incomplete.store(true, Ordering::Relaxed);
+            self.send_note(note).await;
         }
         if self.request.follow {
             self.follow(view, selection).await?;

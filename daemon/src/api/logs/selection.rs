@@ -60,7 +60,9 @@ impl Selection {
                         {
                             continue;
                         }
-                        return Err(rejection_status(&no_such_service_or_task(state, name)));
+                        return Err(
+                            selection.qualify(rejection_status(&no_such_service_or_task(state, name)))
+                        );
                     };
                     (LogTarget::Task(task.id), task.service, task.service_name.clone())
                 }
@@ -71,9 +73,14 @@ impl Selection {
                 selection.targets.push(target);
             }
         }
-        let mut error = Status::not_found(
+        let is_task = |target: &LogTarget| matches!(target, LogTarget::Task(_));
+        let listed_tasks = selection.targets.iter().filter(|target| is_task(target)).count();
+        if !request.of.is_empty() && listed_tasks == request.of.len() {
+            selection.removed.skipped_nodes.clear();
+        }
+        let mut error = selection.qualify(Status::not_found(
             "no service matches the selection\nhelp: `rswarm service ls` and `rswarm stack ls` show the names",
-        );
+        ));
         for service in state.services().filter(|it| request.of.is_empty() && is_selected(state, it, request))
         {
             match authorize(&service.spec.name) {
@@ -85,6 +92,14 @@ impl Selection {
             Err(error)
         } else {
             Ok(selection)
+        }
+    }
+
+    /// Adds to the error for an unknown name that a node which did not answer may know it.
+    fn qualify(&self, not_found: Status) -> Status {
+        match self.removed.describe_skipped_nodes() {
+            Some(note) => Status::not_found(format!("{note}, and otherwise {}", not_found.message())),
+            None => not_found,
         }
     }
 
@@ -145,15 +160,17 @@ fn is_selected(state: &State, service: &Service, request: &pb::SearchLogsRequest
             || task_specs.any(|it| it.find_container(Some(&request.container)).is_ok()))
 }
 
-/// Of a removed service, only the name is known.
+/// Of a removed service, only the name and the stack are known.
 fn is_removed_log_selected(
     state: &State,
     id: ContainerId,
     log: &pb::StoredLog,
     request: &pb::SearchLogsRequest,
 ) -> bool {
-    let is_in_stack =
-        || log.service_name.starts_with(&format!("{}_", QualifiedName::normalize(&request.stack)));
+    let is_in_stack = || {
+        !log.stack.is_empty()
+            && sibling(&log.service_name, &log.stack) == QualifiedName::normalize(&request.stack)
+    };
     let is_service_selected = match state.service_by_name(&log.service_name) {
         Some(service) => is_selected(state, service, request),
         None => request.labels.is_empty() && (request.stack.is_empty() || is_in_stack()),
