@@ -118,6 +118,8 @@ pub const DELETED_COPIES: u32 = 8;
 pub const FINAL_COMPLETIONS: u32 = 8;
 /// The feature level from which a sync keeps a service until the existing stack that it may have moved to has succeeded.
 pub const MOVED_SERVICES: u32 = 8;
+/// The feature level from which a sync can deploy Kubernetes manifests.
+pub const SYNCED_MANIFESTS: u32 = 8;
 /// The feature level from which the [history](crate::history) is stored, and one-shot services are protected.
 pub const HISTORY: u32 = 8;
 /// The feature level from which a restored cluster has [holds](crate::model::RestoreHolds).

@@ -1,22 +1,28 @@
-//! Runs the `stack deploy` logic for a Git sync, returning the request instead of sending it. The process is sandboxed
+//! Reads stacks for a Git sync as `stack deploy` and `apply` do, but returns the request instead of sending it. The process is sandboxed
 //! to the checkout, so paths in the Compose files need no checks here.
+
+mod discovery;
+mod manifests;
 
 use crate::build::{BuildObserver, Job, run_all};
 use crate::failure::describe_error;
 use crate::stack::build::BuildPolicy;
-use crate::stack::discovery::{find_stacks, open_stack};
 use crate::stack::{self, Caller, Frontend, Options, ResolveImage};
 use crate::{Client, Failure, Level, Purpose, Reporter, Warning, pb};
 use anyhow::Result;
+use discovery::{find_stacks, open_stack};
 use futures_util::future::LocalBoxFuture;
+use prost::Message as _;
 use rswarm_client::Connection;
-use rswarm_formats::files::repository::{ErrorKind, Layout, PrepareOptions, SourceError, StackSource};
+use rswarm_formats::files::repository::{
+    ErrorKind, Format, Layout, PrepareOptions, SourceError, StackSource,
+};
 use rswarm_formats::files::set::DeployMode;
 use rswarm_formats::terminal::escape;
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::os::unix::net::UnixStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Lists the stacks of the checkout at `root`.
 pub fn discover(root: &Path, layout: &Layout) -> Result<Vec<StackSource>, SourceError> {
@@ -25,26 +31,45 @@ pub fn discover(root: &Path, layout: &Layout) -> Result<Vec<StackSource>, Source
         .map_err(to_source_error)
 }
 
-/// Builds a stack's images and uploads its files through `api`. Returns the request that deploys it, and warnings.
+/// Reads a stack, and returns it as its [`Format`] says, with warnings.
 pub fn prepare(
     root: &Path,
     layout: &Layout,
     stack: &PrepareOptions,
     api: UnixStream,
-) -> Result<(pb::DeclaredSet, Vec<String>), SourceError> {
+) -> Result<(Vec<u8>, Vec<String>), SourceError> {
+    let (encoded, mut warnings) = match stack.format {
+        Format::Compose => prepare_compose_files(root, layout, stack, api)?,
+        Format::Manifests => read_manifests(&root.join(&stack.directory)).map_err(to_source_error)?,
+    };
+    warnings.retain(|warning| warning.level() != Level::Info);
+    Ok((encoded, warnings.iter().map(|warning| escape(&warning.to_string())).collect()))
+}
+
+fn read_manifests(directory: &Path) -> Result<(Vec<u8>, Vec<Warning>)> {
+    let mut warnings = Vec::new();
+    let directory: PathBuf = directory.components().collect();
+    let objects = manifests::read_stack(&mut warnings, &directory)?;
+    Ok((serde_json::to_vec(&objects)?, warnings))
+}
+
+/// Builds a stack's images and uploads its files through `api`. Returns the request that deploys it.
+fn prepare_compose_files(
+    root: &Path,
+    layout: &Layout,
+    stack: &PrepareOptions,
+    api: UnixStream,
+) -> Result<(Vec<u8>, Vec<Warning>), SourceError> {
     let request = async {
         let connection = connect(api)?.with_namespace(&stack.namespace)?;
         let mut frontend = SyncFrontend { connection, warnings: Vec::new() };
         let source = open_stack(root, &stack.directory, layout)?;
         let prepared = stack::prepare(&mut frontend, source, &stack.name, options(stack)).await?;
-        anyhow::Ok((prepared.declared_set, frontend.warnings))
+        anyhow::Ok((prepared.declared_set.encode_to_vec(), frontend.warnings))
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| ErrorKind::Unavailable.error(error))?;
-    let (set, mut warnings) = runtime.block_on(request).map_err(to_source_error)?;
-
-    warnings.retain(|warning| warning.level() != Level::Info);
-    Ok((set, warnings.iter().map(|warning| escape(&warning.to_string())).collect()))
+    runtime.block_on(request).map_err(to_source_error)
 }
 
 fn options(stack: &PrepareOptions) -> Options {

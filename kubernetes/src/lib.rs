@@ -25,6 +25,7 @@ pub mod selector;
 pub mod status;
 mod stored;
 pub mod support;
+pub mod sync;
 pub mod translate;
 mod validate;
 pub mod write;

@@ -15,7 +15,7 @@ use rswarm_control::state::State;
 use serde_json::Value;
 use std::sync::Arc;
 
-const RESTART_ANNOTATION: &str = "kubectl.kubernetes.io/restartedAt";
+pub(crate) const RESTART_ANNOTATION: &str = "kubectl.kubernetes.io/restartedAt";
 
 /// A write that only scales or restarts a workload, by a caller who may not deploy it. It is sent as rswarm's own
 /// request, which keeps the deployed image and privileges.

@@ -86,6 +86,8 @@ words! {
         Prune = "prune",
         /// The stack out of which the same commit moves `web`.
         From = "from",
+        /// The commit has Kubernetes manifests, in which the migration is a Job of an earlier wave; the sync reads those.
+        Manifests = "manifests",
         /// A sync's deadline, in seconds.
         Deadline = "deadline",
         /// The number of a secret's value.
@@ -122,6 +124,7 @@ impl Key {
             Self::Migrate | Self::OnlyMigrate | Self::Job => Feature::Migration,
             Self::Report | Self::AtMostOnce => Feature::Cron,
             Self::Global => Feature::Global,
+            Self::Manifests => Feature::Kubernetes,
             Self::AutoRollback => Feature::Rollback,
             Self::Canary => Feature::Canary,
             Self::Port | Self::ApiPort | Self::Route => Feature::Ports,
@@ -199,7 +202,9 @@ impl Step {
     pub fn service(&self, key: Key) -> String {
         match (self.verb, key) {
             (_, Key::Image) | (Verb::CronCreate | Verb::CronUpdate, _) => self.target.clone(),
-            (Verb::Apply, _) => qualify(self.namespace(), key.word()),
+            _ if self.verb == Verb::Apply || self.has(Key::Manifests) => {
+                qualify(self.namespace(), key.word())
+            }
             _ => format!("{}_{key}", self.target),
         }
     }

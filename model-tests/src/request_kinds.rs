@@ -91,6 +91,7 @@ kinds! {
         Request::ChangeSync { action: SyncAction::Confirm, .. },
         Request::ChangeSync { action: SyncAction::Rollback { .. }, .. },
         Request::ChangeSync { action: SyncAction::Remove { .. }, .. },
+        Request::ChangeSync { action: SyncAction::RecordDrift { .. }, .. },
         Request::ChangeCronJob { action: CronAction::Create { .. }, .. },
         Request::ChangeCronJob { action: CronAction::Update { .. }, .. },
         Request::ChangeCronJob { action: CronAction::Suspend, .. },

@@ -7,10 +7,13 @@ use rswarm_model_tests::search::{Group, Search};
 use rswarm_model_tests::shrink::shrink;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::ops::Range;
 use std::path::Path;
 
 /// About a minute of CPU time without optimization, and enough for each pair of features to be enabled once.
 const SEEDS: u64 = 500;
+/// Seeds with a sync, of which many deploy manifests.
+const SYNC_SEEDS: Range<u64> = 618..658;
 
 /// The histories in a directory, by name.
 fn saved(directory: &str) -> BTreeMap<String, Vec<Step>> {
@@ -27,6 +30,7 @@ fn saved(directory: &str) -> BTreeMap<String, Vec<Step>> {
 fn generated_histories_break_no_law_and_exercise_all() {
     let mut search = Search::default();
     search.run(0..SEEDS);
+    search.run(SYNC_SEEDS);
     let failures: Vec<_> = search
         .new_findings()
         .map(|(group, finding)| format!("# seed {}\n{}", finding.seeds[0], finding.shrink(*group)))

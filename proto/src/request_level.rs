@@ -54,6 +54,10 @@ fn message_requirement(path: &str, message: &[u8]) -> Option<Requirement> {
         "/rswarm.v1.Syncs/RollbackSync" => {
             return rollback_requirement(pb::RollbackSyncRequest::decode(message).ok()?.options?);
         }
+        "/rswarm.v1.Syncs/PlanSync" | "/rswarm.v1.Syncs/AddSync" | "/rswarm.v1.Syncs/UpdateSync" => {
+            let manifests = pb::PutSyncRequest::decode(message).ok()?.spec?.manifests?;
+            return manifests.then(|| Requirement::new(level::SYNCED_MANIFESTS, "--manifests"));
+        }
         "/rswarm.v1.Control/UpdateCluster" => {
             let request = pb::UpdateClusterRequest::decode(message).ok()?;
             let has_http =

@@ -186,9 +186,10 @@ impl World {
         decisions
             .extend(wall.map(|wall| autoscaler.evaluate(&state, reports, now, wall)).unwrap_or_default());
         let mut proposals: Vec<_> = decisions.into_iter().map(|change| vec![change]).collect();
-        proposals.push(sync::evaluate(&state, STACK, now));
+        let cx = sync::Context { planner: &sync::ComposeOnly, now };
+        proposals.push(sync::evaluate(&state, STACK, cx));
         if state.sync(STACK).is_some_and(|sync| sync::needs_commit(sync, &self.delivery.head.id)) {
-            proposals.push(sync::deploy(&state, STACK, &self.delivery.head, now));
+            proposals.push(sync::deploy(&state, STACK, &self.delivery.head, cx));
         }
         for changes in proposals.into_iter().filter(|changes| !changes.is_empty()) {
             self.propose(m, Proposal { changes, proposed_at: now }, Ticket::Delivery);

@@ -28,6 +28,9 @@ pub struct SyncFlags {
     /// Compose profile to enable (repeatable)
     #[arg(long = "profile", value_name = "NAME")]
     profiles: Vec<String>,
+    /// Also deploy directories of Kubernetes manifests, and kustomizations
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    manifests: Option<bool>,
     /// Build the images of services that have `build:`
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     build: Option<bool>,
@@ -79,6 +82,7 @@ impl SyncFlags {
             }
         }
         set(&mut spec.path, self.path);
+        spec.manifests = self.manifests.or(spec.manifests);
         set(&mut spec.build, self.build);
         set(&mut spec.prune, self.prune);
         set(&mut spec.interval, self.interval);

@@ -150,6 +150,7 @@ fn render(sync: &GitSync) -> Value {
         .with("Files", &spec.files[..])
         .with("EnvFiles", &spec.env_files[..])
         .with("Profiles", &spec.profiles[..])
+        .with("Manifests", spec.reads_manifests())
         .with("Build", spec.build)
         .with("Prune", spec.prune)
         .with("Interval", spec.interval)

@@ -21,6 +21,9 @@ pub struct RequestOptions {
     pub restores_template: bool,
     /// Whether a stack's rollback names its release only to pin the default target, so that it asks for nothing withdrawn.
     pub has_default_target: bool,
+    /// Whether a set only carries out changes to single Kubernetes objects of a synced stack. Like a service's update,
+    /// that neither creates a release nor pauses the sync.
+    pub is_edit: bool,
 }
 
 impl Request {

@@ -73,6 +73,11 @@ impl Manifest {
     /// The maximum number of previous pod templates to keep.
     pub const HISTORY_MAX: usize = 10;
 
+    /// The object's `KIND/NAME`, which identifies it in its namespace.
+    pub fn reference(&self) -> String {
+        format!("{}/{}", self.kind, self.name)
+    }
+
     /// Describes the workload's [differences](Self::differences), if it has any.
     pub(crate) fn describe_differences(&self) -> Option<String> {
         let Self { namespace, kind, name, differences, .. } = self;

@@ -181,12 +181,32 @@ declare! {
         pub withdrawn_services: BTreeSet<String> [level 8],
         /// The declarations of the objects that follow another front end than `set` does, keyed as in `changes`.
         pub other_sources: BTreeMap<String, super::Declaration> [level 8],
+        /// The digest of the manifests that a sync has deployed. Stored objects also have defaults and generated fields,
+        /// so they cannot be compared with a commit.
+        pub files_digest: String [level 8],
+        /// The Kubernetes objects, as `KIND/NAME`, that a sync deletes once the release has succeeded. They are not in
+        /// `manifests`.
+        pub dropped_manifests: BTreeSet<String> [level 8],
     }
 }
 
 impl Release {
     /// Maximum number of releases that are kept for each owner.
     pub const KEPT_MAX: usize = 10;
+
+    /// Whether a sync has deployed the release from Kubernetes manifests.
+    pub fn has_synced_manifests(&self) -> bool {
+        !self.files_digest.is_empty()
+    }
+
+    /// Takes a service or cron job out of the release.
+    pub(crate) fn forget_service(&mut self, name: &str) {
+        self.set.services.retain(|declared| declared.spec.name != name);
+        self.set.autoscale.remove(name);
+        self.set.cron_jobs.remove(name);
+        self.unnamed.remove(name);
+        self.versions.remove(name);
+    }
 
     /// The version that a service has in this release.
     pub(crate) fn version_of(&self, service: &super::Service) -> Option<u64> {

@@ -36,6 +36,11 @@ impl Declaration {
 }
 
 impl DeclaredSet {
+    /// The file or commit that the set comes from, whatever the format.
+    pub fn files_origin(&self) -> &str {
+        self.origin.strip_prefix(Manifest::ORIGIN_PREFIX).map_or(&self.origin, str::trim_start)
+    }
+
     /// Where the set comes from.
     pub fn source_kind(&self) -> Source {
         Source::of(&self.origin)

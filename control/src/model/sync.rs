@@ -83,6 +83,9 @@ declare! {
         /// Whether the git server may be at a loopback or link-local address, or at an address of the leader's own
         /// node.
         pub allows_host_addresses: bool,
+        /// Whether directories of Kubernetes manifests and kustomizations are stacks too. An update without a value, as
+        /// older clients send it, keeps the stored one.
+        pub manifests: Option<bool> [level 8],
     }
 }
 
@@ -258,6 +261,11 @@ impl SyncSpec {
         Self { url: url.into(), prune: true, interval, deadline, drift_grace, ..Self::default() }
     }
 
+    /// Whether the sync searches for Kubernetes manifests.
+    pub fn reads_manifests(&self) -> bool {
+        self.manifests == Some(true)
+    }
+
     /// The origin recorded in the releases that are deployed from `commit`: `URL#COMMIT`.
     pub fn origin(&self, commit: &str) -> String {
         format!("{}#{commit}", self.url)
@@ -265,7 +273,7 @@ impl SyncSpec {
 
     /// The commit that a release was deployed from, or `manual` for a user's release.
     pub(crate) fn commit_of<'a>(&self, release: &'a super::Release) -> &'a str {
-        release.set.origin.strip_prefix(&self.origin("")).unwrap_or("manual")
+        release.set.files_origin().strip_prefix(&self.origin("")).unwrap_or("manual")
     }
 
     /// The last part of the URL, without `.git`.
@@ -330,6 +338,13 @@ impl SyncedStack {
         if self.state == SyncState::Deploying {
             self.message.clear();
         }
+    }
+
+    /// Records the objects that differ from git after a manual change, which restarts the grace period.
+    pub(crate) fn set_drift(&mut self, objects: BTreeSet<String>, now: Timestamp) {
+        self.drift_since = (!objects.is_empty()).then_some(now);
+        self.drift = objects;
+        self.drift_error.clear();
     }
 
     pub(crate) fn clear_drift(&mut self) {

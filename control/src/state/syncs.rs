@@ -1,14 +1,24 @@
 //! State accessors for Git syncs.
 
 use super::{Change, State};
-use crate::model::{GitSync, Release, SyncedStack};
+use crate::model::{GitSync, Release, Source, SyncedStack};
 use imbl::OrdMap;
 use std::sync::Arc;
 
 impl State {
     /// Whether a set comes from the sync that deploys its stack.
     pub(crate) fn is_from_sync(&self, set: &crate::model::DeclaredSet) -> bool {
-        self.sync_of(&set.owner).is_some_and(|(sync, _)| set.origin.starts_with(&sync.spec.origin("")))
+        self.sync_of(&set.owner)
+            .is_some_and(|(sync, _)| set.files_origin().starts_with(&sync.spec.origin("")))
+    }
+
+    /// Like [`Self::sync_of`], if the sync has deployed the stack from manifests and no user has taken it over.
+    pub fn sync_of_manifests(&self, stack: &str) -> Option<(&GitSync, &SyncedStack)> {
+        let synced = self.sync_of(stack).filter(|(_, stack)| !stack.paused)?;
+        let last = self.releases_of(stack).pop()?;
+        // Only a rollback has no digest, and only a change of the sync's URL makes the origin differ.
+        let is_rollback = last.set.source_kind() == Source::Manifests && self.is_from_sync(&last.set);
+        (last.has_synced_manifests() || is_rollback).then_some(synced)
     }
 
     /// Looks up a Git sync by name.

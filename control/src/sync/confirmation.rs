@@ -1,9 +1,9 @@
 //! Decides whether a user must confirm a commit.
 
 use super::pruning::{missing_stacks, removed_stacks};
-use super::{Commit, StackSource, conflicting_claim, sanitize, stack_needs_deploy};
+use super::{Commit, Manifests, StackSource, conflicting_claim, manifests, sanitize, stack_needs_deploy};
 use crate::admission::{OwnedObjects, objects_by_owner};
-use crate::model::{DeclaredSet, GitSync, Mount, Service, ServiceSpec, local_name, short_commit};
+use crate::model::{DeclaredSet, GitSync, Manifest, Mount, Service, ServiceSpec, local_name, short_commit};
 use crate::state::State;
 use crate::volume_use::has_anonymous_volumes;
 use crate::volumes::describe_renamed_volume;
@@ -14,7 +14,7 @@ use std::path::Path;
 const UNCONFIRMED_REMOVALS_MAX: usize = 2;
 
 /// A set of objects, as (kind, name) pairs.
-type Objects<'a> = BTreeSet<(&'static str, &'a str)>;
+type Objects<'a> = BTreeSet<(&'a str, &'a str)>;
 
 /// Why a commit needs confirmation, if it does.
 pub fn confirmation(state: &State, sync: &GitSync, commit: &Commit) -> Option<String> {
@@ -28,6 +28,7 @@ pub fn confirmation(state: &State, sync: &GitSync, commit: &Commit) -> Option<St
     let removal = describe_stack_rename(state, &owned, sync, commit)
         .or_else(|| describe_lost_value(state, &owned, sync, commit))
         .or_else(|| describe_service_move(&owned, sync, commit))
+        .or_else(|| describe_workload_move(state, sync, commit))
         .or_else(|| describe_removals(state, &owned, sync, commit));
     let effects = Vec::from_iter(
         downgrade.into_iter().chain(removal).chain(describe_volume_rename(state, sync, commit)),
@@ -141,6 +142,26 @@ fn describe_service_move(
     })
 }
 
+/// Describes a Kubernetes workload that moves to another stack. It keeps its name, so it has to stop before it starts
+/// there.
+fn describe_workload_move(state: &State, sync: &GitSync, commit: &Commit) -> Option<String> {
+    let is_dropped = |workload: &Manifest| {
+        let source = commit.stacks.iter().find(|source| source.stack_name(sync) == workload.owner);
+        source.is_none_or(|source| source.manifests.as_ref().is_some_and(|files| files.drops(workload)))
+    };
+    let mut sources = commit.stacks.iter().filter(|source| sync.spec.prune && source.set.is_some());
+    sources.find_map(|source| {
+        let workload = manifests::taken_objects(state, sync, source)
+            .find(|manifest| !manifest.revisions.is_empty() && is_dropped(manifest))?;
+        Some(format!(
+            "moves {} from stack {} to the one in {}, which stops it until it has started there",
+            workload.reference(),
+            workload.owner,
+            source.path
+        ))
+    })
+}
+
 /// Describes a renamed volume that would start empty. This needs confirmation, because nobody reads the warnings of an
 /// unattended deployment.
 fn describe_volume_rename(state: &State, sync: &GitSync, commit: &Commit) -> Option<String> {
@@ -169,7 +190,13 @@ fn describe_removals(
     sync: &GitSync,
     commit: &Commit,
 ) -> Option<String> {
-    let objects_of = |stack: &str| owned.get(stack).map(prunable_objects).unwrap_or_default();
+    let objects_of = |stack: &str| {
+        let Some((stack, objects)) = owned.get_key_value(stack) else { return Objects::new() };
+        if state.sync_of_manifests(stack).is_none() {
+            return prunable_objects(objects);
+        }
+        state.manifests_of(stack).map(|manifest| (manifest.kind.as_str(), manifest.name.as_str())).collect()
+    };
     let mut all_objects: Objects = sync.stacks.keys().flat_map(|stack| objects_of(stack)).collect();
     let mut removed: Objects = removed_stacks(state, sync, commit).into_iter().flat_map(objects_of).collect();
     for source in
@@ -181,7 +208,8 @@ fn describe_removals(
             .as_ref()
             .filter(|_| sync.spec.prune && stack_needs_deploy(sync, &source.name, &commit.id))
         {
-            removed.extend(&objects - &declared_objects(set));
+            let declared = source.manifests.as_ref().map_or_else(|| declared_objects(set), kept_manifests);
+            removed.extend(&objects - &declared);
         }
         all_objects.extend(objects);
     }
@@ -202,6 +230,11 @@ fn prunable_objects(owned: &OwnedObjects) -> Objects<'_> {
         .filter(|(.., declaration)| declaration.is_some())
         .map(|(kind, name, _)| (kind, name.as_str()))
         .collect()
+}
+
+fn kept_manifests(manifests: &Manifests) -> Objects<'_> {
+    let references = manifests.objects.keys().chain(&manifests.protected);
+    references.filter_map(|reference| reference.split_once('/')).collect()
 }
 
 fn declared_objects(set: &DeclaredSet) -> Objects<'_> {

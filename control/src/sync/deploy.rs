@@ -1,7 +1,8 @@
 //! Deploys the stacks of a commit, each independently of the others.
 
 use super::{
-    Blocker, Commit, STACKS_MAX, conflicting_claim, moves, proposal, pruning, sanitize, stack_needs_deploy,
+    Blocker, Commit, Context, STACKS_MAX, StackSource, conflicting_claim, manifests, moves, proposal,
+    pruning, sanitize, stack_needs_deploy,
 };
 use crate::admission::{Rejection, holds, matches_release, unchanged_release};
 use crate::model::{
@@ -17,7 +18,8 @@ const IMAGE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 const HISTORY_MAX: usize = 50;
 
 /// Returns the changes for the next step in deploying `commit` for the Git sync `name`.
-pub fn deploy(state: &State, name: &str, commit: &Commit, now: Timestamp) -> Vec<Change> {
+pub fn deploy(state: &State, name: &str, commit: &Commit, cx: Context<'_>) -> Vec<Change> {
+    let now = cx.now;
     let Some(stored) = state.sync(name).filter(|sync| !sync.paused) else { return Vec::new() };
     if commit.stacks.is_empty() || commit.stacks.len() > STACKS_MAX {
         let error =
@@ -50,7 +52,7 @@ pub fn deploy(state: &State, name: &str, commit: &Commit, now: Timestamp) -> Vec
     claim_stacks(state, &mut sync, commit);
     pruning::record_replacements(state, stored, &mut sync, commit);
     moves::record_successors(state, stored, &mut sync, commit);
-    if let Some(changes) = moves::hand_over(state, stored, &mut sync, commit, now) {
+    if let Some(changes) = moves::hand_over(state, stored, &mut sync, commit, cx) {
         return proposal(state, sync, changes);
     }
     // Rejections are recorded last, because another stack may yet free a port or create a network.
@@ -58,13 +60,12 @@ pub fn deploy(state: &State, name: &str, commit: &Commit, now: Timestamp) -> Vec
     let mut awaits_removal = false;
     for name in pruning::missing_stacks(stored, commit) {
         let awaited = sync.stacks.get(name).and_then(|it| sync.awaited_replacement(it)).cloned();
-        if let Some(path) = awaited.filter(|_| !pruning::blocks_replacement(state, &sync, name, commit, now))
-        {
+        if let Some(path) = awaited.filter(|_| !pruning::blocks_replacement(state, &sync, name, commit, cx)) {
             let reason = format!(
                 "it is removed once the stack in {path} is synced; `rswarm stack rm {name}` removes it now"
             );
             blocked.push((name, Blocker::Unavailable(reason)));
-        } else if let Some(changes) = pruning::remove_stack(state, stored, &mut sync, name, now) {
+        } else if let Some(changes) = pruning::remove_stack(state, stored, &mut sync, name, cx) {
             return proposal(state, sync, changes);
         } else {
             awaits_removal = true;
@@ -78,11 +79,11 @@ pub fn deploy(state: &State, name: &str, commit: &Commit, now: Timestamp) -> Vec
         };
         match (&source.blocker, &source.set) {
             (Some(blocker), _) => blocked.push((name, blocker.clone())),
-            (None, Some(set)) => match deploy_stack(state, stored, stack, commit, set, now) {
+            (None, Some(set)) => match deploy_stack(state, stored, stack, commit, source, set, cx) {
                 Ok(changes) if changes.is_empty() => {}
-                Ok(changes) => return proposal(state, sync, changes),
-                Err(Rejection::NotFound(reason) | Rejection::Conflict(reason)) => {
-                    blocked.push((name, Blocker::Unavailable(reason)))
+                Ok(mut changes) => {
+                    manifests::continue_rollouts(state, &mut sync, &mut changes);
+                    return proposal(state, sync, changes);
                 }
                 // Wait instead of failing: another stack is about to prune services, which may resolve the conflict.
                 Err(error @ (Rejection::FailedPrecondition(_) | Rejection::AlreadyExists(_)))
@@ -90,7 +91,7 @@ pub fn deploy(state: &State, name: &str, commit: &Commit, now: Timestamp) -> Vec
                 {
                     blocked.push((name, Blocker::Unavailable(error.to_string())))
                 }
-                Err(error) => blocked.push((name, Blocker::Invalid(error.to_string()))),
+                Err(error) => blocked.push((name, error.into())),
             },
             (None, None) => {}
         }
@@ -146,13 +147,20 @@ fn deploy_stack(
     sync: &GitSync,
     stack: &mut SyncedStack,
     head: &Commit,
+    source: &StackSource,
     set: &DeclaredSet,
-    now: Timestamp,
+    cx: Context<'_>,
 ) -> Result<Vec<Change>, Rejection> {
+    let now = cx.now;
     let commit = head.id.as_str();
+    let manifests = manifests::Stack::new(sync, source, commit, cx);
     let set = DeclaredSet { origin: sync.spec.origin(commit), prune: sync.spec.prune, ..set.clone() };
-    let matches =
-        |number| state.release(&set.owner, number).is_some_and(|it| matches_release(state, &set, it));
+    let matches = |number| {
+        state.release(&set.owner, number).is_some_and(|release| match &manifests {
+            Some(manifests) => manifests.matches(release),
+            None => matches_release(state, &set, release),
+        })
+    };
     // Skip a stack whose files are unchanged, so that an unrelated commit neither overwrites a manual fix nor repeats a
     // failed deployment.
     holds::hold_if_withdrawn(state, &set.owner, stack, now);
@@ -186,22 +194,10 @@ fn deploy_stack(
         stack.set_state(commit, undone, message, now);
         return Ok(Vec::new());
     }
-    // Deleting a Kubernetes object affects others, which only a write of manifests can plan.
-    if set.prune
-        && let Some(manifest) = state.manifests_of(&set.owner).next()
-    {
-        return Err(Rejection::FailedPrecondition(format!(
-            "the stack has Kubernetes objects, such as {}/{}, which a sync does not prune\nhelp: delete them with kubectl, then run `rswarm sync now --retry {}`",
-            manifest.kind, manifest.name, sync.name
-        )));
-    }
-    let mut changes = pruning::admit_set(state, sync, head, &set, now)?;
-    if !changes.iter().any(|change| matches!(change, Change::AddRelease(_))) {
-        // The commit matches an earlier manual change, so nothing changes. Record a release anyway, because drift
-        // correction and rollbacks need one.
-        let release = Release { author: sync.identity().to_string(), ..unchanged_release(state, &set, now) };
-        changes.push(Change::AddRelease(Box::new(release)));
-    }
+    let changes = match &manifests {
+        Some(manifests) => manifests.admit(state)?,
+        None => admit_compose_files(state, sync, head, &set, cx)?,
+    };
     let releases = state.releases_of(&set.owner);
     // For a newly adopted or resumed stack, show the last manually deployed release as the good one.
     if let Some(manual) = releases.last().filter(|last| stack.release == 0 && last.number != deployed)
@@ -219,5 +215,32 @@ fn deploy_stack(
     });
     holds::record_commit(state, stack, commit);
     stack.set_state(commit, SyncState::Deploying, String::new(), now);
+    Ok(changes)
+}
+
+fn admit_compose_files(
+    state: &State,
+    sync: &GitSync,
+    head: &Commit,
+    set: &DeclaredSet,
+    cx: Context<'_>,
+) -> Result<Vec<Change>, Rejection> {
+    // Deleting a Kubernetes object affects others, which only a write of manifests can plan.
+    if set.prune
+        && let Some(manifest) = state.manifests_of(&set.owner).next()
+    {
+        return Err(Rejection::FailedPrecondition(format!(
+            "the stack has Kubernetes objects, such as {}/{}, which a sync does not prune\nhelp: delete them with kubectl, then run `rswarm sync now --retry {}`",
+            manifest.kind, manifest.name, sync.name
+        )));
+    }
+    let mut changes = pruning::admit_set(state, sync, head, set, cx)?;
+    if !changes.iter().any(|change| matches!(change, Change::AddRelease(_))) {
+        // The commit matches an earlier manual change, so nothing changes. Record a release anyway, because drift
+        // correction and rollbacks need one.
+        let release =
+            Release { author: sync.identity().to_string(), ..unchanged_release(state, set, cx.now) };
+        changes.push(Change::AddRelease(Box::new(release)));
+    }
     Ok(changes)
 }

@@ -1,13 +1,13 @@
 //! The decisions that need no repository: the outcome of deployments, pruning, rollbacks and drift correction.
 
-use super::{admit, proposal, pruning, sanitize};
+use super::{Context, admit, manifests, proposal, pruning, sanitize};
 use crate::admission::{Rejection, Request, SyncAction, drifted_objects, holds};
 use crate::history::{self, Selector};
 use crate::model::{GitSync, Release, SyncDeadline, SyncState, SyncedStack, short_commit};
 use crate::orchestrator::format_seconds;
 use crate::rollout::judge::{Verdict, judge_release, outcome_change};
 use crate::state::{Change, State};
-use crate::time::Timestamp;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The shortest time between attempts to revert drift.
@@ -15,22 +15,22 @@ const REVERT_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// Returns the next changes to propose for a Git sync. Call this about once a second while the sync [is
 /// active](GitSync::is_active).
-pub fn evaluate(state: &State, name: &str, now: Timestamp) -> Vec<Change> {
+pub fn evaluate(state: &State, name: &str, cx: Context<'_>) -> Vec<Change> {
     let Some(stored) = state.sync(name).filter(|sync| sync.is_active()) else { return Vec::new() };
     let mut sync = GitSync::clone(stored);
-    if sync.resume_at.take_if(|at| *at <= now).is_some() {
+    if sync.resume_at.take_if(|at| *at <= cx.now).is_some() {
         sync.paused = false;
     }
     if let Some(name) = stored.replaced_stack() {
-        let changes = pruning::remove_stack(state, stored, &mut sync, name, now);
+        let changes = pruning::remove_stack(state, stored, &mut sync, name, cx);
         return proposal(state, sync, changes.unwrap_or_default());
     }
     let mut stacks = sync.stacks.iter_mut().filter(|(_, stack)| !stored.paused && !stack.paused);
     let changes = stacks.find_map(|(name, stack)| {
-        Evaluation { state, sync: stored, name, stack, now }.run().filter(|changes| !changes.is_empty())
+        Evaluation { state, sync: stored, name, stack, cx }.run().filter(|changes| !changes.is_empty())
     });
     let mut changes = changes.unwrap_or_default();
-    return_endpoints(state, stored, &mut sync, &mut changes, now);
+    return_endpoints(state, stored, &mut sync, &mut changes, cx);
     proposal(state, sync, changes)
 }
 
@@ -41,7 +41,7 @@ fn return_endpoints(
     stored: &GitSync,
     sync: &mut GitSync,
     changes: &mut Vec<Change>,
-    now: Timestamp,
+    cx: Context<'_>,
 ) {
     let failed = stored.stacks.iter().find_map(|(name, before)| {
         let has_failed_now = before.deadline.is_some() && super::is_rolled_back(sync.stacks.get(name)?);
@@ -54,7 +54,7 @@ fn return_endpoints(
         let Some(target) = super::moves::release_before_handover(state, name, stack, failed) else {
             continue;
         };
-        let Ok(after) = state.after(changes.iter(), now) else { return };
+        let Ok(after) = state.after(changes.iter(), cx.now) else { return };
         let reason = format!(
             "its port or route has moved to stack {taker}, which has failed; after fixing that, run `rswarm sync now --retry {}`",
             stored.name
@@ -62,7 +62,7 @@ fn return_endpoints(
         if stack.state == SyncState::Synced {
             stack.state = SyncState::Deploying;
         }
-        let mut evaluation = Evaluation { state: &after, sync: stored, name, stack, now };
+        let mut evaluation = Evaluation { state: &after, sync: stored, name, stack, cx };
         changes.extend(evaluation.roll_back(Some(target), &reason).unwrap_or_default());
     }
 }
@@ -102,7 +102,7 @@ struct Evaluation<'a> {
     sync: &'a GitSync,
     name: &'a str,
     stack: &'a mut SyncedStack,
-    now: Timestamp,
+    cx: Context<'a>,
 }
 
 impl Evaluation<'_> {
@@ -110,19 +110,19 @@ impl Evaluation<'_> {
         let state = self.state;
         if may_recover(self.stack) {
             let release = state.release(self.name, holds::commit_release(state, self.name, self.stack))?;
-            if judge_release(state, release, self.now).verdict == Verdict::Succeeded {
+            if judge_release(state, release, self.cx.now).verdict == Verdict::Succeeded {
                 let removals = self.prune(release).ok()?;
                 self.stack.release = release.number;
                 self.stack.state = SyncState::Deploying;
                 self.succeed();
                 // Changes by hand were not recorded while it had failed.
-                self.stack.drift = drifted_objects(state, release, self.now);
-                self.stack.drift_since = (!self.stack.drift.is_empty()).then_some(self.now);
+                let drift = self.drifted_objects(release);
+                self.stack.set_drift(drift, self.cx.now);
                 return Some(removals);
             }
             return None;
         }
-        holds::hold_if_withdrawn(state, self.name, self.stack, self.now);
+        holds::hold_if_withdrawn(state, self.name, self.stack, self.cx.now);
         let release = state.release(self.name, self.stack.release)?;
         match self.stack.deadline {
             Some(deadline) => Some(self.follow_rollout(release, deadline)),
@@ -132,8 +132,9 @@ impl Evaluation<'_> {
     }
 
     fn follow_rollout(&mut self, release: &Release, deadline: SyncDeadline) -> Vec<Change> {
-        let remaining = deadline.remaining.saturating_sub(self.now.since(deadline.since.unwrap_or(self.now)));
-        let judgment = judge_release(self.state, release, self.now);
+        let remaining =
+            deadline.remaining.saturating_sub(self.cx.now.since(deadline.since.unwrap_or(self.cx.now)));
+        let judgment = judge_release(self.state, release, self.cx.now);
         let mut verdict = judgment.verdict;
         let mut reason = judgment.reason;
         let mut is_shown = matches!(verdict, Verdict::OneShot | Verdict::Canary | Verdict::AwaitingPromotion);
@@ -142,7 +143,9 @@ impl Evaluation<'_> {
             match self.prune(release) {
                 Ok(removals) => changes = removals,
                 Err(error) => {
-                    verdict = Verdict::Converging;
+                    let awaits_job =
+                        release.has_synced_manifests() && matches!(error, Rejection::Conflict(_));
+                    verdict = if awaits_job { Verdict::OneShot } else { Verdict::Converging };
                     reason = sanitize(&format!("cannot prune: {error}"));
                     is_shown = true;
                 }
@@ -181,7 +184,7 @@ impl Evaluation<'_> {
                     Some(SyncDeadline { since: None, remaining, needs_decision, awaits_run });
             }
             Verdict::Monitoring | Verdict::Waiting | Verdict::Converging | Verdict::Crashing => {
-                let since = deadline.since.or(Some(self.now));
+                let since = deadline.since.or(Some(self.cx.now));
                 self.stack.deadline = Some(SyncDeadline { since, needs_decision, awaits_run, ..deadline });
             }
         }
@@ -193,7 +196,7 @@ impl Evaluation<'_> {
         if self.sync.first_unsynced(&self.stack.prune_after).is_some() {
             return Ok(Vec::new());
         }
-        let removals = pruning::prune(self.state, self.sync, self.name, release.number, self.now)?;
+        let removals = pruning::prune(self.state, self.sync, self.name, release.number, self.cx)?;
         self.stack.prune_after.clear();
         Ok(removals)
     }
@@ -203,7 +206,7 @@ impl Evaluation<'_> {
         let removals = self.prune(release);
         if let Err(error) = &removals {
             let reason = sanitize(&format!("cannot prune: {error}"));
-            self.stack.set_state(&self.sync.commit, SyncState::Failed, reason, self.now);
+            self.stack.set_state(&self.sync.commit, SyncState::Failed, reason, self.cx.now);
         }
         removals.ok()
     }
@@ -225,7 +228,7 @@ impl Evaluation<'_> {
         let number = target.number;
         let action = SyncAction::Restore { stack: self.name.to_owned(), release: number };
         let request = Request::ChangeSync { name: self.sync.name.clone(), action };
-        let changes = admit(self.state, self.sync, &request, self.now)
+        let changes = admit(self.state, self.sync, &request, self.cx)
             .inspect_err(|error| {
                 self.fail(&format!("{reason}; cannot roll back to release {number}: {error}"))
             })
@@ -256,37 +259,46 @@ impl Evaluation<'_> {
     /// deployed.
     fn finish(&mut self, state: SyncState, message: String) {
         if self.stack.state == SyncState::Deploying {
-            (self.stack.state, self.stack.message, self.stack.since) = (state, message, self.now);
+            (self.stack.state, self.stack.message, self.stack.since) = (state, message, self.cx.now);
         }
     }
 
     fn correct_drift(&mut self, release: &Release) -> Option<Vec<Change>> {
-        let is_due = self.sync.revert_at(self.stack)? <= self.now;
+        let is_due = self.sync.revert_at(self.stack)? <= self.cx.now;
         // Check for drift early after an automatic rollback, which may have undone the manual change.
         let mut services =
             release.set.services.iter().filter_map(|it| self.state.service_by_name(&it.spec.name));
         let has_rollback =
             services.any(|it| it.update_status.as_ref().is_some_and(|status| status.automatic));
-        if (is_due || has_rollback) && drifted_objects(self.state, release, self.now).is_empty() {
+        if (is_due || has_rollback) && self.drifted_objects(release).is_empty() {
             self.stack.clear_drift();
         } else if is_due {
-            let action = SyncAction::RevertDrift { stack: self.name.to_owned() };
-            match admit(
-                self.state,
-                self.sync,
-                &Request::ChangeSync { name: self.sync.name.clone(), action },
-                self.now,
-            ) {
+            match self.revert_drift(release) {
                 Ok(changes) => {
                     self.stack.clear_drift();
                     return Some(changes);
                 }
                 Err(error) => {
                     self.stack.drift_error = sanitize(&error.to_string());
-                    self.stack.drift_since = Some(self.now.after(REVERT_RETRY_DELAY));
+                    self.stack.drift_since = Some(self.cx.now.after(REVERT_RETRY_DELAY));
                 }
             }
         }
         None
+    }
+
+    fn drifted_objects(&self, release: &Release) -> BTreeSet<String> {
+        if release.set.source_kind().is_kubernetes() {
+            return self.cx.planner.drift(self.state, release);
+        }
+        drifted_objects(self.state, release, self.cx.now)
+    }
+
+    fn revert_drift(&self, release: &Release) -> Result<Vec<Change>, Rejection> {
+        if release.set.source_kind().is_kubernetes() {
+            return manifests::revert_drift(self.state, self.sync, release, self.cx);
+        }
+        let action = SyncAction::RevertDrift { stack: self.name.to_owned() };
+        admit(self.state, self.sync, &Request::ChangeSync { name: self.sync.name.clone(), action }, self.cx)
     }
 }

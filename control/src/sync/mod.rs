@@ -7,16 +7,20 @@
 mod confirmation;
 mod deploy;
 mod evaluate;
+mod manifests;
 mod moves;
 mod notices;
+mod planner;
 mod progress;
 mod pruning;
 
 pub use confirmation::confirmation;
 pub use deploy::deploy;
 pub use evaluate::evaluate;
+pub use manifests::plan_deployment;
 pub(crate) use notices::describe_drift;
 pub use notices::{drift_warning, pause_notice};
+pub use planner::{ComposeOnly, Deployment, ManifestPlanner, Manifests, SourceObject};
 pub use progress::{
     RollbackProgress, has_succeeded, is_busy, is_rolled_back, long_running, rollback_progress,
     synced_stack_of,
@@ -33,6 +37,15 @@ use crate::time::Timestamp;
 pub const STACKS_MAX: usize = 200;
 const MESSAGE_BYTES_MAX: usize = 1024;
 
+/// What a sync decides with, besides the state.
+#[derive(Clone, Copy)]
+pub struct Context<'a> {
+    /// Plans what concerns Kubernetes objects.
+    pub planner: &'a dyn ManifestPlanner,
+    /// The time of the proposal.
+    pub now: Timestamp,
+}
+
 /// A git commit, with the stacks that the leader has read from it.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Commit {
@@ -47,15 +60,18 @@ pub struct Commit {
     pub is_downgrade: bool,
 }
 
-/// The source of one stack: a repository directory with a Compose file.
+/// The source of one stack: a repository directory with a Compose file or with manifests.
 #[derive(Clone, Debug, PartialEq)]
 pub struct StackSource {
     /// The path of the stack's directory in the repository.
     pub path: String,
     /// The stack's qualified name; empty if the files are too broken to tell.
     pub name: String,
-    /// The objects that the Compose files declare, with qualified names. The sync overrides `origin` and `prune`.
+    /// The objects that the files declare, with qualified names and resolved images. The sync overrides `origin` and
+    /// `prune`. For manifests, this is what they translated to when they were read.
     pub set: Option<DeclaredSet>,
+    /// The Kubernetes objects, if the stack has no Compose file.
+    pub manifests: Option<Manifests>,
     /// Why the stack cannot be deployed. If the stack [needs no deployment](stack_needs_deploy), both this and `set`
     /// may be `None`.
     pub blocker: Option<Blocker>,
@@ -72,10 +88,25 @@ pub enum Blocker {
     Invalid(String),
 }
 
+impl From<Rejection> for Blocker {
+    fn from(rejection: Rejection) -> Self {
+        match rejection {
+            Rejection::NotFound(reason) | Rejection::Conflict(reason) => Self::Unavailable(reason),
+            other => Self::Invalid(other.to_string()),
+        }
+    }
+}
+
 impl StackSource {
     /// A stack that is ready to deploy.
     pub fn new(path: &str, set: DeclaredSet) -> Self {
-        Self { path: path.to_owned(), name: set.owner.clone(), set: Some(set), blocker: None }
+        Self {
+            path: path.to_owned(),
+            name: set.owner.clone(),
+            set: Some(set),
+            manifests: None,
+            blocker: None,
+        }
     }
 
     /// The stack's name. If its files are unreadable, this is the name that `sync` has recorded for the same directory.
@@ -106,7 +137,7 @@ pub fn stack_needs_deploy(sync: &GitSync, stack: &str, commit: &str) -> bool {
 pub fn conflicting_claim(state: &State, sync: &GitSync, stack: &str, path: &str) -> Option<String> {
     let (other, claimed) = state.sync_of(stack).filter(|(other, _)| other.name != sync.name)?;
     Some(format!(
-        "stack {stack} is in {path} of {}, but sync {} already deploys it from {} of {}; set another `name:` in one of them",
+        "stack {stack} is in {path} of {}, but sync {} already deploys it from {} of {}; give one of them another name, as with `name:` in a Compose file",
         sync.spec.url, other.name, claimed.path, other.spec.url
     ))
 }
@@ -124,9 +155,16 @@ pub fn caller(sync: &GitSync) -> Caller {
 }
 
 /// Runs admission and auditing for a request that the Git sync itself makes, without recording it as a manual change.
-fn admit(state: &State, sync: &GitSync, request: &Request, now: Timestamp) -> Result<Vec<Change>, Rejection> {
+fn admit(
+    state: &State,
+    sync: &GitSync,
+    request: &Request,
+    cx: Context<'_>,
+) -> Result<Vec<Change>, Rejection> {
     let caller = caller(sync);
-    let (mut changes, _) = admit_as(state, &caller, None, request, now)?;
+    let batch = cx.planner.complete(state, &caller, request, cx.now)?.map(Request::Batch);
+    let request = batch.as_ref().unwrap_or(request);
+    let (mut changes, _) = admit_as(state, &caller, None, request, cx.now)?;
     changes.retain(|change| !matches!(change, Change::SetSync { .. }));
     if sync.is_catching_up {
         // The original cluster may have deployed this commit too, and backed up its new volumes.

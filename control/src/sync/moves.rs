@@ -2,13 +2,12 @@
 //! A service can be renamed as it moves, so any stack that gains a service, or that cannot be read, is such a successor.
 
 use super::pruning::{needs_removal, prune, removed_stacks, state_after};
-use super::{Commit, StackSource, stack_needs_deploy};
+use super::{Commit, Context, StackSource, stack_needs_deploy};
 use crate::admission::objects_by_owner;
 use crate::history::{self, Selector};
 use crate::level;
 use crate::model::{DeclaredService, DeclaredSet, GitSync, Release, SyncedStack};
 use crate::state::{Change, State};
-use crate::time::Timestamp;
 
 impl GitSync {
     /// Whether a stack has kept services for successors that have now succeeded.
@@ -67,17 +66,18 @@ pub(super) fn hand_over(
     stored: &GitSync,
     sync: &mut GitSync,
     commit: &Commit,
-    now: Timestamp,
+    cx: Context<'_>,
 ) -> Option<Vec<Change>> {
     for source in &commit.stacks {
-        let is_ready = source.blocker.is_none() && stack_needs_deploy(stored, &source.name, &commit.id);
-        let Some(set) = source.set.as_ref().filter(|_| is_ready) else { continue };
+        if source.blocker.is_some() || !stack_needs_deploy(stored, &source.name, &commit.id) {
+            continue;
+        }
         let waiting = stored
             .stacks
             .iter()
             .filter(|(_, stack)| !stack.paused && stack.prune_after.contains(&source.path));
         let removals: Vec<_> = waiting
-            .filter_map(|(name, stack)| Some((name, prune(state, stored, name, stack.release, now).ok()?)))
+            .filter_map(|(name, stack)| Some((name, prune(state, stored, name, stack.release, cx).ok()?)))
             .filter(|(name, changes)| {
                 sync.stacks.get(*name).is_some_and(|stack| !stack.prune_after.is_empty())
                     && !changes.is_empty()
@@ -87,9 +87,10 @@ pub(super) fn hand_over(
             continue;
         }
 
-        let pruned =
-            removals.iter().try_fold(state.clone(), |state, (_, changes)| state_after(&state, changes, now));
-        if !pruned.is_some_and(|pruned| needs_removal(state, &pruned, stored, set, now)) {
+        let pruned = removals
+            .iter()
+            .try_fold(state.clone(), |state, (_, changes)| state_after(&state, changes, cx.now));
+        if !pruned.is_some_and(|pruned| needs_removal(state, &pruned, stored, source, cx)) {
             continue;
         }
         for (name, changes) in removals {
@@ -110,7 +111,9 @@ pub(super) fn release_before_handover<'a>(
     stack: &SyncedStack,
     taker: &Release,
 ) -> Option<&'a Release> {
-    state.release(name, stack.release).filter(|current| current.set.origin == taker.set.origin)?;
+    state
+        .release(name, stack.release)
+        .filter(|current| current.set.files_origin() == taker.set.files_origin())?;
     let target = history::release_target(state, name, Selector::Default).ok()?;
     let earlier = history::original_release(state, target.entry);
     let is_taken = |old: &DeclaredService| {

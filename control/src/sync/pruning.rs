@@ -1,6 +1,6 @@
 //! Decides what a commit removes, and when.
 
-use super::{Commit, StackSource, admit, sanitize, stack_needs_deploy};
+use super::{Commit, Context, StackSource, admit, manifests, sanitize, stack_needs_deploy};
 use crate::admission::shares_data_or_host_ports;
 use crate::admission::{Done, Rejection, Request, SyncAction};
 use crate::model::{DeclaredSet, GitSync, Service, SyncState};
@@ -15,7 +15,7 @@ pub fn removed_stacks<'a>(state: &State, sync: &'a GitSync, commit: &Commit) -> 
     missing_stacks(sync, commit).into_iter().filter(|name| is_removable(state, sync, name)).collect()
 }
 
-/// The synced stacks whose Compose files no longer exist in `commit`.
+/// The synced stacks whose files no longer exist in `commit`.
 pub(super) fn missing_stacks<'a>(sync: &'a GitSync, commit: &Commit) -> Vec<&'a str> {
     let present: BTreeSet<&str> = commit.stacks.iter().map(|source| source.stack_name(sync)).collect();
     let names = sync.stacks.keys().map(String::as_str);
@@ -34,7 +34,7 @@ pub(super) fn remove_stack(
     stored: &GitSync,
     sync: &mut GitSync,
     name: &str,
-    now: Timestamp,
+    cx: Context<'_>,
 ) -> Option<Vec<Change>> {
     let is_running = |service: &&Arc<Service>| {
         service.run_of.is_none()
@@ -46,9 +46,9 @@ pub(super) fn remove_stack(
         true if running.is_some() => Err(Rejection::Conflict(format!("{} has not finished", running?))),
         true if !crate::history::has_served_release(state, name) => {
             let action = SyncAction::Restore { stack: name.to_owned(), release: 0 };
-            admit(state, stored, &Request::ChangeSync { name: stored.name.clone(), action }, now)
+            admit(state, stored, &Request::ChangeSync { name: stored.name.clone(), action }, cx)
         }
-        true => admit(state, stored, &Request::RemoveSet { owner: name.to_owned() }, now),
+        true => admit(state, stored, &Request::RemoveSet { owner: name.to_owned() }, cx),
         false => Ok(Vec::new()),
     };
     match removal {
@@ -57,7 +57,7 @@ pub(super) fn remove_stack(
             let (stack, reason) =
                 (sync.stacks.get_mut(name)?, sanitize(&format!("cannot remove the stack: {error}")));
             stack.replaced_by.clear();
-            stack.set_state(&sync.commit, SyncState::Waiting, reason, now);
+            stack.set_state(&sync.commit, SyncState::Waiting, reason, cx.now);
             None
         }
     }
@@ -84,16 +84,18 @@ pub(super) fn blocks_replacement(
     sync: &GitSync,
     name: &str,
     commit: &Commit,
-    now: Timestamp,
+    cx: Context<'_>,
 ) -> bool {
-    let removal = admit(state, sync, &Request::RemoveSet { owner: name.to_owned() }, now);
-    let Some(after_removal) = removal.ok().and_then(|it| state_after(state, &it, now)) else { return false };
+    let removal = admit(state, sync, &Request::RemoveSet { owner: name.to_owned() }, cx);
+    let Some(after_removal) = removal.ok().and_then(|it| state_after(state, &it, cx.now)) else {
+        return false;
+    };
     let is_replacement = |it: &&StackSource| {
         let is_listed = sync.stacks.get(name).is_some_and(|old| old.replaced_by.contains(&it.path));
         is_listed && it.blocker.is_none() && stack_needs_deploy(sync, &it.name, &commit.id)
     };
-    let mut sets = commit.stacks.iter().filter(is_replacement).filter_map(|source| source.set.as_ref());
-    sets.any(|set| needs_removal(state, &after_removal, sync, set, now))
+    let mut replacements = commit.stacks.iter().filter(is_replacement);
+    replacements.any(|source| needs_removal(state, &after_removal, sync, source, cx))
 }
 
 /// Whether a valid stack needs the ports, routes or volumes of the services that `pruned` no longer has.
@@ -101,16 +103,24 @@ pub(super) fn needs_removal(
     state: &State,
     pruned: &State,
     sync: &GitSync,
-    set: &DeclaredSet,
-    now: Timestamp,
+    source: &StackSource,
+    cx: Context<'_>,
 ) -> bool {
-    let request = Request::ApplySet(DeclaredSet { prune: sync.spec.prune, ..set.clone() });
-    let is_admitted = |state| admit(state, sync, &request, now).is_ok();
+    let Some(set) = &source.set else { return false };
+    let is_admitted = |state| is_admitted(state, sync, source, sync.spec.prune, cx);
     let mut removed = state.services().filter(|service| pruned.service(service.id).is_none());
     is_admitted(pruned)
         && (!is_admitted(state)
             || removed
                 .any(|old| set.services.iter().any(|new| shares_data_or_host_ports(&old.spec, &new.spec))))
+}
+
+fn is_admitted(state: &State, sync: &GitSync, source: &StackSource, prune: bool, cx: Context<'_>) -> bool {
+    if let Some(manifests) = manifests::Stack::new(sync, source, &sync.commit, cx) {
+        return manifests.admit(state).is_ok();
+    }
+    let request = source.set.clone().map(|set| Request::ApplySet(DeclaredSet { prune, ..set }));
+    request.is_some_and(|request| admit(state, sync, &request, cx).is_ok())
 }
 
 /// Returns the removals that a stack's release has deferred.
@@ -119,13 +129,16 @@ pub(super) fn prune(
     sync: &GitSync,
     stack: &str,
     release: u64,
-    now: Timestamp,
+    cx: Context<'_>,
 ) -> Result<Vec<Change>, Rejection> {
     if !sync.spec.prune {
         return Ok(Vec::new());
     }
+    if let Some(release) = state.release(stack, release).filter(|release| release.has_synced_manifests()) {
+        return manifests::prune(state, sync, release, cx);
+    }
     let action = SyncAction::Prune { stack: stack.to_owned(), release };
-    admit(state, sync, &Request::ChangeSync { name: sync.name.clone(), action }, now)
+    admit(state, sync, &Request::ChangeSync { name: sync.name.clone(), action }, cx)
 }
 
 /// Runs admission for one stack of a commit. [`evaluate`](super::evaluate) prunes once the release has succeeded,
@@ -135,36 +148,31 @@ pub(super) fn admit_set(
     sync: &GitSync,
     commit: &Commit,
     set: &DeclaredSet,
-    now: Timestamp,
+    cx: Context<'_>,
 ) -> Result<Vec<Change>, Rejection> {
+    let now = cx.now;
     let request = Request::ApplySet(set.clone());
-    let mut changes = admit(state, sync, &request, now)?;
+    let mut changes = admit(state, sync, &request, cx)?;
     let Some(at_once) = request.pruning_at_once() else { return Ok(changes) };
 
-    let pruning = admit(state, sync, &at_once, now)?;
+    let pruning = admit(state, sync, &at_once, cx)?;
     let pruned = state.after(&pruning, now)?;
     let unpruned = state.after(&changes, now)?;
     let kept: Vec<_> = state
         .services()
         .filter(|old| pruned.service(old.id).is_none() && unpruned.service(old.id).is_some())
         .collect();
-    let is_admitted =
-        |state, other: &DeclaredSet| admit(state, sync, &Request::ApplySet(other.clone()), now).is_ok();
-    let takes_over = |other: &DeclaredSet| {
+    let takes_over = |source: &StackSource| {
+        let Some(other) = source.set.as_ref().filter(|other| other.owner != set.owner) else { return false };
         other
             .services
             .iter()
             .any(|new| kept.iter().any(|old| shares_data_or_host_ports(&old.spec, &new.spec)))
             || (stack_needs_deploy(sync, &other.owner, &commit.id)
-                && !is_admitted(&unpruned, other)
-                && is_admitted(&pruned, other))
+                && !is_admitted(&unpruned, sync, source, other.prune, cx)
+                && is_admitted(&pruned, sync, source, other.prune, cx))
     };
-    let mut other_sets = commit
-        .stacks
-        .iter()
-        .filter_map(|source| source.set.as_ref())
-        .filter(|other| other.owner != set.owner);
-    if !kept.is_empty() && other_sets.any(takes_over) {
+    if !kept.is_empty() && commit.stacks.iter().any(takes_over) {
         changes = pruning;
     }
 
@@ -190,10 +198,12 @@ pub(super) fn admit_set(
 pub(super) fn is_pruning(state: &State, sync: &GitSync, except: &str) -> bool {
     let deploying =
         sync.stacks.iter().filter(|(name, it)| *name != except && !it.paused && it.deadline.is_some());
-    let mut changes = deploying
-        .filter_map(|(name, it)| state.release(name, it.release))
-        .flat_map(|release| release.changed_objects());
-    changes.any(|(object, done)| object.kind == crate::model::ObjectKind::Service && done == Done::Removed)
+    deploying.filter_map(|(name, stack)| state.release(name, stack.release)).any(|release| {
+        let mut changes = release.changed_objects();
+        changes
+            .any(|(object, done)| object.kind == crate::model::ObjectKind::Service && done == Done::Removed)
+            || !release.dropped_manifests.is_empty()
+    })
 }
 
 /// Whether a canary runs or waits for its dependencies after these changes.

@@ -30,7 +30,12 @@ pub(crate) fn describe_renamed_volume(state: &State, set: &DeclaredSet) -> Optio
         set.services.iter().flat_map(|it| find_volume_switches(state, Some(set), &it.spec));
     let switch = all_switches.find(|it| it.starts_empty(state))?;
     let VolumeSwitch { writer, old, new, .. } = switch;
-    Some(format!("replaces {old} of {writer} with {new}, which starts empty; {}", switch.suggested_fix()))
+    let fix = if set.source_kind().is_kubernetes() {
+        "to keep the data, keep the old claim".into()
+    } else {
+        switch.suggested_fix()
+    };
+    Some(format!("replaces {old} of {writer} with {new}, which starts empty; {fix}"))
 }
 
 struct VolumeSwitch<'a> {

@@ -7,7 +7,8 @@ mod kubernetes;
 mod per_call;
 mod services;
 
-pub(super) use kubernetes::{ManifestController, NamespaceLocks};
+pub(super) use kubernetes::ManifestController;
+pub(crate) use kubernetes::NamespaceLocks;
 
 use super::certificates;
 use super::contents;

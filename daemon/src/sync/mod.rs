@@ -11,8 +11,9 @@ pub(crate) use reader::{ApplySetChecks, Reader};
 
 use crate::leader_runner::{Controller, Due, Term};
 use rswarm_base::clock;
-use rswarm_control::model::GitSync;
+use rswarm_control::model::{GitSync, namespace_of};
 use rswarm_control::state::{Change, State};
+use rswarm_control::sync::{ComposeOnly, Context};
 use rswarm_control::time::Timestamp;
 use rswarm_manager::Leadership;
 use rswarm_manager::cluster::{Cluster, WriteError};
@@ -51,7 +52,7 @@ async fn run_sync(reader: &Reader, leadership: &Leadership, sync: Arc<GitSync>) 
     tokio::select! {
         biased;
         () = wait_while(cluster, name, is_same) => {}
-        () = evaluate(cluster, name) => {}
+        () = evaluate(reader, name) => {}
         () = poller::run(reader, polls, &sync), if !sync.paused => {}
     }
     if cluster.state().sync(name).is_none_or(|sync| sync.paused) {
@@ -59,10 +60,10 @@ async fn run_sync(reader: &Reader, leadership: &Leadership, sync: Arc<GitSync>) 
     }
 }
 
-async fn evaluate(cluster: &Cluster, name: &str) {
+async fn evaluate(reader: &Reader, name: &str) {
     loop {
-        wait_while(cluster, name, |sync| !sync.is_active()).await;
-        match propose(cluster, |state, now| rswarm_control::sync::evaluate(state, name, now)).await {
+        wait_while(&reader.cluster, name, |sync| !sync.is_active()).await;
+        match propose(reader, name, |state, cx| rswarm_control::sync::evaluate(state, name, cx)).await {
             Ok(true) => continue,
             Ok(false) => {}
             Err(error) => tracing::warn!(%error, sync = name, "cannot record the progress of a sync"),
@@ -82,23 +83,56 @@ async fn wait_while(cluster: &Cluster, name: &str, condition: impl Fn(&GitSync) 
     }
 }
 
-/// Calls `decide` on the current state and proposes the resulting changes. Returns whether there were any, in which
-/// case the caller should evaluate again.
+/// Calls `decide` on the current state and proposes the resulting changes of the sync `name`. Returns whether there were
+/// any, in which case the caller should evaluate again.
 async fn propose(
-    cluster: &Cluster,
-    mut decide: impl FnMut(&State, Timestamp) -> Vec<Change>,
-) -> Result<bool, WriteError> {
+    reader: &Reader,
+    name: &str,
+    mut decide: impl FnMut(&State, Context<'_>) -> Vec<Change>,
+) -> Result<bool, ProposalError> {
+    let cluster = &reader.cluster;
+    let mut namespace_lock = None;
     let mut id_lock = None;
     loop {
+        let mut planner = None;
+        if has_manifests(&cluster.state(), name) {
+            planner = Some(reader.checks.planner().await?);
+        }
         let state = cluster.state();
         let now = clock::cluster_time_after(state.cluster_time());
-        let changes = decide(&state, now);
+        let changes = match &planner {
+            Some(planner) => decide(&state, Context { planner, now }),
+            None => decide(&state, Context { planner: &ComposeOnly, now }),
+        };
         if changes.is_empty() {
             return Ok(false);
         }
-        if id_lock.is_some() || !changes.iter().any(Change::creates_object) {
-            return cluster.commit(changes, now).await.map(|_| true);
+
+        // The locks are taken in the same order as for a client's write.
+        let changes_objects = changes.iter().any(|change| !matches!(change, Change::SetSync { .. }));
+        if planner.is_some() && changes_objects && namespace_lock.is_none() {
+            id_lock = None;
+            namespace_lock = Some(reader.checks.lock_namespace(namespace_of(name)).await?);
+        } else if id_lock.is_none() && changes.iter().any(Change::creates_object) {
+            id_lock = Some(cluster.lock_id_allocation().await);
+        } else {
+            cluster.commit(changes, now).await?;
+            return Ok(true);
         }
-        id_lock = Some(cluster.lock_id_allocation().await);
     }
+}
+
+/// Whether a sync's decisions may concern Kubernetes objects.
+fn has_manifests(state: &State, name: &str) -> bool {
+    state.sync(name).is_some_and(|sync| sync.spec.reads_manifests())
+        || state.manifests_in(namespace_of(name)).next().is_some()
+}
+
+/// Why a sync's decision was not committed.
+#[derive(Debug, thiserror::Error)]
+enum ProposalError {
+    #[error(transparent)]
+    Write(#[from] WriteError),
+    #[error("{}", .0.message())]
+    Unavailable(#[from] tonic::Status),
 }

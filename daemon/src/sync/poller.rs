@@ -1,13 +1,14 @@
 //! Polls one repository, and deploys its new commits.
 
-use super::propose;
 use super::reader::{Checkout, Reader};
 use super::source::{ErrorKind, Head, SourceError};
+use super::{ProposalError, propose};
 use rswarm_base::clock;
 use rswarm_control::model::{GitSync, short_commit};
 use rswarm_control::state::Change;
 use rswarm_control::sync::{Blocker, Commit, deploy, evaluate, needs_commit, record_error, sanitize};
 use rswarm_manager::cluster::WriteError;
+use rswarm_manager::interpreted_secrets;
 use rswarm_manager::sync_polls::SyncPolls;
 use rswarm_proto::secret::random_bytes;
 use rswarm_raft::ProposeError;
@@ -41,15 +42,13 @@ pub(super) async fn run(reader: &Reader, polls: &SyncPolls, sync: &GitSync) {
             || failures == FAILURE_REPORT_THRESHOLD;
         let error = error.map(|it| sanitize(&it.message)).unwrap_or_default();
         while is_recorded
-            && matches!(
-                propose(&reader.cluster, |state, _| record_error(state, name, &error)).await,
-                Ok(true)
-            )
-        {}
+            && matches!(propose(reader, name, |state, _| record_error(state, name, &error)).await, Ok(true))
+        {
+        }
         // Bring the sync's status up to date before completing a requested poll: the user reads it next, and it must
         // reflect a canary that was just promoted.
         while is_requested
-            && matches!(propose(&reader.cluster, |state, now| evaluate(state, name, now)).await, Ok(true))
+            && matches!(propose(reader, name, |state, cx| evaluate(state, name, cx)).await, Ok(true))
         {
         }
 
@@ -115,11 +114,22 @@ impl Poller<'_> {
             kind: ErrorKind::Invalid,
             message: format!("cannot deploy {}: {error}", short_commit(&head.commit)),
         })?;
-        let (commit, _) = reader.read(&sync, checkout, false).await;
-        deploy_commit(reader, settings, commit).await.map_err(|error| SourceError {
-            kind: ErrorKind::Unavailable,
-            message: format!("cannot record the deployment: {error}"),
-        })?;
+        let mut current = Some(sync);
+        while let Some(sync) = current.take() {
+            let (commit, _) = reader.read(&sync, checkout, false).await;
+            let has_waiting_manifests = commit.stacks.iter().any(|stack| {
+                stack.manifests.is_some() && matches!(stack.blocker, Some(Blocker::Unavailable(_)))
+            });
+            let has_released =
+                deploy_commit(reader, settings, commit).await.map_err(|error| SourceError {
+                    kind: ErrorKind::Unavailable,
+                    message: format!("cannot record the deployment: {error}"),
+                })?;
+            // They may refer to objects of the stacks that were just deployed.
+            if has_waiting_manifests && has_released {
+                current = reader.cluster.state().sync(name).cloned();
+            }
+        }
         if reader.cluster.state().sync(name).is_none_or(|sync| !needs_commit(sync, &head.commit)) {
             self.fetched = None;
         }
@@ -128,13 +138,15 @@ impl Poller<'_> {
 }
 
 /// Deploys the stacks of a Git commit one at a time. Each stack's uploads and certificates are checked after admission
-/// accepts its release, and before the release is committed.
-async fn deploy_commit(reader: &Reader, sync: &GitSync, mut commit: Commit) -> Result<(), WriteError> {
+/// accepts its release, and before the release is committed. Returns whether any stack got a release.
+async fn deploy_commit(reader: &Reader, sync: &GitSync, mut commit: Commit) -> Result<bool, ProposalError> {
     let mut checked = BTreeSet::new();
+    let mut has_released = false;
     loop {
         let mut released = None;
-        let proposed = propose(&reader.cluster, |state, now| {
-            let changes = deploy(state, &sync.name, &commit, now);
+        let mut unusable_secret = None;
+        let proposed = propose(reader, &sync.name, |state, cx| {
+            let changes = deploy(state, &sync.name, &commit, cx);
             released = changes.iter().find_map(|change| match change {
                 Change::AddRelease(release) => Some(release.set.owner.clone()),
                 _ => None,
@@ -143,20 +155,27 @@ async fn deploy_commit(reader: &Reader, sync: &GitSync, mut commit: Commit) -> R
             if is_current && released.as_ref().is_none_or(|it| checked.contains(it)) {
                 changes
             } else {
+                unusable_secret = interpreted_secrets::check(state, &changes, cx.now).err();
                 Vec::new()
             }
         })
         .await;
         let stack = commit.stacks.iter_mut().find(|it| Some(&it.name) == released.as_ref());
         match (proposed, stack) {
-            (Ok(true), _) => {}
+            (Ok(true), _) => has_released |= released.is_some(),
             (Ok(false), Some(stack)) if checked.insert(stack.name.clone()) => {
-                if let Some(set) = &stack.set {
+                stack.blocker = unusable_secret.map(|error| Blocker::Invalid(error.to_string()));
+                if let Some(set) =
+                    stack.set.as_ref().filter(|_| stack.blocker.is_none() && stack.manifests.is_none())
+                {
                     stack.blocker = reader.checks.check_files(sync, set).await.err();
                 }
             }
-            (Ok(false), _) => return Ok(()),
-            (Err(error @ WriteError::Propose(ProposeError::TooLarge { .. })), Some(stack)) => {
+            (Ok(false), _) => return Ok(has_released),
+            (
+                Err(ProposalError::Write(error @ WriteError::Propose(ProposeError::TooLarge { .. }))),
+                Some(stack),
+            ) => {
                 stack.blocker = Some(Blocker::Invalid(tonic::Status::from(error).message().to_owned()));
             }
             (Err(error), _) => return Err(error),

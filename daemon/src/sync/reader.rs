@@ -2,13 +2,17 @@
 
 use super::planned;
 use super::source::{self, ErrorKind, Head, Layout, PrepareOptions, Remote, Revision, SourceError, Sources};
-use super::source::{FetchRequest, Outcome, PreparedStack};
+use super::source::{Declared, FetchRequest, Format, Outcome, PreparedStack};
+use crate::api::control::NamespaceLocks;
 use crate::member::Member;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use rswarm_base::rpc::Connector;
 use rswarm_control::model::{DeclaredSet, GitSync, local_name, namespace_of, sibling};
-use rswarm_control::sync::{Blocker, Commit, STACKS_MAX, StackSource, conflicting_claim, stack_needs_deploy};
+use rswarm_control::sync::{
+    Blocker, Commit, STACKS_MAX, SourceObject, StackSource, conflicting_claim, stack_needs_deploy,
+};
+use rswarm_kubernetes::sync::Planner;
 use rswarm_manager::cluster::Cluster;
 use rswarm_proto::v1 as pb;
 use std::sync::Arc;
@@ -34,8 +38,23 @@ pub(crate) trait ApplySetChecks: Send + Sync {
         source: &mut StackSource,
     ) -> Result<(), Blocker>;
 
-    /// Validates the apply set's certificates, replicates its uploads, and checks them for conflicts with files written
-    /// by containers.
+    /// Checks a stack's Kubernetes objects, stores them in `source` with what they translate to, and resolves those
+    /// images to digests. Returns warnings.
+    async fn resolve_manifests(
+        &self,
+        sync: &GitSync,
+        commit: &str,
+        objects: Vec<SourceObject>,
+        source: &mut StackSource,
+    ) -> Result<Vec<String>, Blocker>;
+
+    /// Keeps other writes of Kubernetes objects out of a namespace.
+    async fn lock_namespace(&self, namespace: &str) -> Result<NamespaceLocks, tonic::Status>;
+
+    /// The planner for Kubernetes objects, with the current time.
+    async fn planner(&self) -> Result<Planner, tonic::Status>;
+
+    /// Replicates the apply set's uploads, and checks them for conflicts with files written by containers.
     async fn check_files(&self, sync: &GitSync, set: &DeclaredSet) -> Result<(), Blocker>;
 }
 
@@ -142,10 +161,11 @@ impl Reader {
         let name = stack_source.name.as_ref().map(|name| sibling(&sync.name, name)).unwrap_or_default();
         let conflict = conflicting_claim(&self.cluster.state(), sync, &name, &stack_source.directory);
         let blocker = stack_source.name.clone().err().or(conflict).map(Blocker::Invalid);
-        let (mut stack, mut warnings) =
-            (StackSource { path: stack_source.directory.clone(), name, set: None, blocker }, Vec::new());
+        let path = stack_source.directory.clone();
+        let mut stack = StackSource { path, name, set: None, manifests: None, blocker };
+        let mut warnings = Vec::new();
         if stack.blocker.is_none() && (dry_run || stack_needs_deploy(sync, &stack.name, &commit.id)) {
-            match self.prepare(sync, commit, &mut stack, dry_run).await {
+            match self.prepare(sync, commit, &mut stack, stack_source.format, dry_run).await {
                 Ok(stack_source) => warnings = stack_source,
                 Err(blocker) => stack.blocker = Some(blocker),
             }
@@ -158,13 +178,15 @@ impl Reader {
         sync: &GitSync,
         commit: &source::Commit,
         stack: &mut StackSource,
+        format: Format,
         dry_run: bool,
     ) -> Result<Vec<String>, Blocker> {
         let options = PrepareOptions {
             directory: stack.path.clone(),
             name: local_name(&stack.name).to_owned(),
+            format,
             namespace: namespace_of(&sync.name).to_owned(),
-            build: sync.spec.build,
+            build: sync.spec.build && format == Format::Compose,
             dry_run,
             prune: sync.spec.prune,
             is_compose: self
@@ -179,9 +201,19 @@ impl Reader {
             ErrorKind::Invalid => Blocker::Invalid(error.message),
             ErrorKind::Unavailable | ErrorKind::MissingExternal => Blocker::Unavailable(error.message),
         })?;
-        let (owner, origin) = (stack.name.clone(), sync.spec.origin(&commit.id));
-        self.checks.resolve_set(sync, pb::DeclaredSet { owner, origin, ..prepared.set }, stack).await?;
-        Ok(prepared.warnings)
+
+        let mut warnings = prepared.warnings;
+        match prepared.declared {
+            Declared::Set(set) => {
+                let origin = sync.spec.origin(&commit.id);
+                let set = pb::DeclaredSet { owner: stack.name.clone(), origin, ..*set };
+                self.checks.resolve_set(sync, set, stack).await?;
+            }
+            Declared::Objects(objects) => {
+                warnings.extend(self.checks.resolve_manifests(sync, &commit.id, objects, stack).await?);
+            }
+        }
+        Ok(warnings)
     }
 
     async fn try_prepare(
@@ -214,13 +246,14 @@ fn remote(GitSync { spec, secrets, .. }: &GitSync) -> Remote {
     }
 }
 
-fn layout(GitSync { spec, .. }: &GitSync) -> Layout {
+fn layout(GitSync { name, spec, .. }: &GitSync) -> Layout {
     Layout {
         repository_name: spec.repository_name().to_owned(),
         path: spec.path.clone(),
         files: spec.files.clone(),
         env_files: spec.env_files.clone(),
         profiles: spec.profiles.clone(),
+        manifests_name: spec.reads_manifests().then(|| local_name(name).to_owned()),
         deployed: Vec::new(),
     }
 }

@@ -5,7 +5,6 @@ mod activity;
 pub mod build;
 pub mod builtin;
 mod deployed;
-pub(crate) mod discovery;
 mod existing;
 mod former_projects;
 pub mod one_off;

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 pub type Variables = BTreeMap<String, String>;
 
 /// The Compose file names, in order of preference.
-pub(super) const COMPOSE_FILE_NAMES: [&str; 4] =
+pub(crate) const COMPOSE_FILE_NAMES: [&str; 4] =
     ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
 /// The names of the override file, which is merged into the Compose file.
 const OVERRIDE_FILE_NAMES: [&str; 4] = [

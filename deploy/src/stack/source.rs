@@ -60,7 +60,7 @@ impl ProjectSource {
     }
 
     /// Reads the project in `directory` of the Git checkout at `root`, ignoring this process's environment variables.
-    pub(super) fn in_checkout(
+    pub(crate) fn in_checkout(
         explicit_paths: &[PathBuf],
         options: &FileOptions,
         root: &Path,
@@ -265,7 +265,7 @@ impl ProjectSource {
     }
 
     /// The canonical paths of the files that have been read.
-    pub(super) fn loaded_files(&self) -> impl Iterator<Item = PathBuf> {
+    pub(crate) fn loaded_files(&self) -> impl Iterator<Item = PathBuf> {
         self.files.contents.keys().filter_map(|name| self.directory.join(name).canonicalize().ok())
     }
 

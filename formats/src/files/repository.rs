@@ -16,6 +16,8 @@ pub struct Layout {
     pub env_files: Vec<String>,
     /// The Compose profiles to enable.
     pub profiles: Vec<String>,
+    /// If directories of Kubernetes manifests are stacks too, the name of the one in `path` itself.
+    pub manifests_name: Option<String>,
     /// The directories of the stacks that are deployed.
     pub deployed: Vec<String>,
 }
@@ -27,6 +29,27 @@ pub struct StackSource {
     pub directory: String,
     /// The stack's name without a namespace, or the reason why it is unknown.
     pub name: Result<String, String>,
+    /// What its files are.
+    pub format: Format,
+}
+
+/// The kind of files that a stack consists of.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Format {
+    /// Compose files, which are prepared as an encoded apply set.
+    #[default]
+    Compose,
+    /// Kubernetes manifests or a kustomization, which are prepared as a JSON list of [`LocatedObject`].
+    Manifests,
+}
+
+/// A Kubernetes object from a repository.
+#[derive(Serialize, Deserialize)]
+pub struct LocatedObject {
+    /// The object as JSON.
+    pub json: String,
+    /// Its file and line.
+    pub location: String,
 }
 
 /// The options for turning a stack in a Git repository into a deployment request.
@@ -36,6 +59,8 @@ pub struct PrepareOptions {
     pub directory: String,
     /// The stack's name without a namespace, as in [`StackSource`].
     pub name: String,
+    /// What its files are, as in [`StackSource`].
+    pub format: Format,
     /// The namespace of the stack.
     pub namespace: String,
     /// Whether to run the `build` sections.

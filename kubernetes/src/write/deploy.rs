@@ -3,7 +3,7 @@
 use super::affected::{Outdated, Translations};
 use super::blocked::keep_template;
 use super::through::Scope;
-use super::{Planner, stored};
+use super::{Planner, SyncWrite, stored};
 use crate::json::Json;
 use crate::names::PLACEHOLDER_LABEL;
 use crate::operation::Effect;
@@ -12,7 +12,8 @@ use rswarm_control::admission::{
     Authority, BatchStep, CronAction, DataPolicy, OwnedObjects, Rejection, Request, RequestOptions,
 };
 use rswarm_control::model::{
-    ContentKind, ContentSpec, Declaration, DeclaredSet, Manifest, ServiceSpec, namespace_of, qualify,
+    ContentKind, ContentSpec, Declaration, DeclaredSet, Manifest, Service, ServiceSpec, local_name,
+    namespace_of, qualify,
 };
 use rswarm_control::volumes::has_work;
 use std::collections::{BTreeMap, BTreeSet};
@@ -76,7 +77,14 @@ impl Planner<'_> {
                 true => (Manifest::API_ORIGIN.into(), qualify(namespace, API_OWNER)),
                 false => (format!("{} {source}", Manifest::ORIGIN_PREFIX), owner),
             };
+            let is_deployment = local_name(&set.owner) == self.write.stack
+                && self.write.sync != Some(SyncWrite::DriftCorrection);
+            let is_edit = !is_deployment && self.state.sync_of_manifests(&set.owner).is_some();
+            if is_edit {
+                crate::sync::forget_deleted_hooks(self.state, &mut set);
+            }
             let options = RequestOptions {
+                is_edit,
                 data: if self.write.abandons_data { DataPolicy::Abandon } else { DataPolicy::default() },
                 restores_template: self.effect == Some(Effect::RollBack),
                 ..RequestOptions::default()
@@ -113,8 +121,12 @@ impl Planner<'_> {
                 previous.contains_key(name)
                     || OwnedObjects::declared_spec(self.state, name).is_some_and(has_workload_label)
             };
+            // A rollback has dropped it, and it goes by itself once its run has finished.
+            let is_finishing = declaration.as_ref().is_some_and(|declaration| declaration.abandoned)
+                && !self.write.empties_namespace(namespace);
             is_translated(declaration.as_ref(), namespace)
                 && is_workload()
+                && !is_finishing
                 && (!desired.contains(name) || self.replaced.contains(name))
         };
         let services =
@@ -191,9 +203,9 @@ impl Planner<'_> {
         let is_new_template = baseline.and_then(hash) != hash(&manifest);
         let mut pulls =
             template.at("spec.containers").items().iter().any(|it| it["imagePullPolicy"] == "Always");
-        if let Some(current) =
-            current.filter(|it| it.spec.mode.is_job() && !(is_new_template && has_work(state, it)))
-        {
+        let may_rerun =
+            |job: &Service| is_new_template && (self.write.sync.is_some() || has_work(state, job));
+        if let Some(current) = current.filter(|current| current.spec.mode.is_job() && !may_rerun(current)) {
             // Keep the job's deployed task spec, because changing it would rerun the job.
             (service.spec.task, pulls) = (current.desired_spec().as_submitted().task.clone(), false);
             Arc::make_mut(&mut service.spec.task).networks.clear();
@@ -203,9 +215,12 @@ impl Planner<'_> {
                 if autoscale.is_some() { current.spec.mode.clone() } else { current.effective_mode() };
             service.spec.mode.resize(requested.or(current_mode.replicas()).unwrap_or(1));
             let previous_replicas = || stored::parse(baseline?).at("spec.replicas").integer();
-            if let Some(replicas) = requested.filter(|it| {
-                current.autoscale.is_some() && self.write.stack.is_empty() && Some(*it) != previous_replicas()
-            }) {
+            // A set's count neither overrides an autoscaler, nor applies while the service's update waits.
+            let needs_scaling =
+                (current.autoscale.is_some() || current.pending.is_some()) && self.write.stack.is_empty();
+            if let Some(replicas) =
+                requested.filter(|count| needs_scaling && Some(*count) != previous_replicas())
+            {
                 last.push(self.step(Request::ScaleService { service: name.clone(), replicas }));
             }
         }

@@ -170,7 +170,7 @@ impl Planner<'_> {
             self.replaced.extend(
                 is_replaceable
                     .then(|| qualify(&key.namespace, &service_name(&key.name)))
-                    .filter(|_| before.is_some()),
+                    .filter(|_| before.is_some() && write.sync.is_none()),
             );
         }
         self.record_template(&object, &mut manifest);

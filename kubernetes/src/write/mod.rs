@@ -7,6 +7,7 @@ mod blocked;
 mod deferral;
 mod deletion;
 mod deploy;
+mod drift;
 mod due;
 mod isolation;
 mod merge;
@@ -19,6 +20,7 @@ mod settings;
 mod through;
 
 pub use crate::stored::{is_read_only, stored_object};
+pub(crate) use drift::drifted_objects;
 pub use due::{FollowUp, due_follow_ups, has_follow_ups};
 pub use response::{dry_run_result, written_object};
 pub use through::NativeChange;
@@ -34,8 +36,8 @@ use crate::stored::{self, key_of};
 use rswarm_control::PayloadId;
 use rswarm_control::access::{Action, Caller};
 use rswarm_control::admission::{
-    Authority, BatchStep, DataPolicy, Done, Rejection, Request, RequestResult, admit_as, find_release,
-    preview_batch,
+    Authority, BatchStep, DataPolicy, Done, Rejection, Request, RequestResult, SyncAction, admit_as,
+    find_release, preview_batch,
 };
 use rswarm_control::model::{
     ALL_NAMESPACES, AccessRole, Grant, Manifest, QualifiedName, RedactedBytes, namespace_of,
@@ -70,6 +72,9 @@ pub struct Write {
     pub field_manager: Option<FieldManager>,
     /// Whether to delete the stack's objects that this write does not include.
     pub prune: bool,
+    /// Why a sync writes the stack's objects, if one does. A changed Job is then updated like a migration from a Compose
+    /// file, instead of being deleted and created again.
+    pub sync: Option<SyncWrite>,
     /// Whether existing keys of Secrets keep their values.
     pub keeps_secrets: bool,
     /// Whether workloads may lose access to their volumes.
@@ -90,11 +95,22 @@ pub struct Write {
     pub native_change: Option<NativeChange>,
 }
 
+/// The purpose of a sync's write.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum SyncWrite {
+    /// Deploying a commit.
+    Commit,
+    /// Undoing manual changes, which creates no release.
+    DriftCorrection,
+}
+
 /// The result of planning a write: the steps to commit, diagnostics, and the outcome for each object.
 #[derive(Default)]
 pub struct Plan {
     /// The errors and warnings. If there are errors, the rest of the plan must not be used.
     pub diagnostics: Diagnostics,
+    /// How many of the errors only say that another object does not exist yet.
+    pub missing_references: usize,
     /// The server-side apply conflicts with other field managers. If there are any, `diagnostics` has an error.
     pub conflicts: Vec<Conflict>,
     /// The Secret and ConfigMap values that must be uploaded as payloads before planning again. Until then, `steps` is
@@ -140,7 +156,24 @@ impl Write {
     }
 
     fn for_stack_change(state: &State, request: &Request) -> Option<Self> {
+        let write = |name: &str| Self {
+            namespace: namespace_of(name).into(),
+            abandons_data: request.options().data == DataPolicy::Abandon,
+            stack_change: Some(Box::new(request.clone())),
+            ..Self::default()
+        };
         let owner = match request.inner() {
+            Request::ChangeSync {
+                name,
+                action:
+                    SyncAction::Rollback { .. }
+                    | SyncAction::Restore { .. }
+                    | SyncAction::Remove { with_stacks: true },
+            } => {
+                let sync = state.sync(QualifiedName::normalize(name))?;
+                let mut releases = sync.stacks.keys().flat_map(|stack| state.releases_of(stack));
+                return releases.any(|release| release.has_synced_manifests()).then(|| write(&sync.name));
+            }
             Request::RollbackSet { owner, .. } | Request::RemoveSet { owner } => owner,
             Request::ApplySet(set) if set.prune => &set.owner,
             _ => return None,
@@ -151,12 +184,7 @@ impl Write {
             _ => false,
         };
         let has_manifests = state.manifests_of(owner).next().is_some();
-        (has_manifests || restores_manifests).then(|| Self {
-            namespace: namespace_of(owner).into(),
-            abandons_data: request.options().data == DataPolicy::Abandon,
-            stack_change: Some(Box::new(request.clone())),
-            ..Self::default()
-        })
+        (has_manifests || restores_manifests).then(|| write(owner))
     }
 
     /// Fills in the namespace of each object, and checks that the caller may write to it. [`plan`] checks an
@@ -294,6 +322,9 @@ pub fn plan(
     }
     if !planner.plan.diagnostics.has_errors() {
         planner.translate_all(&namespaces, &objects)?;
+    }
+    if !planner.plan.diagnostics.has_errors() {
+        planner.record_drift();
     }
 
     if let Some(namespace) = operated {

@@ -108,6 +108,7 @@ impl Planner<'_> {
             };
             // A deletion must always succeed, so it only gets warnings. A missing reference is an error only for
             // stacks, because API clients write one object at a time, in any order.
+            let is_missing = diagnostic.severity == Severity::Missing;
             diagnostic.severity = match diagnostic.severity {
                 _ if self.submitted.is_empty() => Severity::Warning,
                 Severity::Missing if self.write.stack.is_empty() => Severity::Warning,
@@ -115,6 +116,8 @@ impl Planner<'_> {
                 other => other,
             };
             if self.submitted.contains(&diagnostic.object) || is_new && !self.submitted.is_empty() {
+                self.plan.missing_references +=
+                    usize::from(is_missing && diagnostic.severity == Severity::Error);
                 self.plan.diagnostics.0.push(diagnostic);
             }
         }

@@ -5,6 +5,7 @@ use crate::history::{Key, Step};
 use crate::image::CONFIG_PREFIX;
 use crate::verb::{Role, Verb};
 use rswarm_control::model::{local_name, qualify};
+use rswarm_kubernetes::json::remove;
 use serde_json::{Value, json};
 
 /// The name of the Service that workloads share, and of its Ingress.
@@ -40,7 +41,20 @@ fn workloads(step: &Step) -> Vec<Value> {
         }
         objects.push(workload);
     }
+    objects.extend(step.image(Key::Migrate).map(|_| migration(step)));
     objects
+}
+
+fn migration(step: &Step) -> Value {
+    let mut job = deployment(step, Key::Migrate);
+    let mut pod = job["spec"]["template"]["spec"].take();
+    pod["restartPolicy"] = "Never".into();
+    remove(&mut pod["containers"][0], "readinessProbe");
+    job["apiVersion"] = "batch/v1".into();
+    job["kind"] = "Job".into();
+    job["metadata"]["annotations"] = json!({"argocd.argoproj.io/sync-wave": "-1"});
+    job["spec"] = json!({"backoffLimit": 0, "template": {"spec": pod}});
+    job
 }
 
 fn cluster_ip_service(name: &str, app: &str) -> Value {

@@ -56,6 +56,8 @@ pub struct Generator {
     owns_secrets: bool,
     /// Whether an editor writes all files, and root does everything else.
     has_developer: bool,
+    /// Whether commits have Kubernetes manifests instead of Compose files.
+    pushes_manifests: bool,
     last_number: u32,
     /// The service that was last touched.
     focus: String,
@@ -66,7 +68,9 @@ impl Generator {
     /// A generator that uses only the verbs for which `is_supported` holds.
     pub fn new(seed: u64, is_supported: fn(Verb) -> bool) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
-        let features = choose_features(seed, &mut random);
+        let mut features = choose_features(seed, &mut random);
+        let pushes_manifests = features.contains(&Feature::Sync) && has_manifests(seed);
+        features.extend(pushes_manifests.then_some(Feature::Kubernetes));
         let is_enabled = |verb: &Verb| {
             is_supported(*verb) && verb.facts().features.iter().all(|feature| features.contains(feature))
         };
@@ -86,6 +90,7 @@ impl Generator {
             namespace: namespaces.choose(&mut random).expect("there are some"),
             owns_secrets: random.random_bool(0.5),
             has_developer: features.contains(&Feature::Roles) && random.random_bool(0.25),
+            pushes_manifests,
             random,
             features,
             files: BTreeMap::new(),
@@ -171,6 +176,8 @@ impl Generator {
             Target::User => return self.pick(&USERS).to_string(),
             Target::Node => return self.pick(&[WORKERS[0], WORKERS[0], WORKERS[1], WORKERS[2]]).into(),
             Target::Cluster => return self.argument(verb).into(),
+            // The workloads of all stacks of manifests have the same names.
+            Target::Stack if verb == Verb::Push && self.pushes_manifests => "shop",
             Target::Stack
                 if verb == Verb::Push && self.features.contains(&Feature::Volume) && self.chance(0.1) =>
             {
@@ -258,6 +265,12 @@ fn choose_features(seed: u64, random: &mut StdRng) -> BTreeSet<Feature> {
         }
     }
     features
+}
+
+/// Whether a history's sync, if it has one, deploys manifests. Those cannot express several features, so each pair first
+/// has two turns without them.
+fn has_manifests(seed: u64) -> bool {
+    seed >= 2 * pairs_of(Feature::ALL).len() as u64 && seed % 5 < 2
 }
 
 /// A verb that is accepted, or is of interest, only soon after such a step.

@@ -7,6 +7,12 @@ use crate::verb::{Feature, Role, Target, Verb};
 use rswarm_control::model::qualify;
 use std::collections::BTreeMap;
 
+/// The options of a commit with manifests, beginning with its main version.
+const SYNCED_MANIFEST_OPTIONS: &[Key] = {
+    use Key::*;
+    &[Web, Api, Migrate, Replicas, Global, Port, Config, Volume, Route, Isolated]
+};
+
 impl Generator {
     pub(super) fn add_options(&mut self, step: &mut Step) {
         if creates(step.verb) {
@@ -16,6 +22,10 @@ impl Generator {
             if self.is_enabled(key) && self.chance(probability) {
                 step.options.insert(key, self.value(key));
             }
+        }
+        if self.pushes_manifests && matches!(step.verb, Verb::Push | Verb::SyncAdd) {
+            step.options.remove(&Key::From);
+            step.options.insert(Key::Manifests, String::new());
         }
         if step.has(Key::From) {
             let other = if step.local_name() == "shop" { "blog" } else { "shop" };
@@ -48,8 +58,9 @@ impl Generator {
     }
 
     fn file(&mut self, step: &Step) -> BTreeMap<Key, String> {
-        let keys: Vec<_> =
-            file_options(step.verb).iter().copied().filter(|key| self.is_enabled(*key)).collect();
+        let has_manifests = step.verb == Verb::Push && self.pushes_manifests;
+        let options = if has_manifests { SYNCED_MANIFEST_OPTIONS } else { file_options(step.verb) };
+        let keys: Vec<_> = options.iter().copied().filter(|key| self.is_enabled(*key)).collect();
         let old = self.files.get(&step.target).cloned();
         let mut file = old.clone().unwrap_or_default();
         // Some edits are about anything but the main version.
@@ -155,6 +166,7 @@ impl Generator {
             | Key::Prune
             | Key::Profile
             | Key::From
+            | Key::Manifests
             | Key::Lost
             | Key::ApiAfterWeb
             | Key::Idle

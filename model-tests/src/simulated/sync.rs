@@ -2,6 +2,7 @@
 
 use super::waits::Wait;
 use super::{Outcome, Simulated};
+use crate::files::manifests;
 use crate::history::{Key, SYNC, Step};
 use crate::verb::Verb;
 use rswarm_control::admission::{Request, SyncAction, find_sync, qualified_set};
@@ -55,6 +56,7 @@ impl Simulated {
         let mut spec = Box::new(SyncSpec::new("https://git.test/ops.git"));
         spec.deadline = step.get(Key::Deadline).map_or(spec.deadline, Duration::from_secs);
         spec.drift_grace = Duration::from_secs(600);
+        spec.manifests = step.has(Key::Manifests).then_some(true);
         let secrets = SyncSecrets::default();
         Some(match step.verb {
             Verb::SyncAdd => SyncAction::Add { spec, secrets, confirmed_commit: self.repository.head() },
@@ -88,9 +90,9 @@ impl Simulated {
             }
         }
         for _ in 0..PROPOSALS_MAX {
-            let mut changes = sync::evaluate(&self.world.state, &sync.name, self.world.now);
+            let mut changes = self.world.evaluate_sync(&sync.name);
             if let Some(commit) = commit.as_ref().filter(|_| changes.is_empty()) {
-                changes = sync::deploy(&self.world.state, &sync.name, commit, self.world.now);
+                changes = self.world.deploy_commit(&sync.name, commit);
             }
             if changes.is_empty() {
                 return;
@@ -104,6 +106,10 @@ impl Simulated {
     fn read_commit(&mut self, sync: &GitSync) -> Commit {
         let mut commit = Commit { id: self.repository.head(), ..Commit::default() };
         for (name, step) in self.repository.stacks.clone() {
+            if step.has(Key::Manifests) {
+                commit.stacks.push(self.world.read_manifests(sync, &commit.id, &name, &manifests(&step)));
+                continue;
+            }
             let is_compose = self
                 .world
                 .state
@@ -118,7 +124,13 @@ impl Simulated {
             let set = self.read_stack(&sync::caller(sync), &step, mode);
             let set = set.and_then(|set| qualified_set(&self.world.state, &set));
             let blocker = set.as_ref().err().map(|error| Blocker::Invalid(error.to_string()));
-            commit.stacks.push(StackSource { path: name.clone(), name, set: set.ok(), blocker });
+            commit.stacks.push(StackSource {
+                path: name.clone(),
+                name,
+                set: set.ok(),
+                manifests: None,
+                blocker,
+            });
         }
         commit
     }

@@ -8,6 +8,7 @@ mod groups;
 mod jumps;
 mod programs;
 mod requests;
+mod syncs;
 pub mod volumes;
 
 use crate::observation::Event;

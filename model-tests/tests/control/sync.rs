@@ -4,6 +4,7 @@ mod access;
 mod canaries;
 mod canary_data;
 mod commits;
+mod manifests;
 mod manual;
 mod moves;
 
@@ -96,9 +97,9 @@ impl Ops {
     fn poll(&mut self) -> &mut Self {
         let is_needed = sync::needs_commit(self.sync(), &self.head.id);
         for _ in 0..20 {
-            let mut changes = sync::evaluate(&self.world.state, "ops", self.world.now);
+            let mut changes = self.world.evaluate_sync("ops");
             if changes.is_empty() && is_needed {
-                changes = sync::deploy(&self.world.state, "ops", &self.head, self.world.now);
+                changes = self.world.deploy_commit("ops", &self.head);
             }
             if changes.is_empty() {
                 return self;

@@ -139,12 +139,14 @@ fn command_line(step: &Step) -> Option<String> {
         Verb::Down => format!("cd project; {rswarm} down --project-name {name} --file compose.yaml"),
         Verb::StackRm => format!("{rswarm} stack rm {name}"),
         Verb::Apply => format!("{rswarm} apply --stack {name} -f {manifests} {prune} {wait}"),
+        Verb::Push if step.has(Key::Manifests) => format!("mkdir -p $REPOSITORY/{name}; cp {manifests} $REPOSITORY/{name}; {commit}"),
         Verb::Push => format!("mkdir -p $REPOSITORY/{name}; cp project/* $REPOSITORY/{name}; {commit}"),
         Verb::PushReadme => format!("echo more >>$REPOSITORY/README.md; {commit}"),
         // A repository needs a stack. Only `sync now` polls, so that a step sees what its commit does.
         Verb::SyncAdd => format!(
             "mkdir -p $REPOSITORY/empty; echo 'services: {{}}' >$REPOSITORY/empty/compose.yaml; {commit}
-             {rswarm} sync add --yes --insecure --interval 1h --name {SYNC} $URL"
+             {rswarm} sync add --yes --insecure --interval 1h --name {SYNC} {} $URL",
+            flag(Key::Manifests, "--manifests")
         ),
         Verb::SyncNow => "true".into(),
         Verb::SyncRollback => format!("{rswarm} sync rollback {wait} {SYNC}"),

@@ -64,6 +64,7 @@ mod sidecars;
 mod stacks;
 mod stop;
 mod sync;
+mod sync_manifests;
 mod sync_sources;
 mod tags;
 mod teams;

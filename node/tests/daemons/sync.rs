@@ -5,7 +5,7 @@ use rswarm_chaos::git_server::GitServer;
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
-fn open() -> Option<(Sandbox, GitServer)> {
+pub(crate) fn open() -> Option<(Sandbox, GitServer)> {
     let sandbox = Sandbox::open_with_default_periods()?;
     if !GitServer::is_available() {
         rswarm_testing::skip_missing_program!("git is not installed");
@@ -15,12 +15,12 @@ fn open() -> Option<(Sandbox, GitServer)> {
     Some((sandbox, GitServer::serve(listener).unwrap()))
 }
 
-fn run(node: &Node<'_>, line: &str) -> CommandOutput {
+pub(crate) fn run(node: &Node<'_>, line: &str) -> CommandOutput {
     node.rswarm(&Vec::from_iter(line.split_whitespace()))
 }
 
 /// Waits until a command prints a line with all these parts.
-fn until(node: &Node<'_>, line: &str, parts: &[&str]) {
+pub(crate) fn until(node: &Node<'_>, line: &str, parts: &[&str]) {
     node.until(&format!("`{line}` shows {parts:?}"), |node| {
         run(node, line).out.lines().any(|line| parts.iter().all(|part| line.contains(part)))
     });

@@ -30,10 +30,7 @@ pub(super) fn push(changes: &mut Vec<Change>, mut change: Change) {
 pub(super) fn forget_service(changes: &mut [Change], name: &str) {
     for change in changes {
         if let Change::AddRelease(release) = change {
-            release.set.services.retain(|declared| declared.spec.name != name);
-            release.set.autoscale.remove(name);
-            release.unnamed.remove(name);
-            release.versions.remove(name);
+            release.forget_service(name);
         }
     }
 }

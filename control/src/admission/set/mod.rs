@@ -193,6 +193,7 @@ fn plan_release(
         || (target.is_none() && release::is_last_superseded(state, set));
     changes.extend(project::resume_declared(&after, set));
     if set.source_kind() != Source::KubernetesApi
+        && !options.is_edit
         && (is_change || manifests::has_unreleased_changes(state, set))
     {
         let record = release::record(state, &after, set, rollback_to, now);

@@ -66,7 +66,7 @@ impl OwnedObjects {
             .or_else(|| state.cron_job(name).map(|it| &it.job))
     }
 
-    pub(super) fn for_owner(state: &State, owner: &str) -> Self {
+    pub(crate) fn for_owner(state: &State, owner: &str) -> Self {
         objects_by_owner(state).remove(owner).unwrap_or_default()
     }
 

@@ -93,6 +93,8 @@ pub(super) fn record(
         overwritten_contents,
         versions,
         withdrawn_services: BTreeSet::new(),
+        files_digest: String::new(),
+        dropped_manifests: BTreeSet::new(),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Stack operations for GitOps syncs: comparing releases with new apply sets, detecting drift and pruning.
 
-use super::super::{AdmissionResult, Rejection, RequestOptions, autoscale, references};
+use super::super::{AdmissionResult, Rejection, RequestOptions, autoscale, manifests, references};
 use super::{Done, Draft, OwnedObjects, Pruning, object_outcomes, plan_release, release};
 use crate::history::{self, Selector};
 use crate::model::{ContentSpec, DeclaredSet, Release, Service, ServiceSpec};
@@ -92,6 +92,7 @@ pub(in crate::admission) fn undo_first_deployment(
     let mut draft = Draft::new(state, &empty, &owned, &adopted, RequestOptions::default(), now)?;
     draft.intents.values_mut().for_each(|intent| intent.skips_strategy = true);
     let (mut changes, _) = draft.emit(Pruning::AtOnce)?;
+    changes.extend(manifests::restore(state, owner, &[])?);
     changes.push(Change::DropReleases { owner: owner.to_owned() });
     Ok(changes)
 }

@@ -17,6 +17,7 @@ pub(in crate::admission) fn record_manual_changes(
 ) -> Vec<Change> {
     match request {
         _ if state.sync_map().is_empty() => Vec::new(),
+        Request::WithOptions { options, .. } if options.is_edit => record_drift(state, changes, now),
         Request::By { request, .. } | Request::WithOptions { request, .. } => {
             record_manual_changes(state, request, changes, now)
         }
@@ -66,11 +67,12 @@ fn record_drift(state: &State, changes: &[Change], now: Timestamp) -> Vec<Change
     let recorded = affected.filter_map(|sync| {
         let mut sync = GitSync::clone(sync);
         for (name, stack) in sync.stacks.iter_mut().filter(|(name, _)| owners.contains(name)) {
-            let drift = state.release(name, stack.release).map(|it| drifted_objects(&after.state, it, now));
-            stack.clear_drift();
-            stack.drift = drift.unwrap_or_default();
-            // Restart the drift grace period on every manual change.
-            stack.drift_since = (!stack.drift.is_empty()).then_some(now);
+            // The write that updates a stack's manifests records their drift.
+            if state.sync_of_manifests(name).is_none() {
+                let release = state.release(name, stack.release);
+                let drift = release.map(|release| drifted_objects(&after.state, release, now));
+                stack.set_drift(drift.unwrap_or_default(), now);
+            }
             super::holds::hold_if_withdrawn(&after.state, name, stack, now);
         }
         sync.into_change(state)

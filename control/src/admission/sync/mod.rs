@@ -16,6 +16,7 @@ use crate::model::{GitSync, QualifiedName, SyncSecrets, SyncSpec, SyncState, nam
 use crate::spelling::sanitize_for_display;
 use crate::state::{Change, State, Transaction};
 use crate::time::Timestamp;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,6 +39,8 @@ pub enum SyncAction {
     Confirm,
     /// Roll the sync's stacks back to the commit `to`. If `to` is empty, undo the last change.
     Rollback { to: String },
+    /// Note which Kubernetes objects of a stack a write leaves different from git.
+    RecordDrift { stack: String, objects: BTreeSet<String> },
     /// Revert the manual changes to a stack.
     RevertDrift { stack: String },
     /// Roll a stack back to `release` after a failed deployment. Release 0 means that the stack is removed.
@@ -61,6 +64,7 @@ impl SyncAction {
             Self::Retry => ("sync.retry", String::new()),
             Self::Confirm => ("sync.confirm", String::new()),
             Self::Rollback { to } => ("sync.rollback", to.clone()),
+            Self::RecordDrift { stack, .. } => ("sync.record-drift", format!("stack={stack}")),
             Self::RevertDrift { stack } => ("sync.revert-drift", format!("stack={stack}")),
             Self::Restore { stack, release } => ("sync.rollback", format!("stack={stack} release={release}")),
             Self::Prune { stack, .. } => ("sync.prune", format!("stack={stack}")),
@@ -80,6 +84,7 @@ impl SyncAction {
             | Self::Retry
             | Self::Confirm
             | Self::Rollback { .. }
+            | Self::RecordDrift { .. }
             | Self::RevertDrift { .. }
             | Self::Restore { .. }
             | Self::Prune { .. } => Action::WriteStack,
@@ -161,6 +166,11 @@ pub(super) fn apply_action(
             sync.confirmed_commit = std::mem::take(&mut sync.commit);
         }
         SyncAction::Rollback { to } => changes = rollback::roll_back(state, &mut sync, to, options, now)?,
+        SyncAction::RecordDrift { stack, objects } => {
+            if let Some(record) = sync.stacks.get_mut(stack).filter(|record| record.release != 0) {
+                record.set_drift(objects.clone(), now);
+            }
+        }
         SyncAction::RevertDrift { stack } => {
             if let Some(record) = sync.stacks.get_mut(stack)
                 && let Some(release) = state.release(stack, record.release)

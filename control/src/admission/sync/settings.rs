@@ -37,7 +37,14 @@ pub(super) fn configure(
     spec: &SyncSpec,
     secrets: &SyncSecrets,
 ) -> Result<(), Rejection> {
-    let spec = SyncSpec { webhook_host: spec.webhook_host.to_ascii_lowercase(), ..spec.clone() };
+    let spec = SyncSpec {
+        webhook_host: spec.webhook_host.to_ascii_lowercase(),
+        manifests: spec.manifests.or(sync.spec.manifests).filter(|is_enabled| *is_enabled),
+        ..spec.clone()
+    };
+    if spec.reads_manifests() {
+        require_feature_level(state, level::SYNCED_MANIFESTS, "syncs of manifests")?;
+    }
     check_url(&spec)?;
     check_spec(&spec)?;
     match &secrets.token {

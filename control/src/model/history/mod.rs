@@ -136,6 +136,23 @@ impl ServiceSpec {
         containers.flat_map(|container| container.options.content_files_mut()).map(|(_, file)| file)
     }
 
+    /// Gives containers without an image digest that of `other`, if their image has the same name there.
+    pub fn keep_digests_of(&mut self, other: &Self) {
+        let task = Arc::make_mut(&mut self.task);
+        for (index, container) in task.containers.iter_mut().enumerate() {
+            let Some(previous) = other.task.matching_container(index, &container.name) else { continue };
+            if container.image == previous.image
+                && container.image_digest.is_none()
+                && previous.image_digest.is_some()
+            {
+                container.image_digest.clone_from(&previous.image_digest);
+                container.uses_private_images = previous.uses_private_images;
+                // Keep the platforms too, because they describe the image with the retained digest.
+                task.placement.platforms.clone_from(&other.task.placement.platforms);
+            }
+        }
+    }
+
     /// Gives the selected secrets and configs the data that they have in `other`.
     pub(crate) fn copy_data_from(&mut self, other: &Self, is_selected: impl Fn(&ContentFile) -> bool) {
         for file in self.content_files_mut().filter(|file| is_selected(file)) {

@@ -14,6 +14,7 @@ impl Transaction {
         }
         let index = if release.outcome.is_none() { 0 } else { self.index };
         let mut manifests = Vec::from_iter(self.state.manifests_of(owner).map(|it| (**it).clone()));
+        manifests.retain(|manifest| !release.dropped_manifests.contains(&manifest.reference()));
         manifests.iter_mut().for_each(|it| it.truncate_history(0));
         let mut versions = release.versions.clone();
         if self.state.stores_history() {

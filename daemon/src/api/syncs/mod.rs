@@ -1,5 +1,6 @@
 //! The gRPC service `Syncs`, which manages the deployment of stacks from Git repositories.
 
+mod manifests;
 mod sets;
 
 use super::control::{Control, is_already_applied, rejected, request_id};

@@ -1,18 +1,21 @@
 //! Resolves, checks and plans the stacks of a commit as `stack deploy` would, with the sync as the caller.
 
-use crate::api::control::Control;
+use crate::api::control::{Control, NamespaceLocks};
 use crate::api::requests::Purpose;
 use crate::api::set::parse_declared_set;
 use crate::api::set_images::keep_existing_digests;
 use crate::sync::source::SourceError;
 use crate::sync::{ApplySetChecks, Reader};
-use rswarm_base::clock;
 use rswarm_containers::image::{Reference, is_builtin};
-use rswarm_control::admission::{OwnedObjects, Request, admit_as, qualified_set};
-use rswarm_control::model::{ContainerSpec, DeclaredSet, GitSync, namespace_of};
+use rswarm_control::admission::{OwnedObjects, Request, qualified_set};
+use rswarm_control::model::{ContainerSpec, ContentKind, DeclaredSet, GitSync, namespace_of};
 use rswarm_control::namespaces::check_image;
 use rswarm_control::state::State;
-use rswarm_control::sync::{Blocker, StackSource, caller, confirmation, pause_notice, removed_stacks};
+use rswarm_control::sync::{
+    Blocker, SourceObject, StackSource, caller, confirmation, pause_notice, removed_stacks,
+};
+use rswarm_kubernetes::sync::Planner;
+use rswarm_kubernetes::write::Write;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::declared_set::ResolveImage;
 use rswarm_proto::v1::planned_request::What;
@@ -33,21 +36,61 @@ impl ApplySetChecks for Control {
         control.authorize_set(&node, &mut set).map_err(blocker)?;
         let set = qualified_set(&state, &set).map_err(|error| Blocker::Invalid(error.to_string()))?;
         let set = source.set.insert(set);
-        keep_existing_digests(&state, set, ResolveImage::Changed);
+        control.resolve_synced_images(&state, set).await
+    }
+
+    async fn resolve_manifests(
+        &self,
+        sync: &GitSync,
+        commit: &str,
+        objects: Vec<SourceObject>,
+        source: &mut StackSource,
+    ) -> Result<Vec<String>, Blocker> {
+        self.for_caller(Arc::new(caller(sync))).resolve_synced_manifests(sync, commit, objects, source).await
+    }
+
+    async fn lock_namespace(&self, namespace: &str) -> Result<NamespaceLocks, Status> {
+        self.lock_namespaces(&mut Write { namespace: namespace.into(), ..Write::default() }).await
+    }
+
+    async fn planner(&self) -> Result<Planner, Status> {
+        Ok(Planner { wall: self.manager()?.wall_time().await? })
+    }
+
+    async fn check_files(&self, sync: &GitSync, set: &DeclaredSet) -> Result<(), Blocker> {
+        let (control, request) = (self.for_caller(Arc::new(caller(sync))), Request::ApplySet(set.clone()));
+        let state = self.unrestricted_state().map_err(blocker)?;
+        control.check_uploads(&state, &request).await.map_err(blocker)
+    }
+}
+
+impl Control {
+    /// Resolves the images that a stack did not have before, and checks that its namespace may use them.
+    pub(super) async fn resolve_synced_images(
+        &self,
+        state: &State,
+        set: &mut DeclaredSet,
+    ) -> Result<(), Blocker> {
+        keep_existing_digests(state, set, ResolveImage::Changed);
         let to_image_blocker = |status: Status| match status.code() {
             Code::FailedPrecondition => Blocker::MissingImage(status.message().to_owned()),
             _ => blocker(status),
         };
-        control.pin_set_digests(&node, &state, set).await.map_err(to_image_blocker)?;
-        if let Some(image) = unresolved_image(&state, set) {
-            return Err(Blocker::MissingImage(format!(
-                "no manager has image {image}, and its registry is unavailable"
-            )));
+        let pinned = self.pin_set_digests(&(self.local_node_id)(), state, set).await;
+        // The lookup cannot use a pull secret that the same commit creates, but the nodes can.
+        let brings_pull_secret = set.source_kind().is_kubernetes()
+            && set.contents.iter().any(|content| content.kind == ContentKind::Credential);
+        if !brings_pull_secret {
+            pinned.map_err(to_image_blocker)?;
+            if let Some(image) = unresolved_image(state, set) {
+                let reason = format!("no manager has image {image}, and its registry is unavailable");
+                return Err(Blocker::MissingImage(reason));
+            }
         }
+
         let mut request = Request::ApplySet(set.clone());
         let state = self.unrestricted_state().map_err(blocker)?;
-        control
-            .check_images_and_uploads(&state, &mut request, Purpose::Commit(None))
+        self.check_images_and_uploads(&state, &mut request, Purpose::Commit(None))
             .await
             .map_err(to_image_blocker)?;
         if let Request::ApplySet(checked) = request {
@@ -56,19 +99,6 @@ impl ApplySetChecks for Control {
         Ok(())
     }
 
-    async fn check_files(&self, sync: &GitSync, set: &DeclaredSet) -> Result<(), Blocker> {
-        let (control, request) = (self.for_caller(Arc::new(caller(sync))), Request::ApplySet(set.clone()));
-        let state = self.unrestricted_state().map_err(blocker)?;
-        let now = clock::cluster_time_after(state.cluster_time());
-        let admitted = admit_as(&state, control.caller(), None, &request, now);
-        let (changes, _) = admitted.map_err(|error| Blocker::Unavailable(error.to_string()))?;
-        rswarm_manager::interpreted_secrets::check(&state, &changes, now)
-            .map_err(|error| Blocker::Invalid(error.to_string()))?;
-        control.check_uploads(&state, &request).await.map_err(blocker)
-    }
-}
-
-impl Control {
     /// Checks that the Git repository can be polled with the sync's new token and settings.
     pub(super) async fn check_access(&self, sync: &GitSync) -> Result<(), Status> {
         let reader = Reader::new(&*self.member()?, self.cluster()?.unrestricted(), Arc::new(self.clone()));
@@ -90,11 +120,8 @@ impl Control {
         let (commit, warnings) = reader.read(sync, &checkout, true).await;
         let (state, mut stacks) = (self.unrestricted_state()?, Vec::new());
         for (source, mut warnings) in commit.stacks.iter().zip(warnings) {
-            let mut set = source.set.as_ref().map(pb::DeclaredSet::from).unwrap_or_default();
-            (set.supports_schedules, set.resolve_image) = (true, ResolveImage::Never.into());
             warnings.extend(pause_notice(&state, &source.name));
-            let request = source.blocker.clone().map_or(Ok(What::ApplySet(set)), Err);
-            let planned = control.plan_stack(request, warnings).await;
+            let planned = to_planned_stack(control.plan_source(sync, &commit.id, source).await, warnings);
             stacks.push(pb::sync_plan::Stack {
                 name: source.name.clone(),
                 path: source.path.clone(),
@@ -103,33 +130,53 @@ impl Control {
         }
         for name in removed_stacks(&state, sync, &commit) {
             let request = What::RemoveSet(pb::RemoveSetRequest { owner: name.to_owned() });
-            let planned = control.plan_stack(Ok(request), Vec::new()).await;
+            let planned = to_planned_stack(control.plan_request(request).await, Vec::new());
             stacks.push(pb::sync_plan::Stack { name: name.to_owned(), is_removed: true, ..planned });
         }
         let confirmation = confirmation(&state, sync, &commit).unwrap_or_default();
         Ok(pb::SyncPlan { commit: commit.id, subject: checkout.commit.subject, stacks, confirmation })
     }
 
-    async fn plan_stack(
+    async fn plan_source(
         &self,
-        request: Result<What, Blocker>,
-        mut warnings: Vec<String>,
-    ) -> pb::sync_plan::Stack {
-        let (node, mut stack) = ((self.local_node_id)(), pb::sync_plan::Stack::default());
-        let planned =
-            async { self.plan(&node, pb::PlannedRequest { what: Some(request?) }).await.map_err(blocker) };
-        match planned.await {
-            Ok(mut dry_run) => {
-                warnings.append(&mut dry_run.warnings);
-                stack.dry_run = Some(pb::Rehearsal { warnings, plan: Default::default(), ..dry_run });
-            }
-            Err(Blocker::Invalid(why)) => stack.error = why,
-            Err(Blocker::MissingImage(why) | Blocker::Unavailable(why)) => {
-                (stack.error, stack.waits) = (why, true)
-            }
+        sync: &GitSync,
+        commit: &str,
+        source: &StackSource,
+    ) -> Result<pb::Rehearsal, Blocker> {
+        if let Some(blocker) = &source.blocker {
+            return Err(blocker.clone());
         }
-        stack
+        if source.manifests.is_some() {
+            return self.plan_synced_manifests(sync, commit, source).await;
+        }
+        let mut set = source.set.as_ref().map(pb::DeclaredSet::from).unwrap_or_default();
+        set.supports_schedules = true;
+        set.resolve_image = ResolveImage::Never.into();
+        self.plan_request(What::ApplySet(set)).await
     }
+
+    async fn plan_request(&self, request: What) -> Result<pb::Rehearsal, Blocker> {
+        self.plan(&(self.local_node_id)(), pb::PlannedRequest { what: Some(request) }).await.map_err(blocker)
+    }
+}
+
+fn to_planned_stack(
+    planned: Result<pb::Rehearsal, Blocker>,
+    mut warnings: Vec<String>,
+) -> pb::sync_plan::Stack {
+    let mut stack = pb::sync_plan::Stack::default();
+    match planned {
+        Ok(mut dry_run) => {
+            warnings.append(&mut dry_run.warnings);
+            stack.dry_run = Some(pb::Rehearsal { warnings, plan: Default::default(), ..dry_run });
+        }
+        Err(Blocker::Invalid(why)) => stack.error = why,
+        Err(Blocker::MissingImage(why) | Blocker::Unavailable(why)) => {
+            stack.error = why;
+            stack.waits = true;
+        }
+    }
+    stack
 }
 
 /// Finds a newly referenced image that could not be resolved to a digest. `stack deploy` only warns in this case, but a
@@ -147,7 +194,7 @@ fn unresolved_image<'a>(state: &State, set: &'a DeclaredSet) -> Option<&'a str> 
     })
 }
 
-fn blocker(status: Status) -> Blocker {
+pub(super) fn blocker(status: Status) -> Blocker {
     let message = status.message().to_owned();
     match status.code() {
         Code::InvalidArgument | Code::FailedPrecondition | Code::PermissionDenied | Code::AlreadyExists => {

@@ -5,11 +5,9 @@ use super::relay;
 use super::sandbox::{confine_to_checkout, confine_to_network, enter_sync_cgroup};
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use prost::Message as _;
 use rswarm_formats::files::repository::{ErrorKind, Layout, PrepareOptions, SourceError, StackSource};
 use rswarm_formats::short::glob;
 use rswarm_git::{AllowedSigners, Client, FetchError, Paths, Placeholders, Remote, Selection, TooLarge};
-use rswarm_proto::v1 as pb;
 use serde_json::{Value, json};
 use std::io::{self, Read as _, Write as _};
 use std::net::IpAddr;
@@ -21,8 +19,7 @@ use std::sync::{Arc, Mutex};
 use tokio::runtime::{Builder, Runtime};
 
 type Discover = fn(&Path, &Layout) -> Result<Vec<StackSource>, SourceError>;
-type Prepare =
-    fn(&Path, &Layout, &PrepareOptions, UnixStream) -> Result<(pb::DeclaredSet, Vec<String>), SourceError>;
+type Prepare = fn(&Path, &Layout, &PrepareOptions, UnixStream) -> Result<(Vec<u8>, Vec<String>), SourceError>;
 
 /// The JSON result of a job, and the parts of its attachment.
 type Response = (Value, Vec<Bytes>);
@@ -121,8 +118,8 @@ fn prepare_stack(
 
     let prepared = prepare(&root, layout, options, api);
     exit_if_files_are_missing(&placeholders);
-    let (set, warnings) = prepared?;
-    Ok((json!(Reading::Done(warnings)), vec![set.encode_to_vec().into()]))
+    let (encoded, warnings) = prepared?;
+    Ok((json!(Reading::Done(warnings)), vec![encoded.into()]))
 }
 
 /// Asks the daemon for the placeholders that the job has used. Neither its result nor its error means anything then.

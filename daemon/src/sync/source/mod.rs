@@ -11,13 +11,17 @@ mod sandbox;
 pub use child::dispatch;
 pub use commit::Commit;
 pub use protocol::{FetchRequest, Outcome};
-pub use rswarm_formats::files::repository::{ErrorKind, Layout, PrepareOptions, SourceError, StackSource};
+pub use rswarm_formats::files::repository::{
+    ErrorKind, Format, Layout, PrepareOptions, SourceError, StackSource,
+};
 pub use rswarm_git::{Head, Remote, Revision};
 
 use bytes::Bytes;
 use process::{run_child, sanitize};
 use prost::Message as _;
 use protocol::{Job, Reading};
+use rswarm_control::sync::SourceObject;
+use rswarm_formats::files::repository::LocatedObject;
 use rswarm_git::{AllowedSigners, Paths, is_object_id};
 use rswarm_proto::v1 as pb;
 use serde::de::DeserializeOwned;
@@ -31,14 +35,38 @@ pub struct Sources {
     cgroup: String,
 }
 
-/// A stack that is ready to be applied: its secret and config data, files and images are already in the cluster.
+/// A stack that has been read.
 #[derive(Clone, Debug)]
 pub struct PreparedStack {
-    /// The request that `stack deploy` would send, with names that have no namespace prefix. It comes from the sandbox,
-    /// so it must be validated like any client's request.
-    pub set: pb::DeclaredSet,
-    /// The notes and warnings that `stack deploy` would print.
+    /// What it declares. That comes from the sandbox, so it must be validated like any client's request.
+    pub declared: Declared,
+    /// The notes and warnings that `stack deploy` or `apply` would print.
     pub warnings: Vec<String>,
+}
+
+/// The contents of a stack.
+#[derive(Clone, Debug)]
+pub enum Declared {
+    /// The request that `stack deploy` would send, with names that have no namespace prefix. Its secret and config data,
+    /// files and images are already in the cluster.
+    Set(Box<pb::DeclaredSet>),
+    /// Kubernetes objects.
+    Objects(Vec<SourceObject>),
+}
+
+impl Declared {
+    fn decode(options: &PrepareOptions, encoded: Bytes) -> anyhow::Result<Self> {
+        if options.format == Format::Compose {
+            let set = pb::DeclaredSet::decode(encoded)?;
+            let set = pb::DeclaredSet { owner: options.name.clone(), origin: sanitize(&set.origin), ..set };
+            return Ok(Self::Set(Box::new(set)));
+        }
+        let objects: Vec<LocatedObject> = serde_json::from_slice(&encoded)?;
+        let objects = objects
+            .into_iter()
+            .map(|object| SourceObject { json: object.json, location: sanitize(&object.location) });
+        Ok(Self::Objects(objects.collect()))
+    }
 }
 
 impl Sources {
@@ -71,7 +99,8 @@ impl Sources {
     ) -> Result<Outcome<Vec<StackSource>>, SourceError> {
         let job = Job::Discover(layout.clone());
         self.read_files(job, files, None, |stacks: Vec<StackSource>, _| {
-            let stacks = stacks.into_iter().map(|StackSource { directory, name }| StackSource {
+            let stacks = stacks.into_iter().map(|StackSource { directory, name, format }| StackSource {
+                format,
                 directory: sanitize(&directory),
                 name: name.map(|name| sanitize(&name)).map_err(|error| sanitize(&error)),
             });
@@ -90,10 +119,10 @@ impl Sources {
         api: UnixStream,
     ) -> Result<Outcome<PreparedStack>, SourceError> {
         let job = Job::Prepare(layout.clone(), options.clone());
-        self.read_files(job, files, Some(api), |warnings: Vec<String>, set| {
-            let set = pb::DeclaredSet::decode(set).map_err(|error| ErrorKind::Invalid.error(error))?;
+        self.read_files(job, files, Some(api), |warnings: Vec<String>, encoded| {
             Ok(PreparedStack {
-                set: pb::DeclaredSet { owner: options.name.clone(), origin: sanitize(&set.origin), ..set },
+                declared: Declared::decode(options, encoded)
+                    .map_err(|error| ErrorKind::Invalid.error(error))?,
                 warnings: warnings.iter().take(WARNINGS_MAX).map(|warning| sanitize(warning)).collect(),
             })
         })

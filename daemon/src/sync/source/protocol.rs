@@ -24,7 +24,7 @@ pub(super) enum Job {
     /// Finds the stacks in the attached commit files. The result is a `Reading` of a list of `StackSource`.
     Discover(Layout),
     /// Prepares one stack from the attached commit files. The result is a `Reading` of a list of warnings, with the
-    /// encoded `DeclaredSet` as the attachment.
+    /// encoded stack as the attachment.
     Prepare(Layout, PrepareOptions),
 }
 

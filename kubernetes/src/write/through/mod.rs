@@ -183,8 +183,8 @@ pub(super) fn reflect_kept_values(
     request: &Request,
     now: Timestamp,
 ) -> Result<Option<BatchStep>, Rejection> {
-    let Request::RollbackSet { owner, .. } = request.inner() else { return Ok(None) };
-    let owner = QualifiedName::normalize(owner);
+    let stacks = rolled_back_stacks(after, request.inner());
+    let Some(owner) = stacks.first() else { return Ok(None) };
     let mut reflector = Reflector {
         before: after,
         context: Context::new(namespace_of(owner), after, &[]),
@@ -196,12 +196,26 @@ pub(super) fn reflect_kept_values(
         services: BTreeMap::new(),
         new_hash: None,
     };
-    for manifest in
-        after.manifests_of(owner).filter(|manifest| after.writes_through() && !manifest.values.is_empty())
-    {
+    let manifests = stacks.iter().flat_map(|stack| after.manifests_of(stack));
+    for manifest in manifests.filter(|manifest| after.writes_through() && !manifest.values.is_empty()) {
         reflector.reflect_values(manifest, stored::parse(manifest))?;
     }
     Ok((!reflector.manifests.is_empty()).then(|| reflector.manifest_step()))
+}
+
+/// The stacks of one namespace that a request has rolled back. `after` is the state after it.
+fn rolled_back_stacks<'a>(after: &'a State, request: &'a Request) -> Vec<&'a str> {
+    match request {
+        Request::RollbackSet { owner, .. } => vec![QualifiedName::normalize(owner)],
+        Request::ChangeSync { name, .. } => {
+            let stacks =
+                after.sync(QualifiedName::normalize(name)).into_iter().flat_map(|sync| sync.stacks.keys());
+            let latest = stacks.filter_map(|stack| after.releases_of(stack).pop());
+            let added = latest.filter(|release| release.index > after.applied_index());
+            added.map(|release| release.set.owner.as_str()).collect()
+        }
+        _ => Vec::new(),
+    }
 }
 
 struct Reflector<'a> {

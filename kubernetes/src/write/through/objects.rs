@@ -15,7 +15,8 @@ impl Reflector<'_> {
     pub(super) fn reflect_values(&mut self, stored: &Manifest, mut object: Object) -> Result<(), Rejection> {
         let kind = if stored.kind == "Secret" { ContentKind::Secret } else { ContentKind::Config };
         let mut manifest = stored.clone();
-        let is_rollback = matches!(self.request, Some(Request::RollbackSet { .. }));
+        let is_rollback =
+            matches!(self.request, Some(Request::RollbackSet { .. } | Request::ChangeSync { .. }));
         for (key, shown) in &stored.values {
             let name = qualify(&stored.namespace, &content_name(&stored.name, key));
             let payload =

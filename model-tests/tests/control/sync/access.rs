@@ -29,7 +29,7 @@ fn a_second_claim_is_rejected_with_both_locations() {
         stacks: vec![StackSource::new("apps", set("shop", "web=v2"))],
         ..Commit::default()
     };
-    ops.world.commit(sync::deploy(&ops.world.state, "other", &commit, ops.world.now)).unwrap();
+    ops.world.commit(ops.world.deploy_commit("other", &commit)).unwrap();
     let why = &ops.assert("synced", "v1", "").world.state.sync("other").unwrap().rejected["apps"];
     assert!(
         why.contains("apps of https://git.test/other") && why.contains("shop of https://git.test/ops"),

@@ -119,7 +119,8 @@ fn a_slow_deployment_is_rolled_back_at_its_deadline() {
 fn a_deleted_stack_is_removed_but_an_unreadable_or_empty_commit_removes_nothing() {
     let mut ops = Ops::new(&[stack("shop", "web=v1"), stack("blog", "web=v1")]);
     let blocker = Some(Blocker::Invalid("bad\x1bYAML".into()));
-    let unreadable = StackSource { path: "shop".into(), name: String::new(), set: None, blocker };
+    let unreadable =
+        StackSource { path: "shop".into(), name: String::new(), set: None, manifests: None, blocker };
     ops.push(&[unreadable, stack("blog", "web=v1")]).assert("failed", "v1", "bad YAML");
     assert!(ops.push(&[]).sync().error.contains("0 stacks"));
     assert_eq!(ops.world.state.services().count(), 2);
@@ -149,7 +150,7 @@ fn large_removals_and_renames_wait_for_confirmation() {
 fn a_new_leader_finishes_a_deployment_without_repeating_it() {
     let mut ops = Ops::new(&[stack("shop", "web=v1")]);
     let commit = Commit { id: "late".into(), stacks: vec![stack("shop", "web=v3")], ..Commit::default() };
-    let late = sync::deploy(&ops.world.state, "ops", &commit, ops.world.now);
+    let late = ops.world.deploy_commit("ops", &commit);
     ops.push(&[stack("shop", "web=v2")]).run(1).world.new_leader();
     assert!(ops.world.commit(late).is_err());
     ops.run(60).assert("synced", "v2", "");
@@ -175,7 +176,8 @@ fn replacing_a_stack_needs_no_confirmation_unless_it_swaps_volumes() {
         (with_volume(blog(), "shared"), with_volume(news(), "shared")),
     ] {
         let blocker = Some(Blocker::Invalid("bad YAML".into()));
-        let broken = StackSource { path: "wiki".into(), name: String::new(), set: None, blocker };
+        let broken =
+            StackSource { path: "wiki".into(), name: String::new(), set: None, manifests: None, blocker };
         let mut ops = Ops::new(&[old, broken.clone()]);
         assert_eq!(ops.push(&[new, broken]).sync().confirmation, "");
         assert!(ops.world.state.service_by_name("news_web").is_some());

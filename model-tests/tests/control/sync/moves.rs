@@ -7,7 +7,7 @@ use rswarm_control::sync::Blocker;
 
 fn unreadable(path: &str) -> StackSource {
     let blocker = Some(Blocker::Invalid("bad YAML".into()));
-    StackSource { path: path.into(), name: String::new(), set: None, blocker }
+    StackSource { path: path.into(), name: String::new(), set: None, manifests: None, blocker }
 }
 
 fn with_route(mut source: StackSource) -> StackSource {

@@ -6,7 +6,7 @@ mod wire;
 mod write;
 
 pub(in crate::api) use driver::ManifestController;
-pub(in crate::api) use write::NamespaceLocks;
+pub(crate) use write::NamespaceLocks;
 
 use super::{Control, request_id};
 use rswarm_base::rpc::Reply;

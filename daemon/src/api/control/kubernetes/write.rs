@@ -29,7 +29,7 @@ static NAMESPACE_LOCKS: [Mutex<()>; 256] = [const { Mutex::const_new(()) }; 256]
 const ATTEMPTS_MAX: usize = 4;
 
 /// Keeps other writes out of some namespaces until it is dropped.
-pub(in crate::api) type NamespaceLocks = Vec<MutexGuard<'static, ()>>;
+pub(crate) type NamespaceLocks = Vec<MutexGuard<'static, ()>>;
 
 #[derive(Clone, Copy)]
 pub(super) enum Mode<'a> {
@@ -53,7 +53,7 @@ impl Control {
     }
 
     /// Authorizes a write, and waits until no other one changes its namespaces.
-    pub(super) async fn lock_namespaces(&self, write: &mut Write) -> Result<NamespaceLocks, Status> {
+    pub(in crate::api) async fn lock_namespaces(&self, write: &mut Write) -> Result<NamespaceLocks, Status> {
         write.authorize(self.caller()).map_err(rejected)?;
         let state = self.cluster()?.unrestricted().read_linearizable().await?;
         admission::require_feature_level(&state, rswarm_control::level::NAMESPACES, "Kubernetes objects")

@@ -1,10 +1,11 @@
 //! Finds the stacks in a checkout of a repository.
 
-use super::project::COMPOSE_FILE_NAMES;
-use super::source::{FileOptions, ProjectSource};
+use super::manifests;
 use crate::Reporter;
+use crate::stack::project::COMPOSE_FILE_NAMES;
+use crate::stack::source::{FileOptions, ProjectSource};
 use anyhow::{Context as _, Result, anyhow, ensure};
-use rswarm_formats::files::repository::{Layout, StackSource};
+use rswarm_formats::files::repository::{Format, Layout, StackSource};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
@@ -13,13 +14,19 @@ const STACK_FILE_NAME: &str = "docker-stack.yml";
 const STACKS_MAX: usize = 500;
 
 /// Lists the stacks in the order of their paths. `describe` formats the error of a single stack.
-pub(crate) fn find_stacks(
+pub(super) fn find_stacks(
     reporter: &mut dyn Reporter,
     root: &Path,
     layout: &Layout,
     describe: fn(anyhow::Error) -> String,
 ) -> Result<Vec<StackSource>> {
-    let candidates = find_directories(root, layout)?;
+    let directories = list_directories(root, layout)?;
+    let has_main_file = |directory: &PathBuf| Some((directory.clone(), find_main_file(directory, layout)?));
+    let candidates: BTreeSet<_> = directories.iter().filter_map(has_main_file).collect();
+    let others = directories.iter().filter(|directory| find_main_file(directory, layout).is_none());
+    let manifests = manifests::find_stacks(root, &directories[0], others.map(PathBuf::as_path), layout);
+    check_count(candidates.len() + manifests.len(), layout)?;
+
     let (mut stacks, mut included) = (Vec::<StackSource>::new(), BTreeSet::new());
     for (path, main_file) in &candidates {
         if main_file.canonicalize().is_ok_and(|file| file.starts_with(path) && included.contains(&file)) {
@@ -44,8 +51,9 @@ pub(crate) fn find_stacks(
                 Ok(name)
             }),
         };
-        stacks.push(StackSource { directory, name: name.map_err(describe) });
+        stacks.push(StackSource { directory, name: name.map_err(describe), format: Format::Compose });
     }
+    stacks.extend(manifests);
     // Report an error for deployed stacks that are now behind a symlink or in a submodule, so that they are not treated
     // as deleted.
     for directory in &layout.deployed {
@@ -53,7 +61,8 @@ pub(crate) fn find_stacks(
             && is_behind_link_or_submodule(root, directory, layout)
         {
             let reason = "the path has become a link or a submodule, which is not searched; restore the directory, or delete it";
-            stacks.push(StackSource { directory: directory.clone(), name: Err(reason.into()) });
+            let name = Err(reason.into());
+            stacks.push(StackSource { directory: directory.clone(), name, format: Format::default() });
         }
     }
     Ok(stacks.iter().map(|stack| reject_duplicate(stack, &stacks)).collect())
@@ -65,12 +74,13 @@ fn is_behind_link_or_submodule(root: &Path, directory: &str, layout: &Layout) ->
     path.ancestors().take_while(|it| *it != root).any(|it| {
         let is_submodule =
             it.read_dir().is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied);
-        is_submodule || it.is_symlink() && find_main_file(&path, layout).is_some()
+        let has_stack = || find_main_file(&path, layout).is_some() || manifests::may_be_stack(&path, layout);
+        is_submodule || it.is_symlink() && has_stack()
     })
 }
 
 /// Reads the Compose files of the stack in `directory`.
-pub(crate) fn open_stack(root: &Path, directory: &str, layout: &Layout) -> Result<ProjectSource> {
+pub(super) fn open_stack(root: &Path, directory: &str, layout: &Layout) -> Result<ProjectSource> {
     let path: PathBuf = root.join(directory).components().collect();
     let main_file = find_main_file(&path, layout).with_context(|| format!("`{directory}` has no stack"))?;
     let paths = |names: &[String]| Vec::from_iter(names.iter().map(PathBuf::from));
@@ -85,14 +95,19 @@ pub(crate) fn open_stack(root: &Path, directory: &str, layout: &Layout) -> Resul
     ProjectSource::in_checkout(&explicit_paths, &options, root, path)
 }
 
-/// The directories that have a Compose file, each with that file. Hidden directories and links are not searched.
-fn find_directories(root: &Path, layout: &Layout) -> Result<BTreeSet<(PathBuf, PathBuf)>> {
-    let search_path = if layout.path.is_empty() { "." } else { &layout.path };
+fn search_path(layout: &Layout) -> &str {
+    if layout.path.is_empty() { "." } else { &layout.path }
+}
+
+/// The directories that are searched, beginning with the sync's path. Hidden ones and links are not.
+fn list_directories(root: &Path, layout: &Layout) -> Result<Vec<PathBuf>> {
+    let search_path = search_path(layout);
     let start = root.join(search_path.trim_start_matches('/')).canonicalize();
     let start = start.and_then(|start| start.read_dir().map(|_| start));
     let start = start.with_context(|| format!("cannot read the path `{search_path}` in the repository"))?;
     ensure!(start.starts_with(root), "the path `{search_path}` is outside the repository");
-    let (mut directories, mut next) = (BTreeSet::new(), vec![start]);
+    let mut directories = Vec::new();
+    let mut next = vec![start];
     while let Some(directory) = next.pop() {
         let entries = match directory.read_dir() {
             // Skip Git submodules, which appear in the checkout as unreadable directories.
@@ -105,18 +120,24 @@ fn find_directories(root: &Path, layout: &Layout) -> Result<BTreeSet<(PathBuf, P
                 next.push(entry.path());
             }
         }
-        directories.extend(find_main_file(&directory, layout).map(|file| (directory, file)));
+        directories.push(directory);
     }
+    directories.sort();
+    Ok(directories)
+}
+
+fn check_count(stacks: usize, layout: &Layout) -> Result<()> {
     let file = layout.files.first().map_or("Compose file", String::as_str);
+    let advice = match layout.manifests_name {
+        Some(_) => " and no manifests; check --path",
+        None => "; check --path and --file, or add --manifests for Kubernetes objects",
+    };
+    ensure!(stacks > 0, "the path `{}` in the repository has no {file}{advice}", search_path(layout));
     ensure!(
-        !directories.is_empty(),
-        "the path `{search_path}` in the repository has no {file}; check --path and --file"
-    );
-    ensure!(
-        directories.len() <= STACKS_MAX,
+        stacks <= STACKS_MAX,
         "the repository has more than {STACKS_MAX} stacks; select some with --path"
     );
-    Ok(directories)
+    Ok(())
 }
 
 fn find_main_file(directory: &Path, layout: &Layout) -> Option<PathBuf> {
@@ -131,10 +152,15 @@ fn reject_duplicate(stack: &StackSource, stacks: &[StackSource]) -> StackSource 
     let directory = stack.directory.clone();
     let other = stacks.iter().find(|other| other.name == stack.name && other.directory != directory);
     let name = match (&stack.name, other) {
-        (Ok(name), Some(StackSource { directory: other, .. })) => Err(format!(
-            "`{directory}` and `{other}` both define the stack {name}; set `name:` in one of them"
-        )),
+        (Ok(name), Some(other)) => {
+            let has_compose_file = stack.format == Format::Compose || other.format == Format::Compose;
+            let fix = if has_compose_file { "set `name:` in" } else { "rename" };
+            Err(format!(
+                "`{directory}` and `{}` both define the stack {name}; {fix} one of them",
+                other.directory
+            ))
+        }
         (name, _) => name.clone(),
     };
-    StackSource { directory, name }
+    StackSource { directory, name, format: stack.format }
 }
