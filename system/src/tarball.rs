@@ -8,6 +8,10 @@
 //! Common libraries read an extended header into memory before they check its size, and unpack by path names.
 //! This reader only returns entries; `unpack` writes them.
 
+mod sparse;
+
+pub use sparse::SparseMap;
+
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 
@@ -16,8 +20,6 @@ const BLOCK_SIZE: usize = 512;
 const EXTENSION_MAX: u64 = 1 << 20;
 /// The kernel's limit for paths and link targets.
 const PATH_MAX: usize = 4096;
-/// The maximum number of extents of a sparse file.
-const EXTENTS_MAX: usize = 1 << 22;
 const XATTR_PREFIX: &[u8] = b"SCHILY.xattr.";
 
 /// The type of an entry.
@@ -51,16 +53,11 @@ pub struct Entry {
     pub character_device: Option<(u32, u32)>,
     pub block_device: Option<(u32, u32)>,
     pub xattrs: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// The POSIX ACL in its text form, as `tar --acls` stores it.
+    pub access_acl: Option<Vec<u8>>,
+    /// The same for the ACL that a directory passes on to new files.
+    pub default_acl: Option<Vec<u8>>,
     pub sparse: Option<SparseMap>,
-}
-
-/// Where the data of a sparse file belongs.
-#[derive(Debug)]
-pub struct SparseMap {
-    /// The file's size, with its holes.
-    pub size: u64,
-    /// The ranges that the entry's data fills, in order.
-    pub extents: Vec<std::ops::Range<u64>>,
 }
 
 impl Entry {
@@ -101,7 +98,7 @@ impl<R: Read> Reader<R> {
         }
     }
 
-    /// Also accepts the sparse files of GNU's format. The caller has to apply [`Entry::sparse`].
+    /// Also accepts the sparse files of GNU tar. The caller has to apply [`Entry::sparse`].
     pub fn with_sparse_files(inner: R) -> Self {
         Self { reads_sparse_files: true, ..Self::new(inner) }
     }
@@ -228,11 +225,14 @@ impl<R: Read> Reader<R> {
             }
             None => parse_number(field),
         };
-        if records.keys().any(|key| key.starts_with(b"GNU.sparse.")) {
+        let is_pax_sparse = records.keys().any(|key| key.starts_with(b"GNU.sparse."));
+        if is_pax_sparse && !self.reads_sparse_files {
             return Err(invalid_data("sparse files are not supported"));
         }
 
-        let path = record(b"path").or(long_name.map(until_nul)).unwrap_or_else(|| name(header));
+        let sparse_name = records.get(&b"GNU.sparse.name"[..]).cloned();
+        let path =
+            sparse_name.or(record(b"path")).or(long_name.map(until_nul)).unwrap_or_else(|| name(header));
         let link = record(b"linkpath")
             .or(long_link.map(until_nul))
             .unwrap_or_else(|| until_nul(header[157..257].into()));
@@ -277,49 +277,28 @@ impl<R: Read> Reader<R> {
             uid: id(b"uid", &header[108..116])?,
             gid: id(b"gid", &header[116..124])?,
             mtime: decimal(b"mtime", &header[136..148])?,
-            xattrs: (records.into_iter())
-                .filter_map(|(key, value)| Some((key.strip_prefix(XATTR_PREFIX)?.to_vec(), value)))
+            xattrs: (records.iter())
+                .filter_map(|(key, value)| Some((key.strip_prefix(XATTR_PREFIX)?.to_vec(), value.clone())))
                 .collect(),
+            access_acl: record(b"SCHILY.acl.access"),
+            default_acl: record(b"SCHILY.acl.default"),
             path,
             link,
             kind,
             size,
         };
-        if header[156] == b'S' {
-            entry.sparse = Some(self.read_sparse_map(header, size)?);
-        }
         self.expect_data(size);
-        Ok(entry)
-    }
-
-    /// Reads the pairs of offset and length in the header, and in the blocks that continue it.
-    fn read_sparse_map(&mut self, header: &[u8; BLOCK_SIZE], data_size: u64) -> io::Result<SparseMap> {
-        let invalid = || invalid_data("the map of a sparse file is invalid, or has over 4 million extents");
-        let unsigned = |field: &[u8]| u64::try_from(parse_number(field)?).map_err(|_| invalid());
-        let mut map = SparseMap { size: unsigned(&header[483..495])?, extents: Vec::new() };
-        let mut block = *header;
-        let mut pairs = 386..482;
-        loop {
-            for pair in block[pairs.clone()].chunks(24).take_while(|pair| pair[0] != 0) {
-                let start = unsigned(&pair[..12])?;
-                let end = start + unsigned(&pair[12..])?;
-                if end > map.size
-                    || map.extents.len() == EXTENTS_MAX
-                    || map.extents.last().is_some_and(|last| last.end > start)
-                {
-                    return Err(invalid());
-                }
-                map.extents.push(start..end);
-            }
-            let is_continued = block[pairs.end] != 0;
-            if !is_continued {
-                break;
-            }
-            self.inner.read_exact(&mut block)?;
-            pairs = 0..504;
+        if header[156] == b'S' {
+            entry.sparse = Some(SparseMap::read_gnu(header, &mut self.inner)?);
+        } else if is_pax_sparse {
+            entry.sparse = Some(SparseMap::read_pax(&records, self)?);
         }
-        let mapped: u64 = map.extents.iter().map(|extent| extent.end - extent.start).sum();
-        if mapped == data_size { Ok(map) } else { Err(invalid()) }
+        // The map may have been a part of the data.
+        entry.size = self.remaining;
+        if entry.sparse.as_ref().is_some_and(|map| map.data_bytes() != entry.size) {
+            return Err(sparse::invalid_map());
+        }
+        Ok(entry)
     }
 }
 
@@ -401,7 +380,13 @@ fn parse_records(mut data: &[u8]) -> io::Result<PaxRecords> {
         }
         let record = &data[space + 1..length - 1];
         let equals = record.iter().position(|byte| *byte == b'=').ok_or_else(malformed)?;
-        records.insert(record[..equals].to_vec(), record[equals + 1..].to_vec());
+        let key = &record[..equals];
+        let value = &record[equals + 1..];
+        if sparse::REPEATED_KEYS.contains(&key) {
+            sparse::append_to_map(&mut records, value);
+        } else {
+            records.insert(key.to_vec(), value.to_vec());
+        }
         data = &data[length..];
     }
     Ok(records)
@@ -448,6 +433,25 @@ mod tests {
     }
 
     #[test]
+    fn a_sparse_map_must_fit_its_file_and_its_data() {
+        let read = |map: &str| {
+            let bytes = archive(|tar| {
+                let records = [("GNU.sparse.size", &b"100"[..]), ("GNU.sparse.map", map.as_bytes())];
+                tar.append_pax_extensions(records).unwrap();
+                let mut header = tar::Header::new_ustar();
+                header.set_size(4);
+                tar.append_data(&mut header, "file", &b"data"[..]).unwrap();
+            });
+            assert!(Reader::new(&bytes[..]).next().is_err(), "only on request");
+            Reader::with_sparse_files(&bytes[..]).next().map(|entry| entry.unwrap().sparse.unwrap().extents)
+        };
+        assert_eq!(read("0,1,97,3").unwrap(), [0..1, 97..100]);
+        for invalid in ["0,5", "0,3", "98,4", "5,2,6,2", "0,4,9", "x,4", "18446744073709551615,4"] {
+            assert!(read(invalid).is_err(), "{invalid}");
+        }
+    }
+
+    #[test]
     fn numbers_in_octal_and_base_256() {
         assert_eq!(parse_number(b"0000755\0").unwrap(), 0o755);
         assert_eq!(parse_number(b"   17 \0\0").unwrap(), 0o17);
@@ -481,8 +485,9 @@ mod tests {
             let sum: u32 = block.iter().enumerate().map(|(i, b)| if (148..156).contains(&i) { 32 } else { u32::from(*b) }).sum();
             block[148..156].copy_from_slice(format!("{sum:06o}\0 ").as_bytes());
             block.extend([0; 4096]);
-            let mut reader = Reader::new(&block[..]);
-            while let Ok(Some(_)) = reader.next() {}
+            for mut reader in [Reader::new(&block[..]), Reader::with_sparse_files(&block[..])] {
+                while let Ok(Some(_)) = reader.next() {}
+            }
         }
     }
 }

@@ -22,6 +22,8 @@ const BLOCK_SIZE: u64 = BLOCK_BYTES as u64;
 /// The margin for coarse timestamps: a file modified this shortly before a scan could change again and keep its
 /// timestamp.
 const TIMESTAMP_SLACK: Duration = Duration::from_secs(2);
+/// How many holes of a file are announced. Later ones count as data.
+const HOLES_MAX: usize = 1 << 20;
 const TMPFS_MAGIC: u32 = 0x0102_1994;
 
 /// A callback that receives each change found by a scan.
@@ -57,6 +59,7 @@ pub struct Scanner {
     buffer: Vec<u8>,
     /// The root of the target, if it receives the contents of files as reflinks.
     clone_target: Option<OwnedFd>,
+    announces_holes: bool,
 }
 
 impl Scanner {
@@ -71,7 +74,13 @@ impl Scanner {
             hard_links: links,
             buffer,
             clone_target: None,
+            announces_holes: false,
         })
+    }
+
+    /// Sends the holes of each file between its entry and its data, for a target that must know them in advance.
+    pub fn announce_holes(&mut self) {
+        self.announces_holes = true;
     }
 
     /// Clones the contents of files into the tree at `target` where possible, instead of sending them. The sink must
@@ -227,6 +236,9 @@ impl Scanner {
         }
         let attributes = self.read_xattrs(&file).map_err(|error| error_with_path(path, error))?;
         sink(Change::Entry(Entry { xattrs: attributes, ..entry_from_stat(path, &stat) }))?;
+        if self.announces_holes && is_sparse(&stat) {
+            send_holes(&file, stat.st_size.cast_unsigned(), sink)?;
+        }
         // Do not retry the reflink for a file that has block hashes, since cloning it failed in an earlier round.
         let is_cloned = before.block_hashes.is_empty()
             && self.clone_contents(&file, path, &stat).map_err(|error| error_with_path(path, error))?;
@@ -270,10 +282,9 @@ impl Scanner {
         sink: ChangeSink<'_>,
     ) -> io::Result<BTreeMap<u64, u128>> {
         let size = stat.st_size.cast_unsigned();
-        let is_sparse = stat.st_blocks.cast_unsigned().saturating_mul(512) < size;
         let (mut hashes, mut offset) = (BTreeMap::new(), 0);
         while offset < size {
-            if is_sparse {
+            if is_sparse(stat) {
                 offset = match seek(file, SeekFrom::Data(offset)) {
                     Ok(data) if data < size => data / BLOCK_SIZE * BLOCK_SIZE,
                     Ok(_) | Err(Errno::NXIO) => break,
@@ -318,6 +329,27 @@ impl Scanner {
         }
         Ok(attributes)
     }
+}
+
+fn is_sparse(stat: &Stat) -> bool {
+    stat.st_blocks.cast_unsigned().saturating_mul(512) < stat.st_size.cast_unsigned()
+}
+
+/// Whatever the file system cannot tell counts as data.
+fn send_holes(file: &OwnedFd, size: u64, sink: ChangeSink<'_>) -> io::Result<()> {
+    let mut position = 0;
+    for _ in 0..HOLES_MAX {
+        let Some(offset) = seek(file, SeekFrom::Hole(position)).ok().filter(|offset| *offset < size) else {
+            break;
+        };
+        position = match seek(file, SeekFrom::Data(offset)) {
+            Ok(data) => data.min(size),
+            Err(Errno::NXIO) => size,
+            Err(_) => break,
+        };
+        sink(Change::Hole { offset, length: position.saturating_sub(offset) })?;
+    }
+    Ok(())
 }
 
 fn entry_from_stat(path: &[u8], stat: &Stat) -> Entry {

@@ -229,3 +229,95 @@ fn a_sparse_file_in_gnu_format_is_unpacked() {
     archive::unpack(&bytes[..], target.path()).unwrap();
     assert!(std::fs::read(path).unwrap() == std::fs::read(target.path().join("disk")).unwrap());
 }
+
+fn gnu_tar(directory: &Path, arguments: &str, input: &[u8]) -> Vec<u8> {
+    let archive = tempfile::tempfile().unwrap();
+    archive.write_all_at(input, 0).unwrap();
+    let mut command = std::process::Command::new("tar");
+    let output = command.args(arguments.split(' ')).current_dir(directory).stdin(archive).output().unwrap();
+    assert!(
+        output.status.success() && output.stderr.is_empty(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    output.stdout
+}
+
+/// Adds files with holes at either end, with many holes, and with nothing else.
+fn sparse_sample() -> tempfile::TempDir {
+    let tree = sample();
+    File::create(tree.path().join("hole")).unwrap().set_len((4 << 20) + 1).unwrap();
+    let path = tree.path().join("striped".repeat(20));
+    let striped = File::create(&path).unwrap();
+    striped.set_len((8 << 20) + 7).unwrap();
+    for number in 0..60_u8 {
+        striped.write_all_at(&[number + 1; 100], u64::from(number) * 100_000).unwrap();
+    }
+    rustix::fs::setxattr(&path, "user.note", b"kept", rustix::fs::XattrFlags::empty()).unwrap();
+    tree
+}
+
+#[track_caller]
+fn assert_same_and_sparse(source: &Path, target: &Path) {
+    assert!(describe(source) == describe(target));
+    assert!(measure_tree(target).unwrap().bytes < 10 << 20);
+}
+
+#[test]
+fn an_archive_keeps_holes_for_gnu_tar_and_for_an_import() {
+    let source = sparse_sample();
+    let mut bytes = Vec::new();
+    archive::pack(source.path(), &mut bytes).unwrap();
+    assert!(bytes.len() < 2 << 20, "{} bytes", bytes.len());
+
+    let [extracted, imported] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    gnu_tar(extracted.path(), "--xattrs -xpf -", &bytes);
+    assert_same_and_sparse(source.path(), extracted.path());
+    archive::unpack(&bytes[..], imported.path()).unwrap();
+    assert_same_and_sparse(source.path(), imported.path());
+}
+
+#[test]
+fn each_sparse_format_of_gnu_tar_is_unpacked() {
+    let source = sparse_sample();
+    for format in ["gnu", "pax --sparse-version=0.0", "pax --sparse-version=0.1", "pax --sparse-version=1.0"]
+    {
+        let bytes = gnu_tar(source.path(), &format!("--sparse --format={format} -cf - ."), &[]);
+        assert!(bytes.len() < 2 << 20, "{format}");
+        let target = tempfile::tempdir().unwrap();
+        archive::unpack(&bytes[..], target.path()).expect(format);
+        assert_same_and_sparse(source.path(), target.path());
+    }
+}
+
+#[test]
+fn the_acls_of_gnu_tar_are_unpacked() {
+    // user::rwx, user:root:r--, user:54321:rw-, group::---, group:54322:r-x, mask::rwx, other::---
+    let rules: [(u16, u16, u32); 7] =
+        [(1, 7, !0), (2, 4, 0), (2, 6, 54321), (4, 0, !0), (8, 5, 54322), (16, 7, !0), (32, 0, !0)];
+    let mut acl = 2_u32.to_le_bytes().to_vec();
+    for (tag, permissions, id) in rules {
+        acl.extend([&tag.to_le_bytes()[..], &permissions.to_le_bytes(), &id.to_le_bytes()].concat());
+    }
+    let places = [
+        ("base", "system.posix_acl_access"),
+        ("base", "system.posix_acl_default"),
+        ("base/table", "system.posix_acl_access"),
+    ];
+    let source = sample();
+    for (path, name) in places {
+        rustix::fs::setxattr(source.path().join(path), name, &acl, rustix::fs::XattrFlags::empty()).unwrap();
+    }
+
+    for options in ["--acls", "--xattrs", "--acls --xattrs"] {
+        let bytes = gnu_tar(source.path(), &format!("{options} --sparse -cf - ."), &[]);
+        let target = tempfile::tempdir().unwrap();
+        archive::unpack(&bytes[..], target.path()).expect(options);
+        assert!(describe(source.path()) == describe(target.path()), "{options}");
+        for (path, name) in places {
+            let mut value = vec![0; acl.len()];
+            rustix::fs::getxattr(target.path().join(path), name, &mut value[..]).expect(options);
+            assert_eq!(value, acl, "{options}: {name} of {path}");
+        }
+    }
+}
