@@ -68,12 +68,18 @@ pub(super) async fn stream_backup(
     Ok(stream_from_channel(receiver))
 }
 
+/// Like `service ls`, leaves out the runs of cron jobs.
+fn count_services(state: &State) -> u32 {
+    let count = state.services().filter(|service| service.run_of.is_none()).count();
+    u32::try_from(count).unwrap_or(u32::MAX)
+}
+
 fn backup_summary(state: &State) -> pb::BackupDone {
     let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
     pb::BackupDone {
         cluster_name: state.cluster().map(|cluster| cluster.name.clone()).unwrap_or_default(),
         index: state.applied_index(),
-        services: count(state.services().count()),
+        services: count_services(state),
         nodes: count(state.nodes().count()),
     }
 }
@@ -212,7 +218,7 @@ impl Local {
         let RestoredCluster { state, node, member_id } =
             restore(&backup, &bootstrap_node, epoch.0, mode, clock::now())?;
         let nodes = backup.nodes().map(|node| node.hostname.clone()).collect();
-        let services = u32::try_from(state.services().count()).unwrap_or(u32::MAX);
+        let services = count_services(&state);
         let cluster = state.cluster().context("the backup contains no cluster")?.clone();
         let (key_pem, csr) = ca::generate_key_and_csr()?;
         let (node, cluster_id) = (node.to_string(), cluster.id.to_string());

@@ -29,11 +29,15 @@ fn a_snapshot_brings_back_images_and_uploads_and_a_restore_lists_what_is_missing
     ] {
         fs::write(sandbox.path(name), bytes).expect("a file");
     }
+    nodes[0]
+        .rswarm(&["cron", "create", "--name", "report", "--schedule", "@every 240h", "rswarm/demo"])
+        .success();
     for line in [
         "image load --input @app.tar",
         &format!("service create -d --name app --replicas 0 {IMAGE}"),
         "service create --name db --mount src=data,dst=/data rswarm/demo",
         "stack deploy -c @compose.yaml shop",
+        "cron run -d report",
         "secret create backup @right.env",
         &format!("backup set --to node:{} --credentials backup --images", nodes[1].node_id()),
         "backup run",
@@ -53,6 +57,7 @@ fn a_snapshot_brings_back_images_and_uploads_and_a_restore_lists_what_is_missing
         run(&new, &format!("restore --advertise-addr 127.0.0.9:2377 --listen-addr 127.0.0.9:2377 {what}"))
     };
     let printed = restore("@file.backup --passphrase-file @right.env").success();
+    assert!(printed.contains("with 3 services"), "the run of a cron job is none: {printed}");
     for missing in ["volume data, which was on", "app:1 of app", "the files of ./site"] {
         assert!(printed.contains(missing), "{printed}");
     }
