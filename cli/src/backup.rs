@@ -99,7 +99,7 @@ impl PolicyCommand {
         match self {
             Self::Set(set) => {
                 let edit = |existing| {
-                    let spec = set.policy.into_spec(existing);
+                    let spec = set.policy.clone().into_spec(existing);
                     BackupSpec { images: set.images.unwrap_or(spec.images), ..spec }
                 };
                 policy::set(cx, CLUSTER, edit).await

@@ -21,12 +21,15 @@ const CRON_GAUGES: [Gauge<CronJob>; 4] = [
     ("rswarm_cron_next_timestamp_seconds", "When the next run starts.", |job| next_start(job).map(seconds)),
 ];
 
-const BACKUP_GAUGES: [Gauge<BackupPolicy>; 6] = [
+const BACKUP_GAUGES: [Gauge<BackupPolicy>; 7] = [
     ("rswarm_backup_last_success_timestamp_seconds", "When the last stored backup started.", |policy| {
         Some(policy.last_stored.as_ref().map_or(0.0, |last| seconds(last.started_at)))
     }),
     ("rswarm_backup_failed", "Whether the last attempt failed at any destination.", |policy| {
         Some(policy.last.as_ref().is_some_and(|last| !last.error.is_empty()).into())
+    }),
+    ("rswarm_backup_lost", "Whether the snapshots in a destination are gone.", |policy| {
+        Some(policy.is_lost().into())
     }),
     ("rswarm_backup_suspended", "Whether the policy is suspended.", |policy| {
         Some((!policy.suspended.is_empty()).into())

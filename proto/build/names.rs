@@ -19,7 +19,7 @@ const FIELDS: [(&str, &str); 3] = [
         ApplySetResponse owner
         ApplySetResponse.Object name
         AssignedTask service_name depends_on
-        BackupPolicy volume
+        BackupPolicy volume template
         BackupSnapshot volume
         BackupSource credentials
         BackupSpec credentials service

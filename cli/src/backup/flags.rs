@@ -5,7 +5,7 @@ use rswarm_control::model::{BackupSpec, Consistency, Retention};
 use std::time::Duration;
 
 /// The options of every backup policy.
-#[derive(Debug, Default, PartialEq, clap::Args)]
+#[derive(Clone, Debug, Default, PartialEq, clap::Args)]
 pub struct PolicyOptions {
     /// Where to store backups: node:NAME[:/DIRECTORY], s3://BUCKET/PREFIX or s3:HOST/BUCKET/PREFIX (repeatable)
     #[arg(long, value_name = "DESTINATION")]
@@ -81,7 +81,7 @@ impl PolicyOptions {
 }
 
 /// How the snapshot of a volume is taken.
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 pub struct SnapshotOptions {
     /// Freeze or stop the writers for the last changes, or rely on the hooks alone [default: freeze]
     #[arg(long, value_parser = crate::parser::one_of(Consistency::ALL, Consistency::word))]

@@ -4,7 +4,7 @@ use super::text::{self, command, label};
 use crate::output::{inspect, units};
 use crate::{Client, Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
-use pb::change_backup_policy_request::{Action, Plain};
+use pb::change_backup_policy_request::{Action, Base, Plain};
 use rswarm_client::decode_one;
 use rswarm_control::model::{BackupPolicy, BackupSpec};
 use rswarm_formats::docker::schedules::render_backup_policy;
@@ -12,6 +12,9 @@ use std::io::Write as _;
 
 /// The volume name that stands for the cluster.
 pub const CLUSTER: &str = "";
+
+/// How often `set` starts over because someone else has changed the policy.
+const SET_ATTEMPTS_MAX: u32 = 20;
 
 /// The options of `inspect`.
 #[derive(Debug, clap::Args)]
@@ -42,20 +45,33 @@ impl InspectOptions {
     }
 }
 
-/// Creates or updates a policy. `edit` gets the existing settings.
+/// Creates or updates a policy. `edit` gets the existing settings, and again if those change meanwhile.
 pub async fn set(
     cx: &mut Context,
     volume: &str,
-    edit: impl FnOnce(Option<BackupSpec>) -> BackupSpec,
+    edit: impl Fn(Option<BackupSpec>) -> BackupSpec,
 ) -> Result<()> {
     let mut client = cx.client().await?;
-    let before = find(&mut client, volume).await?.map(|policy| policy.spec);
-    let spec = edit(before.clone());
-    if spec.destinations.is_empty() {
-        let failure = Failure::usage_error("a new backup policy needs a destination");
-        return Err(failure.with_help("add --to node:NAME or --to s3://BUCKET/PREFIX").into());
-    }
-    let changed = change(cx, &mut client, volume, Action::Set((&spec).into())).await?;
+    let mut attempts = 0;
+    let (before, spec, changed) = loop {
+        let before = find(&mut client, volume).await?.map(|policy| policy.spec);
+        let spec = edit(before.clone());
+        if spec.destinations.is_empty() {
+            let failure = Failure::usage_error("a new backup policy needs a destination");
+            return Err(failure.with_help("add --to node:NAME or --to s3://BUCKET/PREFIX").into());
+        }
+        let request = pb::ChangeBackupPolicyRequest {
+            volume: volume.into(),
+            action: Some(Action::Set((&spec).into())),
+            base: Some(Base { spec: before.as_ref().map(Into::into) }),
+        };
+        attempts += 1;
+        match client.backups.change_backup_policy(request).await {
+            Err(status) if status.code() == tonic::Code::Aborted && attempts < SET_ATTEMPTS_MAX => {}
+            response => break (before, spec, response.into_message()?),
+        }
+    };
+    cx.print_warnings(&changed.warnings)?;
     let policy: BackupPolicy = decode_one(changed.policy.context("the daemon returned no policy")?)?;
     cx.print(&text::describe(&policy, units::now_ms()))?;
     cx.out.flush()?;
@@ -99,7 +115,7 @@ pub(super) async fn change(
     volume: &str,
     action: Action,
 ) -> Result<pb::ChangeBackupPolicyResponse> {
-    let request = pb::ChangeBackupPolicyRequest { volume: volume.into(), action: Some(action) };
+    let request = pb::ChangeBackupPolicyRequest { volume: volume.into(), action: Some(action), base: None };
     let changed = client.backups.change_backup_policy(request).await.into_message()?;
     cx.print_warnings(&changed.warnings)?;
     Ok(changed)

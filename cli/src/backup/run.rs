@@ -52,8 +52,11 @@ pub async fn run(cx: &mut Context, volume: &str, waiting: &Waiting) -> Result<()
 async fn start(cx: &mut Context, client: &mut Client, volume: &str) -> Result<u64> {
     let mut display = cx.new_progress();
     loop {
-        let request =
-            pb::ChangeBackupPolicyRequest { volume: volume.into(), action: Some(Action::Run(Plain {})) };
+        let request = pb::ChangeBackupPolicyRequest {
+            volume: volume.into(),
+            action: Some(Action::Run(Plain {})),
+            base: None,
+        };
         match client.backups.change_backup_policy(request).await.map_err(rswarm_client::Error::from) {
             Err(error) if error.code == Code::Aborted => {
                 let progress =

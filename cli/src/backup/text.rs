@@ -24,26 +24,24 @@ pub fn command(verb: &str, volume: &str) -> String {
     }
 }
 
-/// `running`, `suspended`, `lost` if the snapshots in a destination are gone, `new` before the first run, or the
-/// last result: `ok` or `failed`.
+/// `running`, `suspended`, `lost` if the snapshots in a destination are gone, `new` until the destinations
+/// have had a run, or the last result: `ok` or `failed`.
 pub fn state(policy: &BackupPolicy) -> &'static str {
     match &policy.last {
         _ if policy.run.is_some() => "running",
         _ if !policy.suspended.is_empty() => "suspended",
-        _ if policy.repositories.iter().any(|it| it.is_lost) => "lost",
+        _ if policy.is_lost() => "lost",
         None => "new",
-        Some(last) if last.error.is_empty() => "ok",
-        Some(_) => "failed",
+        Some(last) if !last.error.is_empty() => "failed",
+        Some(_) if policy.newest_backup().is_none() => "new",
+        Some(_) => "ok",
     }
 }
 
-/// Formats the age of the last stored backup. The fallback is "none recorded", because a restored cluster has no record
+/// Formats the age of the newest backup. The fallback is "none recorded", because a restored cluster has no record
 /// of its latest backups.
 pub fn last_backup(policy: &BackupPolicy, now_ms: u64) -> String {
-    policy
-        .last_stored
-        .as_ref()
-        .map_or_else(|| "none recorded".into(), |last| format_age(last.started_at, now_ms))
+    policy.newest_backup().map_or_else(|| "none recorded".into(), |newest| format_age(newest, now_ms))
 }
 
 /// The next scheduled time; may be empty.
@@ -71,6 +69,7 @@ pub fn describe(policy: &BackupPolicy, now_ms: u64) -> String {
         }
     };
     line("Volume", &policy.volume);
+    line("Template", &policy.template);
     line("Destinations", &spec.destinations.join(", "));
     line("Credentials", &spec.credentials);
     line("Schedule", &format_schedule(&spec.schedule));

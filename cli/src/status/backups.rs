@@ -35,7 +35,7 @@ pub(super) fn format_rows(backups: &BackupPolicies, now_ms: u64) -> String {
     let (cluster, mut volumes): (Vec<_>, Vec<_>) = policies.iter().partition(|it| it.volume.is_empty());
     let cluster = cluster.first().map_or_else(|| "never (no policy)".into(), |policy| age(policy));
     let mut text = format!("Backups\tcluster: {cluster}\n");
-    volumes.sort_by_key(|policy| policy.last_stored.as_ref().map(|last| last.started_at));
+    volumes.sort_by_key(|policy| policy.newest_backup());
     for policy in volumes.iter().take(NAMES_MAX) {
         text += &format!("\tvolume {}: {}\n", policy.volume, age(policy));
     }
@@ -53,10 +53,10 @@ pub(super) fn format_rows(backups: &BackupPolicies, now_ms: u64) -> String {
 
 pub(super) fn backups_view(backups: &BackupPolicies) -> Struct {
     let view = |policy: Option<&BackupPolicy>| {
-        let last = policy.and_then(|policy| policy.last_stored.as_ref());
+        let last = policy.and_then(BackupPolicy::newest_backup);
         Struct::new("backup")
             .with("State", policy.map_or("unprotected", state))
-            .with("LastBackup", last.map(|last| Value::time_ms(last.started_at.0)))
+            .with("LastBackup", last.map(|last| Value::time_ms(last.0)))
     };
     let (cluster, volumes): (Vec<_>, Vec<_>) = backups.policies.iter().partition(|it| it.volume.is_empty());
     let volumes = volumes.into_iter().map(|policy| view(Some(policy)).with("Name", &policy.volume));
@@ -69,7 +69,7 @@ pub(super) fn backups_view(backups: &BackupPolicies) -> Struct {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rswarm_control::model::BackupResult;
+    use rswarm_control::model::{BackupResult, BackupSpec, StoredSnapshot};
     use rswarm_control::time::WallTime;
 
     const HOUR_MS: u64 = 3_600_000;
@@ -78,8 +78,12 @@ mod tests {
     fn the_oldest_backups_are_named_and_the_others_counted() {
         let policy = |hour: u64| BackupPolicy {
             volume: format!("v{hour}"),
-            last_stored: (hour > 0)
-                .then(|| BackupResult { started_at: WallTime(hour * HOUR_MS), ..Default::default() }),
+            spec: BackupSpec { destinations: vec!["node:n2".into()], ..Default::default() },
+            last_stored: (hour > 0).then(|| BackupResult {
+                started_at: WallTime(hour * HOUR_MS),
+                stored: vec![StoredSnapshot { destination: "node:n2".into(), ..Default::default() }],
+                ..Default::default()
+            }),
             ..Default::default()
         };
         let mut backups = BackupPolicies {

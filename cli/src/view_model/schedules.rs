@@ -40,7 +40,7 @@ pub struct Backup {
     pub state: &'static str,
     /// The display status.
     pub status: DisplayStatus,
-    /// When the last stored backup started.
+    /// When the newest backup started.
     pub last_ms: Option<u64>,
     /// When the next backup is due.
     pub next_ms: Option<u64>,
@@ -80,17 +80,18 @@ impl CronJob {
 pub(super) fn backups(response: BackupPolicies) -> Vec<Backup> {
     let policies = response.policies.iter().map(|policy| {
         let error = policy.last.as_ref().map(|last| last.error.clone()).unwrap_or_default();
+        let newest = policy.newest_backup();
         let last = policy.last_stored.as_ref();
         Backup {
             volume: policy.volume.clone(),
             state: text::state(policy),
-            status: match last {
+            status: match newest {
                 _ if policy.run.is_some() => DisplayStatus::Busy,
-                _ if !error.is_empty() => DisplayStatus::Bad,
+                _ if !error.is_empty() || policy.is_lost() => DisplayStatus::Bad,
                 Some(_) if policy.suspended.is_empty() => DisplayStatus::Good,
                 _ => DisplayStatus::Waiting,
             },
-            last_ms: last.map(|last| last.started_at.0),
+            last_ms: newest.map(|newest| newest.0),
             next_ms: policy.next.map(|at| at.0),
             bytes: last.and_then(|last| last.stored.first()).map_or(0, |stored| stored.total_bytes),
             destinations: policy.spec.destinations.join(", "),
@@ -101,4 +102,32 @@ pub(super) fn backups(response: BackupPolicies) -> Vec<Backup> {
     let mut rows = Vec::from_iter(policies.chain(response.unprotected.into_iter().map(unprotected)));
     rows.sort_by_key(|backup| backup.status);
     rows
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rswarm_control::time::WallTime;
+
+    #[test]
+    fn lost_backups_are_shown_as_a_failure_and_without_an_age() {
+        let destination = "node:n2".to_owned();
+        let stored = vec![model::StoredSnapshot { destination: destination.clone(), ..Default::default() }];
+        let last = Some(model::BackupResult { started_at: WallTime(5), stored, ..Default::default() });
+        let mut policy = model::BackupPolicy { last_stored: last.clone(), last, ..Default::default() };
+        policy.spec.destinations.push(destination.clone());
+        let shown = |policy: &model::BackupPolicy| {
+            let row =
+                backups(BackupPolicies { policies: vec![policy.clone()], unprotected: Vec::new() }).remove(0);
+            (row.state, row.status, row.last_ms)
+        };
+        assert_eq!(shown(&policy), ("ok", DisplayStatus::Good, Some(5)));
+
+        policy.repositories.push(model::BackupRepository {
+            destination,
+            is_lost: true,
+            ..Default::default()
+        });
+        assert_eq!(shown(&policy), ("lost", DisplayStatus::Bad, None));
+    }
 }

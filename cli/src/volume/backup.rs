@@ -80,7 +80,10 @@ impl BackupCommand {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         match self {
             Self::Set { volume, options, snapshot } => {
-                policy::set(cx, &volume, |existing| snapshot.apply(options.into_spec(existing))).await
+                policy::set(cx, &volume, |existing| {
+                    snapshot.clone().apply(options.clone().into_spec(existing))
+                })
+                .await
             }
             Self::Run { volume, waiting } => crate::backup::run::run(cx, &volume, &waiting).await,
             Self::Cancel(volumes) => change_each(cx, &volumes.names, Action::Cancel).await,

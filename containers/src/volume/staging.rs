@@ -1,7 +1,7 @@
 //! Temporary copies of volumes, from which backups are uploaded and into which they are downloaded.
 
 use super::sync::{Change, Scanner, Writer, measure_tree};
-use super::{DATA_DIR, Result, UPLOAD_DIR, VolumeStore, io_context, validate_name};
+use super::{DATA_DIR, Result, TMP_DIR, UPLOAD_DIR, VolumeStore, io_context, validate_name};
 use crate::upload::MergeTarget;
 use std::fs::{self, File};
 use std::io;
@@ -51,14 +51,32 @@ impl VolumeStore {
         self.store_import(name, &copy.0, true, true, now_ms)
     }
 
+    /// Whether copies of volumes share their blocks, and so need no space. This writes a file to find out.
+    pub fn has_reflinks(&self) -> io::Result<bool> {
+        self.create_temporary_copy()?.try_reflink()
+    }
+
+    /// The space that temporary copies may take, including what they take now.
+    pub fn space_for_copies(&self) -> io::Result<u64> {
+        let taken_bytes = || measure_tree(&self.directory.join(TMP_DIR)).map_or(0, |usage| usage.bytes);
+        // A copy that grows or is removed meanwhile must not count as missing space.
+        let taken_before = taken_bytes();
+        let space = DiskSpace::of(&self.directory)?;
+        Ok(space
+            .free_bytes
+            .saturating_add(taken_before.max(taken_bytes()))
+            .saturating_sub(space.reserved_bytes))
+    }
+
     /// Prepares a copy of the volume files in `data`, which uses reflinks if the file system has them.
     pub fn begin_staging(self: &Arc<Self>, name: &str, data: &Path) -> io::Result<StagedCopy> {
         let uploads = self.upload_target(name).map_err(io::Error::other)?;
         let (copy, total_bytes) = (self.create_temporary_copy()?, measure_tree(data)?.bytes);
         let mut scanner = Scanner::open(data)?;
-        match copy.supports_reflinks() {
-            true => scanner.clone_files_into(&copy.data())?,
-            false => check_free_space(&copy.0, total_bytes)?,
+        if copy.try_reflink().unwrap_or(false) {
+            scanner.clone_files_into(&copy.data())?;
+        } else {
+            check_free_space(&copy.0, total_bytes)?;
         }
         let writer = Writer::open(&copy.data())?.without_sync();
         Ok(StagedCopy { store: self.clone(), scanner, writer, copy, uploads, total_bytes })
@@ -102,11 +120,10 @@ impl TemporaryCopy {
         self.0.join(DATA_DIR)
     }
 
-    fn supports_reflinks(&self) -> bool {
-        let (original, clone) = (self.0.join("original"), self.0.join("clone"));
-        let cloned = fs::write(&original, [0; 4096])
-            .and_then(|()| Ok(rustix::fs::ioctl_ficlone(File::create(clone)?, File::open(original)?)?));
-        cloned.is_ok()
+    fn try_reflink(&self) -> io::Result<bool> {
+        let original = self.0.join("original");
+        fs::write(&original, [0; 4096])?;
+        Ok(rustix::fs::ioctl_ficlone(File::create(self.0.join("clone"))?, File::open(original)?).is_ok())
     }
 }
 
@@ -128,9 +145,8 @@ impl Drop for TemporaryCopy {
 
 /// Fails with [`io::ErrorKind::StorageFull`] unless `bytes` fit on the disk of `path`, with a reserve for running tasks.
 pub fn check_free_space(path: &Path, bytes: u64) -> io::Result<()> {
-    let disk = rustix::fs::statvfs(path)?;
-    let [free, size] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
-    let needed = bytes.saturating_add((size / 50).min(RESERVED_BYTES_MAX));
+    let DiskSpace { free_bytes: free, reserved_bytes } = DiskSpace::of(path)?;
+    let needed = bytes.saturating_add(reserved_bytes);
     if needed <= free {
         return Ok(());
     }
@@ -140,4 +156,19 @@ pub fn check_free_space(path: &Path, bytes: u64) -> io::Result<()> {
         free >> 20
     );
     Err(io::Error::new(io::ErrorKind::StorageFull, message))
+}
+
+struct DiskSpace {
+    free_bytes: u64,
+    /// The part of the free space that is left to running tasks.
+    reserved_bytes: u64,
+}
+
+impl DiskSpace {
+    fn of(path: &Path) -> io::Result<Self> {
+        let disk = rustix::fs::statvfs(path)?;
+        let [free_bytes, size] =
+            [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
+        Ok(Self { free_bytes, reserved_bytes: (size / 50).min(RESERVED_BYTES_MAX) })
+    }
 }

@@ -1,14 +1,15 @@
 //! Requests about backup policies and their runs. The empty volume name stands for the cluster.
 
 use super::{AdmissionResult, Rejection, RequestResult};
-use crate::backups::{self, Credentials, Destination, ParseError, repositories, runs, source};
+use crate::backups::{self, Credentials, Destination, ParseError, replicas, repositories, runs, source};
 use crate::lookup::name_hint;
 use crate::model::{
     BackupPolicy, BackupResult, BackupSpec, BackupVerification, Consistency, Declaration, QualifiedName,
-    Retention, Schedule, is_volume_name,
+    Retention, Schedule, Slot, is_volume_name,
 };
 use crate::spelling::sanitize_for_display;
-use crate::state::{Change, State};
+use crate::state::State;
+use crate::template::Placeholders;
 use crate::time::WallTime;
 use crate::volume_use::VolumeIndex;
 use crate::{level, schedule, support};
@@ -51,7 +52,7 @@ pub enum BackupAction {
     RecordDamage(String),
     /// Record that this destination has no snapshots any more. Ignored if there is no policy.
     RecordLoss(String),
-    /// Record a check of the destinations. Ignored if the policy has changed since.
+    /// Record what a check has found, unless that is outdated.
     RecordCheck(Box<backups::checks::Finding>),
 }
 
@@ -64,6 +65,12 @@ pub(super) fn apply_action(
     use BackupAction::*;
     let volume = QualifiedName::normalize(volume);
     support::require_feature_level(state, level::VOLUME_OBJECTS, "backup policies")?;
+    if volume.contains("{{") {
+        return Err(Rejection::Invalid(format!(
+            "`{}` stands for the volumes of all replicas; name one of them, or use x-backup in a stack",
+            sanitize_for_display(volume)
+        )));
+    }
     let mut policy = match (action, find(state, volume)) {
         (Set(spec), _) => policy_with_spec(state, volume, spec, None, now)?,
         (
@@ -81,6 +88,13 @@ pub(super) fn apply_action(
     };
     let (subject, running) = (policy.describe(), policy.run.as_ref().map(|run| run.id));
     match action {
+        Remove if !policy.template.is_empty() && VolumeIndex::new(state).users(volume).next().is_some() => {
+            return Err(Rejection::FailedPrecondition(format!(
+                "x-backup gives each volume {} a policy\nhelp: remove it from the stack, or run `{}`",
+                policy.template,
+                policy.command("suspend")
+            )));
+        }
         Remove => return remove(state, volume),
         Suspend if policy.suspended.is_empty() => {
             (policy.suspended, policy.next) = ("by request".into(), None)
@@ -147,6 +161,13 @@ pub(super) fn set(
 ) -> AdmissionResult {
     support::require_feature_level(state, level::VOLUME_OBJECTS, "backup policies")?;
     let mut policy = policy_with_spec(state, volume, spec, declaration, WallTime(state.cluster_time().0))?;
+    if policy.is_template() {
+        // The same request may remove the secret that the replicas' policies have used so far.
+        let followers = replicas::apply_template(state, &VolumeIndex::new(state), &policy);
+        let (mut changes, result) = store(state, policy)?;
+        changes.extend(followers);
+        return Ok((changes, result));
+    }
     // The original cluster may have deployed the same stack after its backup.
     if state.holds(crate::model::Activity::Backups) && state.backup_policy(volume).is_none() {
         policy.suspended = BackupPolicy::SUSPENDED_BY_RESTORE.into();
@@ -155,8 +176,9 @@ pub(super) fn set(
 }
 
 pub(super) fn remove(state: &State, volume: &str) -> AdmissionResult {
-    let BackupPolicy { volume, version, .. } = find(state, volume)?;
-    Ok((vec![Change::SetBackupPolicy { volume, version, policy: None }], RequestResult::Done))
+    let mut changes = vec![find(state, volume)?.removal_change()];
+    changes.extend(replicas::followers(state, volume).map(BackupPolicy::removal_change));
+    Ok((changes, RequestResult::Done))
 }
 
 fn store(state: &State, policy: BackupPolicy) -> AdmissionResult {
@@ -166,7 +188,10 @@ fn store(state: &State, policy: BackupPolicy) -> AdmissionResult {
 
 fn find(state: &State, volume: &str) -> Result<BackupPolicy, Rejection> {
     state.backup_policy(volume).map(|policy| BackupPolicy::clone(policy)).ok_or_else(|| {
-        let names = state.backup_policies().map(|policy| policy.volume.as_str());
+        let names = state
+            .backup_policies()
+            .filter(|policy| !policy.is_template())
+            .map(|policy| policy.volume.as_str());
         let hint = name_hint(volume, names.filter(|name| !name.is_empty() && !volume.is_empty()));
         let missing = BackupPolicy { volume: sanitize_for_display(volume), ..BackupPolicy::default() };
         let (subject, set) = (missing.describe(), missing.command("set"));
@@ -201,20 +226,17 @@ fn policy_with_spec(
         let checked = if spec.schedule.expressions.is_empty() { &daily } else { &spec.schedule };
         schedule::validate(checked, now).map_err(|error| Rejection::Invalid(error.to_string()))?;
     }
-    if !volume.is_empty() || declaration.is_some() {
+    if volume.contains("{{") {
+        check_template(state, volume, spec)?;
+    } else if !volume.is_empty() || declaration.is_some() {
         check_volume(state, volume, spec, declaration.is_some())?;
     }
     check_destinations(state, volume, spec, &existing.spec)?;
-    if existing.spec.destinations != spec.destinations || existing.spec.credentials != spec.credentials {
-        existing.checked_setup.clear();
-        existing.check_error.clear();
-    }
-    existing.repositories.retain(|it| spec.destinations.contains(&it.destination));
+    existing.set_spec(spec.clone());
     Ok(BackupPolicy {
         volume: volume.to_owned(),
-        next: existing.next.filter(|_| existing.spec.schedule == spec.schedule),
+        template: String::new(),
         declaration: declaration.or(existing.declaration.as_ref()).cloned(),
-        spec: spec.clone(),
         ..existing
     })
 }
@@ -297,6 +319,19 @@ fn check_volume(state: &State, name: &str, spec: &BackupSpec, is_declared: bool)
         )));
     }
     Ok(())
+}
+
+/// Checks the policy for a name such as `db-{{.Task.Slot}}`.
+fn check_template(state: &State, name: &str, spec: &BackupSpec) -> Result<(), Rejection> {
+    support::require_feature_level(state, level::HISTORY, "x-backup for the volumes of replicas")?;
+    let example = Placeholders::for_planned_service("service", Slot::Replica(1), "node", "node").expand(name);
+    if !is_volume_name(&example) {
+        return Err(Rejection::Invalid(format!("`{}` is not a volume name", sanitize_for_display(name))));
+    }
+    let index = VolumeIndex::new(state);
+    replicas::check_template(state, &index, name).map_err(Rejection::FailedPrecondition)?;
+    let first = replicas::mounted_volumes(&index, name).pop_first();
+    first.map_or(Ok(()), |volume| check_volume(state, volume, spec, true))
 }
 
 fn check_destinations(

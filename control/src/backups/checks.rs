@@ -1,22 +1,21 @@
-//! Checks of a policy's destinations between its runs, so that wrong keys do not stay unnoticed until the next one. A
-//! deployment does not wait for a check, because its stack may contain the storage server.
+//! Checks of a policy between its runs, so that wrong keys, deleted snapshots and a growing volume do not stay unnoticed
+//! until the next one. A deployment does not wait for a check, because its stack may contain the storage server.
 
-use super::{repositories, runs};
-use crate::model::{BackupPolicy, BackupResult, ContentKind, StoredSnapshot};
+use super::{SnapshotInfo, repositories, runs};
+use crate::model::{BackupPolicy, ContentKind, namespace_of};
 use crate::state::State;
-use crate::time::WallTime;
+use std::collections::BTreeMap;
 
-/// What a check has found.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Finding {
-    /// The policy's version when the check began.
-    pub version: u64,
-    /// Its [`setup`] at that time.
-    pub setup: String,
-    /// Why destinations cannot be used.
-    pub errors: Vec<String>,
-    /// This cluster's newest snapshot in each destination that has one.
-    pub snapshots: Vec<(WallTime, StoredSnapshot)>,
+/// What a check has found. Where it has a `version`, that is the policy's version when the check began.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the variants explain their fields")]
+pub enum Finding {
+    /// Why destinations cannot be written to with this [`setup`].
+    Access { version: u64, setup: String, errors: Vec<String> },
+    /// The snapshots in each destination that could be read.
+    Snapshots { version: u64, listings: BTreeMap<String, Vec<SnapshotInfo>> },
+    /// Whether the volume's node is [short of space](super::space).
+    Space { is_short: bool },
 }
 
 /// Identifies what can break the destinations of an unchanged policy: the data of its credentials, and a volume that
@@ -31,29 +30,49 @@ pub fn setup(state: &State, policy: &BackupPolicy) -> String {
     }
 }
 
-/// Whether the leader should check a policy. It repeats a failed check until one succeeds.
+/// Whether the leader should test the access to a policy's destinations. It repeats a failed test until one succeeds.
 pub fn is_due(state: &State, policy: &BackupPolicy) -> bool {
-    let is_idle = policy.suspended.is_empty() && policy.run.is_none();
-    state.stores_history()
-        && is_idle
-        && (!policy.check_error.is_empty() || policy.checked_setup != setup(state, policy))
+    is_watched(state, policy) && policy.run.is_none() && !has_access(state, policy)
+}
+
+/// Whether the leader should list a policy's snapshots from time to time.
+pub fn is_listed(state: &State, policy: &BackupPolicy) -> bool {
+    is_watched(state, policy) && has_access(state, policy)
+}
+
+pub(super) fn is_watched(state: &State, policy: &BackupPolicy) -> bool {
+    state.stores_history() && policy.suspended.is_empty() && !policy.is_template()
+}
+
+fn has_access(state: &State, policy: &BackupPolicy) -> bool {
+    policy.check_error.is_empty() && policy.checked_setup == setup(state, policy)
 }
 
 pub(crate) fn record(state: &State, policy: &mut BackupPolicy, finding: &Finding) {
-    if policy.version != finding.version || !state.stores_history() {
+    if !state.stores_history() {
         return;
     }
-    policy.checked_setup.clone_from(&finding.setup);
-    policy.check_error = runs::sanitize_error(&finding.errors.join("; "));
-    // A policy that was removed and declared again still has its backups.
-    if policy.last_stored.is_none()
-        && let Some((time, newest)) = finding.snapshots.iter().max_by_key(|(time, _)| *time)
-    {
-        let stored = vec![newest.clone()];
-        policy.last_stored =
-            Some(BackupResult { started_at: *time, finished_at: *time, stored, ..BackupResult::default() });
-        for (time, snapshot) in &finding.snapshots {
-            repositories::record_snapshot(policy, snapshot, *time);
+    match finding {
+        Finding::Access { version, .. } | Finding::Snapshots { version, .. }
+            if *version != policy.version => {}
+        Finding::Access { setup, errors, .. } => {
+            policy.checked_setup.clone_from(setup);
+            policy.check_error = runs::sanitize_error(&errors.join("; "));
         }
+        // A listing can miss both the snapshot that a run adds and those that it removes.
+        Finding::Snapshots { .. } if policy.run.is_some() => {}
+        Finding::Snapshots { listings, .. } => record_listings(state, policy, listings),
+        Finding::Space { is_short } => policy.is_short_of_space = *is_short,
     }
+}
+
+fn record_listings(state: &State, policy: &mut BackupPolicy, listings: &BTreeMap<String, Vec<SnapshotInfo>>) {
+    let cluster = state.cluster().map(|cluster| cluster.id.to_string());
+    let since = state.namespace_created_at(namespace_of(&policy.volume));
+    let is_own =
+        |snapshot: &&SnapshotInfo| Some(&snapshot.cluster) == cluster.as_ref() && snapshot.time.0 >= since.0;
+    let newest_by_destination = listings.iter().map(|(destination, snapshots)| {
+        (destination.as_str(), snapshots.iter().filter(is_own).max_by_key(|snapshot| snapshot.time))
+    });
+    repositories::record_listings(policy, &newest_by_destination.collect(), state.cluster_time());
 }

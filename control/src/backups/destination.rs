@@ -159,6 +159,9 @@ pub fn warnings(state: &State, volume: &str, spec: &BackupSpec) -> Vec<String> {
         }
     }
     let index = VolumeIndex::new(state);
+    if volume.contains("{{") {
+        warnings.extend(super::replicas::own_policy_warning(state, &index, volume));
+    }
     let mut writers = index.users(volume).filter(|(_, used)| used.is_writable);
     if spec.consistency == Consistency::Freeze
         && let Some(job) = writers.find_map(|(unit, _)| unit.service.run_of.as_ref())

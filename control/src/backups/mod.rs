@@ -6,11 +6,13 @@ mod credentials;
 mod destination;
 pub mod missing;
 pub(crate) mod protection;
+pub(crate) mod replicas;
 pub(crate) mod repositories;
 pub mod restore;
 mod retention;
 pub(crate) mod runs;
 pub(crate) mod source;
+pub mod space;
 pub mod verify;
 
 pub use credentials::{Credentials, credentials_file};
@@ -18,6 +20,7 @@ pub use destination::{
     Destination, S3Location, check_backup_is_off_node, complete_destination, destination_node, warnings,
 };
 pub use protection::{move_warnings, removal_warning};
+pub use repositories::needs_repair;
 pub use retention::{SnapshotInfo, expired};
 pub use runs::overdue_since;
 pub(crate) use runs::reconcile;

@@ -1,13 +1,26 @@
-//! Tracks the health of each repository of a backup policy, based on the results of backups, restores and
-//! verifications.
+//! Tracks the health of each repository of a backup policy, based on the results of backups, restores,
+//! verifications and listings.
 
-use super::{Destination, destination_node};
-use crate::model::{BackupPolicy, BackupRepository, BackupVerification, StoredSnapshot};
+use super::{Destination, SnapshotInfo, destination_node};
+use crate::model::{BackupPolicy, BackupRepository, BackupResult, BackupVerification, StoredSnapshot};
 use crate::rejection::Rejection;
+use crate::schedule::format_utc;
 use crate::state::State;
-use crate::time::WallTime;
+use crate::time::{Timestamp, WallTime};
+use std::collections::BTreeMap;
 
+const WEEK_MS: u64 = 7 * 24 * 3600 * 1000;
 const SNAPSHOTS_MISSING_MESSAGE: &str = "all earlier snapshots have vanished; find out what removed them";
+
+/// Whether the run that began at `started_at` first reads the whole repository, to replace corrupt data. A restore or a
+/// verification shows when a volume's needs that. Nothing reads the cluster's while the cluster exists, so its first run
+/// in each week does.
+pub fn needs_repair(policy: &BackupPolicy, destination: &str, started_at: WallTime) -> bool {
+    let is_suspected =
+        policy.repository(destination).is_some_and(|repository| repository.suspected_at.is_some());
+    let last_week = policy.last_stored_in(destination).map(|(time, _)| time.0 / WEEK_MS);
+    is_suspected || (policy.volume.is_empty() && last_week != Some(started_at.0 / WEEK_MS))
+}
 
 /// Records a snapshot of the run that began at `started_at`. Returns an error for the run if the earlier ones are gone.
 pub(super) fn record_snapshot(
@@ -18,6 +31,7 @@ pub(super) fn record_snapshot(
     let repository = entry(policy, &stored.destination)?;
     let has_vanished = repository.has_snapshots && stored.is_first;
     (repository.has_snapshots, repository.is_lost) = (true, false);
+    repository.listed_newest = None;
     repository.suspected_at.take_if(|at| *at < started_at);
     repository.damage = match (has_vanished, stored.corrupt_packs) {
         (true, _) => SNAPSHOTS_MISSING_MESSAGE.into(),
@@ -27,6 +41,57 @@ pub(super) fn record_snapshot(
     repository.damaged_at = started_at;
     policy.verified.take_if(|it| it.destination == stored.destination && it.error.is_empty());
     has_vanished.then(|| format!("{}: {SNAPSHOTS_MISSING_MESSAGE}", stored.destination))
+}
+
+/// Records the newest of the cluster's own snapshots in each destination that was listed.
+pub(super) fn record_listings(
+    policy: &mut BackupPolicy,
+    newest_by_destination: &BTreeMap<&str, Option<&SnapshotInfo>>,
+    now: Timestamp,
+) {
+    // A policy that was removed and declared again still has its backups.
+    if policy.last_stored.is_none() {
+        let found =
+            newest_by_destination.iter().filter_map(|(destination, newest)| Some((*destination, (*newest)?)));
+        let newest = found.max_by_key(|(_, snapshot)| snapshot.time);
+        policy.last_stored = newest.map(|(destination, snapshot)| result_of(destination, snapshot));
+    }
+    for (destination, newest) in newest_by_destination {
+        match newest {
+            Some(snapshot) => record_newest(policy, destination, snapshot.time, WallTime(now.0)),
+            None if policy.repository(destination).is_some() => record_loss(policy, destination),
+            None => {}
+        }
+    }
+}
+
+fn record_newest(policy: &mut BackupPolicy, destination: &str, newest: WallTime, now: WallTime) {
+    let stored_at = policy.last_stored_in(destination).map(|(time, _)| time);
+    let Some(repository) = entry(policy, destination) else { return };
+    if let Some(vanished) = repository.listed_newest.or(stored_at).filter(|expected| *expected > newest) {
+        repository.damage =
+            format!("the snapshot of {} has vanished; find out what removed it", format_utc(vanished));
+        repository.damaged_at = now;
+    }
+    repository.has_snapshots = true;
+    repository.is_lost = false;
+    repository.listed_newest = Some(newest).filter(|newest| Some(*newest) != stored_at);
+}
+
+fn result_of(destination: &str, snapshot: &SnapshotInfo) -> BackupResult {
+    let stored = StoredSnapshot {
+        destination: destination.to_owned(),
+        id: snapshot.id.clone(),
+        total_bytes: snapshot.total_bytes,
+        sent_bytes: snapshot.added_bytes,
+        ..StoredSnapshot::default()
+    };
+    BackupResult {
+        started_at: snapshot.time,
+        finished_at: snapshot.time,
+        stored: vec![stored],
+        ..BackupResult::default()
+    }
 }
 
 /// Records a verification result. Success does not clear suspected corruption, because other snapshots may use other
@@ -160,6 +225,18 @@ mod tests {
                 assert_eq!(policy.repositories[0].suspected_at.is_some(), is_suspected);
             }
         }
+    }
+
+    #[test]
+    fn the_repository_of_the_cluster_is_repaired_once_a_week() {
+        let mut policy = policy();
+        let stored = vec![StoredSnapshot { destination: "node:a".into(), ..Default::default() }];
+        policy.last_stored =
+            Some(BackupResult { started_at: WallTime(WEEK_MS), stored, ..Default::default() });
+        assert!(!needs_repair(&policy, "node:a", WallTime(2 * WEEK_MS - 1)));
+        assert!(needs_repair(&policy, "node:a", WallTime(2 * WEEK_MS)));
+        policy.volume = "data".into();
+        assert!(!needs_repair(&policy, "node:a", WallTime(2 * WEEK_MS)));
     }
 
     #[test]

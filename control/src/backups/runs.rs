@@ -1,6 +1,7 @@
 //! Starts backup runs that are due, and fails runs that cannot finish. A delayed run keeps its past due time, so any
 //! number of missed times result in a single run.
 
+use super::replicas;
 use super::repositories::{record_removed_nodes, record_snapshot};
 use super::source::{StartError, current_copy, readable_copy};
 use crate::model::{BackupPolicy, BackupResult, BackupRun, Consistency, Task};
@@ -33,9 +34,11 @@ pub fn overdue_since(policy: &BackupPolicy, now: WallTime) -> Option<WallTime> {
 
 pub(crate) fn reconcile(builder: &mut PlanBuilder) {
     super::verify::remove_leftovers(builder);
+    replicas::reconcile(builder);
     fail_interrupted_runs(builder);
     let Some(now) = builder.wall_now else { return };
-    let mut policies: Vec<_> = builder.state().backup_policies().cloned().collect();
+    let mut policies: Vec<_> =
+        builder.state().backup_policies().filter(|policy| !policy.is_template()).cloned().collect();
     policies.sort_by_key(|policy| policy.next);
     let index = OnceCell::new();
     for before in policies {
@@ -87,6 +90,9 @@ pub(crate) fn new_run(
     let (node, generation) = readable_copy(state, index, name)?;
     if let Some(job) = awaited_cron_job(state, index, policy, now) {
         return Err(StartError::Busy(format!("a run of cron job {job} uses volume {name}")));
+    }
+    if let Some(other) = replicas::awaited_replica(state, policy) {
+        return Err(StartError::Busy(format!("volume {other} of another replica is being backed up")));
     }
     // Back up a service's volumes one at a time: one backup could freeze or stop the container in which another runs
     // its hooks.
@@ -160,6 +166,7 @@ pub(crate) fn finish(policy: &mut BackupPolicy, result: BackupResult, now: WallT
 pub(crate) fn suspend_after_restore(state: &State, _: WallTime) -> Vec<Change> {
     state
         .backup_policies()
+        .filter(|policy| !policy.is_template())
         .map(|policy| {
             let suspended = BackupPolicy::SUSPENDED_BY_RESTORE.to_owned();
             // Reset the last result to the last stored backup: a recorded failure may have been followed by backups that

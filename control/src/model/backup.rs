@@ -9,7 +9,7 @@ declare! {
     /// The backups of one volume, or of the cluster.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct BackupPolicy [level 7] [wire BackupPolicy] {
-        /// The volume's name; empty for the cluster.
+        /// The volume's name; empty for the cluster. With placeholders, the policy is a [template](Self::is_template).
         pub volume: String,
         /// The index of the log entry that last changed the policy.
         pub version: u64,
@@ -39,12 +39,57 @@ declare! {
         pub checked_setup: String [level 8],
         /// Why that check has failed; empty if it has not.
         pub check_error: String [level 8],
+        /// Whether the volume's node has, or will soon have, too little free space for the copy that a run makes.
+        pub is_short_of_space: bool [level 8],
+        /// The name of the template whose settings this policy follows; empty if it has its own.
+        pub template: String [level 8],
     }
 }
 
 impl BackupPolicy {
     /// The reason for the suspension after a cluster restore, which also forbids manual runs.
     pub(crate) const SUSPENDED_BY_RESTORE: &str = "the cluster was restored from a backup";
+
+    /// Whether the policy is for a name such as `db-{{.Task.Slot}}`. It then never runs, and only passes its settings on
+    /// to the policies of the replicas' volumes.
+    pub fn is_template(&self) -> bool {
+        self.volume.contains("{{")
+    }
+
+    /// The start of the newest backup that the current destinations are known to have.
+    pub fn newest_backup(&self) -> Option<WallTime> {
+        let newest_in = |destination: &String| match self.repository(destination) {
+            Some(BackupRepository { is_lost: true, .. }) => None,
+            Some(BackupRepository { listed_newest: Some(time), .. }) => Some(*time),
+            _ => self.last_stored_in(destination).map(|(time, _)| time),
+        };
+        self.spec.destinations.iter().filter_map(newest_in).max()
+    }
+
+    /// The start and the snapshot of [`Self::last_stored`], if that run has reached `destination`.
+    pub(crate) fn last_stored_in(&self, destination: &str) -> Option<(WallTime, &StoredSnapshot)> {
+        let result = self.last_stored.as_ref()?;
+        let snapshot = result.stored.iter().find(|snapshot| snapshot.destination == destination)?;
+        Some((result.started_at, snapshot))
+    }
+
+    /// Whether the snapshots in a destination are gone.
+    pub fn is_lost(&self) -> bool {
+        self.repositories.iter().any(|repository| repository.is_lost)
+    }
+
+    /// Replaces the settings, and forgets what was known only for the old ones.
+    pub(crate) fn set_spec(&mut self, spec: BackupSpec) {
+        if self.spec.destinations != spec.destinations || self.spec.credentials != spec.credentials {
+            self.checked_setup.clear();
+            self.check_error.clear();
+        }
+        if self.spec.schedule != spec.schedule {
+            self.next = None;
+        }
+        self.repositories.retain(|repository| spec.destinations.contains(&repository.destination));
+        self.spec = spec;
+    }
 
     /// The last known status of the backup repository in `destination`.
     pub fn repository(&self, destination: &str) -> Option<&BackupRepository> {
@@ -262,5 +307,7 @@ declare! {
         pub damage: String,
         /// When the damage was found.
         pub damaged_at: WallTime [wire damaged_at_ms],
+        /// The time of the newest snapshot, if a listing has found that it is not that of [`BackupPolicy::last_stored`].
+        pub listed_newest: Option<WallTime> [level 8] [wire listed_newest_ms],
     }
 }

@@ -1,7 +1,7 @@
 //! Problems of backups: runs that have failed or are overdue, suspended policies, and failed verifications.
 
 use super::{Kind, ObjectType, Problem, Severity, Subject};
-use crate::backups::{overdue_since, protection, short_id};
+use crate::backups::{overdue_since, protection, short_id, space};
 use crate::model::BackupPolicy;
 use crate::schedule::format_utc;
 use crate::state::State;
@@ -15,6 +15,7 @@ const DAMAGE_REPORT_PERIOD: Duration = Duration::from_secs(7 * 24 * 3600);
 pub(super) fn backup_problems(state: &State, now: Timestamp) -> Vec<Problem> {
     state
         .backup_policies()
+        .filter(|policy| !policy.is_template())
         .flat_map(|policy| policy_problems(state, policy, WallTime(now.0)))
         .chain(hold_problem(state))
         .collect()
@@ -62,6 +63,9 @@ fn policy_problems(state: &State, policy: &BackupPolicy, now: WallTime) -> Vec<P
             format!("backups of {description} cannot work: {}", policy.check_error),
         );
     }
+    if let Some(warning) = space::warning(state, policy) {
+        add(Severity::Warning, None, warning);
+    }
     if let Some(last) = policy.last.as_ref().filter(|last| !last.error.is_empty()) {
         let outcome = if last.stored.is_empty() { "failed" } else { "partly failed" };
         add(
@@ -71,12 +75,9 @@ fn policy_problems(state: &State, policy: &BackupPolicy, now: WallTime) -> Vec<P
         );
     }
     if let Some(since) = overdue_since(policy, now) {
-        let mut message = match &policy.last_stored {
-            Some(last) => {
-                format!(
-                    "the backup of {description} is overdue; the newest is from {}",
-                    format_utc(last.started_at)
-                )
+        let mut message = match policy.newest_backup() {
+            Some(newest) => {
+                format!("the backup of {description} is overdue; the newest is from {}", format_utc(newest))
             }
             None => format!("the backup of {description} is overdue; none has been stored yet"),
         };
@@ -96,9 +97,12 @@ fn policy_problems(state: &State, policy: &BackupPolicy, now: WallTime) -> Vec<P
     }
     for it in &policy.repositories {
         if it.is_lost {
-            let (place, run) = (&it.destination, policy.command("run"));
             let message = format!(
-                "the backups of {description} in {place} are gone; check the destination, then run `{run}`"
+                "the backups of {description} in {} are gone; repair the destination or choose another with `{} --to`, \
+                 then run `{}`",
+                it.destination,
+                policy.command("set"),
+                policy.command("run")
             );
             add(Severity::Warning, None, message);
         } else if !it.damage.is_empty() && now < it.damaged_at.after(DAMAGE_REPORT_PERIOD) {

@@ -13,18 +13,27 @@ pub(super) fn reason_to_wait(state: &State, task: &Task, volume_uses: &[VolumeUs
     {
         return Some("the restored cluster is isolated; `rswarm backup resume --all` lets this run".into());
     }
-    volume_uses.iter().find_map(|used| reason_not_to_create(state, &used.name))
+    volume_uses.iter().find_map(|used| reason_not_to_create(state, used))
 }
 
 /// Why a volume may have data that the backup did not know of.
-fn reason_not_to_create(state: &State, name: &str) -> Option<String> {
+fn reason_not_to_create(state: &State, used: &VolumeUse) -> Option<String> {
+    let name = &used.name;
     let is_new = || {
         state.volume(name).is_none_or(|volume| {
             volume.state == VolumeState::Unplaced && volume.origin != VolumeOrigin::Empty
         }) && !state.volumes().any(|(_, names)| names.contains(name))
     };
-    if let Some(policy) = state.backup_policy(name) {
-        return (policy.suspended == BackupPolicy::SUSPENDED_BY_RESTORE && is_new()).then(|| format!(
+    let is_held = match state.backup_policy(name) {
+        Some(policy) => Some(policy.suspended == BackupPolicy::SUSPENDED_BY_RESTORE),
+        // A new replica's volume is about to get its policy.
+        None => state
+            .backup_policy(&used.source)
+            .filter(|policy| policy.is_template())
+            .map(|_| state.holds(Activity::Backups)),
+    };
+    if let Some(is_held) = is_held {
+        return (is_held && is_new()).then(|| format!(
             "volume {name} may have backups from before the cluster was restored; `rswarm volume restore {name}` restores \
              it, and `rswarm volume backup resume {name}` starts it empty"
         ));

@@ -59,4 +59,9 @@ impl BackupPolicy {
             policy: Some(Box::new(self)),
         }
     }
+
+    /// The change that removes this policy.
+    pub(crate) fn removal_change(&self) -> Change {
+        Change::SetBackupPolicy { volume: self.volume.clone(), version: self.version, policy: None }
+    }
 }

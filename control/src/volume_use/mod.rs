@@ -309,7 +309,7 @@ fn anonymous_volume_use(name: &str, slot: Slot) -> Option<VolumeUse> {
     })
 }
 
-fn depends_on_node_or_task(source: &str) -> bool {
+pub(crate) fn depends_on_node_or_task(source: &str) -> bool {
     source.contains("{{")
         && [".Node.", ".Task.ID", ".Task.Name"].iter().any(|placeholder| source.contains(placeholder))
 }

@@ -1,6 +1,8 @@
 //! The node's control port, which serves RPCs from other nodes.
 
 use super::backups::driver::BackupController;
+use super::backups::listing::ListingController;
+use super::backups::space::SpaceController;
 use super::control::{Control, ManifestController};
 use crate::leader_runner;
 use crate::member::Member;
@@ -60,6 +62,8 @@ pub fn serve(member: &Arc<Member>, listener: TcpListener) -> Result<()> {
     member.tracker().spawn_on(serving, port);
     let (this, stop) = (member.clone(), member.stop_token().clone());
     leader_runner::spawn(member, "backups", |_| BackupController);
+    leader_runner::spawn(member, "backup listings", |_| ListingController);
+    leader_runner::spawn(member, "backup space", |_| SpaceController);
     leader_runner::spawn(member, "syncs", |term| {
         SyncController::new(term, Arc::new(Control::for_member(&term.member)))
     });

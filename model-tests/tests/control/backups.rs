@@ -1,5 +1,9 @@
 //! Backup policies in the simulated cluster. The tests take the part of the leader's driver.
 
+mod checks;
+mod faults;
+mod replicas;
+
 use crate::scenarios::described;
 use rswarm_control::admission::{self, BackupAction, BootstrapNode, Request, RequestResult, VolumeAction};
 use rswarm_control::model::*;
@@ -72,8 +76,23 @@ fn run_id(world: &World) -> Option<u64> {
 
 fn succeed(world: &mut World, volume: &str) {
     let run = world.state.backup_run(volume).expect("a run").id;
-    let result = BackupResult { run, stored: vec![StoredSnapshot::default()], ..BackupResult::default() };
+    let destinations = &world.state.backup_policy(volume).expect("a policy").spec.destinations;
+    let stored =
+        destinations.iter().map(|name| StoredSnapshot { destination: name.clone(), ..Default::default() });
+    let result = BackupResult { run, stored: stored.collect(), ..BackupResult::default() };
     act(world, volume, BackupAction::Finish(result)).unwrap();
+}
+
+/// Makes a backup of `data`, and returns its time.
+fn back_up(world: &mut World) -> WallTime {
+    world.run(Duration::from_secs(1));
+    act(world, "data", BackupAction::Run).unwrap();
+    succeed(world, "data");
+    newest_backup(world).expect("a backup")
+}
+
+fn newest_backup(world: &World) -> Option<WallTime> {
+    world.state.backup_policy("data").expect("a policy").newest_backup()
 }
 
 fn stop_writers(world: &mut World, stop: bool) {

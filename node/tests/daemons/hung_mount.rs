@@ -10,7 +10,7 @@ use std::path::Path;
 
 /// Mounts a FUSE file system whose requests nobody reads, in a mount namespace of this thread and its children.
 /// Requests fail once the result is dropped.
-fn hang(directory: &Path) -> Option<File> {
+pub(crate) fn hang(directory: &Path) -> Option<File> {
     let Ok(device) = File::options().read(true).write(true).open("/dev/fuse") else {
         rswarm_testing::skip!("there is no /dev/fuse");
         return None;

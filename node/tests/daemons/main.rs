@@ -6,6 +6,8 @@ mod alerts;
 mod audit;
 mod autolock;
 mod autoscale;
+mod backup_checks;
+mod backup_crashes;
 mod builds;
 mod canary;
 mod cli_compatibility;

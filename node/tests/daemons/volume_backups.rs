@@ -46,12 +46,12 @@ fn counter(path: &Path) -> u64 {
     fs::read(path).ok().and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_ne_bytes)
 }
 
-fn write_random(path: &Path, bytes: u64) {
+pub(crate) fn write_random(path: &Path, bytes: u64) {
     let mut random = File::open("/dev/urandom").expect("a device").take(bytes);
     std::io::copy(&mut random, &mut File::create(path).expect("a file")).expect("it fits");
 }
 
-fn kill(node: &mut Node<'_>) {
+pub(crate) fn kill(node: &mut Node<'_>) {
     let mut daemon = node.child.take().expect("it runs");
     daemon.kill().and_then(|()| daemon.wait()).expect("it exits");
 }
@@ -236,7 +236,7 @@ fn a_new_leader_follows_a_running_backup() {
 }
 
 /// Serves S3's response to an unknown access key, until the tests exit. Returns the port.
-fn reject_all_keys(sandbox: &Sandbox) -> u16 {
+pub(crate) fn reject_all_keys(sandbox: &Sandbox) -> u16 {
     let listener =
         sandbox.netns.run(|| TcpListener::bind("127.0.0.1:0")).expect("a namespace").expect("a port");
     let port = listener.local_addr().expect("an address").port();

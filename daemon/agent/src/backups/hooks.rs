@@ -6,7 +6,9 @@ use super::BackupHost;
 use super::record::{OwedHook, RunRecord};
 use anyhow::{Context as _, Result, anyhow};
 use rswarm_containers::executor::State;
+use rswarm_control::assignment::AssignedTask;
 use rswarm_control::model::Desired;
+use rswarm_control::volumes::matches_volume_pattern;
 use rswarm_proto::v1 as pb;
 use std::time::Duration;
 
@@ -29,7 +31,7 @@ impl BackupHost {
     /// The container that runs the hooks of `service`. Waits only for a task that is already assigned to this node.
     pub(super) async fn hook_container(&self, service: &str, volume: &str) -> Result<String> {
         let found = poll(|| match self.ready_container(service, volume) {
-            None if self.wanted_tasks(service).is_empty() => Some(None),
+            None if self.wanted_tasks(service, volume).is_empty() => Some(None),
             found => found.map(Some),
         });
         found.await.flatten().context(
@@ -83,7 +85,7 @@ impl BackupHost {
     /// Finds a running container of `service` that has passed its first health check, preferably one that mounts
     /// `volume`.
     fn ready_container(&self, service: &str, volume: &str) -> Option<String> {
-        let mut tasks = self.wanted_tasks(service);
+        let mut tasks = self.wanted_tasks(service, volume);
         tasks.retain(|task| {
             self.outbox.latest_report(*task).is_some_and(|it| it.observed() == pb::Observed::Running)
         });
@@ -94,14 +96,23 @@ impl BackupHost {
         running.min_by_key(|it| !container_volumes(it).contains(volume)).map(|it| it.id)
     }
 
-    fn wanted_tasks(&self, service: &str) -> Vec<rswarm_control::ids::TaskId> {
+    /// The tasks of `service` that may run the hooks of `volume`.
+    fn wanted_tasks(&self, service: &str, volume: &str) -> Vec<rswarm_control::ids::TaskId> {
         let assignment = self.assignment.borrow();
         let tasks = assignment
             .tasks
             .values()
             .filter(|it| !it.is_terminal && matches!(it.desired_state, Desired::Ready | Desired::Running));
-        tasks.filter(|task| task.service.to_string() == service).map(|task| task.id).collect()
+        let tasks =
+            tasks.filter(|task| task.service.to_string() == service && !is_other_replica(task, volume));
+        tasks.map(|task| task.id).collect()
     }
+}
+
+/// Whether each replica has a volume of its own, and `volume` is not this task's.
+fn is_other_replica(task: &AssignedTask, volume: &str) -> bool {
+    let is_template = |source: &str| source != volume && matches_volume_pattern(source, volume);
+    task.spec.volumes().any(is_template) && !task.storage.needs_current_copy.iter().any(|name| name == volume)
 }
 
 async fn poll<T>(find: impl Fn() -> Option<T>) -> Option<T> {

@@ -6,6 +6,7 @@ mod handle;
 mod hooks;
 mod record;
 mod run;
+mod space;
 
 use super::session::Outbox;
 use handle::RunHandle;
@@ -22,7 +23,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
-use tokio::sync::{OwnedMutexGuard, Semaphore, mpsc, watch};
+use tokio::sync::{OnceCell, OwnedMutexGuard, Semaphore, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::{Request, Response, Status};
@@ -58,6 +59,7 @@ struct Shared {
     runs: Mutex<BTreeMap<String, Vec<Arc<RunHandle>>>>,
     run_permits: Semaphore,
     service_locks: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
+    has_reflinks: OnceCell<bool>,
 }
 
 impl BackupService {
@@ -66,7 +68,8 @@ impl BackupService {
         let records = RunRecord::load_all(&host.records_dir).await;
         let (runs, service_locks) = Default::default();
         let run_permits = Semaphore::new(CONCURRENT_RUNS_MAX);
-        let service = Self(Arc::new(Shared { host, runs, run_permits, service_locks }));
+        let service =
+            Self(Arc::new(Shared { host, runs, run_permits, service_locks, has_reflinks: OnceCell::new() }));
         for record in records {
             let handle = RunHandle::new(record.result.run);
             locked(&service.0.runs).insert(record.volume.clone(), vec![handle.clone()]);
@@ -142,6 +145,14 @@ impl pb::backup_agent_server::BackupAgent for BackupService {
             }
         });
         Ok(Response::new(stream_from_channel(responses)))
+    }
+
+    async fn measure_backup_space(
+        &self,
+        request: Request<pb::MeasureBackupSpaceRequest>,
+    ) -> Reply<pb::BackupSpace> {
+        let measured = space::measure(&self.0, request.into_inner().volumes).await;
+        measured.map(Response::new).map_err(|error| Status::failed_precondition(describe(&error)))
     }
 }
 

@@ -16,12 +16,15 @@ use rswarm_proto::v1 as pb;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// A backup is canceled once no leader has watched its status for this long.
 const UNWATCHED_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for this node's copy of the volume to reach the generation that the leader expects.
 const GENERATION_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a destination may take to accept a write, while the other destinations and the service's other volumes
+/// wait. It outlasts a restart of the server.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(45);
 const INTERRUPTED: &str = "the backup was interrupted by a restart of the daemon on the volume's node";
 
 pub(super) struct BackupRun {
@@ -172,7 +175,10 @@ impl BackupRun {
         for destination in &self.job.destinations {
             let repository = Repository::new(&self.shared.host.access, destination, &self.job.volume);
             checks.push(async move {
-                repository.check_writable().await.with_context(|| destination.name.clone())?;
+                let checked = timeout(CHECK_TIMEOUT, repository.check_writable()).await;
+                let checked =
+                    checked.unwrap_or_else(|_| Err(anyhow!("no response within {CHECK_TIMEOUT:?}")));
+                checked.with_context(|| destination.name.clone())?;
                 anyhow::Ok((destination.name.as_str(), repository))
             });
         }

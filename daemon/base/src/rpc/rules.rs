@@ -79,7 +79,10 @@ fn allowed_nodes(call: (&str, &str)) -> Option<Nodes> {
         | ("Agent", "ListLogs" | "CopyImage" | "RemoveVolumes" | "MeasureVolumes" | "ExportVolume")
         | ("ApiListener", "GetListenerReport")
         | ("Audit", "AppendAuditRecords")
-        | ("BackupAgent", "RunVolumeBackup" | "CancelVolumeBackup" | "DownloadVolumeBackup")
+        | (
+            "BackupAgent",
+            "RunVolumeBackup" | "CancelVolumeBackup" | "DownloadVolumeBackup" | "MeasureBackupSpace",
+        )
         | ("UploadTransfer", "Compare" | "Pull" | "WasSubmitted") => Nodes::Managers,
         ("Blobs", "Turn" | "Have" | "Fetch") => Nodes::Certified,
         // The handler further restricts this to managers, and to nodes that a manager has granted access to the

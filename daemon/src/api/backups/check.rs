@@ -1,4 +1,4 @@
-//! Carries out the [checks](rswarm_control::backups::checks) of a policy's destinations.
+//! Tests the access to a policy's destinations, and records what [checks](rswarm_control::backups::checks) find.
 
 use super::policies::CHECK_TIMEOUT;
 use crate::leader_runner::Term;
@@ -6,9 +6,8 @@ use anyhow::{Result, anyhow};
 use rswarm_base::backups::{Access, Repository, resolve};
 use rswarm_control::State;
 use rswarm_control::admission::{BackupAction, Request};
-use rswarm_control::backups::SnapshotInfo;
 use rswarm_control::backups::checks::{self, Finding};
-use rswarm_control::model::{BackupPolicy, StoredSnapshot, namespace_of};
+use rswarm_control::model::BackupPolicy;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
@@ -23,13 +22,9 @@ static PERMITS: Semaphore = Semaphore::const_new(2);
 pub(super) async fn run(term: &Term, policy: &BackupPolicy) {
     let cluster = term.manager.cluster();
     let setup = checks::setup(&cluster.state(), policy);
-    let changed = async || {
-        let mut applied = cluster.view().watch();
-        let is_same = |state: &State| {
-            state.backup_policy(&policy.volume).is_some_and(|current| current.version == policy.version)
-                && checks::setup(state, policy) == setup
-        };
-        while is_same(&cluster.state()) && applied.changed().await.is_ok() {}
+    let is_same = |state: &State| {
+        state.backup_policy(&policy.volume).is_some_and(|current| current.version == policy.version)
+            && checks::setup(state, policy) == setup
     };
     let turn = async {
         if policy.checked_setup == setup {
@@ -38,76 +33,63 @@ pub(super) async fn run(term: &Term, policy: &BackupPolicy) {
         PERMITS.acquire().await
     };
     let permit = tokio::select! {
-        () = changed() => return,
+        () = wait_while(term, Duration::ZERO, is_same) => return,
         permit = turn => permit,
     };
     // This is not interrupted, because it may be creating a repository.
-    let finding = check_destinations(term, &cluster.state(), policy).await;
+    let finding = test_access(term, &cluster.state(), policy).await;
     drop(permit);
-    let recorded = async {
-        let action = BackupAction::RecordCheck(Box::new(finding));
-        let request = Request::ChangeBackup {
-            volume: policy.volume.clone(),
-            action,
-            now: term.manager.wall_time().await?,
-        };
-        cluster.admit(&request).await.map_err(Status::from)
-    };
-    if recorded.await.is_err() {
-        let _ = timeout(RETRY_DELAY, changed()).await;
+    if record(term, &policy.volume, finding).await.is_err() {
+        let _ = timeout(RETRY_DELAY, wait_while(term, Duration::ZERO, is_same)).await;
     }
 }
 
-async fn check_destinations(term: &Term, state: &State, policy: &BackupPolicy) -> Finding {
-    let mut finding =
-        Finding { version: policy.version, setup: checks::setup(state, policy), ..Finding::default() };
-    let since = state.namespace_created_at(namespace_of(&policy.volume));
-    let is_own = |snapshot: &SnapshotInfo| {
-        snapshot.cluster == term.member.cluster.to_string() && snapshot.time.0 >= since.0
-    };
+/// Tries to write to each destination.
+pub(super) async fn test_access(term: &Term, state: &State, policy: &BackupPolicy) -> Finding {
+    let mut errors = Vec::new();
     for name in &policy.spec.destinations {
-        match timeout(CHECK_TIMEOUT, check_destination(term, state, policy, name)).await {
-            Ok(Ok(snapshots)) => {
-                finding.snapshots.extend(snapshots.into_iter().rfind(is_own).map(|newest| {
-                    let SnapshotInfo { id, time, total_bytes, added_bytes, .. } = newest;
-                    (
-                        time,
-                        StoredSnapshot {
-                            destination: name.clone(),
-                            id,
-                            total_bytes,
-                            sent_bytes: added_bytes,
-                            ..Default::default()
-                        },
-                    )
-                }))
-            }
-            Ok(Err(error)) => finding.errors.push(format!("{name}: {error:#}")),
-            Err(_) => {
-                finding.errors.push(format!("{name}: no response within {} s", CHECK_TIMEOUT.as_secs()))
-            }
+        let test = async { repository(term, state, policy, name)?.check_writable().await };
+        match timeout(CHECK_TIMEOUT, test).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => errors.push(format!("{name}: {error:#}")),
+            Err(_) => errors.push(format!("{name}: no response within {} s", CHECK_TIMEOUT.as_secs())),
         }
     }
-    finding
+    Finding::Access { version: policy.version, setup: checks::setup(state, policy), errors }
 }
 
-/// Returns the destination's snapshots, unless the policy has a record of its own.
-async fn check_destination(
+/// The policy's repository in the destination `name`.
+pub(super) fn repository(
     term: &Term,
     state: &State,
     policy: &BackupPolicy,
     name: &str,
-) -> Result<Vec<SnapshotInfo>> {
+) -> Result<Repository> {
     let member = &term.member;
     let destination = resolve::credentials(state, &policy.spec.credentials)
         .and_then(|credentials| resolve::destination_for_writing(state, &policy.volume, name, &credentials))
         .map_err(|status| anyhow!("{}", status.message()))?;
     let access =
         Access::new(&member.host_services().config.state_dir, Some((member.node, member.dialer().clone())));
-    let repository = Repository::new(&access, &destination, &policy.volume);
-    repository.check_writable().await?;
-    if policy.last_stored.is_some() {
-        return Ok(Vec::new());
+    Ok(Repository::new(&access, &destination, &policy.volume))
+}
+
+/// Writes to the log only if the finding is news.
+pub(super) async fn record(term: &Term, volume: &str, finding: Finding) -> Result<(), Status> {
+    let request = Request::ChangeBackup {
+        volume: volume.to_owned(),
+        action: BackupAction::RecordCheck(Box::new(finding)),
+        now: term.manager.wall_time().await?,
+    };
+    term.manager.cluster().admit(&request).await?;
+    Ok(())
+}
+
+/// Waits for a state in which `condition` is false. It is evaluated at most once in each `interval`.
+pub(super) async fn wait_while(term: &Term, interval: Duration, condition: impl Fn(&State) -> bool) {
+    let cluster = term.manager.cluster();
+    let mut applied = cluster.view().watch();
+    while condition(&cluster.state()) && applied.changed().await.is_ok() {
+        sleep(interval).await;
     }
-    repository.snapshots().await
 }

@@ -6,7 +6,7 @@ use crate::leader_runner::{Controller, Due, Term};
 use crate::member::Member;
 use rswarm_base::backups::resolve;
 use rswarm_control::admission::{BackupAction, Request};
-use rswarm_control::backups::{check_backup_is_off_node, checks};
+use rswarm_control::backups::{check_backup_is_off_node, checks, needs_repair};
 use rswarm_control::model::{BackupPolicy, BackupResult, BackupRun};
 use rswarm_control::{State, Timestamp};
 use rswarm_manager::{Leadership, Manager};
@@ -137,7 +137,7 @@ impl RunDriver<'_> {
             check_backup_is_off_node(&state, &self.policy.volume, node)
                 .map_err(Status::failed_precondition)?;
         }
-        let needs_check = self.policy.repository(name).is_some_and(|it| it.suspected_at.is_some());
+        let needs_check = needs_repair(&self.policy, name, self.run.started_at);
         Ok(pb::BackupDestination { needs_check, ..destination })
     }
 }

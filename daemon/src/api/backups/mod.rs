@@ -2,9 +2,11 @@
 
 mod check;
 pub(super) mod driver;
+pub(super) mod listing;
 mod policies;
 mod restore;
 mod snapshots;
+pub(super) mod space;
 mod verify;
 mod volume_run;
 
@@ -25,7 +27,8 @@ impl pb::backups_server::Backups for Control {
         request: Request<pb::ListBackupPoliciesRequest>,
     ) -> Reply<pb::ListBackupPoliciesResponse> {
         let view = self.read_state(&request).await?;
-        let policies = view.state.backup_policies().map(|it| it.as_ref().into()).collect();
+        let policies = view.state.backup_policies().filter(|policy| !policy.is_template());
+        let policies = policies.map(|policy| policy.as_ref().into()).collect();
         let unprotected_volumes = backups::unprotected_volumes(&view.state);
         view.respond(pb::ListBackupPoliciesResponse { policies, unprotected_volumes })
     }

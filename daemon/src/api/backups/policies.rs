@@ -3,7 +3,7 @@
 use crate::api::control::{Control, is_already_applied, rejected, request_id};
 use futures_util::future::try_join_all;
 use pb::backup_event::What;
-use pb::change_backup_policy_request::Action;
+use pb::change_backup_policy_request::{Action, Base};
 use rswarm_base::backups::{Repository, resolve};
 use rswarm_base::rpc::{Stream, stream_from_channel};
 use rswarm_control::access::View;
@@ -12,18 +12,20 @@ use rswarm_control::model::BackupSpec;
 use rswarm_control::{State, backups};
 use rswarm_proto::v1 as pb;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{Mutex, mpsc};
 use tonic::{Request, Status};
 
 /// How long a new destination may take to accept a write.
 pub(super) const CHECK_TIMEOUT: Duration = Duration::from_secs(25);
+/// Held from the comparison of a policy with a request's base until the commit. Only the leader serves these requests.
+static CHANGES: Mutex<()> = Mutex::const_new(());
 
 pub(super) async fn change(
     control: &Control,
     request: Request<pb::ChangeBackupPolicyRequest>,
 ) -> Result<pb::ChangeBackupPolicyResponse, Status> {
     let request_id = request_id(&request)?;
-    let pb::ChangeBackupPolicyRequest { volume, action } = request.into_inner();
+    let pb::ChangeBackupPolicyRequest { volume, action, base } = request.into_inner();
     let action = match action.ok_or_else(|| Status::invalid_argument("action: is missing"))? {
         Action::Set(spec) => {
             let mut spec =
@@ -62,7 +64,23 @@ pub(super) async fn change(
             "stack {owner} declares this policy with x-backup, so its next deployment undoes the change"
         ));
     }
+    if let Some(policy) = before.backup_policy(&volume).filter(|policy| !policy.template.is_empty())
+        && matches!(action, BackupAction::Set(_))
+    {
+        warnings.push(format!(
+            "volume {volume} no longer follows x-backup, until you run `{}`",
+            policy.command("rm")
+        ));
+    }
+    let exclusive = CHANGES.lock().await;
+    if let Some(base) = base {
+        let current = control.read_linearizable().await?;
+        if !is_already_applied(&current, request_id) {
+            check_base(&current, &volume, base)?;
+        }
+    }
     let (_, state) = control.admit(request_id, operation(manager.wall_time().await?)).await?;
+    drop(exclusive);
     let policy = state.backup_policy(&volume);
     // The backup may already have finished, so fall back to the ID in the policy's last result.
     let run = state.backup_run(&volume).map(|run| run.id).or_else(|| Some(policy?.last.as_ref()?.run));
@@ -134,6 +152,16 @@ fn backup_result(state: &View, request: &pb::WatchBackupRequest) -> Result<Optio
             policy.command("inspect")
         ))
     })
+}
+
+/// Checks that a policy still has the settings that the client has edited.
+fn check_base(state: &State, volume: &str, base: Base) -> Result<(), Status> {
+    let edited = base.spec.map(BackupSpec::try_from).transpose();
+    let edited = edited.map_err(|error| Status::invalid_argument(error.to_string()))?;
+    if state.backup_policy(volume).map(|policy| &policy.spec) == edited.as_ref() {
+        return Ok(());
+    }
+    Err(Status::aborted("someone else has changed the backup policy meanwhile; try again"))
 }
 
 /// Checks that each destination is writable, unless the existing policy already uses it with the same credentials.

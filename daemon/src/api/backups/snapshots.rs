@@ -1,17 +1,19 @@
 //! Reads the lists of snapshots from backup destinations.
 
+use super::restore::download::record_repository_problem;
 use crate::api::control::{Control, rejected};
 use futures_util::future::join_all;
 use rswarm_base::backups::{Access, Repository, resolve};
 use rswarm_control::access::{Action, Caller, View};
-use rswarm_control::admission::require_feature_level;
+use rswarm_control::admission::{BackupAction, require_feature_level};
 use rswarm_control::backups::SnapshotInfo;
+use rswarm_control::backups::checks::Finding;
 use rswarm_control::backups::restore::{Catalog, check_name, known_destinations, search_destinations};
 use rswarm_control::model::{BackupPolicy, DEFAULT_NAMESPACE, namespace_of};
 use rswarm_control::state::State;
 use rswarm_control::{WallTime, host_access, level};
 use rswarm_proto::v1 as pb;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tonic::Status;
 
@@ -31,7 +33,12 @@ pub(super) async fn list(
     for batch in volumes.chunks(CONCURRENCY_MAX) {
         let catalogs = join_all(batch.iter().map(|volume| source.catalog(volume))).await;
         for (volume, catalog) in batch.iter().zip(catalogs) {
-            let Catalog { snapshots, errors } = catalog?;
+            let catalog = catalog?;
+            if let Some(finding) = source.finding(volume, &catalog) {
+                record_repository_problem(control, volume, BackupAction::RecordCheck(Box::new(finding)))
+                    .await;
+            }
+            let Catalog { snapshots, errors } = catalog;
             response.snapshots.extend(snapshots.iter().map(|snapshot| to_message(volume, snapshot)));
             let subject = if request.all_volumes { format!("volume {volume}: ") } else { String::new() };
             response.errors.extend(errors.into_iter().map(|error| format!("{subject}{error}")));
@@ -154,6 +161,17 @@ impl SnapshotSource {
         let mut names = search_destinations(&self.state, volume);
         names.retain(|name| uses_policy && catalog.errors.contains(&vanished_error(name)));
         names
+    }
+
+    /// What a catalog shows about the destinations of the volume's policy, if it was read from those.
+    fn finding(&self, volume: &str, catalog: &Catalog) -> Option<Finding> {
+        let policy = self.state.backup_policy(volume).filter(|_| !self.is_explicit_source())?;
+        let lost = self.destinations_with_lost_snapshots(volume, catalog);
+        let mut listings: BTreeMap<_, _> = lost.into_iter().map(|name| (name, Vec::new())).collect();
+        for (name, snapshot) in &catalog.snapshots {
+            listings.entry(name.clone()).or_default().push(snapshot.clone());
+        }
+        Some(Finding::Snapshots { version: policy.version, listings })
     }
 
     /// Resolves a backup destination and its credentials, which default to those of a policy that writes to that

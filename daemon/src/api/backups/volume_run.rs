@@ -1,6 +1,7 @@
 //! Starts and monitors a volume's backup on its node, and stops the volume's tasks while the node requests that.
 
 use super::driver::{RETRY_DELAY, RunDriver};
+use crate::member::Member;
 use futures_util::future::join_all;
 use pb::backup_agent_client::BackupAgentClient;
 use rswarm_base::backups::store;
@@ -8,6 +9,7 @@ use rswarm_base::rpc::dial::Purpose;
 use rswarm_control::admission::BackupAction;
 use rswarm_control::model::{BackupResult, Consistency, namespace_of};
 use rswarm_control::{NodeId, backups};
+use rswarm_manager::Manager;
 use rswarm_proto::v1 as pb;
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
@@ -64,7 +66,9 @@ pub(super) async fn run_on_node(
 /// it.
 pub(super) async fn cancel(driver: &RunDriver<'_>, node: NodeId) {
     let request = pb::WatchBackupRequest { volume: driver.policy.volume.clone(), run: driver.run.id };
-    let call = async { connect_agent(driver, node).await?.cancel_volume_backup(request).await };
+    let call = async {
+        connect_agent(driver.member, driver.manager, node).await?.cancel_volume_backup(request).await
+    };
     if let Err(error) = with_timeout(call).await {
         tracing::debug!(%node, error = error.message(), "cannot cancel a backup");
     }
@@ -98,7 +102,8 @@ async fn attach(
     job: pb::VolumeBackupJob,
     reported_at: &mut Instant,
 ) -> Result<pb::BackupResult, Status> {
-    let call = async { connect_agent(driver, node).await?.run_volume_backup(job).await };
+    let call =
+        async { connect_agent(driver.member, driver.manager, node).await?.run_volume_backup(job).await };
     let mut reports = with_timeout(call).await?.into_inner();
     let report_progress = driver.progress_reporter();
     while let Some(report) = with_timeout(reports.message()).await? {
@@ -124,12 +129,14 @@ async fn attach(
     Err(Status::unavailable("the node's daemon has stopped"))
 }
 
-async fn connect_agent(driver: &RunDriver<'_>, node: NodeId) -> Result<BackupAgentClient, Status> {
-    let live_node =
-        driver.manager.cluster().state().node(node).filter(|node| !node.status.is_lost()).cloned();
+pub(super) async fn connect_agent(
+    member: &Member,
+    manager: &Manager,
+    node: NodeId,
+) -> Result<BackupAgentClient, Status> {
+    let live_node = manager.cluster().state().node(node).filter(|node| !node.status.is_lost()).cloned();
     let live_node = live_node.ok_or_else(|| Status::unavailable("the node is down"))?;
-    let channel =
-        driver.member.dialer().probed_channel(&node.to_string(), &live_node.addr, Purpose::Calls).await;
+    let channel = member.dialer().probed_channel(&node.to_string(), &live_node.addr, Purpose::Calls).await;
     channel.map(BackupAgentClient::new).map_err(|error| Status::unavailable(format!("{error:#}")))
 }
 
