@@ -1,4 +1,5 @@
-//! A drill that backs up PostgreSQL under load to an S3 server, destroys every node, and recovers on new ones.
+//! A drill that backs up PostgreSQL under load to an S3 server and to a NAS, destroys every node, and recovers on
+//! new ones.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -52,8 +53,8 @@ pub fn lose_everything(ctx: &mut DrillContext<'_>) -> Result<()> {
         || Ok::<_, anyhow::Error>(old.run("rswarm volume backup ls -q shop_data")?.lines().count());
     let earlier_snapshots = snapshots()?;
     old.run("rswarm volume backup set shop_data --schedule '@every 15s' --keep-last 100")?;
-    cluster.wait_until("a scheduled backup is stored", TIMEOUT, || {
-        ensure!(snapshots()? > earlier_snapshots, "{}", old.run("rswarm volume backup ls")?);
+    cluster.wait_until("a scheduled backup is in both destinations", TIMEOUT, || {
+        ensure!(snapshots()? >= earlier_snapshots + 2, "{}", old.run("rswarm volume backup ls")?);
         Ok(())
     })?;
     old.run("rswarm volume backup verify shop_data")?;
@@ -68,18 +69,42 @@ pub fn lose_everything(ctx: &mut DrillContext<'_>) -> Result<()> {
     ctx.measure("recovered_after", (ctx.now() - since).as_secs_f64() * 1e3, "ms", None, None);
     ctx.measure("commands", commands as f64, "count", Some(3.0), Some(3.0));
     ctx.measure("rows_acknowledged", acknowledged.len() as f64, "count", None, None);
-    ctx.measure(
-        "rows_lost",
-        acknowledged.difference(&new.rows()?).count() as f64,
-        "count",
-        Some(0.0),
-        Some(0.0),
-    );
-    ctx.expect(new.sql(BALANCE)?.trim() == "0", "the accounts do not match the history");
-    new.sql("create extension amcheck")?;
-    new.run("rswarm exec shop_db.1 pg_amcheck -h /tmp --heapallindexed postgres")?;
-    ctx.note("the database is intact");
+    check_database(ctx, new, &acknowledged, "rows_lost")?;
+    ctx.note("the database from S3 is intact");
+
+    let nas = nas_destination(new)?;
+    new.sql("delete from pgbench_history")?;
+    new.run(&format!("rswarm volume restore shop_data latest --replace --from {nas}"))?;
+    cluster.wait_until("the database accepts queries", TIMEOUT, || new.sql("select 1").map(drop))?;
+    check_database(ctx, new, &acknowledged, "rows_lost_from_nas")?;
+    ctx.note("the database from the NAS is intact");
+
+    new.run(&format!("rswarm volume backup set shop_data --to {} --to {nas}", s3.destination))?;
     new.run("rswarm volume backup run shop_data && rswarm backup run").map(drop)
+}
+
+fn check_database(
+    ctx: &mut DrillContext<'_>,
+    shell: Shell<'_>,
+    acknowledged: &BTreeSet<String>,
+    measurement: &str,
+) -> Result<()> {
+    let lost_rows = acknowledged.difference(&shell.rows()?).count();
+    ctx.measure(measurement, lost_rows as f64, "count", Some(0.0), Some(0.0));
+    ctx.expect(shell.sql(BALANCE)?.trim() == "0", "the accounts do not match the history");
+    shell.sql("create extension amcheck")?;
+    shell.run("rswarm exec shop_db.1 pg_amcheck -h /tmp --heapallindexed postgres").map(drop)
+}
+
+/// A directory that outlives the nodes, as seen by a node without the database. It shares their disk, so the database's
+/// node would refuse it.
+fn nas_destination(shell: Shell<'_>) -> Result<String> {
+    let directory = shell.cluster.lab()?.directory().join("nas");
+    fs::create_dir_all(&directory)?;
+    let home = shell.run("rswarm service ps shop_db --filter desired-state=running --format '{{.Node}}'")?;
+    let nodes = shell.run("rswarm node ls --format '{{.Hostname}}'")?;
+    let node = nodes.lines().find(|node| *node != home.trim()).context("the cluster has only one node")?;
+    Ok(format!("node:{node}:{}", directory.display()))
 }
 
 fn deploy(shell: Shell<'_>, s3: &S3Server) -> Result<()> {
@@ -118,6 +143,10 @@ secrets:
     shell.run("rswarm stack deploy --detach=false -c compose.yaml shop")?;
     shell.run("rswarm exec shop_db.1 pgbench -h /tmp -i -s 10")?;
     shell.sql("alter table pgbench_history add id bigserial")?;
+    shell.run(&format!(
+        "rswarm volume backup set shop_data --to {destination} --to {}",
+        nas_destination(shell)?
+    ))?;
     shell.run(&format!("rswarm backup set --to {destination} --credentials backup --images"))?;
     shell.run("rswarm backup run").map(drop)
 }

@@ -322,7 +322,7 @@ pub const ALL: &[Drill] = &[
         check_programs: backups::check_programs,
         ..drill(
             "lose-everything",
-            "After all nodes are destroyed, backups in S3 bring PostgreSQL back on new ones, with every row from before the last backup.",
+            "After all nodes are destroyed, backups in S3 and on a NAS each bring PostgreSQL back on new ones, with every row from before the last backup.",
             no_nodes,
             backups::lose_everything,
         )
