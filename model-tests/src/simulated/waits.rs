@@ -67,6 +67,18 @@ impl Wait {
 impl Simulated {
     /// Lets time pass until all waits have ended, and returns the first failure.
     pub(super) fn wait(&mut self) -> Reply {
+        let mut undecided = Vec::new();
+        let result = self.wait_once(&mut undecided);
+        if result.exit != Exit::Ok || undecided.is_empty() {
+            return result;
+        }
+        // As the CLI does, look again at the canaries that were ready before the other services.
+        self.waits = undecided;
+        self.wait_once(&mut Vec::new())
+    }
+
+    /// Collects the waits that end with a canary that awaits promotion in `undecided`.
+    fn wait_once(&mut self, undecided: &mut Vec<Wait>) -> Reply {
         let deadline = match self.waits[..] {
             [Wait::Time(until)] => until,
             _ => self.world.now.after(TIMEOUT),
@@ -80,7 +92,18 @@ impl Simulated {
                         next = next.min(at.unwrap_or(deadline));
                         self.waits.push(wait);
                     }
-                    Progress::Done(reply) if result.exit == Exit::Ok => result = reply,
+                    Progress::Done(reply) if result.exit == Exit::Ok => {
+                        result = reply;
+                        if let Wait::Service(id, _) = wait
+                            && self
+                                .world
+                                .state
+                                .service(id)
+                                .is_some_and(|service| service.active_canary().is_some())
+                        {
+                            undecided.push(wait);
+                        }
+                    }
                     Progress::Done(_) => {}
                 }
             }

@@ -37,6 +37,8 @@ struct SharedState {
     restart: tokio::sync::Notify,
     /// Whether the daemon omits its feature level, as older versions do.
     is_old_version: AtomicBool,
+    /// Whether the canary of the service `fickle` has been reported as ready, after which it fails.
+    has_reported_canary: AtomicBool,
 }
 
 impl Fake {
@@ -451,6 +453,14 @@ impl Control for FakeDaemon {
                 pb::ServiceProgress { state: 1, desired: 1, tasks: vec![pending_task], ..Default::default() };
             let first = futures_util::stream::iter([Ok(message)]);
             return ok(first.chain(futures_util::stream::pending()).boxed());
+        }
+        if name == "fickle" {
+            use pb::service_progress::State;
+            let has_failed = self.0.has_reported_canary.swap(true, Ordering::Relaxed);
+            let state = if has_failed { State::RolledBack } else { State::Settled };
+            let message =
+                pb::ServiceProgress { state: state.into(), has_canary: !has_failed, ..Default::default() };
+            return ok(futures_util::stream::iter([Ok(message)]).boxed());
         }
         let messages = match removal {
             true => vec![pb::ServiceProgress { state: 6, ..Default::default() }],

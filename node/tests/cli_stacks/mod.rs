@@ -27,6 +27,12 @@ fn a_service_that_fails_does_not_hide_the_others() {
 }
 
 #[test]
+fn a_canary_that_fails_during_the_wait_for_another_service_fails_the_deployment() {
+    let output = deploy("services:\n  fickle: {image: rswarm/demo}\n  web: {image: rswarm/demo}\n", &[]);
+    assert!(output.contains("`fickle` was rolled back") && output.ends_with("--- exit 4\n"), "{output}");
+}
+
+#[test]
 fn waiting_for_a_stack_stops_at_the_timeout() {
     let file = "services:\n  stuck: {image: rswarm/demo}\n  web: {image: rswarm/demo}\n";
     let output = deploy(file, &["--timeout", "2s"]);

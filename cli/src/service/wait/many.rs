@@ -93,6 +93,27 @@ pub async fn wait_for_services(
         return Ok(canaries);
     }
     let started = Instant::now();
+    let has_several = services.len() > 1;
+    let undecided = watch_services(cx, client, services, options, started, &mut canaries).await?;
+    // A canary is still judged after it is ready, so it may have been rolled back during the wait for the others.
+    if has_several && !undecided.is_empty() {
+        let options = WaitOptions { quiet: true, ..options.clone() };
+        canaries.awaits_promotion = false;
+        watch_services(cx, client, undecided, &options, started, &mut canaries).await?;
+    }
+    Ok(canaries)
+}
+
+/// Follows each service until its wait ends. Returns those that ended with a canary that awaits promotion.
+async fn watch_services(
+    cx: &mut Context,
+    client: &mut Client,
+    services: Vec<WaitTarget>,
+    options: &WaitOptions,
+    started: Instant,
+    canaries: &mut SeenCanaries,
+) -> Result<Vec<WaitTarget>> {
+    let mut undecided = Vec::new();
     let streams: Vec<_> = services
         .iter()
         .enumerate()
@@ -107,7 +128,7 @@ pub async fn wait_for_services(
     // Limit the height only on a terminal, where progress is redrawn in place. Other output prints each line once.
     let max_lines = if cx.is_terminal { TASKS_SHOWN_MAX + 2 } else { usize::MAX };
     while !waiting.is_empty() {
-        let timeout = options.timeout(canaries);
+        let timeout = options.timeout(*canaries);
         let (at, message) = tokio::select! {
             next = messages.next() => match next {
                 Some(next) => next,
@@ -133,7 +154,10 @@ pub async fn wait_for_services(
             let added =
                 Duration::from_millis(next.canary_duration_ms.saturating_sub(waited.1.canary_duration_ms));
             canaries.duration = canaries.duration.saturating_add(added);
-            canaries.awaits_promotion |= next.has_canary && next.state() == State::Settled;
+            if next.has_canary && next.state() == State::Settled {
+                canaries.awaits_promotion = true;
+                undecided.push(waited.0.clone());
+            }
         }
         if let Some(end) = record_progress(waited, message) {
             if cx.is_terminal {
@@ -160,7 +184,7 @@ pub async fn wait_for_services(
             progress.redraw(&mut cx.err, render_frame(&waiting, max_lines))?;
         }
     }
-    last_error.map_or(Ok(canaries), |failure| Err(failure.into()))
+    last_error.map_or(Ok(undecided), |failure| Err(failure.into()))
 }
 
 /// Keeps the more significant failure, so that the exit code does not depend on the order of events. Prints the other.
