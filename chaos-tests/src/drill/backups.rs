@@ -1,5 +1,5 @@
 //! A drill that backs up PostgreSQL under load to an S3 server and to a NAS, destroys every node, and recovers on
-//! new ones.
+//! new ones. A stack of manifests from git returns too, with its claim and the commit that it has missed.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,6 +11,8 @@ use anyhow::{Context, Result, anyhow, ensure};
 
 use super::cluster::TestCluster;
 use super::phases::DrillContext;
+use super::releases::serve_repository;
+use crate::git_server::GitServer;
 use crate::image::packages::{self, DATA_DIR, package_files};
 
 const IMAGE: &str = "registry.invalid/postgres:1";
@@ -19,11 +21,29 @@ const CREDENTIALS: &str = "RESTIC_PASSWORD=drill\nAWS_ACCESS_KEY_ID=key\nAWS_SEC
 /// Every transaction of pgbench adds the same amount to an account and to the history.
 const BALANCE: &str = "select (select sum(abalance) from pgbench_accounts) - sum(delta) from pgbench_history";
 const FILE_MB: u64 = 1000;
+const NOTES: &str = "
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: notes}
+spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: notes}
+spec:
+  selector: {matchLabels: {app: notes}}
+  template:
+    metadata: {labels: {app: notes, version: VERSION}}
+    spec:
+      containers: [{name: notes, image: rswarm/demo, volumeMounts: [{name: data, mountPath: /data}]}]
+      volumes: [{name: data, persistentVolumeClaim: {claimName: notes}}]
+";
 
 pub fn check_programs() -> Result<()> {
     let has_server = Command::new("rclone").args(["serve", "s3", "--help"]).output();
     let has_server = has_server.is_ok_and(|it| String::from_utf8_lossy(&it.stdout).contains("--auth-key"));
     ensure!(has_server, "this needs rclone with `serve s3`, such as that of conda-forge");
+    ensure!(GitServer::is_available(), "this needs git");
     image_files().map(drop)
 }
 
@@ -38,6 +58,9 @@ pub fn lose_everything(ctx: &mut DrillContext<'_>) -> Result<()> {
     let old = Shell { cluster, node: &old_nodes[0] };
     let s3 = S3Server::start(cluster)?;
     deploy(old, &s3)?;
+    let repository = serve_repository(cluster, &old_nodes[0])?;
+    sync_manifests(old, &s3, &repository)?;
+    old.run("rswarm backup run")?;
     ctx.note("PostgreSQL is running");
     measure_transfers(ctx, old, &s3)?;
     ctx.note("the sizes of incremental backups are measured");
@@ -63,6 +86,7 @@ pub fn lose_everything(ctx: &mut DrillContext<'_>) -> Result<()> {
     let new_nodes = lab.grow(3)?;
     let since = ctx.record_fault("all nodes are destroyed, with their disks");
     lab.shrink(&old_nodes)?;
+    push_notes(&repository, "second")?;
     let commands = recover(cluster, &new_nodes, &s3)?;
     let new = Shell { cluster, node: &new_nodes[0] };
     cluster.wait_until("the database accepts queries", TIMEOUT, || new.sql("select 1").map(drop))?;
@@ -71,6 +95,8 @@ pub fn lose_everything(ctx: &mut DrillContext<'_>) -> Result<()> {
     ctx.measure("rows_acknowledged", acknowledged.len() as f64, "count", None, None);
     check_database(ctx, new, &acknowledged, "rows_lost")?;
     ctx.note("the database from S3 is intact");
+    check_synced_manifests(ctx, new)?;
+    ctx.note("the manifests from git run on their data");
 
     let nas = nas_destination(new)?;
     new.sql("delete from pgbench_history")?;
@@ -147,8 +173,29 @@ secrets:
         "rswarm volume backup set shop_data --to {destination} --to {}",
         nas_destination(shell)?
     ))?;
-    shell.run(&format!("rswarm backup set --to {destination} --credentials backup --images"))?;
-    shell.run("rswarm backup run").map(drop)
+    shell.run(&format!("rswarm backup set --to {destination} --credentials backup --images")).map(drop)
+}
+
+/// Deploys a workload from git, and backs up a file in its claim.
+fn sync_manifests(shell: Shell<'_>, s3: &S3Server, repository: &GitServer) -> Result<()> {
+    push_notes(repository, "first")?;
+    shell.run(&format!("rswarm sync add --yes --insecure --manifests --name notes {}", repository.url()))?;
+    shell.run("echo remembered >note && rswarm cp note notes.1:/data/note")?;
+    shell.run(&format!("rswarm volume backup set notes --to {} --credentials backup", s3.destination))?;
+    shell.run("rswarm volume backup run notes").map(drop)
+}
+
+fn push_notes(repository: &GitServer, version: &str) -> Result<()> {
+    repository.commit(&[("notes.yaml", &NOTES.replace("VERSION", version))]).map(drop)
+}
+
+fn check_synced_manifests(ctx: &mut DrillContext<'_>, shell: Shell<'_>) -> Result<()> {
+    shell.run("rswarm sync now notes")?;
+    let version = shell.run("rswarm service inspect notes --format '{{index .Spec.Labels \"version\"}}'")?;
+    ctx.expect(version.trim() == "second", "the commit from after the backup is not deployed");
+    let note = shell.run("rswarm cp notes.1:/data/note restored-note && cat restored-note")?;
+    ctx.expect(note.trim() == "remembered", "the claim has lost its file");
+    Ok(())
 }
 
 /// Measures how much the bucket grows with a second backup, relative to the size of the volume.
@@ -185,6 +232,9 @@ fn recover(cluster: TestCluster<'_>, nodes: &[String], s3: &S3Server) -> Result<
     let options = format!("--credentials-file backup.env --advertise-addr {address}");
     let printed = first.run(&format!("rswarm restore {} {options}", s3.destination))?;
     let commands = printed.lines().filter(|line| line.starts_with("    rswarm ") && !line.contains("rejoin"));
+    // Commands are only to be repeated if a newer commit adds a volume, and this drill's does not.
+    let mut seen = BTreeSet::new();
+    let commands = commands.filter(|line| seen.insert(*line));
     let (join, other_commands): (Vec<_>, Vec<_>) = commands.partition(|line| line.contains("rswarm join"));
     for node in &nodes[1..] {
         Shell { cluster, node }.run(join.first().context("`restore` printed no join command")?)?;

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 
+use super::cluster::TestCluster;
 use super::load::{REQUEST_TIMEOUT, RequestRecord, Stream};
 use super::phases::DrillContext;
 use super::requests::RequestPlan;
@@ -45,16 +46,20 @@ pub fn check_programs() -> Result<()> {
 
 pub fn bad_release(ctx: &mut DrillContext<'_>) -> Result<()> {
     let (cluster, manager) = (ctx.cluster, ctx.manager()?);
-    // The repository is served only on this machine's address in the lab's network.
-    let route = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
-    route.connect((cluster.address(&manager)?, 80))?;
-    let repository = GitServer::serve(TcpListener::bind((route.local_addr()?.ip(), 0))?)?;
+    let repository = serve_repository(cluster, &manager)?;
     push(&repository, "200")?;
     let add = format!("sync add --yes --insecure --interval 2s --name {SYNC} {}", repository.url());
     cluster.execute_line(&manager, &add)?;
     let outcome = release_and_watch(ctx, &repository);
     let removal = cluster.execute_line(&manager, &format!("sync rm --with-stacks {SYNC}"));
     outcome.and(removal.map(drop))
+}
+
+/// Serves a repository only on this machine's address in the network of a lab's `node`.
+pub(super) fn serve_repository(cluster: TestCluster<'_>, node: &str) -> Result<GitServer> {
+    let route = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
+    route.connect((cluster.address(node)?, 80))?;
+    GitServer::serve(TcpListener::bind((route.local_addr()?.ip(), 0))?)
 }
 
 fn release_and_watch(ctx: &mut DrillContext<'_>, repository: &GitServer) -> Result<()> {
