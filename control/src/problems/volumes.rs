@@ -48,7 +48,9 @@ fn volume_problems(state: &State, listing: &VolumeListing) -> Vec<Problem> {
         );
         add(Severity::Warning, Some(volume.failed_at), text);
     }
-    let forgotten = listing.copies.iter().filter(|(node, copy)| listing.is_orphaned_copy(*node, copy));
+    let forgotten = listing.copies.iter().filter(|(node, copy)| {
+        listing.is_orphaned_copy(*node, copy) && !listing.may_be_current_disk(state, *node, copy)
+    });
     let forgotten: BTreeSet<&str> = forgotten.filter_map(|(node, _)| host(*node)).collect();
     if matches!(volume.state, VolumeState::Undecided | VolumeState::Conflicted)
         && !listing.services.is_empty()

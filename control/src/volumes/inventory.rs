@@ -32,6 +32,14 @@ impl VolumeListing {
         self.is_stale(node, copy) && !copy.empty && !is_decided
     }
 
+    /// Whether a copy may be the current one, as reported by the node that its machine was before it joined again or
+    /// restored the cluster.
+    pub(crate) fn may_be_current_disk(&self, state: &State, node: NodeId, copy: &VolumeCopy) -> bool {
+        let is_ready = state.node(node).is_some_and(|node| node.status == crate::model::NodeStatus::Ready);
+        let has_generation = self.volume.as_ref().is_some_and(|volume| volume.generation == copy.generation);
+        !is_ready && has_generation && copy.location == CopyLocation::Active
+    }
+
     /// Whether a node that is up has the current copy.
     pub(crate) fn has_reachable_current_copy(&self, state: &State) -> bool {
         self.copies.iter().any(|(node, copy)| {

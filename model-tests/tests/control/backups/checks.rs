@@ -136,7 +136,20 @@ fn after_a_restore_on_the_machine_of_a_volume_no_hint_deletes_its_only_copy() {
     world.machine(manager).disk.restart();
     for wait in [Duration::from_secs(1), MINUTE] {
         world.run_coarsely(wait);
-        assert!(!status(&world).contains("--stale-copies"), "{}", status(&world));
-        assert_contains(status(&world), "the only reachable files of volume data are on m1");
+        assert_eq!(world.state.volume("data").and_then(|volume| volume.home), Some(manager));
+        assert!(!status(&world).contains("stale"), "{}", status(&world));
     }
+}
+
+#[test]
+fn no_hint_deletes_a_stale_copy_while_the_current_one_is_unreachable() {
+    let mut world = cluster();
+    world.machine(world.node_named("n2")).disk.create("data", [0].into());
+    world.run(Duration::from_secs(1));
+    assert_contains(status(&world), "--stale-copies");
+
+    world.power_off(world.node_named("n1"));
+    world.run_coarsely(MINUTE);
+    assert_contains(status(&world), "the only reachable files of volume data are on n2");
+    assert!(!status(&world).contains("--stale-copies"), "{}", status(&world));
 }
