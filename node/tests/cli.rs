@@ -319,6 +319,14 @@ fn options_that_an_older_daemon_would_ignore_are_rejected() {
 }
 
 #[test]
+fn an_update_is_repeated_if_only_the_rollout_has_progressed() {
+    let fake = Fake::start();
+    fake.progress_before_next_update();
+    rswarm(fake.socket(), &["service", "update", "-d", "--image", "rswarm/demo:2", "web"]);
+    assert_eq!(fake.take_service_update().map(|request| request.version), Some(8));
+}
+
+#[test]
 fn an_update_carries_the_version_it_was_made_from() {
     let fake = Fake::start();
     let output = rswarm(fake.socket(), &["service", "update", "-d", "--image", "rswarm/demo:2", "web"]);

@@ -169,8 +169,7 @@ impl Update {
         if let Some(image) = new_image {
             replicate_local_image(cx, &mut client, image).await?;
         }
-        let mut updated =
-            client.control.update_service(request).await.into_message().with_context(error_context)?;
+        let mut updated = send_request(&mut client, &service, request).await.with_context(error_context)?;
         if let Some(replicas) = replicas.filter(|it| service.ignores_replicas(*it)) {
             let scaled = super::autoscale::scale(&mut client, &service, replicas).await;
             let scaled = scaled.with_context(|| format!("`{name}` is updated, but cannot be scaled"))?;
@@ -353,7 +352,31 @@ pub async fn send_update(
     spec: &ServiceSpec,
 ) -> Result<pb::UpdateServiceResponse> {
     let request = build_request(service, spec);
-    Ok(client.control.update_service(request).await.into_message()?)
+    send_request(client, service, request).await
+}
+
+/// Sends an update of `service`. Its version also rises when a rollout progresses or fails, so the request is repeated if
+/// nobody has changed its settings meanwhile.
+async fn send_request(
+    client: &mut Client,
+    service: &Service,
+    mut request: pb::UpdateServiceRequest,
+) -> Result<pb::UpdateServiceResponse> {
+    const RETRIES_MAX: usize = 3;
+
+    let mut response = client.control.update_service(request.clone()).await;
+    for _ in 0..RETRIES_MAX {
+        if !response.as_ref().is_err_and(|status| status.code() == tonic::Code::Aborted) {
+            break;
+        }
+        let current = find(client, &request.service).await?;
+        if current.spec != service.spec || current.desired_spec() != service.desired_spec() {
+            break;
+        }
+        request.version = current.meta.version;
+        response = client.control.update_service(request.clone()).await;
+    }
+    Ok(response.into_message()?)
 }
 
 /// Builds the request that updates `service` to `spec`.

@@ -39,6 +39,10 @@ struct SharedState {
     is_old_version: AtomicBool,
     /// Whether the canary of the service `fickle` has been reported as ready, after which it fails.
     has_reported_canary: AtomicBool,
+    /// Whether the rollout of `web` progresses just before the next update arrives.
+    progresses_next: AtomicBool,
+    /// Whether it has, which has raised the service's version.
+    has_progressed: AtomicBool,
 }
 
 impl Fake {
@@ -100,6 +104,10 @@ impl Fake {
 
     pub fn take_cluster_update(&self) -> Option<pb::UpdateClusterRequest> {
         self.shared.settings.lock().expect("the lock is not poisoned").take()
+    }
+
+    pub fn progress_before_next_update(&self) {
+        self.shared.progresses_next.store(true, Ordering::SeqCst);
     }
 
     pub fn take_service_update(&self) -> Option<pb::UpdateServiceRequest> {
@@ -324,6 +332,10 @@ impl Control for FakeDaemon {
         &self,
         request: Request<pb::UpdateServiceRequest>,
     ) -> RpcResult<pb::UpdateServiceResponse> {
+        if self.0.progresses_next.swap(false, Ordering::SeqCst) {
+            self.0.has_progressed.store(true, Ordering::SeqCst);
+            return Err(Status::aborted("update out of sequence"));
+        }
         *self.0.updated.lock().expect("the lock is not poisoned") = Some(request.into_inner());
         ok(pb::UpdateServiceResponse { id: SERVICE.into(), changed: true, ..Default::default() })
     }
@@ -368,13 +380,16 @@ impl Control for FakeDaemon {
         request: Request<pb::ListServicesRequest>,
     ) -> RpcResult<pb::ListServicesResponse> {
         let requested = request.into_inner().services;
-        if let Some(name) = requested.iter().find(|name| *name != "web") {
+        if let Some(name) = requested.iter().find(|name| !["web", SERVICE].contains(&name.as_str())) {
             let message =
                 format!("there is no service `{name}`\nhelp: `rswarm service ls` shows the services");
             return Err(Status::not_found(message));
         }
         let status = pb::ServiceStatus { running: 2, desired: 2, ..Default::default() };
-        ok(pb::ListServicesResponse { services: vec![service()], statuses: vec![status] })
+        let mut service = service();
+        service.meta.get_or_insert_default().version +=
+            u64::from(self.0.has_progressed.load(Ordering::SeqCst));
+        ok(pb::ListServicesResponse { services: vec![service], statuses: vec![status] })
     }
 
     async fn add_payload(
