@@ -4,9 +4,10 @@
 use super::super::{Rejection, RequestOptions, content, service};
 use crate::ids::{ContentId, NetworkId, ServiceId};
 use crate::lookup::find_cron_job;
-use crate::model::{Declaration, DeclaredSet, Source};
+use crate::model::{Declaration, DeclaredSet, Service, Source};
 use crate::orchestrator::one_shot;
 use crate::state::{Change, Object, State};
+use std::sync::Arc;
 
 /// `before` is the state before the set, in which the service still has its dependents.
 pub(super) fn remove_service(
@@ -69,8 +70,15 @@ pub(super) fn remove_cron_job(
     Ok(vec![abandonment, Change::StopCronJob { name }])
 }
 
-pub(super) fn remove_content(state: &State, id: ContentId) -> Result<Vec<Change>, Rejection> {
+pub(super) fn remove_content(
+    state: &State,
+    set: &DeclaredSet,
+    id: ContentId,
+) -> Result<Vec<Change>, Rejection> {
     let Some(content) = state.content(id) else { return Ok(Vec::new()) };
+    if is_only_awaited(state, set, id) {
+        return Ok(vec![abandon(Object::Content(id), content.declaration.as_ref())]);
+    }
     let mut leaving =
         state.services().filter(|service| Declaration::is_abandoned(service.declaration.as_ref()));
     let mut leaving_jobs =
@@ -81,6 +89,20 @@ pub(super) fn remove_content(state: &State, id: ContentId) -> Result<Vec<Change>
         return Ok(vec![abandon(Object::Content(id), content.declaration.as_ref())]);
     }
     content::remove(state, content.kind, &id.to_string()).map(|(changes, _)| changes)
+}
+
+/// Whether only waiting updates that the set replaces use a secret or config, as after a failed migration.
+fn is_only_awaited(state: &State, set: &DeclaredSet, id: ContentId) -> bool {
+    let is_replaced = |service: &Service| {
+        !service.spec.uses_content(id)
+            && set.services.iter().any(|declared| declared.spec.name == service.spec.name)
+    };
+    let uses =
+        |service: &&Arc<Service>| service.spec.uses_content(id) || service.desired_spec().uses_content(id);
+    let users: Vec<_> = state.services().filter(uses).collect();
+    !users.is_empty()
+        && users.into_iter().all(|service| is_replaced(service))
+        && state.cron_jobs().all(|job| !job.job.uses_content(id))
 }
 
 pub(super) fn remove_network(state: &State, id: NetworkId) -> Change {

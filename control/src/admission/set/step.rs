@@ -188,7 +188,7 @@ impl ApplyStep<'_> {
             Self::Disown(adopted) => adopted.plan_changes(state),
             Self::RemoveCronJob(name) => removal::remove_cron_job(state, set, name, context.options),
             Self::RemoveBackup(volume) => backup::remove(state, volume).map(|(changes, _)| changes),
-            Self::RemoveContent(id) => removal::remove_content(state, id),
+            Self::RemoveContent(id) => removal::remove_content(state, set, id),
             Self::RemoveNetwork(id) => Ok(vec![removal::remove_network(state, id)]),
         }
     }
