@@ -1,6 +1,8 @@
 //! Judges a release by the rollouts of its services.
 
-use crate::model::{FailureAction, Observed, Release, ReleaseOutcome, RevisionCause, Service};
+use crate::model::{
+    Done, FailureAction, ObjectKind, Observed, Release, ReleaseOutcome, RevisionCause, Service,
+};
 use crate::orchestrator::one_shot;
 use crate::plan::PlanBuilder;
 use crate::rollout::{self, AwaitedChange, Stage, Status};
@@ -119,13 +121,29 @@ pub(crate) fn judge_release(state: &State, release: &Release, now: Timestamp) ->
             next: None,
         })
     });
-    let judgments: Vec<_> = judgments.collect();
+    let judgments: Vec<_> = judgments.chain(judge_services_elsewhere(state, release, now)).collect();
 
     let next = judgments.iter().filter_map(|judgment| judgment.next).min();
     match judgments.into_iter().min_by_key(|judgment| Reverse(judgment.verdict)) {
         Some(worst) => Judgment { next, ..worst },
         None => Judgment { verdict: Verdict::Succeeded, reason: String::new(), next },
     }
+}
+
+/// Judges the services of other stacks that a sync's manifests have restarted, until something else changes them.
+fn judge_services_elsewhere(state: &State, release: &Release, now: Timestamp) -> Vec<Judgment> {
+    let updated = release.changed_objects().filter(|(object, done)| {
+        release.has_synced_manifests() && object.kind == ObjectKind::Service && *done == Done::Updated
+    });
+    updated
+        .filter(|(object, _)| !release.set.declares(*object))
+        .filter_map(|(object, _)| {
+            judge_service(state, release, state.service_by_name(object.name)?, false, now)
+        })
+        .filter(|judgment| {
+            !matches!(judgment.verdict, Verdict::Stopped | Verdict::Aborted | Verdict::Superseded)
+        })
+        .collect()
 }
 
 fn judge_service(

@@ -2,9 +2,12 @@
 
 use super::{Context, Deployment, Manifests, StackSource, admit, caller};
 use crate::admission::{
-    BatchStep, Done, OwnedObjects, Rejection, Request, shares_data_or_host_ports, unchanged_release,
+    BatchStep, OwnedObjects, Rejection, Request, qualified_set, shares_data_or_host_ports, unchanged_release,
 };
-use crate::model::{GitSync, Manifest, ObjectKind, ObjectRef, Release, ReleaseOutcome, Source, namespace_of};
+use crate::model::{
+    DeclaredSet, Done, GitSync, Manifest, ObjectKind, ObjectRef, Release, ReleaseOutcome, Source,
+    namespace_of,
+};
 use crate::orchestrator::one_shot;
 use crate::state::{Change, State};
 use std::collections::BTreeSet;
@@ -35,6 +38,16 @@ pub fn plan_deployment(
     let number = unchanged.map_or_else(|| stack.next_release(state), |release| release.number);
     steps.extend(stack.plan(&freed, number, &stack.dropped(state))?);
     Ok(steps)
+}
+
+/// What [`plan_deployment`] declares for the stack itself, with qualified names.
+pub fn translated_set(
+    state: &State,
+    stack: &str,
+    steps: &mut [BatchStep],
+) -> Result<Option<DeclaredSet>, Rejection> {
+    let own = steps.iter_mut().filter_map(BatchStep::declared_set).rfind(|set| set.owner == stack);
+    own.map(|set| qualified_set(state, set)).transpose()
 }
 
 /// The manifests of one stack in a commit.
@@ -78,7 +91,11 @@ impl<'a> Stack<'a> {
 
     fn check_owners(&self, state: &State) -> Result<(), Rejection> {
         if let Some(taken) = self.taken_objects(state).next() {
-            let reason = format!("{} still belongs to stack {}", taken.reference(), taken.owner);
+            let reason = format!(
+                "{} still belongs to stack {}\nhelp: if that stack cannot drop it, run `rswarm delete -f` on its file, which keeps a claim's data",
+                taken.reference(),
+                taken.owner
+            );
             return Err(Rejection::Conflict(reason));
         }
         let name = &self.source.name;
@@ -132,8 +149,7 @@ impl<'a> Stack<'a> {
     fn admit_deleting(&self, state: &State, deletions: &BTreeSet<String>) -> Result<Vec<Change>, Rejection> {
         let name = &self.source.name;
         let mut steps = self.plan(state, self.next_release(state), deletions)?;
-        let set =
-            steps.iter_mut().filter_map(BatchStep::declared_set).find(|set| set.owner == *name).cloned();
+        let set = translated_set(state, name, &mut steps)?;
         let mut changes = admit(state, self.sync, &Request::Batch(steps), self.cx)?;
 
         // The objects may be deployed already, but drift correction and rollbacks need a release.
@@ -142,9 +158,13 @@ impl<'a> Stack<'a> {
             let author = self.sync.identity().to_string();
             changes.push(Change::AddRelease(Box::new(Release { author, ..release })));
         }
+        let restarted = restarted_elsewhere(state, name, &changes);
         let release = find_release(&mut changes, name)
             .ok_or_else(|| Rejection::Invalid("the directory has no object to deploy".into()))?;
         release.files_digest.clone_from(&self.manifests.digest);
+        release.changes.extend(
+            restarted.into_iter().map(|service| (service.to_string(), Done::Updated.word().to_owned())),
+        );
         Ok(changes)
     }
 
@@ -266,6 +286,19 @@ pub(super) fn continue_rollouts(state: &State, sync: &mut GitSync, changes: &mut
         stack.commit_release = release.number;
         changes.push(Change::AddRelease(Box::new(release)));
     }
+}
+
+/// The services outside a stack that get new tasks from its changes, as from a shared ConfigMap. Its release is judged by
+/// them too.
+fn restarted_elsewhere<'s>(state: &'s State, stack: &str, changes: &[Change]) -> Vec<ObjectRef<'s>> {
+    let restarted = changes.iter().filter_map(|change| {
+        let Change::UpdateService { service, spec, .. } = change else { return None };
+        state.service(*service).filter(|service| service.spec.task != spec.task && !spec.mode.is_job())
+    });
+    restarted
+        .filter(|service| service.declaration.as_ref().is_none_or(|declaration| declaration.owner != stack))
+        .map(|service| ObjectRef::new(ObjectKind::Service, &service.spec.name))
+        .collect()
 }
 
 /// Deleting a Job stops it, so a sync waits until it has finished.

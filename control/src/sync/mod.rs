@@ -17,7 +17,7 @@ mod pruning;
 pub use confirmation::confirmation;
 pub use deploy::deploy;
 pub use evaluate::evaluate;
-pub use manifests::plan_deployment;
+pub use manifests::{plan_deployment, translated_set};
 pub(crate) use notices::describe_drift;
 pub use notices::{drift_warning, pause_notice};
 pub use planner::{ComposeOnly, Deployment, ManifestPlanner, Manifests, SourceObject};

@@ -6,7 +6,7 @@ use crate::names::service_name;
 use crate::object::Object;
 use rswarm_control::model::{Condition, DeclaredSet, Dependencies, qualify};
 use rswarm_control::state::State;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 const HOOK: &str = "argocd.argoproj.io/hook";
@@ -44,14 +44,14 @@ pub(super) enum InvalidOrder {
 impl fmt::Display for InvalidOrder {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Hook => write!(formatter, "{HOOK} must be PreSync, Sync, PostSync or Skip"),
+            Self::Hook => write!(formatter, "{HOOK} must be one of PreSync, Sync, PostSync and Skip"),
             Self::Wave(annotation) => write!(formatter, "{annotation} must be an integer"),
         }
     }
 }
 
 impl Hook {
-    /// The first of an object's Argo CD hooks.
+    /// The phase of an Argo CD hook. A Job runs once in a release, so it cannot have several.
     pub(super) fn of(object: &Object) -> Result<Option<Self>, InvalidOrder> {
         let names = object.annotation(HOOK).into_iter().flat_map(|list| list.split(','));
         let hooks = names.map(|name| match name.trim() {
@@ -61,7 +61,11 @@ impl Hook {
             "Skip" | "SyncFail" | "PreDelete" | "PostDelete" => Ok(Self::Unused),
             _ => Err(InvalidOrder::Hook),
         });
-        Ok(hooks.collect::<Result<Vec<_>, _>>()?.into_iter().min())
+        let hooks = hooks.collect::<Result<BTreeSet<_>, _>>()?;
+        if hooks.range(..Self::Unused).count() > 1 {
+            return Err(InvalidOrder::Hook);
+        }
+        Ok(hooks.first().copied())
     }
 
     fn of_helm(object: &Object) -> Option<Self> {

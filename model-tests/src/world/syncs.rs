@@ -2,7 +2,7 @@
 
 use super::World;
 use rswarm_control::Change;
-use rswarm_control::admission::{BatchStep, Rejection};
+use rswarm_control::admission::Rejection;
 use rswarm_control::model::GitSync;
 use rswarm_control::sync::{self, Commit, Context, SourceObject, StackSource};
 use rswarm_kubernetes::sync::{Planner, declare};
@@ -45,11 +45,7 @@ impl World {
 
         let cx = Context { planner: &self.planner(), now: self.now };
         let mut steps = sync::plan_deployment(&self.state, sync, source, commit, cx)?;
-        source.set = steps
-            .iter_mut()
-            .filter_map(BatchStep::declared_set)
-            .rfind(|set| set.owner == source.name)
-            .cloned();
+        source.set = sync::translated_set(&self.state, &source.name, &mut steps)?;
         Ok(())
     }
 

@@ -7,7 +7,7 @@ use crate::sync::ApplySetChecks as _;
 use rswarm_base::{background, clock};
 use rswarm_control::admission::{BatchStep, Rejection, Request, preview_batch};
 use rswarm_control::model::GitSync;
-use rswarm_control::sync::{Blocker, Context, SourceObject, StackSource, plan_deployment};
+use rswarm_control::sync::{Blocker, Context, SourceObject, StackSource, plan_deployment, translated_set};
 use rswarm_kubernetes::sync::{Planner, declare};
 use rswarm_proto::v1 as pb;
 
@@ -27,9 +27,7 @@ impl Control {
         source.manifests = Some(manifests);
 
         let mut steps = self.deployment_steps(sync, commit, source).await?;
-        let own_set =
-            steps.iter_mut().filter_map(BatchStep::declared_set).rfind(|set| set.owner == source.name);
-        source.set = own_set.cloned();
+        source.set = translated_set(&state, &source.name, &mut steps)?;
         if let Some(set) = &mut source.set {
             self.resolve_synced_images(&state, set).await?;
         }

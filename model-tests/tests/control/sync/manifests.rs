@@ -53,6 +53,14 @@ fn mounting(mut workload: Value, config_map: &str) -> Value {
     workload
 }
 
+fn with_claim(name: &str) -> [Value; 2] {
+    let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    let mut web = mounting(deployment("web", "v1"), "");
+    web["spec"]["template"]["spec"]["volumes"][0] =
+        json!({"name": "settings", "persistentVolumeClaim": {"claimName": name}});
+    [web, object("v1", "PersistentVolumeClaim", name, json!({"spec": spec}))]
+}
+
 fn annotated(mut object: Value, key: &str, value: &str) -> Value {
     object["metadata"]["annotations"][format!("argocd.argoproj.io/{key}")] = value.into();
     object
@@ -373,6 +381,62 @@ fn a_hook_runs_for_each_deployment_but_not_for_a_rollback() {
 }
 
 #[test]
+fn a_failed_hook_is_rolled_back_with_the_config_map_that_only_the_waiting_update_has() {
+    let commit = |hook, image, settings| {
+        let hook = annotated(job("migrate", hook), "hook", "PreSync");
+        [hook, mounting(deployment("web", image), settings), config_map(settings, image)]
+    };
+    let mut repository = Repository::new(&commit("done", "v1", "first"));
+    repository.push(&commit("broken", "v2", "second")).run(30).assert(
+        "failed",
+        "v1",
+        "rolled back to release 1",
+    );
+    assert_eq!(repository.objects(), "ConfigMap/first Deployment/web Job/migrate");
+    assert_eq!(repository.ops.world.state.contents().count(), 1);
+}
+
+#[test]
+fn a_commit_fails_if_its_config_map_breaks_a_workload_of_another_stack() {
+    let commit = |text| {
+        vec![
+            ("shop", vec![mounting(deployment("web", "v1"), "settings")]),
+            ("support", vec![config_map("settings", text)]),
+        ]
+    };
+    let mut repository = Repository::empty();
+    repository.push_all(commit("one")).run(30).push_all(commit("two"));
+    for _ in 0..120 {
+        let world = &mut repository.ops.world;
+        let has_new_text = |task: &&std::sync::Arc<Task>| {
+            task.spec
+                .payload_ids()
+                .filter_map(|id| world.state.payload(id))
+                .any(|text| *text.bytes.0 == *b"two")
+        };
+        let new: Vec<_> = world.state.tasks().filter(has_new_text).map(|task| task.id).collect();
+        let running = world.running();
+        new.into_iter().filter(|task| running.contains_key(task)).for_each(|task| world.exit(task, 1));
+        repository.run(1);
+    }
+    let support = &repository.ops.sync().stacks["support"];
+    assert!(sync::is_rolled_back(support), "{support:#?}");
+    assert_eq!(repository.get("ConfigMap", "settings")["data"]["text"], "one");
+    assert_eq!(repository.ops.world.running().len(), 1);
+}
+
+#[test]
+fn a_claim_in_another_namespace_is_not_taken_for_a_new_one() {
+    let mut world = Repository::empty().ops.world;
+    let action = rswarm_control::namespaces::NamespaceAction::Create(Default::default());
+    world.submit(&Request::ChangeNamespace { name: "team".into(), action }).unwrap();
+    let sync = GitSync { name: "team/ops".into(), ..GitSync::default() };
+    let source = world.read_manifests(&sync, "1", "team/shop", &with_claim("data"));
+    let set = source.set.unwrap_or_else(|| panic!("{:?}", source.blocker));
+    assert_eq!(Vec::from_iter(set.services[0].spec.task.volumes()), ["team/data"]);
+}
+
+#[test]
 fn the_next_commit_lets_a_running_job_finish() {
     for next in [vec![job("migrate", "done"), deployment("web", "v2")], vec![deployment("web", "v2")]] {
         let mut repository = Repository::new(&[deployment("web", "v1")]);
@@ -414,13 +478,6 @@ fn renaming_a_directory_needs_confirmation_because_it_restarts_the_workloads() {
 
 #[test]
 fn renaming_a_claim_needs_confirmation_because_it_starts_empty() {
-    let with_claim = |name: &str| {
-        let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
-        let mut web = mounting(deployment("web", "v1"), "");
-        web["spec"]["template"]["spec"]["volumes"][0] =
-            json!({"name": "settings", "persistentVolumeClaim": {"claimName": name}});
-        [web, object("v1", "PersistentVolumeClaim", name, json!({"spec": spec}))]
-    };
     let mut repository = Repository::new(&with_claim("data"));
     let running = repository.ops.world.running();
     repository.push(&with_claim("files")).run(10).assert("waiting", "v1", "needs confirmation");
@@ -451,6 +508,7 @@ fn what_a_sync_cannot_deploy_fails_with_its_place_and_changes_nothing() {
         (with("metadata.namespace", json!("other")), "--namespace other"),
         (with("spec.template.spec.containers", privileged), "privileged"),
         (annotated(deployment("web", "v2"), "sync-wave", "first"), "must be an integer"),
+        (annotated(job("migrate", "done"), "hook", "PreSync,PostSync"), "must be one of"),
         (object("v1", "Namespace", "other", json!({})), "cluster admin"),
     ] {
         let mut repository = Repository::new(&[deployment("web", "v1")]);
