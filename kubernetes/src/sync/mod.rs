@@ -5,7 +5,6 @@ mod objects;
 mod order;
 
 pub use objects::declare;
-pub(crate) use order::forget_deleted_hooks;
 
 use crate::diagnostic::{Diagnostic, Severity};
 use crate::object::{Object, ObjectKey};

@@ -4,8 +4,8 @@
 use crate::json::{Json as _, object_mut};
 use crate::names::service_name;
 use crate::object::Object;
+use crate::write::DEPENDENCIES_FIELD;
 use rswarm_control::model::{Condition, DeclaredSet, Dependencies, qualify};
-use rswarm_control::state::State;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -15,8 +15,6 @@ const HELM_HOOK: &str = "helm.sh/hook";
 const HELM_WEIGHT: &str = "helm.sh/hook-weight";
 /// On the pod template of a hook, the release that it runs for.
 const RELEASE_ANNOTATION: &str = "rswarm.sync.release";
-/// The name of a service's dependencies in an apply set.
-const DEPENDENCIES_FIELD: &str = "depends-on";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Hook {
@@ -145,15 +143,5 @@ impl Stages {
             declared.spec.depends_on = dependencies;
             declared.fields.insert(DEPENDENCIES_FIELD.into());
         }
-    }
-}
-
-/// Keeps an edit of a synced workload from waiting for one that was deleted, such as a finished hook.
-pub(crate) fn forget_deleted_hooks(state: &State, set: &mut DeclaredSet) {
-    let exists = |name: &String| state.service_by_name(name).is_some();
-    for declared in &mut set.services {
-        declared.spec.depends_on.retain(|name, _| exists(name));
-        declared.spec.optional_dependencies.retain(exists);
-        declared.fields.insert(DEPENDENCIES_FIELD.into());
     }
 }

@@ -81,7 +81,7 @@ impl Planner<'_> {
                 && self.write.sync != Some(SyncWrite::DriftCorrection);
             let is_edit = !is_deployment && self.state.sync_of_manifests(&set.owner).is_some();
             if is_edit {
-                crate::sync::forget_deleted_hooks(self.state, &mut set);
+                super::hooks::forget_deleted_hooks(self.state, &mut set);
             }
             let options = RequestOptions {
                 is_edit,

@@ -9,6 +9,7 @@ mod deletion;
 mod deploy;
 mod drift;
 mod due;
+mod hooks;
 mod isolation;
 mod merge;
 mod namespace;
@@ -22,6 +23,7 @@ mod through;
 pub use crate::stored::{is_read_only, stored_object};
 pub(crate) use drift::drifted_objects;
 pub use due::{FollowUp, due_follow_ups, has_follow_ups};
+pub(crate) use hooks::DEPENDENCIES_FIELD;
 pub use response::{dry_run_result, written_object};
 pub use through::NativeChange;
 
