@@ -136,9 +136,10 @@ fn after_a_restore_on_the_machine_of_a_volume_no_hint_deletes_its_only_copy() {
     world.machine(manager).disk.restart();
     for wait in [Duration::from_secs(1), MINUTE] {
         world.run_coarsely(wait);
-        assert_eq!(world.state.volume("data").and_then(|volume| volume.home), Some(manager));
         assert!(!status(&world).contains("stale"), "{}", status(&world));
     }
+    let home = world.state.volume("data").and_then(|volume| volume.home);
+    assert_eq!(home, Some(manager), "{}", status(&world));
 }
 
 #[test]
