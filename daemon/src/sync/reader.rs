@@ -3,7 +3,6 @@
 use super::planned;
 use super::source::{self, ErrorKind, Head, Layout, PrepareOptions, Remote, Revision, SourceError, Sources};
 use super::source::{Declared, FetchRequest, Format, Outcome, PreparedStack};
-use crate::api::control::NamespaceLocks;
 use crate::member::Member;
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -49,7 +48,10 @@ pub(crate) trait ApplySetChecks: Send + Sync {
     ) -> Result<Vec<String>, Blocker>;
 
     /// Keeps other writes of Kubernetes objects out of a namespace.
-    async fn lock_namespace(&self, namespace: &str) -> Result<NamespaceLocks, tonic::Status>;
+    async fn lock_namespace(
+        &self,
+        namespace: &str,
+    ) -> Result<Vec<tokio::sync::MutexGuard<'static, ()>>, tonic::Status>;
 
     /// The planner for Kubernetes objects, with the current time.
     async fn planner(&self) -> Result<Planner, tonic::Status>;
