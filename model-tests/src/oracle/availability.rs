@@ -95,7 +95,12 @@ impl Oracle {
             .problems
             .iter()
             .any(|problem| problem.starts_with(service) && problem.contains("no free address"));
-        let note = if lacks_address { " on a full network" } else { "" };
+        let has_canary = self.previous.problems.iter().any(|problem| problem.contains("waits for promotion"));
+        let note = match (lacks_address, has_canary) {
+            (true, _) => " on a full network",
+            (false, true) => " while a canary waits for promotion",
+            (false, false) => "",
+        };
         self.check_service(Law::Recovers, service, !(has_machines && may_start && has_version), || {
             format!("stays down with {}{note}", spec.image)
         });
