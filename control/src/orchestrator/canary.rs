@@ -150,8 +150,9 @@ pub(super) fn reconcile(builder: &mut PlanBuilder, service: &Service) -> bool {
 /// The canary's next phase change or rollback, if one is due given the state of its tasks and the elapsed time.
 fn next_phase(builder: &mut PlanBuilder, service: &Service, canary: Canary, slots: &Slots) -> Option<Change> {
     let (since, now) = (service.update_status.as_ref()?.since, builder.now);
-    let tasks =
-        || slots.values().flatten().filter(|it| it.spec_version == service.spec_version && it.is_wanted());
+    let tasks = || {
+        slots.values().flatten().filter(|task| task.spec_version == service.spec_version && task.is_wanted())
+    };
     let is_promoted = canary.phase == CanaryPhase::Standby;
     if let Some(task) = tasks().find(|task| has_failed(task))
         && (!is_promoted || has_fallen_back(builder.state(), service))

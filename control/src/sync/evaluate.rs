@@ -259,7 +259,9 @@ impl Evaluation<'_> {
     /// deployed.
     fn finish(&mut self, state: SyncState, message: String) {
         if self.stack.state == SyncState::Deploying {
-            (self.stack.state, self.stack.message, self.stack.since) = (state, message, self.cx.now);
+            self.stack.state = state;
+            self.stack.message = message;
+            self.stack.since = self.cx.now;
         }
     }
 

@@ -87,7 +87,7 @@ pub(super) fn blocks_replacement(
     cx: Context<'_>,
 ) -> bool {
     let removal = admit(state, sync, &Request::RemoveSet { owner: name.to_owned() }, cx);
-    let Some(after_removal) = removal.ok().and_then(|it| state_after(state, &it, cx.now)) else {
+    let Some(after_removal) = removal.ok().and_then(|changes| state_after(state, &changes, cx.now)) else {
         return false;
     };
     let is_replacement = |it: &&StackSource| {
