@@ -179,6 +179,7 @@ pub fn running_report(task: &Task, message: &str) -> Option<Change> {
         health: Health::Unchecked,
         ready: None,
         closed_ports: Default::default(),
+        image_digests: Default::default(),
         containers: Vec::new(),
         exposed_port: Default::default(),
         reason: None,

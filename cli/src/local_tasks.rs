@@ -67,7 +67,7 @@ pub(crate) async fn logs(
             tail,
             since_ms,
             until_ms,
-            filter: None,
+            ..Default::default()
         };
         let lines = client.containers.task_logs(task_request).await.into_message()?;
         let (task_id, task_name) = (container.task.clone(), container.name.clone());

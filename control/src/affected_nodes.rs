@@ -1,6 +1,7 @@
 //! Determines the nodes that a change affects: those whose [assignment](crate::assignment) or relation to the
 //! managers may have changed. In a large cluster, most changes affect few nodes.
 
+use crate::assignment::pods::version_following_tags;
 use crate::assignment::{RouteFiles, gateway_settings, has_strict_env};
 use crate::diff::before_and_after;
 use crate::http::{has_gateway, ui, webhooks};
@@ -71,7 +72,20 @@ pub fn affected_between(before: &State, after: &State) -> AffectedNodes {
             nodes.extend(old.into_iter().chain(new).filter_map(|task| task.node));
         }
     }
+    for change in before.manifest_map().diff(after.manifest_map()) {
+        let (old, new) = before_and_after(change);
+        let [old, new] =
+            [old, new].map(|manifest| manifest.map_or(&[][..], |manifest| &manifest.service_links));
+        if old != new {
+            return AffectedNodes::All;
+        }
+    }
     for change in before.service_map().diff(after.service_map()) {
+        if let DiffItem::Update { old: (_, old), new: (id, new) } = &change
+            && version_following_tags(old) != version_following_tags(new)
+        {
+            nodes.extend(after.tasks_of(**id).filter_map(|task| task.node));
+        }
         match before_and_after(change) {
             (Some(old), Some(new))
                 if old.spec.depends_on.keys().eq(new.spec.depends_on.keys())

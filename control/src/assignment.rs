@@ -1,6 +1,7 @@
 //! A node's assignment: its tasks, and the networks that they join. It is sent in full when a session opens
 //! and as deltas after that; an unchanged assignment is not sent at all.
 
+pub(crate) mod pods;
 mod volumes;
 
 pub use volumes::TaskStorage;
@@ -9,8 +10,8 @@ use crate::http::{has_gateway, webhooks};
 use crate::ids::{NetworkId, NodeId, PayloadId, ServiceId, TaskId};
 use crate::images;
 use crate::model::{
-    ContentKind, Desired, GatewaySettings, Health, HttpReference, Network, Observed, ResourceClaims, Slot,
-    Task, TaskSpec, sibling,
+    ContentKind, Desired, EnvVar, GatewaySettings, Health, HttpReference, Network, Observed, ResourceClaims,
+    Slot, Task, TaskSpec, sibling,
 };
 use crate::state::State;
 use crate::template::Placeholders;
@@ -116,6 +117,10 @@ pub struct AssignedTask {
     /// The names of the services that the task's service depends on, for the order of a [shutdown](crate::shutdown).
     pub depends_on: Vec<String>,
     pub storage: TaskStorage,
+    /// The variables for those containers that have [service links](crate::model::RuntimeOptions::service_links).
+    pub service_links: Vec<EnvVar>,
+    /// Whether the containers that [follow their tags](crate::model::RuntimeOptions::follows_tag) may do so.
+    pub may_follow_tags: bool,
 }
 
 impl<'a> Placeholders<'a> {
@@ -173,6 +178,8 @@ impl AssignedTask {
             other_credentials: other_credentials(state, task),
             depends_on: dependency_names(state, task).cloned().collect(),
             storage: TaskStorage::from_task(state, task),
+            service_links: pods::service_links(state, task).cloned().collect(),
+            may_follow_tags: pods::may_follow_tags(state, task),
         }
     }
 
@@ -207,6 +214,8 @@ impl AssignedTask {
             && self.other_credentials == other_credentials(state, task)
             && self.depends_on.iter().eq(dependency_names(state, task))
             && self.storage == TaskStorage::from_task(state, task)
+            && self.service_links.iter().eq(pods::service_links(state, task))
+            && self.may_follow_tags == pods::may_follow_tags(state, task)
     }
 
     /// The environment variables that describe a container's generic resources, named as in Docker. The value lists the

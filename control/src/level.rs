@@ -127,6 +127,9 @@ pub const RESTORE_HOLDS: u32 = 8;
 /// The feature level from which native changes are written through to Kubernetes objects, and those add to native
 /// settings.
 pub const WRITE_THROUGH: u32 = 8;
+/// The feature level from which nodes resolve what Kubernetes resolves when a pod starts, give a pod one address, report
+/// the memory of autoscaled tasks, and answer for names with fixed addresses.
+pub const POD_RUNTIME: u32 = 8;
 
 /// The lowest feature level at which a daemon supports everything in a task's spec. An older daemon would silently
 /// ignore parts of the spec.

@@ -111,6 +111,10 @@ impl<'a> Placeholders<'a> {
             ".Task.ID" => self.task.to_string(),
             ".Task.Name" => format!("{}.{}.{}", local_name(self.service_name), self.slot, self.task),
             ".Task.Slot" => self.slot.to_string(),
+            ".Task.Index" => match self.slot {
+                Slot::Replica(number) => number.saturating_sub(1).to_string(),
+                Slot::Node(_) => return None,
+            },
             _ => return None,
         })
     }

@@ -190,6 +190,7 @@ impl Testbed {
             health,
             ready,
             closed_ports: Default::default(),
+            image_digests: Default::default(),
             containers: Vec::new(),
             exposed_port: Default::default(),
             reason: None,

@@ -770,6 +770,7 @@ impl LocalTask {
             ready: self.is_ready,
             exposed_port: 0,
             closed_ports: Vec::new(),
+            image_digests: Default::default(),
             containers: Vec::new(),
         };
         if let Some(group) = &self.group {

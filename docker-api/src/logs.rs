@@ -33,6 +33,7 @@ pub(crate) async fn read(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
         until_ms: parse_timestamp(call.query("until"))?,
         stdout,
         stderr,
+        ..Default::default()
     };
     let (with_times, with_details) = (call.query_flag("timestamps"), call.query_flag("details"));
     let mut client = api.client();

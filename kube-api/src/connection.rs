@@ -79,7 +79,9 @@ impl Session {
                 }
                 Err(error) => (Err(error), Vec::new()),
             };
-            let mut response = result.unwrap_or_else(|error| response::json(error.status, &error.to_json()));
+            let mut response = result.unwrap_or_else(|error| {
+                response::bytes(error.status, response::JSON, error.to_text() + "\n")
+            });
             response::add_warnings(&mut response, &warnings);
             Ok(response)
         })

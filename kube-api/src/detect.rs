@@ -21,7 +21,15 @@ pub async fn detect_client(
     let deadline = tokio::time::Instant::now() + TIMEOUT;
     while !is_complete(&start) && tokio::time::timeout_at(deadline, reader.read_buf(&mut start)).await?? > 0 {
     }
-    let is_kubernetes = is_kubernetes(&String::from_utf8_lossy(&start).to_ascii_lowercase());
+    let request = String::from_utf8_lossy(&start).to_ascii_lowercase();
+    let is_kubernetes = is_kubernetes(&request);
+    // The guess may be wrong, so have the client's next request arrive on a new connection.
+    if !is_kubernetes
+        && request.starts_with("get /version ")
+        && let Some(end) = start.iter().position(|byte| *byte == b'\n')
+    {
+        start.splice(end + 1..end + 1, *b"Connection: close\r\n");
+    }
     Ok((is_kubernetes, tokio::io::join(Cursor::new(start).chain(reader), writer)))
 }
 
@@ -34,7 +42,9 @@ fn is_kubernetes(request: &str) -> bool {
             let agent = request.lines().find_map(|line| line.strip_prefix("user-agent:")).unwrap_or_default();
             target.starts_with("/version/")
                 || target.contains("?timeout=")
-                || ["kubernetes", "kubectl", "helm/", "k9s"].iter().any(|name| agent.contains(name))
+                || ["kubernetes", "kubectl", "helm/", "k9s", "openapi-generator", "swagger-codegen"]
+                    .iter()
+                    .any(|name| agent.contains(name))
         }
         _ => false,
     }
@@ -51,6 +61,7 @@ mod tests {
             ("/api?timeout=32s", "curl", true),
             ("/version", "Helm/3.19", true),
             ("/version/", "OpenAPI-Generator", true),
+            ("/version", "OpenAPI-Generator/37.0.3/python", true),
             ("/version", "docker-sdk-python", false),
             ("/v1.44/services/api", "kubectl", false),
         ] {
@@ -61,7 +72,9 @@ mod tests {
             drop(client);
             let mut received = String::new();
             stream.read_to_string(&mut received).await.expect("it is readable");
-            assert_eq!((is_kubernetes, received), (expected, request));
+            let closes = received.contains("Connection: close\r\n");
+            assert_eq!(closes, target == "/version" && !expected, "{agent}");
+            assert_eq!((is_kubernetes, received.replace("Connection: close\r\n", "")), (expected, request));
         }
     }
 }

@@ -54,7 +54,9 @@ pub(crate) fn serve(call: &Call) -> Result<Response> {
         "openapi/v3" => {
             let entry =
                 |path: String| (path.clone(), json!({"serverRelativeURL": format!("/openapi/v3/{path}")}));
-            let stored = served.filter(|it| versions::resources(it).next().is_some());
+            let stored = served.filter(|version| {
+                *version != versions::EVENTS_V1 && versions::resources(version).next().is_some()
+            });
             Some(json!({"paths": Map::from_iter(stored.map(path_of).map(entry))}))
         }
         path => match path.strip_prefix("openapi/v3/") {
@@ -85,7 +87,7 @@ fn api_versions() -> Vec<&'static str> {
     for version in ALL
         .iter()
         .map(|it| it.api_version)
-        .chain([versions::AUTOSCALING_V1])
+        .chain([versions::AUTOSCALING_V1, versions::EVENTS_V1])
         .chain(VIRTUAL_RESOURCES.iter().map(|it| it.0))
     {
         if !versions.contains(&version) {

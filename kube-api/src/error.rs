@@ -16,6 +16,8 @@ pub(crate) struct ApiError {
     pub message: String,
     /// The `StatusCause` of each conflict of a server-side apply.
     pub causes: Vec<Value>,
+    /// The resource and name of the object that is missing, or exists already.
+    pub subject: Option<(String, String)>,
     /// Whether the error comes from a call whose denials the daemon records.
     pub is_audited: bool,
 }
@@ -39,7 +41,7 @@ impl ApiError {
             503 => "ServiceUnavailable",
             _ => "InternalError",
         };
-        Self { status, reason, message: message.into(), causes: Vec::new(), is_audited: false }
+        Self { status, reason, message: message.into(), causes: Vec::new(), subject: None, is_audited: false }
     }
 
     pub fn bad_request(message: impl Into<String>) -> Self {
@@ -55,14 +57,24 @@ impl ApiError {
     }
 
     pub fn not_found(plural: &str, name: &str) -> Self {
-        Self::new(StatusCode::NOT_FOUND, format!("{plural} {name:?} not found"))
+        let subject = Some((plural.into(), name.into()));
+        Self { subject, ..Self::new(StatusCode::NOT_FOUND, format!("{plural} {name:?} not found")) }
+    }
+
+    pub fn name_taken(plural: &str, name: &str) -> Self {
+        let subject = Some((plural.into(), name.into()));
+        Self { subject, ..Self::already_exists(format!("{plural} {name:?} already exists")) }
+    }
+
+    pub fn expired() -> Self {
+        Self::new(StatusCode::GONE, "too old resource version; list the objects again")
     }
 
     pub fn unknown_path() -> Self {
         Self::new(StatusCode::NOT_FOUND, "the server could not find the requested resource")
     }
 
-    pub fn already_exists(message: String) -> Self {
+    fn already_exists(message: String) -> Self {
         Self { reason: "AlreadyExists", ..Self::new(StatusCode::CONFLICT, message) }
     }
 
@@ -86,16 +98,29 @@ impl ApiError {
         Self { causes: conflicts.iter().map(cause).collect(), ..Self::new(StatusCode::CONFLICT, message) }
     }
 
+    /// The `Status` object, with its keys in Kubernetes' order, because clients show it as they receive it.
+    pub fn to_text(&self) -> String {
+        let message = json!(self.message.replace(|it: char| it.is_control() && it != '\n', " "));
+        let details = match &self.subject {
+            Some((resource, name)) => {
+                let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
+                let group =
+                    if group.is_empty() { String::new() } else { format!(r#""group":{},"#, json!(group)) };
+                format!(r#""details":{{"name":{},{group}"kind":{}}},"#, json!(name), json!(plural))
+            }
+            None if self.causes.is_empty() => String::new(),
+            None => format!(r#""details":{},"#, json!({"causes": self.causes})),
+        };
+        let head = r#""kind":"Status","apiVersion":"v1","metadata":{},"status":"Failure""#;
+        format!(
+            r#"{{{head},"message":{message},"reason":"{}",{details}"code":{}}}"#,
+            self.reason,
+            self.status.as_u16()
+        )
+    }
+
     pub fn to_json(&self) -> Value {
-        let message = self.message.replace(|it: char| it.is_control() && it != '\n', " ");
-        let mut status = json!({
-            "apiVersion": "v1", "kind": "Status", "metadata": {}, "status": "Failure",
-            "code": self.status.as_u16(), "reason": self.reason, "message": message,
-        });
-        if !self.causes.is_empty() {
-            status["details"] = json!({"causes": self.causes});
-        }
-        status
+        serde_json::from_str(&self.to_text()).expect("the text is valid JSON")
     }
 }
 

@@ -116,6 +116,7 @@ fn parse_field(term: &str) -> Option<FieldRequirement> {
         "status.successful" => "status.succeeded",
         name => name,
     };
+    let name = name.replace("regarding.", "involvedObject.");
     let (path, zero) =
         FIELDS.split(' ').filter_map(|it| it.split_once('=')).find(|(path, _)| *path == name)?;
     Some(FieldRequirement { path, zero, is_equal, value: value.into() })

@@ -4,7 +4,7 @@ use crate::call::{Call, Target};
 use crate::error::{ApiError, Result};
 use crate::filter::Filter;
 use crate::response::{self, Response};
-use crate::{recent_views, versions};
+use crate::{usage, versions};
 use http::StatusCode;
 use rswarm_control::Timestamp;
 use rswarm_control::access::{Action, View};
@@ -13,6 +13,7 @@ use rswarm_kubernetes::object::Object;
 use rswarm_kubernetes::resource::Resource;
 use rswarm_kubernetes::status;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::time::UNIX_EPOCH;
 use tokio::sync::Semaphore;
 
@@ -39,6 +40,7 @@ pub(crate) async fn get(call: &mut Call, resource: &'static Resource) -> Result<
     let query = Query::new(call, resource)?;
     let view = call.view().await?;
     let mut objects = query.select(&view).await?;
+    usage::add_to_autoscalers(call, &view, &mut objects).await;
     query.warn_about_placeholders(call, &view, &objects);
     let object = objects.pop().ok_or_else(|| not_found(resource, &call.target.name))?;
     Ok(response::json(StatusCode::OK, &query.render(object)))
@@ -51,21 +53,18 @@ pub(crate) async fn list(call: &mut Call, resource: &'static Resource) -> Result
     if call.param("resourceVersionMatch") == Some("Exact")
         && call.number("resourceVersion")? != Some(view.applied_index())
     {
-        return Err(expired());
+        return Err(ApiError::expired());
     }
-    let objects = query.select(&view).await?;
+    let mut objects = query.select(&view).await?;
+    query.check_helm_records(call, &objects)?;
+    usage::add_to_autoscalers(call, &view, &mut objects).await;
     query.warn_about_placeholders(call, &view, &objects);
-    recent_views::remember(&call.caller, &view);
     run_blocking(move || response::json(StatusCode::OK, &query.render_list(objects, view.applied_index())))
         .await
 }
 
 pub(crate) fn not_found(resource: &Resource, name: &str) -> ApiError {
     ApiError::not_found(&group_resource(resource), name)
-}
-
-pub(crate) fn expired() -> ApiError {
-    ApiError::new(StatusCode::GONE, "too old resource version; list the objects again")
 }
 
 /// A resource's name in messages, such as `deployments.apps`.
@@ -89,6 +88,18 @@ impl Query {
             ResponseFormat::Objects
         };
         Ok(Self { resource, target: call.target.clone(), filter: Filter::new(call)?, form })
+    }
+
+    /// Refuses Helm's query for its releases if the caller cannot read one, because Helm would skip that and report success.
+    fn check_helm_records(&self, call: &Call, objects: &[Object]) -> Result<()> {
+        let selector = call.param("labelSelector").unwrap_or_default();
+        let is_helm = self.resource.kind == "Secret"
+            && matches!(self.form, ResponseFormat::Objects)
+            && selector.split(',').any(|term| term == "owner=helm");
+        for object in objects.iter().filter(|_| is_helm) {
+            call.caller.require(Action::WriteContent, object.namespace())?;
+        }
+        Ok(())
     }
 
     /// Warns if the response has Secrets whose values are replaced by placeholders. Otherwise a Helm chart could hash a
@@ -120,6 +131,17 @@ impl Query {
             };
             objects.retain(|object| filter.matches(object));
             objects
+        })
+        .await
+    }
+
+    /// Returns those of the objects with these namespaces and names that match this query.
+    pub async fn select_named(&self, view: &View, names: BTreeSet<(String, String)>) -> Result<Vec<Object>> {
+        let (Self { resource, target, filter, .. }, view) = (self.clone(), view.clone());
+        run_blocking(move || {
+            let names = names.iter().filter(|(_, name)| target.name.is_empty() || target.name == *name);
+            let objects = names.filter_map(|(namespace, name)| status::get(&view, resource, namespace, name));
+            objects.filter(|object| filter.matches(object)).collect()
         })
         .await
     }

@@ -7,6 +7,7 @@ use rswarm_control::access::View;
 use rswarm_kubernetes::object::{Object, ObjectKey};
 use rswarm_proto::shared_view::ViewSlot;
 use rswarm_proto::v1 as pb;
+use rswarm_proto::v1::get_view_request::Position;
 use rswarm_proto::v1::write_objects_request::Deletion;
 use rswarm_proto::v1::write_objects_response::Outcome;
 
@@ -23,14 +24,26 @@ impl Call {
             kind: "Secret".into(),
             name: self.target.name.clone(),
         });
-        get_view(&self.client, pb::GetViewRequest { after_index: 0, secrets }).await
+        get_view(&self.client, pb::GetViewRequest { secrets, ..Default::default() }).await
     }
 }
 
-/// Waits for a cluster state snapshot newer than a Raft log index. If nothing changes for a while, returns the current
-/// snapshot.
-pub(crate) async fn view_after(client: &Client, after_index: u64) -> Result<View> {
-    get_view(client, pb::GetViewRequest { after_index, secrets: None }).await
+/// The view as of a Raft log index.
+pub(crate) async fn view_at(client: &Client, index: u64) -> Result<View> {
+    get_view(
+        client,
+        pb::GetViewRequest { after_index: index, secrets: None, position: Position::Same.into() },
+    )
+    .await
+}
+
+/// Waits for the view that follows a Raft log index. If nothing changes for a while, returns the one as of that index.
+pub(crate) async fn view_after(client: &Client, index: u64) -> Result<View> {
+    get_view(
+        client,
+        pb::GetViewRequest { after_index: index, secrets: None, position: Position::Next.into() },
+    )
+    .await
 }
 
 /// Stores an object if its current manifest has `version`, or if `version` is `None` and no manifest exists. Returns
@@ -66,7 +79,10 @@ pub(crate) async fn delete(call: &mut Call, objects: Vec<Removal>) -> Result<()>
 
 async fn get_view(client: &Client, request: pb::GetViewRequest) -> Result<View> {
     let (request, slot) = ViewSlot::request(request);
-    client.kubernetes.clone().get_view(request).await?;
+    match client.kubernetes.clone().get_view(request).await {
+        Err(status) if status.code() == tonic::Code::OutOfRange => return Err(ApiError::expired()),
+        result => result?,
+    };
     slot.take()
         .ok_or_else(|| tonic::Status::unavailable("this manager has no current state; try again").into())
 }

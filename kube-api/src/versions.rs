@@ -1,4 +1,4 @@
-//! The API versions in which resources are served. Only HorizontalPodAutoscaler has two.
+//! The API versions in which resources are served. Only HorizontalPodAutoscaler and Event have two.
 
 use crate::error::{ApiError, Result};
 use rswarm_kubernetes::json::{Json as _, object_mut, remove};
@@ -6,11 +6,15 @@ use rswarm_kubernetes::object::Object;
 use rswarm_kubernetes::resource::{ALL, Resource};
 
 pub(crate) const AUTOSCALING_V1: &str = "autoscaling/v1";
+pub(crate) const EVENTS_V1: &str = "events.k8s.io/v1";
 
 /// The resources of a group and version.
 pub(crate) fn resources(api_version: &str) -> impl Iterator<Item = &'static Resource> {
-    let stored = if api_version == AUTOSCALING_V1 { "autoscaling/v2" } else { api_version };
-    ALL.iter().filter(move |resource| resource.api_version == stored)
+    ALL.iter().filter(move |resource| match api_version {
+        AUTOSCALING_V1 => resource.api_version == "autoscaling/v2",
+        EVENTS_V1 => resource.kind == "Event",
+        _ => resource.api_version == api_version,
+    })
 }
 
 /// Rejects patching an object in a version that would lose some of its settings.
@@ -30,6 +34,9 @@ pub(crate) fn check_lossless(object: &Object, api_version: &str) -> Result<()> {
 
 /// Converts a stored object to the requested version.
 pub(crate) fn convert(mut object: Object, api_version: &str) -> Object {
+    if api_version == EVENTS_V1 {
+        return to_events_v1(object);
+    }
     if api_version != AUTOSCALING_V1 {
         return object;
     }
@@ -46,4 +53,21 @@ pub(crate) fn convert(mut object: Object, api_version: &str) -> Object {
     }
     object.0["apiVersion"] = api_version.into();
     object
+}
+
+fn to_events_v1(mut event: Object) -> Object {
+    let seconds = event.0["firstTimestamp"].text().trim_end_matches('Z');
+    event.0["eventTime"] = format!("{seconds}.000000Z").into();
+    event.0["apiVersion"] = EVENTS_V1.into();
+    for (core, renamed) in [
+        ("involvedObject", "regarding"),
+        ("message", "note"),
+        ("source", "deprecatedSource"),
+        ("count", "deprecatedCount"),
+        ("firstTimestamp", "deprecatedFirstTimestamp"),
+        ("lastTimestamp", "deprecatedLastTimestamp"),
+    ] {
+        event.0[renamed] = remove(&mut event.0, core).unwrap_or_default();
+    }
+    event
 }

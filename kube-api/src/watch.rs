@@ -1,16 +1,17 @@
-//! Implements watch requests by diffing successive lists. A slow client sees fewer intermediate states, so events never
-//! pile up.
+//! Implements watch requests by comparing the objects before and after each log entry. Events never pile up: a client that
+//! falls behind the states that the manager keeps gets 410, and lists again.
 
 use crate::call::Call;
 use crate::error::{ApiError, Result};
 use crate::read::{self, Query};
 use crate::response::{self, Response};
-use crate::{recent_views, store};
+use crate::store;
 use bytes::Bytes;
 use rswarm_client::Client;
-use rswarm_control::access::{Caller, View};
+use rswarm_control::access::View;
 use rswarm_kubernetes::object::{Object, ObjectKey};
 use rswarm_kubernetes::resource::Resource;
+use rswarm_kubernetes::status;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,10 +20,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 
 const TIMEOUT_SECONDS_MAX: u64 = 3_600;
-/// A watch sleeps between updates for this multiple of the last update's duration, but at least [`PAUSE_MIN`].
-const PAUSE_FACTOR: u32 = 10;
-const PAUSE_MIN: Duration = Duration::from_millis(20);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// After an update that took longer than this, a watch pauses for as long, so that it uses at most half a core.
+const SLOW_UPDATE: Duration = Duration::from_millis(20);
 
 /// The objects last sent to the client, by key and UID. They are kept as JSON text, which uses far less memory than
 /// parsed values.
@@ -30,7 +29,6 @@ type SentObjects = BTreeMap<(ObjectKey, String), String>;
 
 struct Watch {
     query: Query,
-    caller: Caller,
     client: Client,
     events: mpsc::Sender<Bytes>,
     /// The `resourceVersion` (Raft log index) to watch from; `None` to send all current objects first.
@@ -48,7 +46,6 @@ pub(crate) async fn serve(call: &Call, resource: &'static Resource) -> Result<Re
     let (events, receiver) = mpsc::channel(16);
     let watch = Watch {
         query: Query::new(call, resource)?,
-        caller: call.caller.clone(),
         client: call.client.clone(),
         events,
         start: start.filter(|_| !marks_initial_events),
@@ -71,7 +68,7 @@ pub(crate) async fn serve(call: &Call, resource: &'static Resource) -> Result<Re
 impl Watch {
     async fn follow(&self, mut view: View) -> Result<()> {
         if let Some(start) = self.start.filter(|start| *start != view.applied_index()) {
-            view = recent_views::find(&self.caller, start).ok_or_else(read::expired)?;
+            view = store::view_at(&self.client, start).await?;
         }
         let mut sent = SentObjects::new();
         let initial = diff(&mut sent, self.query.select(&view).await?)?;
@@ -79,27 +76,52 @@ impl Watch {
         if self.marks_initial_events {
             self.send_bookmark(&view, json!({"k8s.io/initial-events-end": "true"})).await;
         }
-        while let Ok(next) =
-            timeout_at(self.deadline, store::view_after(&self.client, view.applied_index())).await
+        while Instant::now() < self.deadline
+            && let Ok(next) =
+                timeout_at(self.deadline, store::view_after(&self.client, view.applied_index())).await
         {
-            let (next, started_at) = (next?, Instant::now());
-            if next.applied_index() > view.applied_index() {
-                view = next;
-                let mut changes = diff(&mut sent, self.query.select(&view).await?)?;
-                // Give every changed object the new `resourceVersion`, because client-go informers ignore events that
-                // do not change it.
-                changes
-                    .iter_mut()
-                    .for_each(|(_, object)| read::set_version(&mut object.0, view.applied_index()));
-                self.send_changes(changes).await;
+            let next = next?;
+            if next.applied_index() == view.applied_index() {
+                continue;
             }
-            sleep((started_at.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+            let started_at = Instant::now();
+            let mut changes = self.find_changes(&mut sent, &view, &next).await?;
+            let effort = started_at.elapsed();
+            view = next;
+
+            // client-go's informers ignore an event that does not change the `resourceVersion`.
+            changes.iter_mut().for_each(|(_, object)| read::set_version(&mut object.0, view.applied_index()));
+            self.send_changes(changes).await;
+            if effort > SLOW_UPDATE {
+                sleep(effort).await;
+            }
         }
         if self.allows_bookmarks {
-            recent_views::remember(&self.caller, &view);
             self.send_bookmark(&view, json!({})).await;
         }
         Ok(())
+    }
+
+    async fn find_changes(
+        &self,
+        sent: &mut SentObjects,
+        before: &View,
+        after: &View,
+    ) -> Result<Vec<(&'static str, Object)>> {
+        let namespace = self.query.target.namespace.as_deref();
+        let Some(names) = status::changed_objects(before, after, self.query.resource, namespace) else {
+            return diff(sent, self.query.select(after).await?);
+        };
+        if names.is_empty() {
+            return Ok(Vec::new());
+        }
+        let is_named = |key: &ObjectKey| {
+            names.iter().any(|(namespace, name)| key.name == *name && key.namespace == *namespace)
+        };
+        let mut affected: SentObjects = sent.extract_if(.., |(key, _), _| is_named(key)).collect();
+        let changes = diff(&mut affected, self.query.select_named(after, names).await?);
+        sent.extend(affected);
+        changes
     }
 
     async fn send_changes(&self, changes: Vec<(&'static str, Object)>) {

@@ -13,13 +13,23 @@ use rswarm_kubernetes::object::Object;
 use rswarm_kubernetes::operation::Operation;
 use rswarm_kubernetes::resource::Resource;
 use rswarm_kubernetes::status;
-use rswarm_kubernetes::write::{dry_run_result, is_read_only};
+use rswarm_kubernetes::write::{dry_run_result, is_derived, is_read_only};
 use rswarm_proto::secret::{encode_base36, random_bytes};
 use serde_json::Value;
 
 /// The maximum number of retries after a write conflict. One writer succeeds in each round, so this many clients can
 /// write the same object concurrently.
 const RETRIES_MAX: usize = 64;
+/// The kinds whose deletion Kubernetes answers with the object instead of a `Status`, which typed clients rely on.
+const KINDS_RETURNED_ON_DELETION: [&str; 7] = [
+    "Pod",
+    "Service",
+    "ServiceAccount",
+    "ResourceQuota",
+    "PersistentVolume",
+    "PersistentVolumeClaim",
+    "StorageClass",
+];
 /// The part of `generateName` that fits into a DNS label with the random suffix.
 const NAME_PREFIX_CHARS_MAX: usize = 58;
 
@@ -60,7 +70,8 @@ pub(crate) async fn update(call: &mut Call, resource: &'static Resource) -> Resu
 /// Deletes one object, or all that match the selectors.
 pub(crate) async fn delete(call: &mut Call, resource: &'static Resource) -> Result<Response> {
     let (options, view) = (call.json()?, call.view().await?);
-    let objects = Query::new(call, resource)?.select(&view).await?;
+    let query = Query::new(call, resource)?;
+    let mut objects = query.select(&view).await?;
     if objects.is_empty() && !call.target.name.is_empty() {
         return Err(read::not_found(resource, &call.target.name));
     }
@@ -74,6 +85,10 @@ pub(crate) async fn delete(call: &mut Call, resource: &'static Resource) -> Resu
                 "pods cannot outlive their workload; delete it without --cascade=orphan",
             ));
         }
+        // A pod of a workload ends by an eviction, which takes one pod at a time.
+        if object.kind() == "Pod" && is_derived(&view, object) {
+            return Err(read_only(object));
+        }
         let version = stored_version(&view, object)?;
         check_preconditions(resource, object, version, &options["preconditions"])?;
         deletions.push((object.key(), version.filter(|_| options["preconditions"].is_object())));
@@ -81,7 +96,11 @@ pub(crate) async fn delete(call: &mut Call, resource: &'static Resource) -> Resu
     if !deletions.is_empty() {
         store::delete(call, deletions).await?;
     }
-    Ok(response::success(StatusCode::OK))
+    let returns_object = !call.target.name.is_empty() && KINDS_RETURNED_ON_DELETION.contains(&resource.kind);
+    Ok(match objects.pop().filter(|_| returns_object) {
+        Some(object) => response::json(StatusCode::OK, &query.render(object)),
+        None => response::success(StatusCode::OK),
+    })
 }
 
 /// Does a read-modify-write of the request's object with `change`, retrying on conflicts. Returns the HTTP status and
@@ -97,12 +116,10 @@ pub(crate) async fn modify(
         call.warnings.clear();
         let view = call.view().await?;
         let current = find(&view);
-        if current.is_some() && call.method == Method::POST {
-            return Err(ApiError::already_exists(format!(
-                "{} {:?} already exists",
-                group_resource(resource),
-                target.name
-            )));
+        // Scripts for 0.2.0 have to create the default ServiceAccount.
+        let exists = |object: &Object| object.kind() != "ServiceAccount" || !is_derived(&view, object);
+        if current.as_ref().is_some_and(exists) && call.method == Method::POST {
+            return Err(ApiError::name_taken(&group_resource(resource), &target.name));
         }
         let version = current.as_ref().map_or(Ok(None), |it| stored_version(&view, it))?;
         let mut object = change(call, current.as_ref())?;
@@ -172,13 +189,17 @@ fn fill_identity_from_url(call: &Call, resource: &Resource, object: &mut Object)
 /// Returns the version of an object's stored manifest, if it has one. Fails if the object is read-only.
 fn stored_version(view: &View, object: &Object) -> Result<Option<u64>> {
     if is_read_only(view, object) {
-        let message = format!(
-            "{} is read-only, because it was not created from a manifest; change its owner, or use the rswarm command",
-            object.key()
-        );
-        return Err(ApiError::new(StatusCode::FORBIDDEN, message));
+        return Err(read_only(object));
     }
     Ok(view.manifest(object.namespace(), object.kind(), object.name()).map(|manifest| manifest.version))
+}
+
+fn read_only(object: &Object) -> ApiError {
+    let message = format!(
+        "{} is read-only, because it was not created from a manifest; change its owner, or use the rswarm command",
+        object.key()
+    );
+    ApiError::new(StatusCode::FORBIDDEN, message)
 }
 
 /// Checks the `uid` and `resourceVersion` that a client expects. A change of only the status is no conflict.

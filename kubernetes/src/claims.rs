@@ -1,14 +1,14 @@
 //! Maps PersistentVolumeClaims to rswarm volumes, PersistentVolumes and StatefulSets.
 
-use crate::json::Json;
+use crate::json::{Json, object_mut, remove};
 use crate::object::Object;
 use crate::quantity::units;
 use crate::selector;
-use rswarm_control::model::{is_volume_name, local_name, namespace_of, qualify};
+use rswarm_control::model::{Manifest, is_volume_name, local_name, namespace_of, qualify};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-pub(crate) const CLAIM: &str = "PersistentVolumeClaim";
+pub(crate) const CLAIM: &str = Manifest::CLAIM;
 pub(crate) const VOLUME: &str = "PersistentVolume";
 
 /// The name of a claim's volume within its namespace.
@@ -18,6 +18,19 @@ pub(crate) fn volume_name(claim: &str) -> String {
     }
     let hash: String = Sha256::digest(claim).iter().take(8).map(|byte| format!("{byte:02x}")).collect();
     format!("{claim:.100}_{hash}")
+}
+
+/// The name of the PersistentVolume that stands for a claim's volume on a node's disk.
+pub(crate) fn local_volume_name(claim: &Object) -> String {
+    let hex = crate::stored::hash(&qualify(claim.namespace(), claim.name()));
+    format!("pvc-{}", [0..8, 8..12, 12..16, 16..20, 20..32].map(|range| &hex[range]).join("-"))
+}
+
+/// Removes the [name of its own volume](local_volume_name) from a claim that a client has read and sent back.
+pub(crate) fn forget_local_volume(object: &mut Object) {
+    if object.kind() == CLAIM && *object.at("spec.volumeName") == local_volume_name(object) {
+        remove(object_mut(&mut object.0, "spec"), "volumeName");
+    }
 }
 
 /// The template from which a StatefulSet makes the claim with this name.

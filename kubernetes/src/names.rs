@@ -1,16 +1,14 @@
 //! The names and labels that link services and tasks to their workloads.
 
 use crate::object::Field;
-use rswarm_control::model::TaskSpec;
+use rswarm_control::model::{Manifest, TaskSpec};
 use rswarm_control::state::State;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 pub use rswarm_control::model::TEMPLATE_HASH_LABEL;
 
-/// Marks a placeholder: an rswarm service without tasks that only holds a Kubernetes Service's name, or routes that
-/// have no backend.
-pub(crate) const PLACEHOLDER_LABEL: &str = "rswarm.kubernetes.service";
+pub(crate) const PLACEHOLDER_LABEL: &str = Manifest::PLACEHOLDER_LABEL;
 
 /// The name of the rswarm service that runs a workload. It equals the workload's name unless that has dots or more than
 /// 63 characters.

@@ -18,11 +18,24 @@ pub(crate) const REVISION_ANNOTATION: &str = "deployment.kubernetes.io/revision"
 /// base64-encoded placeholders also share a fixed prefix.
 pub(crate) const PLACEHOLDER: &str = "rswarm-write-only:";
 
-/// Whether an object that the API shows was not created from a manifest, so that it cannot be changed. Namespaces and
-/// claims (such as a StatefulSet's) are always writable.
+/// The kinds whose objects can exist without a manifest, and get one when they are written.
+pub(crate) const IMPLICIT_KINDS: [&str; 3] = ["Namespace", Manifest::CLAIM, "ServiceAccount"];
+/// The kinds whose derived objects take some changes.
+pub(crate) const PARTLY_WRITABLE_KINDS: [&str; 2] = ["Pod", "PersistentVolume"];
+/// The kind of the manifests that hold the labels and annotations which were added to a workload's pod. No client can submit
+/// or list it.
+pub(crate) const POD_METADATA: &str = "PodMetadata";
+
+/// Whether an object that the API shows was not created from a manifest, so that it cannot be changed.
 pub fn is_read_only(view: &State, object: &Object) -> bool {
+    !IMPLICIT_KINDS.contains(&object.kind())
+        && !PARTLY_WRITABLE_KINDS.contains(&object.kind())
+        && is_derived(view, object)
+}
+
+/// Whether an object that the API shows has no manifest.
+pub fn is_derived(view: &State, object: &Object) -> bool {
     view.manifest(object.namespace(), object.kind(), object.name()).is_none()
-        && !matches!(object.kind(), "Namespace" | "PersistentVolumeClaim")
 }
 
 /// Reconstructs an object, without a status, as a client with access to `view` sees it. Write-only Secrets are

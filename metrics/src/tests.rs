@@ -76,6 +76,8 @@ fn containers() -> Containers {
         registry_credential: None,
         other_credentials: Default::default(),
         depends_on: Vec::new(),
+        service_links: Vec::new(),
+        may_follow_tags: false,
         storage: Default::default(),
     };
     let usage = pb::TaskUsage {

@@ -41,9 +41,10 @@ mod socket_pool;
 pub(crate) mod uplink;
 mod vip_rules;
 
+pub use crate::decide::names::DNS_SERVER;
 pub use filter::Vip;
 pub use gateway_rules::GatewayPorts;
-pub use sandbox::{DNS_SERVER, DnsSockets, Sandbox};
+pub use sandbox::{DnsSockets, Sandbox};
 pub use uplink::Uplink;
 
 /// The TUN that leads to the other nodes.

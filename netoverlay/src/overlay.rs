@@ -90,10 +90,21 @@ pub struct AttachRequest {
 pub struct PendingAttachment {
     /// The path at which the container's network namespace is bind-mounted.
     pub netns: PathBuf,
+    sandbox: crate::network::Sandbox,
     dns_ready: oneshot::Receiver<Result<(), Error>>,
 }
 
 impl PendingAttachment {
+    /// Lets a process that binds to the first of the container's `addresses` use all its networks.
+    pub async fn merge_addresses(&self, addresses: Vec<Ipv4Addr>) -> Result<(), Error> {
+        let sandbox = self.sandbox.clone();
+        let merged = tokio::task::spawn_blocking(move || sandbox.merge_addresses(&addresses)).await;
+        Ok(merged.map_err(|source| Error::Io {
+            what: "merge a container's addresses".into(),
+            source: source.into(),
+        })??)
+    }
+
     /// Waits until the container's DNS server is ready. The container must not run before that.
     pub async fn wait_for_dns(self) -> Result<(), Error> {
         self.dns_ready.await.unwrap_or(Err(Error::Stopped))

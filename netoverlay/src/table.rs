@@ -236,6 +236,8 @@ pub enum NamedEndpoint {
     },
     /// A CNAME record that points to the given DNS name.
     Cname(String),
+    /// The addresses of servers outside the overlay.
+    Addresses(Vec<Ipv4Addr>),
 }
 
 impl Service {
@@ -281,7 +283,7 @@ impl Service {
     pub fn vips(&self) -> impl Iterator<Item = (Ipv4Addr, Option<&PortMap>)> {
         let mapped = self.named.values().filter_map(|endpoint| match endpoint {
             NamedEndpoint::Mapped(vip, ports) => Some((*vip, Some(ports))),
-            NamedEndpoint::Headless { .. } | NamedEndpoint::Cname(_) => None,
+            NamedEndpoint::Headless { .. } | NamedEndpoint::Cname(_) | NamedEndpoint::Addresses(_) => None,
         });
         self.vip.map(|vip| (vip, None)).into_iter().chain(mapped)
     }

@@ -45,6 +45,7 @@ pub(super) async fn stream(
         until_ms: params.until,
         stdout: true,
         stderr: true,
+        ..Default::default()
     };
     let targets: Vec<String> = values(&query, "of").take(STREAMS_MAX).collect();
     let mut streams = Vec::new();

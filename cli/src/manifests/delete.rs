@@ -13,6 +13,9 @@ use rswarm_deploy::manifests::{InputOptions, delete};
 pub struct Delete {
     #[command(flatten)]
     input: InputFlags,
+    /// Fail unless the objects belong to this stack
+    #[arg(long, value_name = "NAME")]
+    stack: Option<String>,
     /// Succeed even if none of the objects exists
     #[arg(long)]
     ignore_not_found: bool,
@@ -27,7 +30,7 @@ impl Delete {
         let input = InputOptions::from(self.input);
         let documents = input.read(cx)?;
         let mut frontend = TerminalFrontend::new(cx, &self.dry, &self.wait);
-        let found = delete(&mut frontend, documents, input.origin(), self.dry.purpose()).await?;
+        let found = delete(&mut frontend, documents, self.stack, input.origin(), self.dry.purpose()).await?;
         ensure!(
             found > 0 || self.ignore_not_found,
             Failure::general("none of the objects exists")

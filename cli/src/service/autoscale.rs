@@ -104,7 +104,7 @@ impl PolicyOptions {
         set(&mut policy.scale_down_delay, self.scale_down_delay);
         set(&mut policy.idle_timeout, self.idle_timeout);
         set(&mut policy.wake_timeout, self.wake_timeout);
-        if self.cpu == Some(0) && policy.rps == 0 {
+        if self.cpu == Some(0) && policy.rps == 0 && policy.memory_bytes == 0 {
             return Err(Failure::usage_error(
                 "--cpu 0 leaves no target to scale on; set --rps, or use --disable",
             ));

@@ -90,6 +90,7 @@ impl LogOptions {
             until_ms: moment(&self.until)?.unwrap_or(0),
             stdout: true,
             stderr: true,
+            ..Default::default()
         })
     }
 

@@ -114,6 +114,7 @@ pub(super) fn write(
     }
     record::preallocate(directory)?;
     mount_sources::create_empty_sources(directory, request)?;
+    mount_sources::open_empty_volumes(request)?;
     mount_sources::apply_fs_group(directory, request)?;
     let hostname = hostname(request);
     fs::write(directory.join("hostname"), format!("{hostname}\n"))?;

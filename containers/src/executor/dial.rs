@@ -25,6 +25,14 @@ pub(super) async fn connect(running: &RunningRecord, port: u16) -> io::Result<Tc
     connect_socket(socket, SocketAddr::new(IpAddr::V6(Ipv6Addr::LOCALHOST), port)).await.map_err(|_| rejected)
 }
 
+/// Connects to one of the container's addresses.
+pub(super) async fn connect_to(running: &RunningRecord, address: SocketAddr) -> io::Result<TcpStream> {
+    let running = running.clone();
+    let (v4_socket, v6_socket) = run_blocking(move || create_netns_sockets(&running)).await?;
+    let socket = if address.is_ipv4() { Some(v4_socket) } else { v6_socket };
+    connect_socket(socket.ok_or(io::ErrorKind::AddrNotAvailable)?, address).await
+}
+
 async fn connect_socket(socket: OwnedFd, to: SocketAddr) -> io::Result<TcpStream> {
     TcpSocket::from_std_stream(socket.into()).connect(to).await
 }

@@ -80,6 +80,10 @@ pub(super) struct ContainerMeta {
     pub(super) post_start: Vec<StoredHook>,
     #[serde(default)]
     pub(super) pre_stop: Vec<StoredHook>,
+    #[serde(default)]
+    pub(super) probe_address: Option<std::net::IpAddr>,
+    #[serde(default)]
+    pub(super) loopback_ports: Vec<u16>,
 }
 
 impl ContainerMeta {

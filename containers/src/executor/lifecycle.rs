@@ -233,6 +233,8 @@ impl Executor {
             layer_bytes: request.layer_bytes,
             post_start: request.options.post_start.iter().map(Into::into).collect(),
             pre_stop: request.options.pre_stop.iter().map(Into::into).collect(),
+            probe_address: request.probe_address,
+            loopback_ports: request.options.loopback_ports.clone(),
         };
         let apparmor = inner.apparmor.select_profile(&request.options.apparmor);
         let apparmor = apparmor.map_err(|reason| Error::Invalid { id: request.id.clone(), reason })?;

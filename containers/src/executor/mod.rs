@@ -60,6 +60,7 @@ pub use observation::Process;
 pub use probe::{Probe, ProbeOutcome};
 pub use request::{ContainerRequest, Hook, IoLimit, Limits, LogDriver, LogOptions, Mount, Privileges};
 pub use request::{device_numbers, is_kernel_path, is_reserved_for_binds};
+pub use restart::RunStarts;
 use rswarm_control::model::Userns;
 use rswarm_shim::cgroup::{Cgroup, CgroupLayout, MissingController};
 pub use rswarm_shim::cgroup::{Pressure, Usage};

@@ -1,5 +1,5 @@
-//! Prepares a new container's mount sources: creates the directories that hold its secrets and configs, and applies
-//! `fs_group` to its empty volumes.
+//! Prepares a new container's mount sources: creates the directories that hold its secrets and configs, and makes
+//! its empty volumes writable.
 
 use super::{ContainerRequest, Mount, logs};
 use std::fs::{self, Permissions};
@@ -33,6 +33,19 @@ pub(super) fn create_empty_sources(directory: &Path, request: &ContainerRequest)
             if is_file {
                 fs::write(path, "")?;
             }
+        }
+    }
+    Ok(())
+}
+
+/// Lets every user write to the container's volumes that are still as they were created, as Kubernetes' local provisioners
+/// do.
+pub(super) fn open_empty_volumes(request: &ContainerRequest) -> io::Result<()> {
+    for (_, path) in request.local_volumes.iter().filter(|_| request.options.opens_empty_volumes) {
+        let metadata = fs::metadata(path)?;
+        let is_untouched = metadata.is_dir() && metadata.uid() == 0 && metadata.mode() & 0o7777 == 0o755;
+        if is_untouched && fs::read_dir(path)?.next().is_none() {
+            fs::set_permissions(path, Permissions::from_mode(0o777))?;
         }
     }
     Ok(())

@@ -35,7 +35,7 @@ pub enum Probe {
     },
     /// Healthy if a GET request returns a status from 200 to 399.
     Http {
-        /// The port on the container's loopback device.
+        /// The container's port.
         port: u16,
         /// The path, beginning with `/`; may have a query.
         path: String,
@@ -46,14 +46,14 @@ pub enum Probe {
     },
     /// Healthy if the gRPC health checking protocol reports `SERVING`.
     Grpc {
-        /// The port on the container's loopback device.
+        /// The container's port.
         port: u16,
         /// The service; empty for the whole server.
         service: String,
     },
     /// Healthy if the container accepts a connection.
     Tcp {
-        /// The port on the container's loopback device.
+        /// The container's port.
         port: u16,
     },
 }
@@ -166,7 +166,13 @@ impl Executor {
 
     async fn dial_probe(&self, id: &str, port: u16) -> Result<tokio::net::TcpStream, String> {
         let running = self.main_process(id).map_err(|error| error.to_string())?;
-        dial::connect(&running, port).await.map_err(|error| format!("cannot connect to port {port}: {error}"))
+        let meta = &self.entry(id).map_err(|error| error.to_string())?.meta;
+        let Some(address) = meta.probe_address.filter(|_| !meta.loopback_ports.contains(&port)) else {
+            let connected = dial::connect(&running, port).await;
+            return connected.map_err(|error| format!("cannot connect to port {port}: {error}"));
+        };
+        let connected = dial::connect_to(&running, (address, port).into()).await;
+        connected.map_err(|error| format!("cannot connect to port {port} of {address}: {error}"))
     }
 
     async fn probe_by_exec(&self, id: &str, args: &[String], limit: Duration) -> Result<String, String> {

@@ -33,6 +33,8 @@ pub struct ContainerRequest {
     pub hostname: String,
     /// The container's addresses, for `/etc/hosts`.
     pub addresses: Vec<IpAddr>,
+    /// Where probes and hooks connect; `None` for the loopback device.
+    pub probe_address: Option<IpAddr>,
     /// Mounts, in this order, after the file systems that every container has.
     pub mounts: Vec<Mount>,
     /// In-memory files (secrets and configs), which are mounted after all other mounts.

@@ -17,7 +17,38 @@ use std::{fs, io};
 /// A marker file in a container's directory. It records that this sandbox container will not be restarted.
 pub(super) const FINISHED_FILE: &str = "finished";
 
+/// A file in a container's directory with the [`RunStarts`].
+const RUN_STARTS_FILE: &str = "run-starts";
+
+/// When a container's latest two runs began, in milliseconds since the Unix epoch; 0 for its first run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct RunStarts {
+    /// The run before the latest one.
+    pub previous_ms: u64,
+    /// The run that is in progress, or the last one that has ended.
+    pub latest_ms: u64,
+}
+
+impl RunStarts {
+    fn read(directory: &Path) -> Self {
+        let bytes = fs::read(directory.join(RUN_STARTS_FILE)).unwrap_or_default();
+        serde_json::from_slice(&bytes).unwrap_or_default()
+    }
+
+    fn record_restart(directory: &Path) -> io::Result<()> {
+        let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let starts = Self { previous_ms: Self::read(directory).latest_ms, latest_ms: now.as_millis() as u64 };
+        fs::write(directory.join(RUN_STARTS_FILE), serde_json::to_vec(&starts)?)
+    }
+}
+
 impl Executor {
+    /// Where the runs of a container begin in its log.
+    pub async fn run_starts(&self, id: &str) -> RunStarts {
+        let Ok(entry) = self.entry(id) else { return RunStarts::default() };
+        run_blocking(move || RunStarts::read(&entry.directory)).await
+    }
+
     /// Makes an exited container of a sandbox ready to start again. Does nothing in other states.
     pub async fn reset(&self, id: &str) -> Result<()> {
         let (executor, id) = (self.clone(), id.to_owned());
@@ -36,6 +67,9 @@ impl Executor {
             let (inner, old) = (executor.inner.clone(), entry.clone());
             let renewed = run_blocking(move || {
                 discard_last_run(&old, trash)?;
+                if let Err(error) = RunStarts::record_restart(&old.directory) {
+                    tracing::warn!(container = old.id, %error, "cannot record where the container's next run begins");
+                }
                 let mut new = ContainerEntry::new(&inner.config, &old.id, old.meta.clone(), State::Created);
                 (new.earlier_cpu_ns, new.update_lock) = (old.total_cpu_ns(), old.update_lock.clone());
                 new.is_restartable = old.is_restartable.clone();

@@ -129,7 +129,7 @@ pub(super) fn put(
         apply_cron_defaults(&mut job);
     }
     check_template(&job)?;
-    check_spec(spec, WallTime(state.cluster_time().0))?;
+    check_spec(spec, declaration.as_ref(), WallTime(state.cluster_time().0))?;
     if state.service_by_name(&job.name).is_some() {
         return Err(Rejection::AlreadyExists(format!("a service named {} already exists", job.name)));
     }
@@ -227,11 +227,17 @@ fn is_name_taken(state: &State, name: &str) -> bool {
     state.service_by_name(name).is_some() || state.cron_job(name).is_some()
 }
 
-fn check_spec(spec: &CronSpec, now: WallTime) -> Result<(), Rejection> {
+fn check_spec(spec: &CronSpec, declaration: Option<&Declaration>, now: WallTime) -> Result<(), Rejection> {
     if spec.schedule.expressions.is_empty() {
         return invalid("a cron job needs a schedule, such as `30 2 * * *`");
     }
-    schedule::validate(&spec.schedule, now).map_err(|error| Rejection::Invalid(error.to_string()))?;
+    let is_kubernetes = declaration.is_some_and(|declaration| declaration.source_kind().is_kubernetes());
+    match schedule::validate(&spec.schedule, now) {
+        Ok(()) => {}
+        // Charts ship such CronJobs as templates for manual runs.
+        Err(schedule::ScheduleError::NeverMatches(_)) if is_kubernetes => {}
+        Err(error) => return invalid(error.to_string()),
+    }
     for (option, count) in [("keep-successful", spec.keep_successful), ("keep-failed", spec.keep_failed)] {
         if count > RETAINED_RUNS_MAX {
             return invalid(format!("{option}: {count} exceeds the maximum of {RETAINED_RUNS_MAX}"));

@@ -1,17 +1,21 @@
 //! Stops one task on request, so that its service replaces it.
 
+use super::{VolumeAction, manifests, volume};
 use crate::disruption::remaining_budget;
 use crate::ids::TaskId;
 use crate::lookup::find_service;
-use crate::model::{Desired, Observed};
+use crate::model::{Desired, Manifest, Observed, Task, local_name, namespace_of};
 use crate::rejection::Rejection;
 use crate::state::{Change, State};
+use crate::template;
+use crate::time::Timestamp;
 
 pub(super) fn evict(
     state: &State,
     service: &str,
     task: TaskId,
     respects_budget: bool,
+    now: Timestamp,
 ) -> Result<Vec<Change>, Rejection> {
     let service = find_service(state, service)?;
     let Some(task) =
@@ -43,5 +47,26 @@ pub(super) fn evict(
             task.name()
         )));
     }
-    Ok(vec![Change::SetDesired { task: task.id, desired: Desired::Shutdown }])
+    let mut changes = vec![Change::SetDesired { task: task.id, desired: Desired::Shutdown }];
+    if !respects_budget && service.ordering().is_some() {
+        changes.extend(finish_claim_deletions(state, task, now)?);
+    }
+    Ok(changes)
+}
+
+/// Deleting a StatefulSet's claim and then its pod is how Kubernetes users rebuild a replica: the next pod starts empty.
+fn finish_claim_deletions(state: &State, task: &Task, now: Timestamp) -> Result<Vec<Change>, Rejection> {
+    let mut changes = Vec::new();
+    for name in task.spec.volumes().filter(|name| template::is_per_task(name)) {
+        let name = template::Placeholders::for_task(task, "", "").expand(name);
+        let claim = state.manifest(namespace_of(&name), Manifest::CLAIM, local_name(&name));
+        let Some(claim) = claim.filter(|claim| claim.deleted_at.is_some() && !claim.retains_data) else {
+            continue;
+        };
+        changes.push(manifests::removal(claim));
+        if state.volume(&name).is_some() {
+            changes.extend(volume::apply_action(state, &name, &VolumeAction::Reset, now)?.0);
+        }
+    }
+    Ok(changes)
 }

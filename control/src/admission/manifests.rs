@@ -77,6 +77,9 @@ pub(super) fn restore(state: &State, owner: &str, released: &[Manifest]) -> Resu
     for previous in released {
         let mut new = Manifest { version: 0, deleted_at: None, ..previous.clone() };
         if let Some(old) = stored_manifest(state, previous) {
+            if state.are_synced_together(owner, &old.owner) {
+                continue;
+            }
             if old.owner != owner {
                 return Err(Rejection::FailedPrecondition(format!(
                     "{}/{} no longer belongs to {owner}; delete it first",
@@ -86,7 +89,9 @@ pub(super) fn restore(state: &State, owner: &str, released: &[Manifest]) -> Resu
             if old.json == new.json && old.values == new.values {
                 continue;
             }
-            (new.version, new.generation) = (old.version, old.generation + 1);
+            new.version = old.version;
+            new.generation = old.generation + 1;
+            new.retains_data = old.retains_data;
             for revision in std::mem::replace(&mut new.revisions, old.revisions.clone()) {
                 new.push_revision(TemplateRevision { created_at: state.cluster_time(), ..revision });
             }

@@ -339,7 +339,7 @@ fn dispatch_request(
         Request::PauseUpdate { service, pause } => service::pause(state, service, *pause),
         Request::PromoteCanary { service } => strategy::promote(state, service, now),
         Request::EvictTask { service, task, respects_budget } => {
-            Ok((eviction::evict(state, service, *task, *respects_budget)?, RequestResult::Done))
+            Ok((eviction::evict(state, service, *task, *respects_budget, now)?, RequestResult::Done))
         }
         Request::Rebalance { services } => rebalance::admit(state, services, now),
         Request::By { author, request } => {

@@ -6,6 +6,7 @@
 use super::Rejection;
 use super::validate::invalid;
 use crate::ids::{NetworkId, NodeId};
+use crate::level;
 use crate::model::{EndpointKind, ServiceSpec, local_name, same_namespace};
 use crate::spelling::sanitize_for_display;
 use crate::state::State;
@@ -35,6 +36,7 @@ pub(super) fn check_dns_names(
 ) -> Result<(), Rejection> {
     check_label_lengths(spec, before)?;
     check_named_endpoints(spec)?;
+    check_fixed_addresses(state, spec)?;
     let had_name = |network: NetworkId, name: DiscoveryName<'_>| {
         before.is_some_and(|before| discovery_names(before, network).any(|existing| existing == name))
     };
@@ -78,6 +80,23 @@ pub(super) fn check_dns_names(
     Ok(())
 }
 
+/// An older node could not read a table with such a name, even if it is down now.
+fn check_fixed_addresses(state: &State, spec: &ServiceSpec) -> Result<(), Rejection> {
+    let mut endpoints = spec.endpoint.named.iter();
+    let Some(endpoint) = endpoints.find(|endpoint| matches!(endpoint.kind(), EndpointKind::Addresses(_)))
+    else {
+        return Ok(());
+    };
+    match state.nodes().find(|node| level::reported_by_node(&node.description) < level::POD_RUNTIME) {
+        Some(node) => Err(Rejection::FailedPrecondition(format!(
+            "the name {} has fixed addresses, which node {} is too old for; upgrade or remove that node",
+            endpoint.name(),
+            node.hostname
+        ))),
+        None => Ok(()),
+    }
+}
+
 const SRV_RECORDS_MAX: usize = 256;
 
 fn check_endpoint_pools(spec: &ServiceSpec) -> Result<(), Rejection> {
@@ -85,6 +104,8 @@ fn check_endpoint_pools(spec: &ServiceSpec) -> Result<(), Rejection> {
     for endpoint in named_endpoints.iter().filter(|it| it.role().is_some()) {
         let reason = if matches!(endpoint.kind(), EndpointKind::Cname(_)) {
             "a CNAME cannot be a frontend or a backend"
+        } else if matches!(endpoint.kind(), EndpointKind::Addresses(_)) {
+            "a name with fixed addresses cannot be a frontend or a backend"
         } else if spec.strategy.is_some_and(|it| it.canary.is_some()) {
             "a pool balances across all tasks, so its services cannot have a canary"
         } else if spec.endpoint.frontend().is_none() {

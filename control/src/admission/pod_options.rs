@@ -57,6 +57,7 @@ fn check_container(spec: &ContainerSpec) -> Result<(), Rejection> {
         ("created bind sources", options.created_sources.len()),
         ("subpaths", options.subpaths.len()),
         ("field variables", options.field_env.len()),
+        ("loopback ports", options.loopback_ports.len()),
         ("lifecycle hooks", options.post_start.len() + options.pre_stop.len()),
     ] {
         if count > ENTRIES_MAX {

@@ -56,6 +56,32 @@ pub(super) fn for_cpu(
     Recommendation { replicas: replicas_for(autoscale.replicas, total, Some(at_most), target), reason }
 }
 
+/// Recommends a replica count for the policy's memory target, which must be set. As in Kubernetes, a task without a sample
+/// counts as idle when scaling up, and as on target when scaling down.
+pub(super) fn for_memory(
+    autoscale: &Autoscale,
+    tasks: &[&Task],
+    reports: &LoadReports,
+    now: Timestamp,
+) -> Recommendation {
+    let sample = |task: &&Task| reports.cpu(task.node?, task.id, now)?.1.memory_bytes;
+    let samples: Vec<u128> = tasks.iter().filter_map(sample).map(u128::from).collect();
+    let total: u128 = samples.iter().sum();
+    let Some(average) = total.checked_div(samples.len() as u128) else {
+        return Recommendation { replicas: autoscale.replicas, reason: "no memory samples".into() };
+    };
+
+    // Memory does not spread over surge tasks as requests do, so those add no load.
+    let measured = samples.len().min(autoscale.replicas as usize) as u128;
+    let missing = u128::from(autoscale.replicas) - measured;
+    let target = u128::from(autoscale.policy.memory_bytes);
+    let at_least = average * measured;
+    Recommendation {
+        replicas: replicas_for(autoscale.replicas, at_least, Some(at_least + missing * target), target),
+        reason: format!("memory at {} MiB (target {} MiB)", average >> 20, target.div_ceil(1 << 20)),
+    }
+}
+
 /// Recommends a replica count for the policy's request rate target, which must be set.
 pub(super) fn for_requests(
     autoscale: &Autoscale,

@@ -128,7 +128,12 @@ impl Fixture {
         let tasks = self.bed.tasks(self.id);
         let cpu = tasks.iter().filter(|it| it.is_live()).enumerate().filter_map(|(position, task)| {
             let percent = (self.cpu)(position, now.since(task.status.running_at?))?;
-            Some(CpuSample { task: task.id, millicores: percent * 10, window })
+            Some(CpuSample {
+                task: task.id,
+                millicores: percent * 10,
+                memory_bytes: Some(percent << 20),
+                window,
+            })
         });
         let requests = self.gateway_reports.then(|| RequestLoad {
             service: self.id,

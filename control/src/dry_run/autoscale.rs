@@ -36,11 +36,12 @@ pub(super) fn with_autoscale_entries(mut entries: Vec<SettingEntry>, service: &S
     entries
 }
 
-fn policy_entries(policy: &AutoscalePolicy) -> [SettingEntry; 9] {
+fn policy_entries(policy: &AutoscalePolicy) -> [SettingEntry; 10] {
     let AutoscalePolicy {
         min,
         max,
         cpu_percent,
+        memory_bytes,
         rps,
         warmup,
         scale_down_delay,
@@ -52,6 +53,7 @@ fn policy_entries(policy: &AutoscalePolicy) -> [SettingEntry; 9] {
         ("min", min.to_string()),
         ("max", max.to_string()),
         ("cpu", format!("{cpu_percent}%")),
+        ("memory", memory_bytes.to_string()),
         ("rps", rps.to_string()),
         ("warmup", format!("{warmup:?}")),
         ("scale_down_delay", format!("{scale_down_delay:?}")),

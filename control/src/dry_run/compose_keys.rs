@@ -472,6 +472,11 @@ impl EntryBuilder<'_> {
             ready_delay,
             ephemeral_bytes,
             created_sources,
+            one_address,
+            loopback_ports,
+            service_links,
+            follows_tag,
+            opens_empty_volumes,
         } = profile;
         let lists = [
             ("group_add", groups),
@@ -509,6 +514,11 @@ impl EntryBuilder<'_> {
         self.add_duration("ready-delay", Some(*ready_delay).filter(|it| !it.is_zero()));
         self.add_optional("ephemeral-storage", ephemeral_bytes.map(DisplayBytes));
         self.add_items("create_host_path", created_sources);
+        self.add_optional("one-address", one_address.then_some(true));
+        self.add_items("loopback-ports", loopback_ports);
+        self.add_optional("service-links", service_links.then_some(true));
+        self.add_optional("follow-tag", follows_tag.then_some(true));
+        self.add_optional("open-empty-volumes", opens_empty_volumes.then_some(true));
         self.add_optional("fs-group", *fs_group);
         self.add_optional("run-as-group", *run_as_group);
         self.add_optional("run-as-non-root", run_as_non_root.then_some(true));

@@ -235,6 +235,7 @@ impl Simulation {
                     health,
                     ready,
                     closed_ports: Default::default(),
+                    image_digests: Default::default(),
                     containers: Vec::new(),
                     exposed_port: Default::default(),
                     reason: None,

@@ -110,6 +110,11 @@ pub(super) fn add_dns_names(
         let domain = &service.discovery.domainname;
         let qualified =
             hostname.as_ref().filter(|_| !domain.is_empty()).map(|name| format!("{name}.{domain}"));
+        // A pod with a subdomain is also known by the names that Kubernetes' search domains complete.
+        let with_namespace = qualified.as_deref().and_then(|name| name.strip_suffix(".svc.cluster.local"));
+        let short = with_namespace.and_then(|name| Some(name.rsplit_once('.')?.0));
+        let partial = with_namespace.into_iter().chain(short).filter(|_| !is_ordered);
+        route.dns_names.extend(partial.map(str::to_owned));
         route.dns_names.extend(hostname.into_iter().chain(qualified));
         // Add the service's names to local tasks, because under Compose a process can bind to its service's name. Other
         // tasks still resolve that name to the service.

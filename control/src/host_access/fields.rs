@@ -26,7 +26,8 @@ classify! {
             secrets configs log host_network api replaces_any_socket api_namespaces restricts_volumes
             created_sources scratch subpaths content_directories field_files post_start pre_stop startup_probe;
         harmless: groups stdin hosts sysctls cap_drop shm_bytes userns domainname standalone awaits_listener
-            field_env expands_variables liveness_only fs_group run_as_group run_as_non_root ready_delay ephemeral_bytes;
+            field_env expands_variables liveness_only fs_group run_as_group run_as_non_root ready_delay ephemeral_bytes
+            one_address loopback_ports service_links follows_tag opens_empty_volumes;
     }
     DnsConfig { checked: servers; harmless: search options; }
     Ulimit { checked: hard; harmless: soft; }
@@ -93,7 +94,7 @@ classify! {
     // `max` is checked because the priority check takes the maximum replica count into account.
     AutoscalePolicy {
         checked: max;
-        harmless: min cpu_percent rps warmup scale_down_delay idle_timeout wake_timeout schedules;
+        harmless: min cpu_percent memory_bytes rps warmup scale_down_delay idle_timeout wake_timeout schedules;
     }
     Schedule { checked: ; harmless: expressions timezone; }
     // The hook fields are checked because hooks run commands in a service that uses the volume.

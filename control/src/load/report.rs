@@ -27,13 +27,15 @@ pub struct LoadReport {
     pub has_no_gateway: bool,
 }
 
-/// A task's latest CPU usage.
+/// A task's latest usage of CPU time and memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CpuSample {
     /// The task.
     pub task: TaskId,
     /// The average usage, in thousandths of a core.
     pub millicores: u64,
+    /// The memory usage at the end of the measurement. Nodes below feature level 8 report none.
+    pub memory_bytes: Option<u64>,
     /// How long before the report the measurement began.
     pub window: Duration,
 }

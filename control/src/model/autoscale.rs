@@ -16,6 +16,8 @@ declare! {
         pub max: u32 [json always "Max"],
         /// The CPU target as specified, or 0; see [`Self::cpu_target`].
         pub cpu_percent: u32 [json "CPUPercent"],
+        /// The target for the average memory usage of a task; 0 for none.
+        pub memory_bytes: u64 [level 8] [json "MemoryBytes"],
         /// The target rate of gateway requests per second for each task; 0 for none.
         pub rps: u32 [json "RPS"],
         /// The time after readiness during which a task's CPU usage is ignored.
@@ -37,6 +39,7 @@ impl Default for AutoscalePolicy {
             min: 1,
             max: 1,
             cpu_percent: 0,
+            memory_bytes: 0,
             rps: 0,
             warmup: Duration::from_secs(30),
             scale_down_delay: Duration::from_secs(300),
@@ -51,7 +54,7 @@ impl AutoscalePolicy {
     /// The CPU target in effect, in percent of a task's reservation, else its limit, else one core.
     pub fn cpu_target(&self) -> Option<u32> {
         match self.cpu_percent {
-            0 => (self.rps == 0).then_some(70),
+            0 => (self.rps == 0 && self.memory_bytes == 0).then_some(70),
             percent => Some(percent),
         }
     }
@@ -67,6 +70,9 @@ impl fmt::Display for AutoscalePolicy {
         write!(f, "{} to {} replicas", self.min, self.max)?;
         if let Some(percent) = self.cpu_target() {
             write!(f, ", CPU target {percent}%")?;
+        }
+        if self.memory_bytes != 0 {
+            write!(f, ", memory target {} MiB", self.memory_bytes.div_ceil(1 << 20))?;
         }
         if self.rps != 0 {
             write!(f, ", {} requests/s per task", self.rps)?;

@@ -94,6 +94,13 @@ declare! {
     }
 }
 
+impl ContainerStatus {
+    /// Why the container has last exited, if that was not its own doing.
+    pub fn exit_reason(&self) -> Option<super::TaskReason> {
+        super::legacy::parse_task_reason(&self.last_exit)
+    }
+}
+
 impl TaskSpec {
     /// Whether the node runs the task as a [container group](crate::worker::group).
     pub fn is_group(&self) -> bool {

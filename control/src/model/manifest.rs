@@ -62,6 +62,11 @@ declare! {
         /// For a default deny NetworkPolicy, whether the default network is also isolated natively, and so stays isolated
         /// without the policy.
         pub keeps_isolation: bool [level 8],
+        /// For a Service, the variables that it gives to containers with
+        /// [service links](super::RuntimeOptions::service_links). Set only while its namespace has such containers.
+        pub service_links: Vec<super::EnvVar> [level 8],
+        /// For a claim on a node's disk, whether its data outlasts it, as with the reclaim policy `Retain`.
+        pub retains_data: bool [level 8],
     }
 }
 
@@ -70,6 +75,11 @@ impl Manifest {
     pub const ORIGIN_PREFIX: &str = "kubernetes:";
     /// The `origin` of apply sets for Kubernetes objects that belong to no stack. Such sets have no release history.
     pub const API_ORIGIN: &str = "kubernetes:api";
+    /// The kind of a claim.
+    pub const CLAIM: &str = "PersistentVolumeClaim";
+    /// Marks a placeholder: a service without tasks that only holds a Kubernetes Service's name, or routes that have no
+    /// backend. Its value is the name of the Service or the route's object.
+    pub const PLACEHOLDER_LABEL: &str = "rswarm.kubernetes.service";
     /// The maximum number of previous pod templates to keep.
     pub const HISTORY_MAX: usize = 10;
 

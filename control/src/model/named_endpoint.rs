@@ -3,9 +3,12 @@
 use super::Protocol;
 use super::access::parse_port;
 use crate::spelling::sanitize_for_display;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::net::Ipv4Addr;
 use std::str::FromStr;
+
+const ADDRESSES_MAX: usize = 64;
 
 /// A DNS name on all networks of a service, such as `web=80:8080`. It is stored in that text form, so build it with
 /// [`NamedEndpoint::new`] or by parsing.
@@ -41,6 +44,8 @@ pub enum EndpointKind {
     },
     /// Another DNS name: `cname:db.example.com`.
     Cname(String),
+    /// The addresses of servers outside the cluster: `ip:192.0.2.1,192.0.2.2`.
+    Addresses(BTreeSet<Ipv4Addr>),
 }
 
 /// The error for an invalid named endpoint.
@@ -63,6 +68,9 @@ impl NamedEndpoint {
             EndpointKind::Cname(host) if host.len() > 253 || !host.split('.').all(is_label) => {
                 "`cname:` must be followed by a hostname"
             }
+            EndpointKind::Addresses(addresses) if !(1..=ADDRESSES_MAX).contains(&addresses.len()) => {
+                "a name can have 1 to 64 addresses"
+            }
             EndpointKind::Ports(ports)
                 if ports.iter().any(|((port, _), target)| *port == 0 || *target == 0) =>
             {
@@ -83,7 +91,9 @@ impl NamedEndpoint {
             && name.is_none_or(|it| it.len() > 1 && it.starts_with('_') && is_label(it));
         self.srv.insert(label.to_ascii_lowercase(), port);
         let why = match self.kind {
-            EndpointKind::Cname(_) => "a CNAME has no SRV records",
+            EndpointKind::Cname(_) | EndpointKind::Addresses(_) => {
+                "a name for other servers has no SRV records"
+            }
             _ if !is_valid || port == 0 => "an SRV record has the form _NAME._tcp=PORT or _NAME._udp=PORT",
             _ => return Ok(self),
         };
@@ -134,7 +144,7 @@ impl NamedEndpoint {
     pub fn ports(&self) -> Option<&BTreeMap<(u16, Protocol), u16>> {
         match &self.kind {
             EndpointKind::Ports(ports) => Some(ports),
-            EndpointKind::Headless { .. } | EndpointKind::Cname(_) => None,
+            EndpointKind::Headless { .. } | EndpointKind::Cname(_) | EndpointKind::Addresses(_) => None,
         }
     }
 }
@@ -166,6 +176,10 @@ impl fmt::Display for NamedEndpoint {
             EndpointKind::Headless { includes_unready: false } => f.write_str("headless"),
             EndpointKind::Headless { includes_unready: true } => f.write_str("headless,unready"),
             EndpointKind::Cname(host) => write!(f, "cname:{host}"),
+            EndpointKind::Addresses(addresses) => {
+                let addresses: Vec<_> = addresses.iter().map(Ipv4Addr::to_string).collect();
+                write!(f, "ip:{}", addresses.join(","))
+            }
             EndpointKind::Ports(ports) if ports.is_empty() => f.write_str("none"),
             EndpointKind::Ports(ports) => {
                 let ports =
@@ -188,6 +202,12 @@ fn parse_kind(text: &str) -> Result<EndpointKind, &'static str> {
     if let Some(host) = text.strip_prefix("cname:") {
         return Ok(EndpointKind::Cname(host.strip_suffix('.').unwrap_or(host).to_owned()));
     }
+    if let Some(list) = text.strip_prefix("ip:") {
+        let addresses: Result<_, _> = list.split(',').map(str::parse).collect();
+        return addresses
+            .map(EndpointKind::Addresses)
+            .map_err(|_| "`ip:` must be followed by IPv4 addresses");
+    }
     if let Some(option @ ("" | ",unready")) = text.strip_prefix("headless") {
         return Ok(EndpointKind::Headless { includes_unready: !option.is_empty() });
     }
@@ -209,7 +229,14 @@ fn is_label(text: &str) -> bool {
         && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_')
 }
 
-values!(NamedEndpoint);
+impl crate::field::Field for NamedEndpoint {
+    fn needs(&self) -> u32 {
+        match self.kind {
+            EndpointKind::Addresses(_) => 8,
+            _ => crate::field::BASE_LEVEL,
+        }
+    }
+}
 
 #[cfg(test)]
 mod tests {
@@ -222,6 +249,7 @@ mod tests {
             ("db=headless", "db=headless"),
             ("db=headless,unready", "db=headless,unready"),
             ("db=cname:db.example.com.", "db=cname:db.example.com"),
+            ("db=ip:192.0.2.9,192.0.2.1", "db=ip:192.0.2.1,192.0.2.9"),
             ("db=none", "db=none"),
             ("db=none,backend", "db=none,backend"),
             ("db=80,_a._tcp=80,frontend", "db=80:80/tcp,_a._tcp=80,frontend"),
@@ -235,7 +263,7 @@ mod tests {
             assert!(text.parse::<NamedEndpoint>().is_err(), "{text}");
         }
         for text in
-            "web web= =80 a.b=80 a=0:80 a=80:0 a=80,80:81 a=80/sctp a=cname: a=headless,80 a=1:2:3".split(' ')
+            "web web= =80 a.b=80 a=0:80 a=80:0 a=80,80:81 a=80/sctp a=cname: a=ip: a=ip:b a=headless,80 a=1:2:3".split(' ')
         {
             assert!(text.parse::<NamedEndpoint>().is_err(), "{text}");
         }

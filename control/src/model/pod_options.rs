@@ -84,6 +84,8 @@ declare! {
         NodeName = "node.name",
         /// The node's advertised address.
         NodeIp = "node.ip",
+        /// The task's slot, counted from 0.
+        Index = "task.index" [level 8],
     }
 }
 

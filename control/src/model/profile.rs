@@ -110,6 +110,17 @@ declare! {
         pub ephemeral_bytes: Option<u64> [level 7] [json "EphemeralBytes"],
         /// The sources of bind mounts that the node creates as directories if they are missing.
         pub created_sources: Vec<String> [level 7] [json "CreatedSources"],
+        /// Whether the task has one address, like a pod. Probes and hooks connect to its first address instead of the
+        /// loopback device, and connections to its other addresses arrive there.
+        pub one_address: bool [level 8] [json "OneAddress"],
+        /// The ports that are probed on the loopback device in spite of `one_address`.
+        pub loopback_ports: Vec<u16> [level 8] [json "LoopbackPorts"],
+        /// Whether the container gets variables for the Kubernetes Services that its namespace has when it is created.
+        pub service_links: bool [level 8] [json "ServiceLinks"],
+        /// Whether each new task asks the registry which image has the tag now.
+        pub follows_tag: bool [level 8] [json "FollowTag"],
+        /// Whether every user may write to a volume that is still empty.
+        pub opens_empty_volumes: bool [level 8] [json "OpenEmptyVolumes"],
     }
 }
 

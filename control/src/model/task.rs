@@ -69,6 +69,12 @@ impl Task {
         self.status.reason.or_else(|| legacy::parse_task_reason(self.status.error_or_message()))
     }
 
+    /// The digest of the image that the container at `index` runs, if it is known.
+    pub fn image_digest(&self, index: usize) -> Option<&str> {
+        let container = self.spec.containers.get(index)?;
+        self.status.image_digests.get(&container.name).or(container.image_digest.as_ref()).map(String::as_str)
+    }
+
     /// If the task has this reason, the rest of its message, such as the output of the probe.
     pub fn reason_detail(&self, reason: TaskReason) -> Option<&str> {
         let text = self.status.error_or_message();
@@ -239,6 +245,9 @@ declare! {
         pub first_restart_at: Option<Timestamp> [level 7] [wire first_restart_at_ms],
         /// When the latest restart in place was reported.
         pub last_restart_at: Option<Timestamp> [level 7] [wire last_restart_at_ms],
+        /// The digest of each container that has [followed its tag](super::RuntimeOptions::follows_tag) to another image
+        /// than the spec's, by the container's name.
+        pub image_digests: std::collections::BTreeMap<String, String> [level 8],
     }
 }
 

@@ -113,9 +113,18 @@ pub(super) fn violation(state: &State, spec: &ServiceSpec) -> Option<String> {
     Some(format!("violates the hosts quota of namespace {}: it claims {}", namespace.name, claim.describe()))
 }
 
+/// Whether publishing a port would take requests from the gateway that the namespace has no right to.
+pub fn is_reserved_port(namespace: &Namespace, protocol: Protocol, port: u16) -> bool {
+    protocol == Protocol::Tcp && GATEWAY_PORTS.contains(&port) && !may_claim_all_hosts(namespace)
+}
+
+fn may_claim_all_hosts(namespace: &Namespace) -> bool {
+    namespace.hosts.contains(ALL_HOSTS) || namespace.hosts.is_empty() && namespace.name == DEFAULT_NAMESPACE
+}
+
 fn hosts_quota_violation(namespace: &Namespace, claim: &HostClaim) -> Option<String> {
     let hosts = &namespace.hosts;
-    if hosts.contains(ALL_HOSTS) || hosts.is_empty() && namespace.name == DEFAULT_NAMESPACE {
+    if may_claim_all_hosts(namespace) {
         return None;
     }
     if matches!(claim.host, HostRule::Any | HostRule::Pattern(_)) {

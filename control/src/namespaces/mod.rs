@@ -14,7 +14,7 @@ pub use crate::quota::Amounts;
 pub use action::NamespaceAction;
 pub use demand::{check_new_volume, demand, record_volume_bytes};
 pub(crate) use demand::{exhausted_quotas, volume_names};
-pub use hosts::check_certificates;
+pub use hosts::{check_certificates, is_reserved_port};
 pub use limits::Limits;
 pub use policy::check_image;
 pub(crate) use policy::validate_policy;

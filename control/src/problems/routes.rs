@@ -46,9 +46,10 @@ pub fn route_problems(state: &State, certificates: &[ParsedCertificate], now: Ti
         for (problem, mut rules) in rules {
             let (severity, kind) = match problem {
                 RouteProblem::Certificate(_) => (Severity::Degraded, Kind::Certificate),
-                RouteProblem::NotServed(_) | RouteProblem::ScaledToZero(_) | RouteProblem::Maintenance => {
-                    (Severity::Warning, Kind::Route)
-                }
+                RouteProblem::NotServed(_)
+                | RouteProblem::ScaledToZero(_)
+                | RouteProblem::NoBackend(_)
+                | RouteProblem::Maintenance => (Severity::Warning, Kind::Route),
                 _ => (Severity::Degraded, Kind::Route),
             };
             rules.dedup();

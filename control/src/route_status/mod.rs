@@ -50,6 +50,9 @@ pub enum RouteProblem {
     /// The service is scaled to zero.
     #[error("{0} is scaled to 0, so no task is ready")]
     ScaledToZero(String),
+    /// The route belongs to the Kubernetes object with this name, and leads to no workload.
+    #[error("the Service behind {0} is missing, or selects no pod")]
+    NoBackend(String),
     /// The tasks are not on a network that gateways reach.
     #[error("{0} uses the host network, which routes do not reach")]
     HostNetwork(String),
@@ -314,7 +317,7 @@ impl<'a> RouteInspector<'a> {
                 Some(self.task_problem(backend, backend.spec.name.clone(), port))
             });
             // One backend without a problem is enough.
-            return problems.min().unwrap_or(Some(RouteProblem::ScaledToZero(name)));
+            return problems.min().unwrap_or(Some(without_tasks(service, name)));
         }
         let is_ready = |task: &&Task| task.is_wanted() && task.is_serving() && !self.state.is_lost(task);
         let ready: Vec<&Task> = self.state.tasks_of(service.id).map(AsRef::as_ref).filter(is_ready).collect();
@@ -323,7 +326,7 @@ impl<'a> RouteInspector<'a> {
         } else if service.is_idle() || ready.is_empty() && self.is_waking(service) {
             None
         } else if service.effective_mode().replicas() == Some(0) || service.is_stopped() {
-            Some(RouteProblem::ScaledToZero(name))
+            Some(without_tasks(service, name))
         } else if ready.is_empty() {
             Some(RouteProblem::NoReadyTask(name))
         } else if port == 0 {
@@ -351,4 +354,11 @@ fn sample_request(route: &Route) -> Option<(String, String)> {
     };
     let rule = &route.rule.path;
     Some((host, if rule.kind == PathMatch::Exact { rule.path.clone() } else { format!("{}/~", rule.path) }))
+}
+
+fn without_tasks(service: &Service, name: String) -> RouteProblem {
+    match service.spec.labels.get(crate::model::Manifest::PLACEHOLDER_LABEL) {
+        Some(object) => RouteProblem::NoBackend(object.clone()),
+        None => RouteProblem::ScaledToZero(name),
+    }
 }

@@ -74,6 +74,7 @@ fn report_ports(testbed: &mut Testbed, service: &str, exposed_port: u16, closed_
         ready: None,
         exposed_port,
         closed_ports: closed_ports.to_vec(),
+        image_digests: Default::default(),
         containers: Vec::new(),
         reason: None,
     };

@@ -457,6 +457,8 @@ declare! {
         pub containers: Vec<crate::model::ContainerStatus> [level 7],
         /// The reason code for the error, or for the message if there is no error.
         pub reason: Option<TaskReason> [level 7],
+        /// See [`TaskStatus::image_digests`](crate::model::TaskStatus::image_digests).
+        pub image_digests: std::collections::BTreeMap<String, String> [level 8],
     }
 }
 
@@ -480,6 +482,7 @@ impl Report {
             || self.pid != status.pid
             || self.containers != status.containers
             || self.health != status.health
+            || self.image_digests != status.image_digests
             || (self.exposed_port, &self.closed_ports) != (status.exposed_port, &status.closed_ports)
             || self.ready.is_some_and(|ready| ready == status.unready);
         task.node == Some(self.node)

@@ -13,6 +13,13 @@ impl Change {
 }
 
 impl State {
+    /// Whether the log and all nodes that are not lost support a feature level.
+    pub fn all_nodes_support(&self, level: u32) -> bool {
+        let mut present = self.nodes().filter(|node| !node.status.is_lost());
+        self.feature_level() >= level
+            && present.all(|node| crate::level::reported_by_node(&node.description) >= level)
+    }
+
     /// Whether the cluster stores the records of revisions, and follows the rules that need them.
     pub(crate) fn stores_history(&self) -> bool {
         self.feature_level() >= level::HISTORY

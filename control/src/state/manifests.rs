@@ -10,6 +10,10 @@ impl State {
         self.manifests.get(&(namespace.to_owned(), kind.to_owned(), name.to_owned()))
     }
 
+    pub(crate) fn manifest_map(&self) -> &imbl::OrdMap<(String, String, String), Arc<Manifest>> {
+        &self.manifests
+    }
+
     /// The objects of a namespace, by kind and name.
     pub fn manifests_in<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = &'a Arc<Manifest>> {
         let from = self.manifests.range((namespace.to_owned(), String::new(), String::new())..);

@@ -11,6 +11,7 @@ mod certificates;
 mod change;
 mod contents;
 mod cron;
+mod differences;
 pub mod events;
 mod gateways;
 mod holds;

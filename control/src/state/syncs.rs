@@ -21,6 +21,23 @@ impl State {
         (last.has_synced_manifests() || is_rollback).then_some(synced)
     }
 
+    /// Whether two different stacks belong to one sync, whose commits can move objects between them.
+    pub(crate) fn are_synced_together(&self, stack: &str, other: &str) -> bool {
+        stack != other && self.sync_of(stack).is_some_and(|(sync, _)| sync.stacks.contains_key(other))
+    }
+
+    /// A stack's last release before `number` that has succeeded.
+    pub fn served_release_before(
+        &self,
+        stack: &str,
+        number: u64,
+    ) -> Option<&std::sync::Arc<crate::model::Release>> {
+        let mut releases = self.releases_of(stack).into_iter();
+        releases.rfind(|release| {
+            release.number < number && release.outcome == Some(crate::model::ReleaseOutcome::Succeeded)
+        })
+    }
+
     /// Looks up a Git sync by name.
     pub fn sync(&self, name: &str) -> Option<&Arc<GitSync>> {
         self.syncs.get(name)

@@ -52,6 +52,9 @@ pub fn deploy(state: &State, name: &str, commit: &Commit, cx: Context<'_>) -> Ve
     claim_stacks(state, &mut sync, commit);
     pruning::record_replacements(state, stored, &mut sync, commit);
     moves::record_successors(state, stored, &mut sync, commit);
+    if let Some(changes) = manifests::transfer_moved_objects(state, &sync, commit, cx) {
+        return proposal(state, sync, changes);
+    }
     if let Some(changes) = moves::hand_over(state, stored, &mut sync, commit, cx) {
         return proposal(state, sync, changes);
     }

@@ -1,16 +1,18 @@
 //! Deploys and prunes the stacks that consist of Kubernetes manifests, by the same rules as those from Compose files.
 
-use super::{Context, Deployment, Manifests, StackSource, admit, caller};
+use super::{Commit, Context, Deployment, Manifests, StackSource, admit, caller};
 use crate::admission::{
     BatchStep, OwnedObjects, Rejection, Request, qualified_set, shares_data_or_host_ports, unchanged_release,
 };
 use crate::model::{
-    DeclaredSet, Done, GitSync, Manifest, ObjectKind, ObjectRef, Release, ReleaseOutcome, Source,
-    namespace_of,
+    Declaration, DeclaredSet, Done, GitSync, Manifest, ObjectKind, ObjectRef, Release, ReleaseOutcome,
+    Source, namespace_of,
 };
 use crate::orchestrator::one_shot;
-use crate::state::{Change, State};
+use crate::state::{Change, Object, State};
 use std::collections::BTreeSet;
+
+const MOVABLE_KINDS: [&str; 3] = ["ConfigMap", "Secret", Manifest::CLAIM];
 
 /// Plans a stack as it will be once it is pruned, and once the sync's other stacks have given up the objects that it
 /// declares.
@@ -91,11 +93,7 @@ impl<'a> Stack<'a> {
 
     fn check_owners(&self, state: &State) -> Result<(), Rejection> {
         if let Some(taken) = self.taken_objects(state).next() {
-            let reason = format!(
-                "{} still belongs to stack {}\nhelp: if that stack cannot drop it, run `rswarm delete -f` on its file, which keeps a claim's data",
-                taken.reference(),
-                taken.owner
-            );
+            let reason = format!("{} still belongs to stack {}", taken.reference(), taken.owner);
             return Err(Rejection::Conflict(reason));
         }
         let name = &self.source.name;
@@ -223,7 +221,45 @@ pub(super) fn taken_objects<'a>(
     })
 }
 
-/// Deletes the objects that a release has dropped.
+/// Gives the ConfigMaps, Secrets and claims that a commit has moved between directories to their new stacks. The old stack
+/// could not delete them while they are in use, and their users should not notice.
+pub(super) fn transfer_moved_objects(
+    state: &State,
+    sync: &GitSync,
+    commit: &Commit,
+    cx: Context<'_>,
+) -> Option<Vec<Change>> {
+    let is_active = |stack: &str| sync.stacks.get(stack).is_some_and(|stack| !stack.paused);
+    let is_given_up = |manifest: &&Manifest| {
+        let source = commit.stacks.iter().find(|source| source.stack_name(sync) == manifest.owner);
+        let lacks = |files: &Manifests| !files.objects.contains_key(&manifest.reference());
+        MOVABLE_KINDS.contains(&manifest.kind.as_str())
+            && is_active(&manifest.owner)
+            && source.is_none_or(|source| source.manifests.as_ref().is_some_and(lacks))
+    };
+    let mut takers = commit.stacks.iter().filter(|source| {
+        source.blocker.is_none() && is_active(&source.name) && !sync.rejected.contains_key(&source.path)
+    });
+    takers.find_map(|source| {
+        let mut changes = Vec::new();
+        for manifest in taken_objects(state, sync, source).filter(is_given_up) {
+            for content in
+                cx.planner.contents_of(state, manifest).into_iter().filter_map(|id| state.content(id))
+            {
+                let Some(old) = content.declaration.clone() else { continue };
+                let declaration = Declaration { owner: source.name.clone(), ..old };
+                changes.push(Change::Declare { object: Object::Content(content.id), declaration });
+            }
+            changes.push(Change::PutManifest(Box::new(Manifest {
+                owner: source.name.clone(),
+                ..manifest.clone()
+            })));
+        }
+        (!changes.is_empty()).then_some(changes)
+    })
+}
+
+/// Deletes the objects that a release has dropped, and takes the pods that its Services no longer select out of them.
 pub(super) fn prune(
     state: &State,
     sync: &GitSync,
@@ -232,14 +268,21 @@ pub(super) fn prune(
 ) -> Result<Vec<Change>, Rejection> {
     let stack = &release.set.owner;
     let existing = state.manifests_of(stack).map(|manifest| manifest.reference());
-    let dropped: BTreeSet<_> = existing.filter(|object| release.dropped_manifests.contains(object)).collect();
-    if dropped.is_empty() {
+    let dropped: BTreeSet<_> =
+        existing.filter(|object| sync.spec.prune && release.dropped_manifests.contains(object)).collect();
+    if dropped.is_empty() && !changes_a_service(state, release) {
         return Ok(Vec::new());
     }
     let steps = cx.planner.delete(state, &caller(sync), stack, &dropped, cx.now)?;
     let changes = admit(state, sync, &Request::Batch(steps), cx)?;
     check_no_run_is_stopped(state, &changes)?;
     Ok(changes)
+}
+
+fn changes_a_service(state: &State, release: &Release) -> bool {
+    let Some(served) = state.served_release_before(&release.set.owner, release.number) else { return false };
+    let mut services = served.manifests.iter().filter(|manifest| manifest.kind == "Service");
+    services.any(|old| release.manifests.iter().any(|new| new.is_same_object(old) && new.json != old.json))
 }
 
 /// Reverts the manual changes to the objects of a release.

@@ -2,7 +2,8 @@
 
 use crate::access::Caller;
 use crate::admission::{BatchStep, Rejection, Request};
-use crate::model::{DeclaredService, Release};
+use crate::ids::ContentId;
+use crate::model::{DeclaredService, Manifest, Release};
 use crate::state::State;
 use crate::time::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
@@ -73,6 +74,9 @@ pub trait ManifestPlanner {
     /// The objects that differ from a release.
     fn drift(&self, state: &State, release: &Release) -> BTreeSet<String>;
 
+    /// The secrets, configs and credentials that an object has become.
+    fn contents_of(&self, state: &State, manifest: &Manifest) -> Vec<ContentId>;
+
     /// Adds a request's effects on the Kubernetes objects of its namespace, if it has any.
     fn complete(
         &self,
@@ -107,6 +111,10 @@ impl ManifestPlanner for ComposeOnly {
 
     fn drift(&self, _: &State, _: &Release) -> BTreeSet<String> {
         BTreeSet::new()
+    }
+
+    fn contents_of(&self, _: &State, _: &Manifest) -> Vec<ContentId> {
+        Vec::new()
     }
 
     fn complete(

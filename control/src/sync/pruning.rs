@@ -42,14 +42,15 @@ pub(super) fn remove_stack(
             && one_shot::is_running(state, service)
     };
     let running = state.services().find(is_running).map(|service| &service.spec.name);
-    let removal = match is_removable(state, stored, name) {
-        true if running.is_some() => Err(Rejection::Conflict(format!("{} has not finished", running?))),
-        true if !crate::history::has_served_release(state, name) => {
-            let action = SyncAction::Restore { stack: name.to_owned(), release: 0 };
-            admit(state, stored, &Request::ChangeSync { name: stored.name.clone(), action }, cx)
-        }
-        true => admit(state, stored, &Request::RemoveSet { owner: name.to_owned() }, cx),
-        false => Ok(Vec::new()),
+    let removal = if !is_removable(state, stored, name) {
+        Ok(Vec::new())
+    } else if let Some(running) = running {
+        Err(Rejection::Conflict(format!("{running} has not finished")))
+    } else if crate::history::has_served_release(state, name) {
+        admit(state, stored, &Request::RemoveSet { owner: name.to_owned() }, cx)
+    } else {
+        let action = SyncAction::Restore { stack: name.to_owned(), release: 0 };
+        admit(state, stored, &Request::ChangeSync { name: stored.name.clone(), action }, cx)
     };
     match removal {
         Ok(changes) => sync.stacks.remove(name).map(|_| changes),
@@ -131,11 +132,11 @@ pub(super) fn prune(
     release: u64,
     cx: Context<'_>,
 ) -> Result<Vec<Change>, Rejection> {
-    if !sync.spec.prune {
-        return Ok(Vec::new());
-    }
     if let Some(release) = state.release(stack, release).filter(|release| release.has_synced_manifests()) {
         return manifests::prune(state, sync, release, cx);
+    }
+    if !sync.spec.prune {
+        return Ok(Vec::new());
     }
     let action = SyncAction::Prune { stack: stack.to_owned(), release };
     admit(state, sync, &Request::ChangeSync { name: sync.name.clone(), action }, cx)

@@ -106,7 +106,9 @@ fn find_volume_switches<'a>(
     if let Some(cron) = state.cron_job(&after.name) {
         return compare_mounts(&cron.job, after, false);
     }
-    let Some(set) = set.filter(|_| local_volumes(after).next().is_some()) else { return Vec::new() };
+    // The Kubernetes API writes one object at a time, so what its sets leave out is not dropped.
+    let whole_set = set.filter(|set| set.origin != crate::model::Manifest::API_ORIGIN);
+    let Some(set) = whole_set.filter(|_| local_volumes(after).next().is_some()) else { return Vec::new() };
     // A new service may be a renamed one, so compare it with the services and cron jobs that the stack no longer
     // declares.
     let is_dropped = |name: &str, declaration: &Option<Declaration>| {

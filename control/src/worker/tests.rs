@@ -11,6 +11,8 @@ pub(super) fn task(id: u64, desired: Desired) -> AssignedTask {
         registry_credential: None,
         other_credentials: Default::default(),
         depends_on: Vec::new(),
+        service_links: Vec::new(),
+        may_follow_tags: false,
         id: TaskId(id),
         service: crate::ServiceId(9),
         service_name: "web".into(),

@@ -21,6 +21,7 @@ impl TaskRunner {
             TaskField::Name => expand("{{.Task.Name}}"),
             TaskField::Id => task.id.to_string(),
             TaskField::Slot => task.slot.to_string(),
+            TaskField::Index => expand("{{.Task.Index}}"),
             TaskField::Hostname => match &spec.hostname {
                 Some(name) => expand(name),
                 None if spec.options.host_network => machine,
@@ -46,6 +47,8 @@ impl TaskRunner {
         env.extend(fields.map(|(name, field)| (name.clone(), self.field_value(task, spec, *field))));
         let mut args = Vec::new();
         if spec.options.expands_variables {
+            // The links can be referred to, but stay as they were when the container was created.
+            let mut known: BTreeMap<_, _> = service_links(task, spec).chain(env.clone()).collect();
             let mut remaining = TOTAL_BYTES_MAX;
             let mut expand = |text: &str, env: &BTreeMap<String, String>| {
                 let value = expand_variables(text, env, VALUE_BYTES_MAX.min(remaining));
@@ -56,12 +59,13 @@ impl TaskRunner {
                 anyhow::Ok(value)
             };
             for variable in &spec.env {
-                let value = expand(&variable.value, &env)
+                let value = expand(&variable.value, &known)
                     .with_context(|| format!("env {}", variable.name.escape_debug()))?;
+                known.insert(variable.name.clone(), value.clone());
                 env.insert(variable.name.clone(), value);
             }
             for argument in spec.command.iter().chain(&spec.args) {
-                args.push(expand(argument, &env).context("command")?);
+                args.push(expand(argument, &known).context("command")?);
             }
         }
         Ok(ProcessOverrides { env, args })
@@ -86,6 +90,15 @@ impl TaskRunner {
         }
         Ok(())
     }
+}
+
+/// The variables for the Services of the task's namespace, if the container asks for them.
+pub(super) fn service_links(
+    task: &AssignedTask,
+    spec: &ContainerSpec,
+) -> impl Iterator<Item = (String, String)> {
+    let links = task.service_links.iter().filter(|_| spec.options.service_links);
+    links.map(|variable| (variable.name.clone(), variable.value.clone()))
 }
 
 /// Converts the data of a secret or config to an environment variable value. Errors do not reveal the data.

@@ -270,6 +270,7 @@ impl AgentLoop {
     }
 
     pub(super) fn send_report(&self, report: rswarm_control::Report) {
+        let report = self.runner.add_image_digests(report);
         self.outbox.put(report.task, (&route_ports::add_exposed_port(&self.runner, report)).into());
     }
 

@@ -35,6 +35,7 @@ mod stdin;
 mod table;
 mod table_cache;
 mod tables;
+mod tags;
 mod task_runner;
 mod template;
 mod uploads;

@@ -2,7 +2,7 @@
 
 use crate::log_archive::LogArchive;
 use rswarm_base::rpc::{Reply, Stream, stream_from_channel};
-use rswarm_containers::executor::{Error as ExecutorError, Executor, LogPattern, LogQuery, LogStream};
+use rswarm_containers::executor::{Error as ExecutorError, Executor, LogPattern, LogQuery, LogStream, State};
 use rswarm_containers::rfc3339::{format_millis, parse_nanos};
 use rswarm_proto::v1 as pb;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -19,7 +19,8 @@ pub(super) async fn serve(
     id: &str,
     request: pb::TaskLogsRequest,
 ) -> Reply<Stream<pb::TaskLogLine>> {
-    let pb::TaskLogsRequest { follow, tail, since_ms, until_ms, filter, .. } = request;
+    let (since_ms, until_ms) = time_range(executor, id, &request).await;
+    let pb::TaskLogsRequest { follow, tail, filter, .. } = request;
     let mut query = LogQuery {
         follow,
         tail: usize::try_from(tail).ok(),
@@ -75,6 +76,20 @@ pub(super) async fn serve(
         response.metadata_mut().insert(FILTERED_HEADER, 1_u64.into());
     }
     Ok(response)
+}
+
+/// The times between which a request wants lines. 0 stands for no limit.
+async fn time_range(executor: &Executor, id: &str, request: &pb::TaskLogsRequest) -> (u64, u64) {
+    if request.run() == pb::ContainerRun::All {
+        return (request.since_ms, request.until_ms);
+    }
+    let starts = executor.run_starts(id).await;
+    let has_ended = executor.inspect(id).is_ok_and(|container| matches!(container.state, State::Exited(_)));
+    if request.run() == pb::ContainerRun::Ended && !has_ended {
+        (request.since_ms.max(starts.previous_ms), starts.latest_ms)
+    } else {
+        (request.since_ms.max(starts.latest_ms), request.until_ms)
+    }
 }
 
 /// Compiles a log filter's pattern on a blocking thread, because compilation can be slow.

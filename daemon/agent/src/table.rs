@@ -276,6 +276,9 @@ fn to_overlay_name(
             unready: if *includes_unready { service.unready.clone() } else { Vec::new() },
         },
         EndpointKind::Cname(host) => overlay::NamedEndpoint::Cname(host.clone()),
+        EndpointKind::Addresses(addresses) => {
+            overlay::NamedEndpoint::Addresses(addresses.iter().copied().collect())
+        }
     };
     Some((entry.endpoint.name().to_owned(), endpoint))
 }

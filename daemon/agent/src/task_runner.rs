@@ -121,9 +121,10 @@ impl TaskRunner {
         let (id, sandbox) = (assigned_task.id.container(index).to_string(), assigned_task.id.to_string());
         let task = &*assigned_task.for_container(index);
         let spec = &task.spec.containers[0];
+        let followed_digest = self.follow_tag(task, spec).await;
         let image_request = MoveImage {
             image: spec.image.clone(),
-            digest: spec.image_digest.clone(),
+            digest: followed_digest.clone().or_else(|| spec.image_digest.clone()),
             uses_private_images: spec.uses_private_images,
             registry_credential: task.registry_credential,
         };
@@ -142,6 +143,7 @@ impl TaskRunner {
             labels.extend(super::health::labels(spec, &config));
         }
         labels.extend(group_store::layout_label(&assigned_task.spec));
+        labels.extend(followed_digest.map(|digest| super::tags::digest_label(spec, &digest)));
         labels.extend([super::route_ports::exposed_port_label(&config.exposed_ports)]);
         labels.insert(CREATED_LABEL.to_owned(), rswarm_base::clock::now().0.to_string());
         let stack =
@@ -162,6 +164,7 @@ impl TaskRunner {
         for path in &task.storage.create_paths {
             host_paths::create(Placeholders::new(task, &self.node, &machine).expand(path)).await?;
         }
+        let addresses: Vec<_> = attachments.iter().map(|(_, address)| *address).collect();
         let joined = match spec.options.host_network {
             true => None,
             false => {
@@ -172,6 +175,9 @@ impl TaskRunner {
                 Some(joined.context("cannot join the task's networks")?)
             }
         };
+        if let Some(joined) = joined.as_ref().filter(|_| index == 0 && spec.options.one_address) {
+            joined.merge_addresses(addresses).await.context("cannot give the task one address")?;
+        }
         // A fenced task starts with a short lease, which the node renews for as long as it is in contact with the
         // managers.
         request.lease_duration = task.spec.is_fenced().then_some(LEASE_GRACE);
@@ -411,6 +417,10 @@ impl TaskRunner {
             None => String::new(),
         };
         request.addresses = task.addresses.iter().map(|(_, address)| IpAddr::V4(*address)).collect();
+        if spec.options.one_address {
+            request.addresses.truncate(1);
+            request.probe_address = Some(request.addresses.first().copied().unwrap_or(self.address));
+        }
         let retained = spec.mounts.iter().filter(|mount| !task_sockets::is_replaced_by_socket(spec, mount));
         request.mounts = retained.filter_map(|spec| mount(spec, &placeholders)).collect();
         request.api_socket_paths = task_sockets::socket_paths(spec);
@@ -577,7 +587,8 @@ impl TaskRunner {
         let injected = identity
             .map(|(name, value)| (name.to_owned(), value))
             .into_iter()
-            .chain(task.generic_resource_env());
+            .chain(task.generic_resource_env())
+            .chain(super::environment::service_links(task, spec));
         let from_spec =
             spec.env.iter().map(|var| format!("{}={}", var.name, placeholders.expand(&var.value)));
         let mut env: Vec<String> = Vec::new();

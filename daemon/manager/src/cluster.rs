@@ -8,6 +8,7 @@ mod voters;
 pub use caller::CallerCluster;
 
 use super::load::LoadMonitor;
+use crate::state_history::StateHistory;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -58,6 +59,7 @@ pub struct Cluster {
 pub struct StateView {
     state: Arc<ArcSwap<State>>,
     index: watch::Receiver<u64>,
+    history: StateHistory,
 }
 
 impl StateView {
@@ -416,6 +418,7 @@ pub struct Fsm {
     state: State,
     published: Arc<ArcSwap<State>>,
     index: watch::Sender<u64>,
+    history: StateHistory,
 }
 
 impl Fsm {
@@ -423,9 +426,10 @@ impl Fsm {
     pub fn new() -> (Self, StateView) {
         let published = Arc::new(ArcSwap::from_pointee(State::default()));
         let (index, watch) = watch::channel(0);
+        let history = StateHistory::default();
         (
-            Self { state: State::default(), published: published.clone(), index },
-            StateView { state: published, index: watch },
+            Self { state: State::default(), published: published.clone(), index, history: history.clone() },
+            StateView { state: published, index: watch, history },
         )
     }
 
@@ -443,7 +447,7 @@ impl StateMachine for Fsm {
         for entry in entries {
             last = Some(entry.index);
             responses.push(match store::decode_proposal(&entry.bytes) {
-                Ok(proposal) => match self.state.apply(entry.index, &proposal) {
+                Ok(proposal) => match self.history.record(&mut self.state, |state| state.apply(entry.index, &proposal)) {
                     Ok(_) => Bytes::from_static(&[APPLIED]),
                     Err(stale) => [&[STALE], stale.to_string().as_bytes()].concat().into(),
                 },

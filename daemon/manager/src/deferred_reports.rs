@@ -54,6 +54,7 @@ mod tests {
             health: Health::Healthy,
             ready: None,
             closed_ports: Vec::new(),
+            image_digests: Default::default(),
             containers: Vec::new(),
             exposed_port: 80,
             reason: None,

@@ -499,6 +499,7 @@ mod tests {
             health,
             ready: None,
             closed_ports: Default::default(),
+            image_digests: Default::default(),
             containers: Vec::new(),
             exposed_port: Default::default(),
             reason: None,

@@ -22,6 +22,7 @@ mod replication_lag;
 pub mod session_encoder;
 pub mod session_progress;
 pub mod session_state;
+mod state_history;
 pub mod sync_polls;
 pub mod threads;
 pub mod transport;

@@ -256,6 +256,7 @@ mod tests {
                 health: Health::Unchecked,
                 ready: None,
                 closed_ports: Default::default(),
+                image_digests: Default::default(),
                 containers: Vec::new(),
                 exposed_port: Default::default(),
                 reason: None,

@@ -132,6 +132,7 @@ pub async fn collect(
     // Skip tasks that lack the named container, as those of other service revisions may.
     let node_request = |task: &Task, tail: i64| {
         Some(pb::TaskLogsRequest {
+            run: request.run,
             task_id: task.id.container(task.spec.find_container(container).ok()?).to_string(),
             follow: request.follow,
             tail,

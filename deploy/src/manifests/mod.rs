@@ -105,10 +105,11 @@ pub async fn apply(
     writer.write(request(&objects), Step::Last).await.map(drop)
 }
 
-/// Deletes the objects, and returns how many of them existed.
+/// Deletes the objects, which must belong to `stack` if that is set. Returns how many of them existed.
 pub async fn delete(
     frontend: &mut dyn Frontend,
     mut documents: Vec<Document>,
+    stack: Option<String>,
     origin: String,
     purpose: Purpose,
 ) -> Result<usize> {
@@ -120,6 +121,7 @@ pub async fn delete(
     });
     let request = pb::WriteObjectsRequest {
         deletions: deletions.collect(),
+        stack: stack.unwrap_or_default(),
         origin,
         dry_run: purpose.is_dry_run(),
         ..Default::default()

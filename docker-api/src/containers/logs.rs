@@ -39,6 +39,7 @@ pub(crate) async fn logs(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
         since_ms: parse_timestamp(call.query("since"))?,
         until_ms: parse_timestamp(call.query("until"))?,
         filter: None,
+        ..Default::default()
     };
     let lines = client.containers.task_logs(request).await?.into_inner();
     let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);

@@ -256,6 +256,8 @@ mod tests {
             registry_credential: None,
             other_credentials: Default::default(),
             depends_on: Vec::new(),
+            service_links: Vec::new(),
+            may_follow_tags: false,
             storage: Default::default(),
         };
         let state = pb::Container {

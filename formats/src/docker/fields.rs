@@ -240,6 +240,11 @@ impl<'a> Fields<'a> {
         self.parse_each(key, |text| Ok::<_, String>(text.to_owned()))
     }
 
+    pub(super) fn ports(&mut self, key: &str) -> Vec<u16> {
+        let read = |json: &Json| json.as_array()?.iter().map(|port| port.as_u64()?.try_into().ok()).collect();
+        self.take(key, "a list of port numbers", read).unwrap_or_default()
+    }
+
     /// Parses a list of strings with `read`.
     pub(super) fn parse_each<T, E: ToString>(
         &mut self,

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use http::StatusCode;
 use rswarm_control::access::View;
+use rswarm_control::level::POD_RUNTIME;
 use rswarm_control::model::{Observed, Task};
 use rswarm_formats::short::{format_rfc3339, parse_time_ms};
 use rswarm_proto::v1 as pb;
@@ -39,6 +40,7 @@ pub(super) async fn serve(call: &mut Call) -> Result<Response> {
         stdout: true,
         stderr: true,
         until_ms: 0,
+        run: pb::ContainerRun::Latest.into(),
     };
     if call.flag("previous") {
         select_previous(call, &state, &task, &mut request)?;
@@ -73,7 +75,13 @@ fn select_previous(call: &Call, state: &View, task: &Task, request: &mut pb::Log
     let has_restarted =
         task.status.containers.get(target::find_container(call, task)?).is_some_and(|it| it.restarts > 0);
     if let Some(at) = task.status.last_restart_at.filter(|_| has_restarted) {
-        request.until_ms = at.0;
+        // A node of 0.2.0 knows no runs, and needs the time.
+        let is_old = task
+            .node
+            .and_then(|node| state.node(node))
+            .is_some_and(|node| node.description.level < POD_RUNTIME);
+        request.until_ms = if is_old { at.0 } else { 0 };
+        request.set_run(pb::ContainerRun::Ended);
         return Ok(());
     }
     let exited =

@@ -1,6 +1,7 @@
 //! Requests that act on running tasks and on nodes rather than on stored objects: logs, streams into containers,
 //! evictions, node updates and resource usage.
 
+mod channel_forward;
 mod eviction;
 mod exec;
 mod logs;
@@ -14,7 +15,7 @@ mod task_stream;
 mod websocket;
 
 use crate::call::Call;
-use crate::error::Result;
+use crate::error::{ApiError, Result};
 use crate::response::Response;
 
 /// Handles a request, or returns `None` if it is about a stored object.
@@ -29,6 +30,12 @@ pub(crate) async fn serve(call: &mut Call) -> Result<Option<Response>> {
     {
         ("GET", "pods", "log") => logs::serve(call).await,
         ("GET" | "POST", "pods", "exec" | "attach") => exec::serve(call).await,
+        ("GET" | "POST", "pods", "portforward") if call.param("ports").is_some() => {
+            channel_forward::serve(call).await
+        }
+        (_, "pods", "ephemeralcontainers") => Err(ApiError::invalid(
+            "containers cannot join a running pod; use `kubectl exec`, or `kubectl debug --copy-to`",
+        )),
         ("GET" | "POST", "pods", "portforward") => port_forward::serve(call).await,
         ("POST", "pods", "eviction") | ("DELETE", "pods", "") => return eviction::serve(call).await,
         ("PATCH" | "PUT", "nodes", "") => nodes::update(call).await,

@@ -17,6 +17,7 @@ KINDS = {
     "networking.k8s.io/v1": "Ingress NetworkPolicy IngressClass",
     "discovery.k8s.io/v1": "EndpointSlice",
     "rbac.authorization.k8s.io/v1": "Role RoleBinding ClusterRole ClusterRoleBinding",
+    "coordination.k8s.io/v1": "Lease",
     "storage.k8s.io/v1": "StorageClass",
     "scheduling.k8s.io/v1": "PriorityClass",
     "authorization.k8s.io/v1": "SelfSubjectAccessReview SelfSubjectRulesReview SubjectAccessReview",

@@ -136,14 +136,32 @@ pub(super) fn node_roles(node: &Value, _: Timestamp) -> String {
     )
 }
 
-/// Formats an autoscaler's metric targets. Current usage is omitted, because the cluster state does not record it.
+/// Formats an autoscaler's metrics, such as `cpu: 12%/80%`.
 pub(super) fn targets(autoscaler: &Value, _: Timestamp) -> String {
-    join(values(autoscaler, "spec.metrics.resource").into_iter().map(|it| {
-        match it["target"]["averageUtilization"].as_u64() {
-            Some(percent) => format!("{}: {percent}%", it["name"].text()),
-            None => format!("{}: {}", it["name"].text(), join_values(it, "target.averageValue")),
-        }
+    let measured = values(autoscaler, "status.currentMetrics.resource");
+    join(values(autoscaler, "spec.metrics.resource").into_iter().map(|metric| {
+        let is_relative = !metric["target"]["averageUtilization"].is_null();
+        let format = |amounts: &Value| {
+            let percent = || amounts["averageUtilization"].as_u64().map(|percent| format!("{percent}%"));
+            if is_relative { percent() } else { amounts["averageValue"].as_str().map(str::to_owned) }
+        };
+        let current = measured
+            .iter()
+            .find(|other| other["name"] == metric["name"])
+            .and_then(|other| format(&other["current"]));
+        let target = format(&metric["target"]).unwrap_or_default();
+        format!("{}: {}/{target}", metric["name"].text(), current.as_deref().unwrap_or("<unknown>"))
     }))
+}
+
+pub(super) fn external_addresses(service: &Value, _: Timestamp) -> String {
+    let paths = "status.loadBalancer.ingress.ip status.loadBalancer.ingress.hostname spec.externalName";
+    let addresses = join_values(service, paths);
+    if addresses.is_empty() && service["spec"]["type"] == "LoadBalancer" {
+        "<pending>".into()
+    } else {
+        addresses
+    }
 }
 
 #[cfg(test)]

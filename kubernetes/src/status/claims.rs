@@ -2,7 +2,7 @@
 
 use super::meta::{self, Scope};
 use super::workload::Workload;
-use crate::claims::{CLAIM, VOLUME, is_bound, reference, template_of};
+use crate::claims::{CLAIM, VOLUME, is_bound, local_volume_name, reference, template_of, volume_name};
 use crate::json::Json;
 use crate::object::Object;
 use rswarm_control::model::{local_name, namespace_of, qualify};
@@ -60,8 +60,37 @@ pub(super) fn fill_claim_status(state: &State, claim: &mut Object) {
             json!({"phase": "Bound", "accessModes": spec["accessModes"], "capacity": spec["resources"]["requests"]})
         }
     };
+    let is_local = spec["volumeName"].text().is_empty();
+    let volume =
+        volume.map(|volume| volume.name.clone()).or_else(|| is_local.then(|| local_volume_name(claim)));
     meta::set_section(claim, "status", status);
-    meta::set(claim, "spec", "volumeName", volume.map(|it| it.name.as_str()));
+    meta::set(claim, "spec", "volumeName", volume);
+}
+
+/// The PersistentVolume that stands for the data of a rendered claim, if that is on a node's disk.
+pub(super) fn local_volume(state: &State, claim: &Object) -> Option<Object> {
+    let name = local_volume_name(claim);
+    let spec = Some(&claim.0["spec"]).filter(|spec| spec["volumeName"] == name)?;
+    let metadata = &claim.0["metadata"];
+    let identity = metadata["uid"].text();
+    let mut volume =
+        meta::derived_object(VOLUME, ("", &name), identity, Default::default(), meta::version(claim));
+    meta::set(&mut volume, "metadata", "creationTimestamp", metadata["creationTimestamp"].clone());
+
+    let manifest = state.manifest(claim.namespace(), CLAIM, claim.name());
+    let retains_data = manifest.is_some_and(|manifest| manifest.retains_data);
+    let spec = json!({
+        "accessModes": spec["accessModes"],
+        "capacity": spec["resources"]["requests"],
+        "claimRef": meta::reference(claim),
+        "csi": {"driver": "rswarm", "volumeHandle": qualify(claim.namespace(), &volume_name(claim.name()))},
+        "persistentVolumeReclaimPolicy": if retains_data { "Retain" } else { "Delete" },
+        "storageClassName": spec["storageClassName"].as_str().unwrap_or(super::cluster::DEFAULT_CLASS),
+        "volumeMode": "Filesystem",
+    });
+    meta::set_section(&mut volume, "spec", spec);
+    meta::set_section(&mut volume, "status", json!({"phase": "Bound"}));
+    Some(volume)
 }
 
 pub(super) fn fill_volume_status(state: &State, volume: &mut Object) {

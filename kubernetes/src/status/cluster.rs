@@ -1,4 +1,4 @@
-//! Nodes and Namespaces.
+//! Nodes, Namespaces, and the objects that exist without being created.
 
 use super::meta::{self, byte_quantity, condition, cpu_quantity, non_empty};
 use crate::object::Object;
@@ -8,6 +8,8 @@ use rswarm_control::state::State;
 use serde_json::json;
 use std::net::SocketAddr;
 use std::sync::Arc;
+
+pub(super) const DEFAULT_CLASS: &str = "rswarm";
 
 /// A node's name: its hostname, followed by its ID if a newer node has the same hostname.
 pub fn node_name(state: &State, node: &Node) -> String {
@@ -84,6 +86,11 @@ pub(super) fn node(state: &State, node: &Node) -> Object {
             "architecture": arch,
             "operatingSystem": machine.os,
             "kernelVersion": machine.kernel,
+            "osImage": machine.os,
+            "machineID": node.id.to_string(),
+            "systemUUID": "",
+            "bootID": "",
+            "kubeProxyVersion": "",
             "kubeletVersion": format!("v{}+rswarm", machine.engine_version),
             "containerRuntimeVersion": format!("rswarm://{}", machine.engine_version),
         },
@@ -105,4 +112,31 @@ pub(super) fn namespaces(state: &State) -> impl Iterator<Item = Object> {
             object
         },
     )
+}
+
+/// The StorageClass or IngressClass that stands for what rswarm does with every claim or Ingress.
+pub(super) fn default_class(state: &State, kind: &str) -> Object {
+    let created_at = state.cluster().map(|cluster| cluster.meta.created_at).unwrap_or_default();
+    let mut class = meta::derived_object(kind, ("", DEFAULT_CLASS), "", created_at, 0);
+    let annotation = format!("{}.kubernetes.io/is-default-class", kind.to_lowercase());
+    meta::set(&mut class, "metadata.annotations", &annotation, "true");
+    if kind == "IngressClass" {
+        meta::set(&mut class, "spec", "controller", "rswarm/gateway");
+    } else {
+        class.0["provisioner"] = "rswarm/local".into();
+        class.0["reclaimPolicy"] = "Delete".into();
+        class.0["volumeBindingMode"] = "Immediate".into();
+    }
+    class
+}
+
+/// The ServiceAccount that every namespace has.
+pub(super) fn default_account(namespace: &Object) -> Object {
+    let metadata = &namespace.0["metadata"];
+    let name = (namespace.name(), "default");
+    let identity = metadata["uid"].to_string();
+    let mut account =
+        meta::derived_object("ServiceAccount", name, &identity, Default::default(), meta::version(namespace));
+    meta::set(&mut account, "metadata", "creationTimestamp", metadata["creationTimestamp"].clone());
+    account
 }

@@ -3,7 +3,7 @@
 use super::meta::{non_empty, time};
 use super::native::container_name;
 use rswarm_control::model::{
-    ContainerRole, ContainerState, ContainerStatus, Observed, Step, Task, TaskReason,
+    ContainerRole, ContainerState, ContainerStatus, Health, Observed, Step, Task, TaskReason,
 };
 use serde_json::{Value, json};
 
@@ -25,7 +25,7 @@ pub(super) fn status(task: &Task, previous: Option<&Task>, name: &str, is_final:
     let restarted_at = task.status.last_restart_at.filter(|_| status.restarts > 0);
     let reason = match status.exit_code {
         Some(0) => "Completed",
-        _ if task.reason() == Some(TaskReason::OutOfMemory) => "OOMKilled",
+        _ if status.exit_reason() == Some(TaskReason::OutOfMemory) => "OOMKilled",
         _ => "Error",
     };
     let terminated = json!({"terminated": {
@@ -67,15 +67,16 @@ pub(super) fn status(task: &Task, previous: Option<&Task>, name: &str, is_final:
         ContainerState::Exited if is_final || has_completed || task.is_live() => terminated.clone(),
         ContainerState::Restarting | ContainerState::Exited => waiting("CrashLoopBackOff", &status.last_exit),
     };
+    let awaits_startup_probe = spec.options.startup_probe.is_some() && status.health == Health::Starting;
     let has_exited_before =
         state != terminated && (status.restarts > 0 || status.state == ContainerState::Exited);
     Some(json!({
         "name": name,
         "image": spec.image,
-        "imageID": spec.image_digest.as_deref().unwrap_or_default(),
+        "imageID": task.image_digest(index).unwrap_or_default(),
         "containerID": (status.state != ContainerState::Waiting).then(|| format!("rswarm://{}", task.id.container(index))),
         "ready": status.ready || has_completed,
-        "started": status.state == ContainerState::Running,
+        "started": status.state == ContainerState::Running && !awaits_startup_probe,
         "restartCount": status.restarts,
         "state": state,
         "lastState": has_exited_before.then_some(terminated),
@@ -90,6 +91,7 @@ fn reported_status(task: &Task, index: usize) -> ContainerStatus {
             true => ContainerState::Running,
             false => ContainerState::Waiting,
         },
+        health: task.status.health,
         ready: task.is_serving(),
         exit_code: task.status.exit_code,
         last_exit: task.status.error.clone(),

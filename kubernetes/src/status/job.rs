@@ -3,8 +3,9 @@
 use super::meta::{condition, time};
 use super::workload::{Workload, is_on_lost_node};
 use rswarm_control::convergence::{self, ConvergenceStatus};
-use rswarm_control::model::{Desired, Observed, Service, Task};
+use rswarm_control::model::{Desired, Observed, Service, Slot, Task};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 
 pub(super) fn status(workload: &Workload<'_>) -> Value {
     let state = workload.state;
@@ -30,7 +31,7 @@ pub(super) fn status(workload: &Workload<'_>) -> Value {
             .map(|it| condition(it, true, "CompletionsReached", "", ended_at))
             .into()
     } else if progress.status == ConvergenceStatus::GivenUp {
-        let is_past_deadline = service.job_deadline_at().is_some_and(|due| Some(due) <= service.expired_at);
+        let is_past_deadline = is_past_deadline(service);
         let reason = if is_past_deadline { "DeadlineExceeded" } else { "BackoffLimitExceeded" };
         let message = progress.stuck_task.map_or_else(
             || {
@@ -66,8 +67,29 @@ pub(super) fn status(workload: &Workload<'_>) -> Value {
         "terminating": terminating,
         "succeeded": positive(progress.completed as usize),
         "failed": positive(failed),
+        "completedIndexes": completed_indexes(&tasks).filter(|_| workload.object.0["spec"]["completionMode"] == "Indexed"),
         "conditions": Some(conditions).filter(|it| !it.is_empty()),
     })
+}
+
+pub(super) fn is_past_deadline(service: &Service) -> bool {
+    service.job_deadline_at().is_some_and(|due| Some(due) <= service.expired_at)
+}
+
+/// The indexes of the completed slots, such as `0,2-4`.
+fn completed_indexes(tasks: &[&Task]) -> Option<String> {
+    let completed = tasks.iter().filter(|task| task.observed == Observed::Completed);
+    let indexes = Vec::from_iter(BTreeSet::from_iter(completed.filter_map(|task| completion_index(task))));
+    let runs = indexes.chunk_by(|index, next| index + 1 == *next).map(|run| match run {
+        [first, _, .., last] => format!("{first}-{last}"),
+        short => short.iter().map(u32::to_string).collect::<Vec<_>>().join(","),
+    });
+    runs.reduce(|list, run| format!("{list},{run}"))
+}
+
+pub(super) fn completion_index(task: &Task) -> Option<u32> {
+    let Slot::Replica(number) = task.slot else { return None };
+    number.checked_sub(1)
 }
 
 /// Whether a task is a failed attempt whose pod has not been deleted.

@@ -1,7 +1,9 @@
 //! What Kubernetes clients read: stored objects with their status, and objects that are derived from the cluster's
 //! state. Everything is a pure function of the caller's view, so a watch can compare successive results.
 
+mod autoscalers;
 mod cells;
+mod changes;
 mod claims;
 mod cluster;
 mod containers;
@@ -18,6 +20,8 @@ mod revisions;
 mod table;
 mod workload;
 
+pub use autoscalers::{PodUsage, add_current_metrics};
+pub use changes::changed_objects;
 pub(crate) use claims::stateful_set_claims;
 pub use cluster::{find_node, node_name};
 pub use native::container_name;
@@ -72,7 +76,15 @@ fn select(state: &State, kind: &str, scope: Scope<'_>) -> Vec<Object> {
             objects.extend(stateful_set_claims(state, scope.namespace, None));
             objects.iter_mut().for_each(|it| claims::fill_claim_status(state, it));
         }
-        "PersistentVolume" => objects.iter_mut().for_each(|it| claims::fill_volume_status(state, it)),
+        "PersistentVolume" => {
+            objects.iter_mut().for_each(|volume| claims::fill_volume_status(state, volume));
+            let all = select(state, crate::claims::CLAIM, Scope { namespace: None, name: None });
+            objects.extend(all.iter().filter_map(|claim| claims::local_volume(state, claim)));
+        }
+        "StorageClass" | "IngressClass" => objects.push(cluster::default_class(state, kind)),
+        "ServiceAccount" => {
+            objects.extend(cluster::namespaces(state).map(|namespace| cluster::default_account(&namespace)))
+        }
         "Deployment" | "StatefulSet" | "DaemonSet" => {
             deferral::mark_deferred_as_unobserved(state, &mut objects)
         }

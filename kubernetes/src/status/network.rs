@@ -2,9 +2,10 @@
 
 use crate::json::{Json, object_mut};
 use crate::object::Object;
-use crate::translate::network::{selects, target_port};
+use crate::translate::network::{protocol, selects, target_port};
 use rswarm_control::cluster_ip_holder;
-use rswarm_control::model::{Node, NodeStatus};
+use rswarm_control::model::{Namespace, Node, NodeStatus, namespace_of};
+use rswarm_control::namespaces::is_reserved_port;
 use rswarm_control::state::State;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -75,7 +76,29 @@ fn fill_service_addresses(state: &State, object: &mut Object) -> Value {
         spec["clusterIP"] = vip.to_string().into();
         spec["clusterIPs"] = json!([vip.to_string()]);
     }
-    if spec["type"] == "LoadBalancer" { load_balancer(state, |_| true) } else { json!({"loadBalancer": {}}) }
+    let is_balancer = spec["type"] == "LoadBalancer";
+    if is_balancer && !is_pending(state, object) {
+        load_balancer(state, |_| true)
+    } else {
+        json!({"loadBalancer": {}})
+    }
+}
+
+/// Whether a LoadBalancer has left one of its ports to the gateway.
+fn is_pending(state: &State, service: &Object) -> bool {
+    // The quota may have been granted since the Service was written.
+    let without_quota = Namespace { name: service.namespace().into(), ..Namespace::default() };
+    let is_published = |number: u16| {
+        let own = state.services().filter(|other| {
+            namespace_of(&other.spec.name) == service.namespace()
+                && other.spec.endpoint.find_named(service.name()).is_some()
+        });
+        own.flat_map(|other| &other.spec.endpoint.ports).any(|port| port.published == Some(number))
+    };
+    service.0["spec"]["ports"].items().iter().any(|port| {
+        let Some((number, protocol)) = port["port"].integer().zip(protocol(port)) else { return false };
+        is_reserved_port(&without_quota, protocol, number) && !is_published(number)
+    })
 }
 
 fn load_balancer(state: &State, listens: fn(&Node) -> bool) -> Value {

@@ -2,11 +2,12 @@
 
 use super::meta::{self, Scope, condition, non_empty, time};
 use super::workload::{self, Workload, is_on_lost_node, revision_name, template_hash_of};
-use super::{cluster, containers, native};
-use crate::json::Json;
+use super::{cluster, containers, job, native};
+use crate::json::{Json, object_mut, remove};
 use crate::object::Object;
+use crate::stored::{self, POD_METADATA};
 use crate::translate::labels;
-use rswarm_control::model::{Desired, Observed, Service, Step, Task, local_name};
+use rswarm_control::model::{Desired, Observed, Service, Step, Task, TaskField, local_name};
 use rswarm_control::state::State;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -81,6 +82,7 @@ fn pod(workload: &Workload<'_>, service: &Service, task: &Task) -> Object {
     let (state, mut pod) = (workload.state, pod_stub(workload, task));
     if workload.object.kind() != "Pod" {
         apply_template(&mut pod, workload, service, task);
+        apply_manual_changes(&mut pod, state, task);
         let stop = task
             .history
             .iter()
@@ -115,19 +117,66 @@ fn pod(workload: &Workload<'_>, service: &Service, task: &Task) -> Object {
         _ if containers::is_initialized(task) => "Running",
         _ => "Pending",
     };
+    let is_late = phase == "Failed"
+        && !pod.0["spec"]["activeDeadlineSeconds"].is_null()
+        && job::is_past_deadline(service);
     let status = json!({
         "phase": phase,
+        "reason": is_late.then_some("DeadlineExceeded"),
         "message": non_empty(&task.status.error),
         "conditions": conditions(workload, task),
         "startTime": node.map(|_| time(task.meta.created_at)),
         "hostIP": host_ip,
         "podIP": pod_ip,
+        "qosClass": qos_class(&pod.0["spec"]),
         "podIPs": pod_ip.as_ref().map(|ip| json!([{"ip": ip}])),
         "initContainerStatuses": statuses("initContainers"),
         "containerStatuses": statuses("containers"),
     });
     meta::set_section(&mut pod, "status", status);
     pod
+}
+
+/// See <https://kubernetes.io/docs/concepts/workloads/pods/pod-qos/>.
+fn qos_class(spec: &Value) -> &'static str {
+    let containers = ["containers", "initContainers"].into_iter().flat_map(|list| spec[list].items());
+    let amounts: Vec<_> = containers
+        .flat_map(|container| {
+            ["cpu", "memory"].map(|name| {
+                (&container["resources"]["requests"][name], &container["resources"]["limits"][name])
+            })
+        })
+        .collect();
+    if amounts.iter().all(|(request, limit)| request.is_null() && limit.is_null()) {
+        "BestEffort"
+    } else if amounts
+        .iter()
+        .all(|(request, limit)| !limit.is_null() && (request.is_null() || request == limit))
+    {
+        "Guaranteed"
+    } else {
+        "Burstable"
+    }
+}
+
+/// Applies what `kubectl label` and `annotate` have done to a workload's pod.
+fn apply_manual_changes(pod: &mut Object, state: &State, task: &Task) {
+    let Some(manifest) = state.manifest(pod.namespace(), POD_METADATA, pod.name()) else { return };
+    let Object(stored) = stored::parse(manifest);
+    if stored["task"] != task.id.to_string() {
+        return;
+    }
+    for (map, changes) in stored["changes"].entries() {
+        for (key, value) in changes.entries() {
+            let entries = object_mut(object_mut(&mut pod.0, "metadata"), map);
+            if value.is_null() {
+                remove(entries, key);
+            } else {
+                entries[key] = value.clone();
+            }
+        }
+    }
+    meta::raise_version(pod, manifest.version);
 }
 
 fn previous_attempt<'a>(state: &'a State, task: &Task) -> Option<&'a Task> {
@@ -160,6 +209,16 @@ fn apply_template(pod: &mut Object, workload: &Workload<'_>, service: &Service, 
             meta::set(pod, "spec", "subdomain", non_empty(owner.at("spec.serviceName").text()));
         }
         _ => {}
+    }
+    let is_indexed = task
+        .spec
+        .containers
+        .iter()
+        .any(|container| container.options.field_env.values().any(|field| *field == TaskField::Index));
+    if let Some(index) = job::completion_index(task).filter(|_| is_indexed) {
+        for map in ["metadata.labels", "metadata.annotations"] {
+            meta::set(pod, map, labels::COMPLETION_INDEX, index.to_string());
+        }
     }
     let labels = labels::controller_labels(owner.kind(), owner.name(), hash, &task.slot.to_string());
     labels.iter().for_each(|(key, value)| meta::set(pod, "metadata.labels", key, non_empty(value)));

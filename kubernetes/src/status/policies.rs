@@ -8,10 +8,11 @@ use crate::object::Object;
 use crate::quantity::number_or_percentage;
 use crate::quota::{Inventory, QuotaMetric, native_resource};
 use crate::{selector, translate};
-use rswarm_control::model::qualify;
+use rswarm_control::model::{CronJob, qualify};
 use rswarm_control::state::State;
 use rswarm_control::{Timestamp, convergence, namespaces};
 use serde_json::{Value, json};
+use std::sync::Arc;
 
 /// Fills in the status of a Namespace, ResourceQuota, PodDisruptionBudget, CronJob or HorizontalPodAutoscaler. Other
 /// kinds are left unchanged.
@@ -21,7 +22,12 @@ pub(super) fn add_status(state: &State, object: &mut Object) {
         "Namespace" => (json!({"phase": "Terminating"}), 0),
         "ResourceQuota" => (quota_status(state, object), 0),
         "PodDisruptionBudget" => disruption_budget_status(state, object),
-        "CronJob" => cron_job(state, object).unwrap_or((json!({}), 0)),
+        "CronJob" => {
+            let job = find_cron_job(state, object).cloned();
+            // A sync leaves a manual suspension in place without storing it in the object.
+            meta::set(object, "spec", "suspend", job.as_ref().filter(|job| job.suspended).map(|_| true));
+            job.map_or((json!({}), 0), |job| cron_job_status(state, &job))
+        }
         "HorizontalPodAutoscaler" => {
             autoscaler_status(state, object).unwrap_or((json!({"desiredReplicas": 0}), 0))
         }
@@ -31,9 +37,12 @@ pub(super) fn add_status(state: &State, object: &mut Object) {
     meta::raise_version(object, version);
 }
 
-fn cron_job(state: &State, object: &Object) -> Option<(Value, u64)> {
+fn find_cron_job<'a>(state: &'a State, object: &Object) -> Option<&'a Arc<CronJob>> {
     let find = |name: &str| state.cron_job(&qualify(object.namespace(), name));
-    let job = find(object.name()).or_else(|| find(&translate::service_name(object.name())))?;
+    find(object.name()).or_else(|| find(&translate::service_name(object.name())))
+}
+
+fn cron_job_status(state: &State, job: &CronJob) -> (Value, u64) {
     let runs = |run: &rswarm_control::model::CronRun| state.service(run.service?);
     let active =
         job.active_runs().filter_map(runs).map(|service| meta::reference(&native::workload(state, service)));
@@ -43,7 +52,7 @@ fn cron_job(state: &State, object: &Object) -> Option<(Value, u64)> {
         "lastScheduleTime": scheduled.map(|at| time(Timestamp(at))),
         "lastSuccessfulTime": job.last_success.map(|at| time(Timestamp(at.0))),
     });
-    Some((status, job.history.iter().filter_map(runs).map(|it| it.meta.version).fold(job.version, u64::max)))
+    (status, job.history.iter().filter_map(runs).map(|run| run.meta.version).fold(job.version, u64::max))
 }
 
 fn autoscaler_status(state: &State, object: &Object) -> Option<(Value, u64)> {

@@ -40,8 +40,7 @@ const SELECTOR: Column = ("+Selector", Labels("spec.selector.matchLabels"));
 const DATA: Column = ("Data", Length("data binaryData"));
 const MODES: Column = ("Access Modes", Computed(cells::access_modes));
 const CLASS: Column = ("StorageClass", Text("spec.storageClassName"));
-const ADDRESSES: Cell =
-    Text("status.loadBalancer.ingress.ip status.loadBalancer.ingress.hostname spec.externalName");
+const ADDRESSES: Cell = Computed(cells::external_addresses);
 
 #[rustfmt::skip]
 const TABLES: &[(&str, &[Column])] = &[
@@ -74,8 +73,11 @@ const TABLES: &[(&str, &[Column])] = &[
     ("Secret", &[NAME, ("Type", Text("type")), DATA, AGE]),
     ("PersistentVolumeClaim", &[NAME, PHASE, ("Volume", Text("spec.volumeName")), ("Capacity", Text("status.capacity.storage")),
         MODES, CLASS, AGE]),
-    ("PersistentVolume", &[NAME, ("Capacity", Text("spec.capacity.storage")), MODES, PHASE, ("Claim", Text("spec.claimRef.name")),
-        CLASS, AGE]),
+    ("PersistentVolume", &[NAME, ("Capacity", Text("spec.capacity.storage")), MODES,
+        ("Reclaim Policy", Text("spec.persistentVolumeReclaimPolicy")), PHASE, ("Claim", Text("spec.claimRef.name")), CLASS, AGE]),
+    ("StorageClass", &[NAME, ("Provisioner", Text("provisioner")), ("ReclaimPolicy", Text("reclaimPolicy")), AGE]),
+    ("IngressClass", &[NAME, ("Controller", Text("spec.controller")), AGE]),
+    ("Lease", &[NAME, ("Holder", Text("spec.holderIdentity")), AGE]),
     ("Namespace", &[NAME, PHASE, AGE]),
     ("Node", &[NAME, ("Status", Computed(cells::node_status)), ("Roles", Computed(cells::node_roles)), AGE,
         ("Version", Text("status.nodeInfo.kubeletVersion")),

@@ -6,13 +6,17 @@ mod order;
 
 pub use objects::declare;
 
-use crate::diagnostic::{Diagnostic, Severity};
+use crate::diagnostic::{Diagnostic, Diagnostics, Severity};
 use crate::object::{Object, ObjectKey};
 use crate::stored;
+use crate::translate::{Context, translate};
 use crate::write::{self, Plan, SyncWrite, Write, drifted_objects};
 use rswarm_control::access::Caller;
 use rswarm_control::admission::{BatchStep, OwnedObjects, Rejection, Request, preview_batch};
-use rswarm_control::model::{DeclaredService, RedactedBytes, Release, local_name, namespace_of};
+use rswarm_control::ids::ContentId;
+use rswarm_control::model::{
+    DeclaredService, Manifest, RedactedBytes, Release, local_name, namespace_of, qualify,
+};
 use rswarm_control::state::State;
 use rswarm_control::sync::{Deployment, ManifestPlanner, Manifests};
 use rswarm_control::time::{Timestamp, WallTime};
@@ -62,7 +66,8 @@ impl ManifestPlanner for Planner {
         objects: &BTreeSet<String>,
         now: Timestamp,
     ) -> Steps {
-        let steps = self.plan(state, caller, deletion(stack, objects), None, now)?;
+        let write = Write { sync: Some(SyncWrite::Pruning(stack.into())), ..deletion(stack, objects) };
+        let steps = self.plan(state, caller, write, None, now)?;
         Ok(with_digests(state, steps, &[]))
     }
 
@@ -85,6 +90,19 @@ impl ManifestPlanner for Planner {
         drifted_objects(state, release, |released| {
             state.manifest(&released.namespace, &released.kind, &released.name).map(|stored| &**stored)
         })
+    }
+
+    fn contents_of(&self, state: &State, manifest: &Manifest) -> Vec<ContentId> {
+        let namespace = &manifest.namespace;
+        let objects: Vec<_> =
+            state.manifests_in(namespace).map(|other| stored::with_values(state, other)).collect();
+        let translation = translate(&Context::new(namespace, state, &objects), &mut Diagnostics::default());
+        let own =
+            translation.contents.iter().filter(|content| content.object.key() == stored::key_of(manifest));
+        own.filter_map(|content| {
+            Some(state.content_by_name(content.kind, &qualify(namespace, &content.name))?.id)
+        })
+        .collect()
     }
 
     fn complete(

@@ -130,7 +130,13 @@ impl Stages {
             .collect();
 
         for declared in &mut set.services {
-            let Some(stage) = self.services.get(&declared.spec.name) else { continue };
+            let Some(stage) = self.services.get(&declared.spec.name) else {
+                // It only stays until it is pruned, and a change of its Services must not wait for a hook.
+                declared.spec.depends_on.clear();
+                declared.spec.optional_dependencies.clear();
+                declared.fields.insert(DEPENDENCIES_FIELD.into());
+                continue;
+            };
             let previous = self.awaitable.range(..stage).next_back().into_iter().flat_map(|(_, names)| names);
             let mut dependencies: Dependencies =
                 previous.filter_map(|name| Some((name.clone(), *conditions.get(name)?))).collect();

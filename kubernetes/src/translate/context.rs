@@ -14,12 +14,15 @@ pub struct Context<'a> {
     objects: BTreeMap<&'a str, BTreeMap<&'a str, &'a Object>>,
     /// The workloads and Services of other namespaces, which network policies may select.
     pub foreign: Vec<&'a Object>,
+    /// Whether the templates describe what is deployed, as when a native change is written through to them.
+    pub follows_services: bool,
 }
 
 impl<'a> Context<'a> {
     /// Indexes `objects` by kind and name. Objects of other namespaces go into `foreign`.
     pub fn new(namespace: &'a str, state: &'a State, objects: impl IntoIterator<Item = &'a Object>) -> Self {
-        let mut context = Self { namespace, state, objects: BTreeMap::new(), foreign: Vec::new() };
+        let mut context =
+            Self { namespace, state, objects: BTreeMap::new(), foreign: Vec::new(), follows_services: false };
         for object in objects {
             if object.namespace().is_empty() || object.namespace() == namespace {
                 context.objects.entry(object.kind()).or_default().insert(object.name(), object);
@@ -28,6 +31,11 @@ impl<'a> Context<'a> {
             }
         }
         context
+    }
+
+    /// Sets [`Self::follows_services`].
+    pub(crate) fn following_services(self) -> Self {
+        Self { follows_services: true, ..self }
     }
 
     /// Looks up an object.

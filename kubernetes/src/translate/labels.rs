@@ -7,6 +7,7 @@ use crate::selector;
 use serde_json::Value;
 
 pub(crate) const JOB_NAME: &str = "batch.kubernetes.io/job-name";
+pub(crate) const COMPLETION_INDEX: &str = "batch.kubernetes.io/job-completion-index";
 pub(super) const LEGACY_JOB_NAME: &str = "job-name";
 pub(super) const POD_NAME: &str = "statefulset.kubernetes.io/pod-name";
 pub(super) const POD_INDEX: &str = "apps.kubernetes.io/pod-index";

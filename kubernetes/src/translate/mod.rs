@@ -7,6 +7,7 @@ pub mod network;
 mod placement;
 pub mod pod;
 mod scaling;
+mod schedule;
 #[cfg(test)]
 mod tests;
 mod workloads;

@@ -7,7 +7,9 @@ use crate::json::Json;
 use crate::object::Field;
 use crate::quantity::{self, number_or_percentage};
 use crate::support::{Support, applied, warned, whole};
+use rswarm_control::level;
 use rswarm_control::model::{AutoscalePolicy, ServiceSpec};
+use serde_json::Value;
 use std::time::Duration;
 
 pub(super) const FIELDS: &[Support] = &[
@@ -45,7 +47,8 @@ pub(super) fn translate(
                 diagnostics.error(&target, "the workload has another autoscaler")
             }
             Some(workload) => {
-                workload.autoscale = policy(&autoscaler.at("spec"), &workload.service.spec, diagnostics)
+                workload.autoscale =
+                    policy(context, &autoscaler.at("spec"), &workload.service.spec, diagnostics)
             }
         }
     }
@@ -62,29 +65,40 @@ pub(super) fn translate(
     }
 }
 
-fn policy(spec: &Field<'_>, service: &ServiceSpec, diagnostics: &mut Diagnostics) -> Option<AutoscalePolicy> {
+fn policy(
+    context: &Context<'_>,
+    spec: &Field<'_>,
+    service: &ServiceSpec,
+    diagnostics: &mut Diagnostics,
+) -> Option<AutoscalePolicy> {
     let mut policy = AutoscalePolicy {
         min: spec["minReplicas"].integer()?,
         max: spec["maxReplicas"].integer()?,
         ..Default::default()
     };
     for metric in spec.at("metrics").list() {
-        let (target, resources) = (metric.at("resource.target"), &service.task.resources);
-        let base =
-            [resources.reservations.nano_cpus, resources.limits.nano_cpus].into_iter().find(|it| *it > 0);
-        let share = |nanos: u64| {
-            u32::try_from(nanos.saturating_mul(100).div_ceil(base.unwrap_or(1_000_000_000))).ok()
+        let target = &metric["resource"]["target"];
+        let problem = match metric["resource"]["name"].text() {
+            "cpu" => {
+                policy.cpu_percent = cpu_target(target, service).unwrap_or(0);
+                continue;
+            }
+            "memory" if context.state.feature_level() < level::POD_RUNTIME => {
+                "not all managers run rswarm 0.3.0"
+            }
+            "memory" => {
+                policy.memory_bytes = memory_target(target, service).unwrap_or(0);
+                if policy.memory_bytes > 0 {
+                    continue;
+                }
+                "the pods request no memory, so they have no utilization"
+            }
+            _ => "the only supported metrics are the resources `cpu` and `memory`",
         };
-        match target["averageUtilization"]
-            .integer()
-            .or_else(|| share(quantity::nanos(&target["averageValue"])?))
-        {
-            Some(percent) if *metric.at("resource.name") == "cpu" => policy.cpu_percent = percent,
-            _ => diagnostics.warn(&metric, "has no effect: the only supported metric is the resource `cpu`"),
-        }
+        diagnostics.warn(&metric, format!("has no effect: {problem}"));
     }
-    if policy.cpu_percent == 0 {
-        diagnostics.error(&spec.at("metrics"), "needs a target for the resource `cpu`");
+    if policy.cpu_percent == 0 && policy.memory_bytes == 0 {
+        diagnostics.error(&spec.at("metrics"), "needs a usable target for the resource `cpu` or `memory`");
     }
     let down = spec.at("behavior.scaleDown");
     if down["selectPolicy"] == "Disabled" {
@@ -95,6 +109,22 @@ fn policy(spec: &Field<'_>, service: &ServiceSpec, diagnostics: &mut Diagnostics
         policy.scale_down_delay = Duration::from_secs(seconds);
     }
     Some(policy)
+}
+
+/// The percentage of the CPU request, else of the limit, else of one core.
+fn cpu_target(target: &Value, service: &ServiceSpec) -> Option<u32> {
+    let resources = &service.task.resources;
+    let base =
+        [resources.reservations.nano_cpus, resources.limits.nano_cpus].into_iter().find(|nanos| *nanos > 0);
+    let share =
+        |nanos: u64| u32::try_from(nanos.saturating_mul(100).div_ceil(base.unwrap_or(1_000_000_000))).ok();
+    target["averageUtilization"].integer().or_else(|| share(quantity::nanos(&target["averageValue"])?))
+}
+
+fn memory_target(target: &Value, service: &ServiceSpec) -> Option<u64> {
+    let requested = service.task.total_reservations().memory_bytes;
+    let share = target["averageUtilization"].as_u64().map(|percent| requested.saturating_mul(percent) / 100);
+    share.or_else(|| quantity::units(&target["averageValue"]))
 }
 
 fn limit_disruptions(budget: &Field<'_>, workload: &mut Workload<'_>, diagnostics: &mut Diagnostics) {

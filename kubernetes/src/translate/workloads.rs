@@ -124,7 +124,7 @@ pub(super) fn finish(context: &Context<'_>, workload: &mut Workload<'_>, diagnos
     }
 }
 
-fn job_spec(object: &Object) -> Field<'_> {
+pub(super) fn job_spec(object: &Object) -> Field<'_> {
     object.at(if object.kind() == "CronJob" { "spec.jobTemplate.spec" } else { "spec" })
 }
 
@@ -154,11 +154,8 @@ fn restart_policy(template: &Field<'_>) -> RestartPolicy {
 }
 
 fn check_job(job: &Field<'_>, diagnostics: &mut Diagnostics) {
-    if job["completionMode"] == "Indexed" {
-        diagnostics.error(
-            &job.at("completionMode"),
-            "rswarm does not support indexed Jobs; use one Job for each index",
-        );
+    if job["completionMode"] == "Indexed" && job["completions"].is_null() && !job["parallelism"].is_null() {
+        diagnostics.error(&job.at("completions"), "is required for an Indexed Job");
     }
     if let Some(deadline) = job.at("template.spec.activeDeadlineSeconds").present() {
         diagnostics.warn(&deadline, "applies to the whole Job, so a pod that exceeds it is not retried");
@@ -207,7 +204,7 @@ fn cron_spec(spec: &Field<'_>, diagnostics: &mut Diagnostics) -> CronSpec {
     let defaults = CronSpec::default();
     CronSpec {
         schedule: Schedule {
-            expressions: vec![spec["schedule"].text().into()],
+            expressions: vec![super::schedule::to_vixie(spec["schedule"].text())],
             timezone: spec["timeZone"].text().into(),
         },
         overlap: match spec["concurrencyPolicy"].text() {

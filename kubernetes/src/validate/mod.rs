@@ -24,6 +24,16 @@ pub(crate) fn check(object: &Object, old: Option<&Object>, diagnostics: &mut Dia
     }
 }
 
+/// Checks only an object's metadata.
+pub(crate) fn check_metadata(object: &Object, diagnostics: &mut Diagnostics) {
+    for map in [object.at("metadata.labels"), object.at("metadata.annotations")] {
+        for (_, value) in map.map().into_iter().filter(|(_, value)| !value.is_string()) {
+            diagnostics.error(&value, "must be a string");
+        }
+    }
+    check_value("ObjectMeta", &object.at("metadata"), diagnostics);
+}
+
 fn check_value(type_name: &str, value: &Field<'_>, diagnostics: &mut Diagnostics) {
     if !value.is_object() {
         return value.list().iter().for_each(|item| check_value(type_name, item, diagnostics));

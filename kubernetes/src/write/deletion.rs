@@ -4,7 +4,7 @@
 
 use super::due::DELETION_TIMEOUT;
 use super::{Planner, Write, key_of, stored};
-use crate::claims::{CLAIM, VOLUME, is_bound, volume_name};
+use crate::claims::{CLAIM, VOLUME, forget_local_volume, is_bound, volume_name};
 use crate::diagnostic::Severity;
 use crate::json::{Json, remove};
 use crate::object::{Object, ObjectKey};
@@ -61,6 +61,18 @@ impl Planner<'_> {
             derived.into_iter().for_each(|it| self.store_derived(it));
         }
         let is_guarded = write.deletes_volumes && self.manifests.contains_key(key);
+        if key.kind == VOLUME
+            && self.stored(key).is_none()
+            && let Some(volume) =
+                Resource::for_kind(VOLUME).and_then(|kind| status::get(state, kind, "", &key.name))
+        {
+            let claim = &volume.0["spec"]["claimRef"];
+            return Err(Rejection::FailedPrecondition(format!(
+                "{key} ends with its claim; delete {CLAIM}/{} in namespace {} instead",
+                claim["name"].text(),
+                claim["namespace"].text()
+            )));
+        }
         if is_guarded
             && key.kind == CLAIM
             && let Some(user) = non_kubernetes_users(state, &volume_of(key)).first()
@@ -74,7 +86,11 @@ impl Planner<'_> {
             CLAIM | VOLUME if is_guarded => match find_storage_consumer(state, key) {
                 Some(user) => {
                     let minutes = DELETION_TIMEOUT.as_secs() / 60;
-                    self.warn(key, format!("{user} uses it, so it is deleted only if {user} is deleted or scaled down within {minutes} minutes; apply it again to cancel"));
+                    let is_of_replica = status::stateful_set_claims(state, Some(&key.namespace), None)
+                        .iter()
+                        .any(|claim| claim.key() == *key);
+                    let what = if is_of_replica { "its pod" } else { &user };
+                    self.warn(key, format!("{user} uses it, so it is deleted only if {what} is deleted or scaled down within {minutes} minutes; apply it again to cancel"));
                     self.mark_deleted(key);
                     return Ok(());
                 }
@@ -122,6 +138,12 @@ impl Planner<'_> {
             .into_iter()
             .find(|it| it.name == name && !it.is_external() && !it.is_deleted());
         let Some(entry) = entry else { return };
+        if self.stored(claim).is_some_and(|manifest| manifest.retains_data) {
+            let message = format!(
+                "its data is retained for the next claim of this name; `rswarm volume rm {name}` erases it"
+            );
+            return self.warn(claim, message);
+        }
         if let Some(home) = entry.volume.and_then(|it| self.state.node(it.home?)) {
             self.warn(claim, format!("the claim's data is erased in {RETENTION_HOURS} hours, or with its namespace; until then, `rswarm volume adopt {name} --node {}` recovers it", home.hostname));
         }
@@ -173,9 +195,9 @@ impl Planner<'_> {
         volumes.retain(|it| namespace_of(&it.name) == name && !it.is_external());
         let current = BTreeSet::from_iter(volumes.iter().filter(|it| !it.is_deleted()).map(|it| &it.name));
         let mut claims_with_data = claims_of(state, name);
-        claims_with_data.retain(|claim| {
-            current.contains(&volume_of(claim)) && self.stored(claim).is_none_or(|it| it.deleted_at.is_none())
-        });
+        let keeps_data = |claim: &Arc<Manifest>| claim.deleted_at.is_none() || claim.retains_data;
+        claims_with_data
+            .retain(|claim| current.contains(&volume_of(claim)) && self.stored(claim).is_none_or(keeps_data));
         if !claims_with_data.is_empty() {
             return Err(Rejection::FailedPrecondition(format!(
                 "namespace {name} has claims with data: {}; to erase it, first run `kubectl delete pvc --all -n {name} --wait=false`",
@@ -206,8 +228,9 @@ impl Planner<'_> {
         self.plan.outcomes.push((key.clone(), Some(Done::Updated)));
     }
 
-    fn store_derived(&mut self, mut object: Object) {
+    pub(super) fn store_derived(&mut self, mut object: Object) {
         remove(&mut object.0, "status");
+        forget_local_volume(&mut object);
         let ObjectKey { namespace, kind, name } = object.key();
         let created = object.at("metadata.creationTimestamp").text().parse::<jiff::Timestamp>();
         let created_at =

@@ -3,7 +3,7 @@
 use super::affected::{Outdated, Translations};
 use super::blocked::keep_template;
 use super::through::Scope;
-use super::{Planner, SyncWrite, stored};
+use super::{Planner, SyncWrite, key_of, stored};
 use crate::json::Json;
 use crate::names::PLACEHOLDER_LABEL;
 use crate::operation::Effect;
@@ -12,7 +12,7 @@ use rswarm_control::admission::{
     Authority, BatchStep, CronAction, DataPolicy, OwnedObjects, Rejection, Request, RequestOptions,
 };
 use rswarm_control::model::{
-    ContentKind, ContentSpec, Declaration, DeclaredSet, Manifest, Service, ServiceSpec, local_name,
+    ContentKind, ContentSpec, CronJob, Declaration, DeclaredSet, Manifest, Service, ServiceSpec, local_name,
     namespace_of, qualify,
 };
 use rswarm_control::volumes::has_work;
@@ -171,9 +171,10 @@ impl Planner<'_> {
             (manifest.blocked.is_empty() || blocked_spec.is_some()) && (is_submitted || is_affected);
         let (suspends, job) = (object.at("spec.suspend").is_true(), state.cron_job(&name));
         let is_changed = is_submitted || baseline.is_none_or(|it| it.json != manifest.json);
-        if workload.cron.is_some()
-            && job.map_or(is_declared && suspends, |it| is_changed && it.suspended != suspends)
-        {
+        let is_switched = |job: &Arc<CronJob>| {
+            is_changed && job.suspended != suspends && (suspends || !self.keeps_manual_suspension(&manifest))
+        };
+        if workload.cron.is_some() && job.map_or(is_declared && suspends, is_switched) {
             last.push(self.cron_step(&name, if suspends { CronAction::Suspend } else { CronAction::Resume }));
         }
         if !is_declared {
@@ -204,7 +205,7 @@ impl Planner<'_> {
         let mut pulls =
             template.at("spec.containers").items().iter().any(|it| it["imagePullPolicy"] == "Always");
         let may_rerun =
-            |job: &Service| is_new_template && (self.write.sync.is_some() || has_work(state, job));
+            |job: &Service| is_new_template && (self.write.updates_jobs() || has_work(state, job));
         if let Some(current) = current.filter(|current| current.spec.mode.is_job() && !may_rerun(current)) {
             // Keep the job's deployed task spec, because changing it would rerun the job.
             (service.spec.task, pulls) = (current.desired_spec().as_submitted().task.clone(), false);
@@ -245,6 +246,21 @@ impl Planner<'_> {
         set.autoscale.extend(autoscale.map(|it| (name, it)));
         set.services.push(service);
         self.mark_deployed(&key);
+    }
+
+    /// Whether a synced CronJob that was suspended by hand stays so, because the write brings files that do not say otherwise.
+    fn keeps_manual_suspension(&self, cron_job: &Manifest) -> bool {
+        let is_silent = match self.write.sync {
+            Some(SyncWrite::Commit) => self.without_suspension.contains(&key_of(cron_job)),
+            Some(_) => true,
+            None => self.write.stack_change.is_some(),
+        };
+        let release = self.baseline.releases_of(&cron_job.owner).pop();
+        let is_from_git = release.filter(|_| self.baseline.sync_of_manifests(&cron_job.owner).is_some());
+        let released = is_from_git.and_then(|release| {
+            release.manifests.iter().find(|released| key_of(released) == key_of(cron_job))
+        });
+        is_silent && released.is_some_and(|released| !stored::parse(released).at("spec.suspend").is_true())
     }
 
     /// Whether a secret or config is new, or has other data or labels because of this write or a deferred one.

@@ -55,6 +55,8 @@ pub(crate) fn drifted_objects<'a>(
     current: impl Fn(&'a Manifest) -> Option<&'a Manifest>,
 ) -> BTreeSet<String> {
     let drifted = release.manifests.iter().filter(|released| match current(released) {
+        // A later commit has moved it to another stack.
+        Some(stored) if stored.owner != released.owner && !stored.owner.is_empty() => false,
         Some(stored) => !stored.differences.is_empty() || differs(state, released, stored),
         None => released.kind != "Job",
     });

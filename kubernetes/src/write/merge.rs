@@ -2,8 +2,8 @@
 
 use super::node_ports::release_node_ports;
 use super::{Planner, key_of, secrets, stored};
-use crate::claims::CLAIM;
-use crate::diagnostic::Diagnostics;
+use crate::claims::{CLAIM, forget_local_volume};
+use crate::diagnostic::{Diagnostics, Severity};
 use crate::json::{object_mut, remove};
 use crate::names::revision_hash;
 use crate::object::{Object, ObjectKey};
@@ -28,9 +28,13 @@ impl Planner<'_> {
         let (state, write) = (self.state, self.write);
         self.manifests = state.manifests().map(|it| (key_of(it), it.clone())).collect();
         let mut objects = Vec::new();
+        self.forget_deleted_pods(namespaces);
         for (object, version) in &write.objects {
             self.check_version(&object.key(), *version)?;
-            objects.extend(self.put(object.clone())?);
+            match self.partly_writable(object) {
+                Some(current) => objects.extend(self.put_part(object, &current)?),
+                None => objects.extend(self.put(object.clone())?),
+            }
         }
         for (key, version) in &write.deletions {
             self.check_version(key, *version)?;
@@ -42,6 +46,7 @@ impl Planner<'_> {
                     sanitize_for_display(&key.to_string())
                 )));
             }
+            self.check_stack_of(key)?;
             self.request_deletion(key)?;
         }
         let named_namespaces = write.named_namespaces();
@@ -72,7 +77,21 @@ impl Planner<'_> {
             }
         }
         objects.retain(|it| !secrets::is_helm_record(it));
+        self.keep_former_selectors(&mut objects);
         Ok(objects)
+    }
+
+    /// A write that names a stack deletes only that stack's objects.
+    fn check_stack_of(&self, key: &ObjectKey) -> Result<(), Rejection> {
+        let stack = &self.write.stack;
+        let is_foreign =
+            |manifest: &Arc<Manifest>| !key.namespace.is_empty() && local_name(&manifest.owner) != stack;
+        if stack.is_empty() || !self.stored(key).is_some_and(is_foreign) {
+            return Ok(());
+        }
+        let message =
+            format!("{key} does not belong to stack {stack}; leave out --stack to delete it anyway");
+        Err(Rejection::FailedPrecondition(sanitize_for_display(&message)))
     }
 
     fn check_version(&self, key: &ObjectKey, expected: Option<u64>) -> Result<(), Rejection> {
@@ -102,6 +121,10 @@ impl Planner<'_> {
         if key.kind == "Secret" {
             self.resolve_values(&mut object, old.as_ref());
         }
+        if key.kind == "CronJob" && object.at("spec.suspend").is_null() {
+            self.without_suspension.insert(key.clone());
+        }
+        forget_local_volume(&mut object);
         let manager = write.field_manager.as_ref();
         let rendered = manager.and_then(|_| self.rendered_object(&key));
         let ownership = manager.map(|it| {
@@ -115,6 +138,9 @@ impl Planner<'_> {
         let is_replaceable = !write.stack.is_empty() && ["Job", "Pod"].contains(&key.kind.as_str());
         let mut diagnostics = Diagnostics::default();
         prepare(&mut object, old.as_ref().filter(|_| !is_replaceable), write.validation, &mut diagnostics);
+        if let Some(old) = old.as_ref().filter(|_| !write.applies()) {
+            drop_repeated_warnings(old, &mut diagnostics);
+        }
         let owner = (!write.stack.is_empty() && !key.namespace.is_empty())
             .then(|| qualify(&key.namespace, &write.stack));
         self.check_submission(&object, owner.as_ref(), &mut diagnostics);
@@ -232,7 +258,7 @@ impl Planner<'_> {
 
     /// The object as clients read it, with its derived fields; `None` if it does not exist or is read-only.
     fn rendered_object(&self, key: &ObjectKey) -> Option<Object> {
-        let is_writable = self.stored(key).is_some() || ["Namespace", CLAIM].contains(&key.kind.as_str());
+        let is_writable = self.stored(key).is_some() || stored::IMPLICIT_KINDS.contains(&key.kind.as_str());
         let resource = Resource::for_kind(&key.kind).filter(|_| is_writable)?;
         status::get(self.state, resource, &key.namespace, &key.name)
     }
@@ -289,6 +315,15 @@ impl Planner<'_> {
         }
         stored::push_template(self.state, manifest, &template, hash, self.now);
     }
+}
+
+/// A command that changes some fields of an object is not warned about the others again.
+fn drop_repeated_warnings(old: &Object, diagnostics: &mut Diagnostics) {
+    let mut known = Diagnostics::default();
+    prepare(&mut old.clone(), None, crate::FieldValidation::Ignore, &mut known);
+    diagnostics
+        .0
+        .retain(|diagnostic| diagnostic.severity != Severity::Warning || !known.0.contains(diagnostic));
 }
 
 fn check_size(object: &Object, json: &str, values: &[(String, Vec<u8>)], diagnostics: &mut Diagnostics) {

@@ -9,18 +9,21 @@ mod deletion;
 mod deploy;
 mod drift;
 mod due;
+mod handover;
 mod hooks;
 mod isolation;
 mod merge;
 mod namespace;
 mod node_ports;
+mod partial;
 mod policies;
 mod response;
 mod secrets;
+mod service_links;
 mod settings;
 mod through;
 
-pub use crate::stored::{is_read_only, stored_object};
+pub use crate::stored::{is_derived, is_read_only, stored_object};
 pub(crate) use drift::drifted_objects;
 pub use due::{FollowUp, due_follow_ups, has_follow_ups};
 pub(crate) use hooks::DEPENDENCIES_FIELD;
@@ -98,12 +101,14 @@ pub struct Write {
 }
 
 /// The purpose of a sync's write.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub enum SyncWrite {
     /// Deploying a commit.
     Commit,
     /// Undoing manual changes, which creates no release.
     DriftCorrection,
+    /// Removing what the stack with this qualified name has kept until its commit succeeded.
+    Pruning(String),
 }
 
 /// The result of planning a write: the steps to commit, diagnostics, and the outcome for each object.
@@ -249,6 +254,10 @@ impl Write {
         !self.stack.is_empty() || self.field_manager.as_ref().is_none_or(applies)
     }
 
+    fn updates_jobs(&self) -> bool {
+        matches!(self.sync, Some(SyncWrite::Commit | SyncWrite::DriftCorrection))
+    }
+
     /// The object of a write that creates or replaces exactly one through the Kubernetes API.
     fn single_object(&self) -> Option<&Object> {
         let [(object, _)] = &self.objects[..] else { return None };
@@ -366,6 +375,8 @@ struct Planner<'a> {
     /// All manifests after the write.
     manifests: BTreeMap<ObjectKey, Arc<Manifest>>,
     submitted: BTreeSet<ObjectKey>,
+    /// The submitted CronJobs that say nothing about their suspension.
+    without_suspension: BTreeSet<ObjectKey>,
     /// The services that are removed even if the write declares their names again.
     replaced: BTreeSet<String>,
     /// The services that a native change has already updated, with the settings that it has changed.
@@ -386,6 +397,7 @@ impl<'a> Planner<'a> {
             wall,
             manifests: BTreeMap::new(),
             submitted: BTreeSet::new(),
+            without_suspension: BTreeSet::new(),
             replaced: BTreeSet::new(),
             written_through: BTreeMap::new(),
             effect: None,

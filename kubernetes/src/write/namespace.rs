@@ -55,6 +55,7 @@ impl Planner<'_> {
                 let context = Context::new(name, self.state, present.into_iter().chain(&deployed));
                 translation.workloads = translate(&context, &mut Diagnostics::default()).workloads;
             }
+            self.record_service_links(&context, &translation.workloads);
             let steps = self.settings_steps(&prepared, &context, &settings);
             self.prepare(&mut prepared, steps)?;
 
@@ -115,7 +116,9 @@ impl Planner<'_> {
                 Severity::Missing => Severity::Error,
                 other => other,
             };
-            if self.submitted.contains(&diagnostic.object) || is_new && !self.submitted.is_empty() {
+            let is_requested = self.submitted.contains(&diagnostic.object)
+                && (is_new || self.write.applies() || is_missing || diagnostic.severity != Severity::Warning);
+            if is_requested || is_new && !self.submitted.is_empty() {
                 self.plan.missing_references +=
                     usize::from(is_missing && diagnostic.severity == Severity::Error);
                 self.plan.diagnostics.0.push(diagnostic);

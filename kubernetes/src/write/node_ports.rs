@@ -7,21 +7,25 @@ use crate::object::Object;
 use crate::translate::network::protocol;
 use rswarm_control::free_port;
 use rswarm_control::model::Protocol;
+use rswarm_control::namespaces::is_reserved_port;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
 impl Planner<'_> {
-    /// Fills in the missing `nodePort` values of a NodePort Service, reusing each port's previous number or picking a
-    /// free one.
+    /// Fills in the missing `nodePort` values of a NodePort Service, and of the ports that a LoadBalancer leaves to the
+    /// gateway. Each port keeps its previous number, or gets a free one.
     pub(super) fn allocate_node_ports(
         &self,
         object: &mut Object,
         old: Option<&Object>,
         diagnostics: &mut Diagnostics,
     ) {
-        if object.kind() != "Service" || object.0["spec"]["type"] != "NodePort" {
+        let spec = &object.0["spec"];
+        let is_balancer = spec["type"] == "LoadBalancer" && spec["allocateLoadBalancerNodePorts"] != false;
+        if object.kind() != "Service" || spec["type"] != "NodePort" && !is_balancer {
             return;
         }
+        let namespace = self.state.namespace_or_default(object.namespace());
         let mut own_ports = BTreeSet::from_iter(node_ports(object));
         // Start the search at a hashed offset. Otherwise concurrent writes to different namespaces would all pick the
         // lowest free port.
@@ -30,6 +34,10 @@ impl Planner<'_> {
         let old_ports = old.map_or(&[][..], |it| it.0["spec"]["ports"].items());
         for port in items_mut(object_mut(&mut object.0, "spec"), "ports") {
             let Some(protocol) = protocol(port).filter(|_| node_port(port).is_none()) else { continue };
+            let is_reserved = |number| is_reserved_port(&namespace, protocol, number);
+            if is_balancer && !port["port"].integer().is_some_and(is_reserved) {
+                continue;
+            }
             let old_port =
                 ["name", "port"].into_iter().find_map(|key| old_ports.iter().find(|it| it[key] == port[key]));
             let reused = old_port

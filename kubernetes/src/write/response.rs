@@ -5,21 +5,23 @@ use crate::json::{object_mut, remove};
 use crate::object::{Object, ObjectKey};
 use crate::resource::Resource;
 use crate::status;
-use crate::stored::{entries_mut, placeholder, stored_object};
+use crate::stored::{PARTLY_WRITABLE_KINDS, entries_mut, placeholder, stored_object};
 use rswarm_control::model::Manifest;
 use rswarm_control::state::State;
 
 /// The object to return from a write, with derived fields but no status. Secret values become placeholders even if they
 /// are readable, because only reads are audited. A changed value gets a distinct placeholder.
 pub fn written_object(before: &State, after: &State, key: &ObjectKey) -> Option<Object> {
-    let manifest = after.manifest(&key.namespace, &key.kind, &key.name)?;
+    let manifest = after.manifest(&key.namespace, &key.kind, &key.name);
     if key.kind != "Secret" {
-        let rendered =
-            Resource::for_kind(&key.kind).and_then(|it| status::get(after, it, &key.namespace, &key.name));
-        let mut object = rendered.unwrap_or_else(|| stored_object(after, manifest));
+        let is_written = manifest.is_some() || PARTLY_WRITABLE_KINDS.contains(&key.kind.as_str());
+        let resource = Resource::for_kind(&key.kind).filter(|_| is_written);
+        let rendered = resource.and_then(|resource| status::get(after, resource, &key.namespace, &key.name));
+        let mut object = rendered.or_else(|| Some(stored_object(after, manifest?)))?;
         remove(&mut object.0, "status");
         return Some(object);
     }
+    let manifest = manifest?;
     let mut secret = stored_object(after, &Manifest { is_readable: false, ..Manifest::clone(manifest) });
     let old = before.manifest(&key.namespace, &key.kind, &key.name);
     for (name, value) in entries_mut(&mut secret.0, "data") {

@@ -4,7 +4,7 @@
 use super::Planner;
 use crate::json::{Json, object_mut, remove};
 use crate::object::Object;
-use crate::stored::{LAST_APPLIED, PLACEHOLDER, entries_mut, placeholder, redact};
+use crate::stored::{LAST_APPLIED, PLACEHOLDER, entries_mut, placeholder, redact, take_values};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use rswarm_control::PayloadId;
 use rswarm_control::model::Manifest;
@@ -43,8 +43,18 @@ pub(super) fn redact_last_applied(secret: &mut Object) {
 
 /// Whether an object contains the placeholder of a redacted Secret value outside its metadata.
 pub(super) fn has_placeholder(object: &Object) -> bool {
-    let mut fields = object.0.entries().filter(|(name, _)| *name != "metadata").map(|(_, it)| it.to_string());
-    fields.any(|it| it.contains(PLACEHOLDER) || it.contains(&BASE64_STANDARD.encode(PLACEHOLDER)))
+    let fields =
+        object.0.entries().filter(|(name, _)| *name != "metadata").map(|(_, field)| field.to_string());
+    let values = take_values(&mut object.clone()).into_iter();
+    let mut texts = fields.chain(values.map(|(_, bytes)| String::from_utf8_lossy(&bytes).into_owned()));
+    let encoded = [0, 1, 2].map(encoded_placeholder);
+    texts.any(|text| text.contains(PLACEHOLDER) || encoded.iter().any(|form| text.contains(form)))
+}
+
+/// What every base64 text has that encodes the placeholder's prefix `offset` bytes after the start of a group of three.
+fn encoded_placeholder(offset: usize) -> String {
+    let rest = &PLACEHOLDER[(3 - offset) % 3..];
+    BASE64_STANDARD.encode(&rest[..rest.len() / 3 * 3])
 }
 
 /// Replaces the values of a Secret with references, for a plan file.

@@ -6,9 +6,11 @@ mod api;
 mod apply;
 mod blocked;
 mod claims;
+mod everyday;
 mod policies;
 mod pools;
 mod reads;
+mod runtime;
 mod selectors;
 mod settings;
 mod stacks;
@@ -21,6 +23,7 @@ use rswarm_control::model::{AccessRole, Availability, Service};
 use rswarm_control::{Change, Heartbeats, State, Timestamp, WallTime, level};
 use rswarm_kubernetes::manifest::Reader;
 use rswarm_kubernetes::object::{Object, ObjectKey};
+use rswarm_kubernetes::ownership::FieldManager;
 use rswarm_kubernetes::resource::Resource;
 use rswarm_kubernetes::write::*;
 use rswarm_model_tests::world::World;
@@ -174,6 +177,20 @@ impl Cluster {
     fn column(&self, kind: &str, path: &str) -> String {
         let objects = rswarm_kubernetes::status::list(&self.state, Resource::for_kind(kind).unwrap(), None);
         Vec::from_iter(objects.iter().map(|it| it.at(path).value.to_string().replace('"', ""))).join(" ")
+    }
+
+    /// The write that changes an object as `kubectl patch` does, starting from what clients read.
+    fn edit_request(&self, kind: &str, name: &str, edit: impl FnOnce(&mut serde_json::Value)) -> Write {
+        let resource = Resource::for_kind(kind).unwrap();
+        let mut object = rswarm_kubernetes::status::get(&self.state, resource, "default", name).unwrap();
+        edit(&mut object.0);
+        let field_manager = Some(FieldManager { name: "kubectl-patch".into(), ..FieldManager::default() });
+        Write {
+            objects: vec![(object, None)],
+            namespace: "default".into(),
+            field_manager,
+            ..Write::default()
+        }
     }
 
     fn read(&self, caller: &Caller, kind: &str, name: &str) -> Object {

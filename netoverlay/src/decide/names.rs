@@ -29,6 +29,10 @@ use crate::table::{Network, NetworkId, Table};
 
 /// How long a response may be cached, in seconds: short enough that clients follow a rollout.
 pub const TTL: u32 = 3;
+/// The address of the containers' DNS server.
+pub const DNS_SERVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
+/// The name of the DNS server in Kubernetes, which proxies such as nginx have in their configurations.
+const KUBERNETES_DNS_NAME: &str = "kube-dns.kube-system.svc.cluster.local";
 
 /// The maximum UDP response size for a client without EDNS, in bytes.
 const UDP_BYTES_DEFAULT: usize = 512;
@@ -258,7 +262,9 @@ impl NameTable {
 
     /// Looks up a name for a container with these addresses.
     fn find(&self, networks: &[(NetworkId, Ipv4Addr)], name: &str) -> Option<LookupResult> {
+        let own_server = || (name == KUBERNETES_DNS_NAME).then(|| LookupResult::Addresses(vec![DNS_SERVER]));
         self.search(networks, name, |networks, namespace, name| self.find_in(networks, namespace, name))
+            .or_else(own_server)
     }
 
     /// Calls `find_in` with each namespace and local name that a name can stand for, until it finds something.

@@ -7,6 +7,7 @@ use std::{
 };
 
 use super::{delete_conntrack_entries_to, error_context, remove_with_links};
+use crate::decide::names::DNS_SERVER;
 use crate::device::{
     Result,
     conntrack::{TCP, UDP},
@@ -18,11 +19,11 @@ use crate::device::{
     },
 };
 
-/// The address of the containers' DNS server.
-pub const DNS_SERVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
-
 /// The table that redirects DNS queries to our sockets.
 const DNS_TABLE: &str = "rswarm_dns";
+
+/// The table that gives a container with several addresses the appearance of one.
+const ONE_ADDRESS_TABLE: &str = "rswarm_address";
 
 /// A container's network namespace. Without an attachment it has the loopback only.
 #[derive(Clone, Debug)]
@@ -82,6 +83,37 @@ impl Sandbox {
     /// The handle for managing links in the container's namespace.
     pub fn links(&self) -> &Links {
         &self.links
+    }
+
+    /// Lets a process that binds to the first of `addresses` use all networks: connections to the others are translated
+    /// to it, and its own connections leave with the address of their link.
+    pub fn merge_addresses(&self, addresses: &[Ipv4Addr]) -> Result<()> {
+        let [first, _, ..] = *addresses else { return Ok(()) };
+        let mut incoming = Vec::new();
+        let mut outgoing = Vec::new();
+        for (number, &address) in addresses.iter().enumerate().skip(1) {
+            incoming.push(Rule(vec![
+                Statement::Is(Field::IpDestination, Value::Address(address.into())),
+                Statement::Dnat(Target::One(first.into(), None)),
+            ]));
+            outgoing.push(Rule(vec![
+                Statement::Is(Field::OutputLink, Value::Link(Self::link_name(number))),
+                Statement::Is(Field::IpSource, Value::Address(first.into())),
+                Statement::Snat(address.into()),
+            ]));
+        }
+
+        let nat = |hook, priority| Base::new(ChainKind::Nat, hook, priority);
+        let mut table = Table::new(Family::Ip, ONE_ADDRESS_TABLE);
+        table.chains.push(Chain::base("own", nat(Hook::Output, priority::DSTNAT), incoming.clone()));
+        table.chains.push(Chain::base("incoming", nat(Hook::Prerouting, priority::DSTNAT), incoming));
+        table.chains.push(Chain::base("outgoing", nat(Hook::Postrouting, priority::SRCNAT), outgoing));
+        Nft::open(&self.netns)?.replace(&Ruleset { tables: vec![table] })
+    }
+
+    /// The name of the link to a container's network with this position.
+    pub fn link_name(number: usize) -> String {
+        format!("eth{number}")
     }
 
     /// Opens DNS sockets inside the namespace, and redirects packets for port 53 of [`DNS_SERVER`] to them. Port 53

@@ -37,6 +37,7 @@ mod hung_mount;
 mod image_kit;
 mod isolation;
 mod kubectl;
+mod kubernetes_pods;
 mod kubernetes_services;
 mod lab;
 mod log_search;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 messages! {
     AssignedTask = pb::AssignedTask {
         id, service, service_name, slot, spec, desired_state [desired], is_terminal [ended], was_started [started], is_unhealthy [unhealthy], addresses, resource_claims [claims],
-        registry_credential [credential], other_credentials, depends_on, storage
+        registry_credential [credential], other_credentials, depends_on, storage, service_links, may_follow_tags
     }
     AssignmentDelta = pb::AssignmentDifference {
         tasks, removed_tasks, networks, removed_networks, payloads, removed_payloads, certificates,

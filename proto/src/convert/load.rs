@@ -13,7 +13,7 @@ const COUNT_MAX: u64 = 1 << 40;
 
 messages! {
     LoadReport = pb::LoadReport { cpu, requests, canaries, has_no_gateway }
-    CpuSample = wire::CpuSample { task, millicores, window [window_ns]; |it| check_counts(&[it.millicores]) }
+    CpuSample = wire::CpuSample { task, millicores, memory_bytes, window [window_ns]; |sample| check_counts(&[sample.millicores]) }
     RequestLoad = wire::RequestLoad {
         service [service_id], window [window_ns], started, errors, open, idle_for [idle_ns], last_client;
         |it| {
@@ -79,7 +79,7 @@ mod tests {
         };
         let (total, last_client) = (Comparison { canary, ..Comparison::default() }, "::1".into());
         let report = LoadReport {
-            cpu: vec![CpuSample { task: TaskId(1), millicores: 500, window }],
+            cpu: vec![CpuSample { task: TaskId(1), millicores: 500, memory_bytes: Some(1 << 20), window }],
             requests: vec![RequestLoad {
                 service,
                 window,

@@ -208,6 +208,7 @@ impl From<&Report> for pb::TaskReport {
             ready,
             exposed_port,
             closed_ports,
+            image_digests,
             containers,
             reason,
         } = report;
@@ -219,6 +220,7 @@ impl From<&Report> for pb::TaskReport {
             health: health.to_wire(),
             exposed_port: exposed_port.to_wire(),
             closed_ports: closed_ports.to_wire(),
+            image_digests: image_digests.to_wire(),
             containers: containers.to_wire(),
             reason: reason.to_wire(),
             ..pb::TaskStatus::default()
@@ -240,6 +242,7 @@ pub fn decode_report(node: NodeId, wire: pb::TaskReport) -> Result<Report, Inval
         health,
         exposed_port,
         closed_ports,
+        image_digests,
         containers,
         reason,
         ..
@@ -257,6 +260,7 @@ pub fn decode_report(node: NodeId, wire: pb::TaskReport) -> Result<Report, Inval
         ready: wire.ready,
         exposed_port,
         closed_ports,
+        image_digests,
         reason,
         containers,
     })

@@ -18,7 +18,7 @@ structs! {
     Event { index, at, subject, action, name, attributes }
     AssignedTask {
         id, service, service_name, slot, spec, desired_state, is_terminal, was_started, is_unhealthy, addresses,
-        resource_claims: claims(), registry_credential, other_credentials, depends_on, storage
+        resource_claims: claims(), registry_credential, other_credentials, depends_on, storage, service_links, may_follow_tags
     }
     Assignment {
         tasks: keyed(|task: &AssignedTask| task.id), networks: keyed(|network: &Arc<Network>| network.id),

@@ -269,6 +269,11 @@ fn declare_content(
         }
         return Ok(changes);
     };
+    // A rollback of manifests leaves alone what a later commit has moved to another stack.
+    let has_moved = |other: &Declaration| state.are_synced_together(&set.owner, &other.owner);
+    if set.prune && set.source_kind().is_kubernetes() && content.declaration.as_ref().is_some_and(has_moved) {
+        return Ok(Vec::new());
+    }
     check_ownership(resolve_owner(&spec.name, content.declaration.as_ref(), &content.labels), set)?;
     if content.template != spec.template {
         return Err(Rejection::FailedPrecondition(

@@ -175,3 +175,18 @@ fn schedules_follow_local_time() {
         }
     }
 }
+
+#[test]
+fn a_memory_target_alone_decides_the_count() {
+    // The fixture reports a mebibyte for each percent of CPU usage.
+    for (mebibytes, expected) in [(200, 8), (100, 4), (50, 2)] {
+        let policy = AutoscalePolicy {
+            memory_bytes: 100 * MIB,
+            scale_down_delay: Duration::ZERO,
+            ..policy(1, 20, 0, 0)
+        };
+        let mut fixture = Fixture::new(web(4), policy);
+        fixture.cpu = Box::new(move |_, _| Some(mebibytes));
+        assert_eq!(fixture.run(3).first().copied().unwrap_or(4), expected);
+    }
+}

@@ -284,6 +284,7 @@ impl Transaction {
             task.status.pid = report.pid;
             task.status.exposed_port = report.exposed_port;
             task.status.closed_ports.clone_from(&report.closed_ports);
+            task.status.image_digests.clone_from(&report.image_digests);
             let restarts = task.container_restarts();
             task.status.containers.clone_from(&report.containers);
             if task.container_restarts() > restarts {

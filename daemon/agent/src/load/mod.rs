@@ -80,7 +80,9 @@ impl LoadReporter {
         }));
         let samples = before.into_iter().filter_map(|(task, (before_ns, since))| {
             let (used_ns, window) = (times.get(&task)?.0.checked_sub(before_ns)?, now - since);
-            Some(CpuSample { task, millicores: used_ns.checked_div(window.as_micros() as u64)?, window })
+            let millicores = used_ns.checked_div(window.as_micros() as u64)?;
+            let memory_bytes = usage.by_container.get(&task.to_string()).map(|usage| usage.memory_bytes);
+            Some(CpuSample { task, millicores, memory_bytes, window })
         });
         samples.collect()
     }

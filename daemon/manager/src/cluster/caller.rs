@@ -37,6 +37,23 @@ impl CallerCluster {
         Ok(self.cluster.view_for(state, &self.caller))
     }
 
+    /// Keeps the states of the next minutes available for [`Self::state_at`] and [`Self::state_after`].
+    pub fn keep_history(&self) {
+        self.cluster.view.history.keep();
+    }
+
+    /// The caller's view as of a log index, if that is the current state or a recent one.
+    pub fn state_at(&self, index: u64) -> Option<View> {
+        let current = Some(self.cluster.state()).filter(|state| state.applied_index() == index);
+        let state = current.or_else(|| self.cluster.view.history.at(index))?;
+        Some(self.cluster.view_for(state, &self.caller))
+    }
+
+    /// The caller's view of the first state after a log index, if that is recent.
+    pub fn state_after(&self, index: u64) -> Option<View> {
+        Some(self.cluster.view_for(self.cluster.view.history.after(index)?, &self.caller))
+    }
+
     /// Watches the index of the last applied entry.
     pub fn watch(&self) -> watch::Receiver<u64> {
         self.cluster.view.watch()

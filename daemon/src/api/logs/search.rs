@@ -252,6 +252,7 @@ impl Search {
             since_ms: self.request.since_ms,
             until_ms: self.request.until_ms,
             filter: Some(pb::LogFilter { tail, ..self.filter.clone() }),
+            ..Default::default()
         })
     }
 

@@ -42,6 +42,11 @@ const EXTENSION_KEYS: &[&str] = &[
     "ReadyDelay",
     "EphemeralBytes",
     "CreatedSources",
+    "OneAddress",
+    "LoopbackPorts",
+    "ServiceLinks",
+    "FollowTag",
+    "OpenEmptyVolumes",
 ];
 
 /// Parses one field of `RuntimeOptions` if its declaration names a single JSON key; other fields are skipped.
@@ -97,6 +102,7 @@ types! {
     Option<u64> = |from, key| from.nonzero_number(key);
     String = |from, key| from.text(key).unwrap_or_default();
     Vec<String> = |from, key| from.strings(key);
+    Vec<u16> = |from, key| from.ports(key);
     BTreeMap<String, String> = |from, key| from.string_map(key);
     Vec<(String, IpAddr)> = |from, key| from.parse_each(key, parse_hosts_line).concat();
     DnsConfig = |from, key| from.object(key, |from| DnsConfig {

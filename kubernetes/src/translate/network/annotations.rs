@@ -10,7 +10,12 @@ const CONTROLLER_KEYWORDS: &str =
     "ingress nginx traefik haproxy konghq contour apisix cert-manager external-dns gke.io";
 /// Substrings of an ingress annotation's name that suggest it restricts access.
 const ACCESS_CONTROL_KEYWORDS: &str = "auth jwt allowlist allow-list whitelist denylist deny-list blacklist blocklist source-range \
-    cidr snippet middlewares plugins security waf tls.options";
+    cidr snippet middlewares plugins security waf tls.options internal private verify-client client-ca client-cert mtls acl \
+    satisfy block- inbound";
+/// Values that keep an Ingress off the public network, such as that of an AWS load balancer's scheme.
+const PRIVATE_VALUES: [&str; 4] = ["internal", "private", "intranet", "vpn"];
+/// The names of Traefik's entry points for ports 80 and 443 in its chart and its examples. Any other may be private.
+const PUBLIC_ENTRY_POINTS: [&str; 4] = ["web", "websecure", "http", "https"];
 /// The maximum length of an annotation value that is converted to route options, which are copied into every route.
 const OPTION_BYTES_MAX: usize = 4096;
 
@@ -64,12 +69,7 @@ pub(super) fn options(routes: &mut RouteTranslator<'_, '_>, ingress: &Object) ->
             ("canary", "true") => routes
                 .diagnostics
                 .error(&field, "a route targets one Service; make it select both workloads, or use `rswarm service update --canary`"),
-            (_, value)
-                if value == "internal"
-                    || contains_any_keyword(name, ACCESS_CONTROL_KEYWORDS)
-                        && name != "auth-realm"
-                        && !["", "false"].contains(&value) =>
-            {
+            (_, value) if may_restrict_access(name, value) => {
                 let reason = "this annotation may restrict access, and is not supported; remove it, or use ingress-nginx's \
                     `allowlist-source-range` or `auth-type: basic`";
                 routes.diagnostics.error(&field, reason);
@@ -80,6 +80,15 @@ pub(super) fn options(routes: &mut RouteTranslator<'_, '_>, ingress: &Object) ->
     options.sort();
     options.dedup();
     options
+}
+
+fn may_restrict_access(name: &str, value: &str) -> bool {
+    if name.replace('-', "").contains("entrypoint") {
+        return !value.split(',').all(|entry_point| PUBLIC_ENTRY_POINTS.contains(&entry_point.trim()));
+    }
+    let is_set = !["", "false"].contains(&value);
+    PRIVATE_VALUES.iter().any(|private| value.eq_ignore_ascii_case(private))
+        || is_set && name != "auth-realm" && contains_any_keyword(name, ACCESS_CONTROL_KEYWORDS)
 }
 
 fn contains_any_keyword(text: &str, words: &str) -> bool {

@@ -1,6 +1,7 @@
 //! Translates Services, Ingresses, HTTPRoutes and NetworkPolicies into the endpoints of the workloads that they select.
 
 mod annotations;
+mod external;
 mod http_route;
 mod ingress;
 mod plan;
@@ -16,7 +17,7 @@ pub use plan::NetworkPlan;
 pub(crate) use pods::PodClass;
 pub(crate) use policy::is_default_deny;
 pub use service::is_placeholder;
-pub(crate) use service::{protocol, selects, target_port};
+pub(crate) use service::{FORMER_SELECTOR, protocol, selects, target_port};
 
 use super::context::{Content, Context, Workload};
 use crate::diagnostic::Diagnostics;
@@ -38,6 +39,9 @@ pub(crate) const FIELDS: &[Support] = &[
     ),
     warned("ServiceSpec", "trafficDistribution", "connections are balanced across all nodes"),
     applied("ServicePort", "name protocol appProtocol port targetPort nodePort"),
+    whole("Endpoints", "subsets"),
+    whole("EndpointSlice", "addressType endpoints ports"),
+    whole("Lease", "spec"),
     applied("Ingress", "spec"),
     applied("IngressSpec", "ingressClassName defaultBackend rules"),
     whole("IngressSpec", "tls"),
@@ -63,7 +67,11 @@ pub fn translate<'a>(
     let named_pods = pods::NamedPods::new(context, diagnostics);
     for workload in workloads.iter_mut() {
         workload.pods = pods::classes(context, &named_pods, workload.object);
+        for (key, field) in workload.object.at("spec.selector.matchLabels").map() {
+            pods::check_manual_labels(context, &field, key, diagnostics);
+        }
     }
+    external::check_unused(context, diagnostics);
     let backends = service::translate(context, workloads, diagnostics);
     let mut routes = routes::RouteTranslator { context, workloads, contents, diagnostics, backends };
     context.objects_of_kind("Ingress").into_iter().for_each(|object| ingress::translate(&mut routes, object));

@@ -7,7 +7,9 @@ use crate::diagnostic::Diagnostics;
 use crate::json::Json;
 use crate::names::revision_hash;
 use crate::object::{Field, Object};
-use crate::translate::labels::{self, JOB_NAME, LEGACY_JOB_NAME, OPAQUE_LABELS, POD_INDEX, POD_NAME};
+use crate::translate::labels::{
+    self, COMPLETION_INDEX, JOB_NAME, LEGACY_JOB_NAME, OPAQUE_LABELS, POD_INDEX, POD_NAME,
+};
 use crate::translate::service_name;
 use rswarm_control::model::{SlotSelector, TaskSelector, TaskSubset, qualify};
 use serde_json::{Value, json};
@@ -69,6 +71,7 @@ impl NamedPods {
         values: &[Value],
         diagnostics: &mut Diagnostics,
     ) {
+        check_manual_labels(context, field, key, diagnostics);
         let texts = || values.iter().map(Json::text);
         match key {
             POD_NAME | POD_INDEX if values.len() > VALUES_MAX => {
@@ -83,10 +86,32 @@ impl NamedPods {
             JOB_NAME | LEGACY_JOB_NAME if texts().any(|name| is_cron_run(context, name)) => {
                 diagnostics.error(field, "a single run of a CronJob cannot be selected; use a label of its pod template")
             }
+            COMPLETION_INDEX => {
+                diagnostics.error(field, "pods cannot be selected by their completion index; use their hostnames, with a `subdomain`")
+            }
             _ if OPAQUE_LABELS.contains(&key) && !values.is_empty() => {
                 diagnostics.error(field, format!("pods cannot be selected by the value of `{key}`; use `{JOB_NAME}` or a label of their template"))
             }
             _ => {}
+        }
+    }
+}
+
+/// Selectors see only the labels of templates and controllers, so none may use a label that was changed on a pod.
+pub(super) fn check_manual_labels(
+    context: &Context<'_>,
+    selector: &Field<'_>,
+    key: &str,
+    diagnostics: &mut Diagnostics,
+) {
+    for pod in context.objects_of_kind(crate::stored::POD_METADATA) {
+        if pod.0["changes"]["labels"].get(key).is_some() {
+            let message = format!(
+                "{} selects by the label {key}, which therefore cannot differ for pod {}; use a label of the pod template",
+                selector.object.key(),
+                pod.name()
+            );
+            diagnostics.error(&pod.root(), message);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Translates a Service to a named endpoint on each workload that it selects. Its ports are published on that workload
 //! or, if there are several, on their [pool].
 
-use super::{Context, PodClass, Workload, pool};
+use super::{Context, PodClass, Workload, external, pool};
 use crate::diagnostic::Diagnostics;
 use crate::json::Json;
 use crate::names::PLACEHOLDER_LABEL;
@@ -13,11 +13,15 @@ use rswarm_control::model::{
     ContainerSpec, DeclaredService, EndpointKind, InvalidEndpoint, NamedEndpoint, PortMode, PortSpec,
     Protocol, ServiceSpec, namespace_of,
 };
+use rswarm_control::namespaces::is_reserved_port;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The default of `sessionAffinityConfig.clientIP.timeoutSeconds`.
 const AFFINITY_SECONDS: u32 = 10_800;
+
+/// A second selector, which only translation sees. Its pods are selected as well.
+pub(crate) const FORMER_SELECTOR: &str = "formerSelector";
 
 /// Maps each Service's name to the indexes of its backend workloads, or of its pool frontend. Only a headless Service
 /// has more than one index.
@@ -32,9 +36,10 @@ pub fn is_placeholder(spec: &ServiceSpec) -> bool {
 /// Whether a Service selects a pod or a pod template.
 pub(crate) fn selects(service: &Object, pod: &Value) -> bool {
     let spec = &service.0["spec"];
-    spec["type"] != "ExternalName"
-        && spec["selector"].entries().next().is_some()
-        && selector::contains_all(&spec["selector"], &pod["metadata"]["labels"])
+    let matches = |selector: &Value| {
+        selector.entries().next().is_some() && selector::contains_all(selector, &pod["metadata"]["labels"])
+    };
+    spec["type"] != "ExternalName" && (matches(&spec["selector"]) || matches(&spec[FORMER_SELECTOR]))
 }
 
 /// The protocol of a port, unless it is SCTP.
@@ -82,9 +87,23 @@ pub(super) fn translate<'a>(
     let mut former = pool::former_backends(context, workloads);
     for service in context.objects_of_kind("Service") {
         check_unsupported_values(context, service, diagnostics);
-        let labeled =
-            service.0["spec"]["selector"].string_map().into_iter().filter_map(|it| by_label.get(&it));
-        let candidates = Vec::from_iter(labeled.min_by_key(|it| it.len()).into_iter().flatten().copied());
+        let addresses = external::addresses(context, service, diagnostics);
+        if !addresses.is_empty() {
+            let mut holder = placeholder(service);
+            match NamedEndpoint::new(service.name(), EndpointKind::Addresses(addresses)) {
+                Ok(endpoint) => holder.service.spec.endpoint.named.push(endpoint),
+                Err(error) => diagnostics.error(&service.at("spec"), error.to_string()),
+            }
+            workloads.push(holder);
+            backends.insert(service.name(), Vec::new());
+            continue;
+        }
+        let with_rarest_label = |selector: &str| {
+            let labels = service.0["spec"][selector].string_map().into_iter();
+            labels.filter_map(|label| by_label.get(&label)).min_by_key(|indexes| indexes.len())
+        };
+        let candidates = ["selector", FORMER_SELECTOR].into_iter().filter_map(with_rarest_label).flatten();
+        let candidates = Vec::from_iter(BTreeSet::from_iter(candidates.copied()));
         let selected = select(service, &candidates, workloads, diagnostics);
         let same_name_workload =
             by_name.get(service.name()).copied().filter(|it| has_endpoints(&workloads[*it]));
@@ -101,7 +120,7 @@ pub(super) fn translate<'a>(
         if matches!(service.at("spec.type").text(), "NodePort" | "LoadBalancer") {
             for port in service.at("spec.ports").list() {
                 if let Some(backend) = find_backend(&port, &serving, workloads) {
-                    publish(&port, &backend, &mut workloads[backend.workload], diagnostics);
+                    publish(context, &port, &backend, &mut workloads[backend.workload], diagnostics);
                 }
             }
         }
@@ -247,7 +266,13 @@ fn select(
         );
     }
     if selected.is_empty() && skipped.is_empty() && service.0["spec"]["type"] != "ExternalName" {
-        diagnostics.warn(&field, "the selector matches no pod template yet, so connections are refused");
+        let has_selector = field.entries().next().is_some();
+        let cause = if has_selector {
+            "the selector matches no pod template"
+        } else {
+            "the Service has no Endpoints"
+        };
+        diagnostics.warn(&field, format!("{cause} yet, so connections are refused"));
     }
     selected
 }
@@ -313,17 +338,35 @@ pub(super) fn endpoint(
     Ok(endpoint)
 }
 
-fn publish(port: &Field<'_>, backend: &Backend, workload: &mut Workload<'_>, diagnostics: &mut Diagnostics) {
+fn publish(
+    context: &Context<'_>,
+    port: &Field<'_>,
+    backend: &Backend,
+    workload: &mut Workload<'_>,
+    diagnostics: &mut Diagnostics,
+) {
     let Some(protocol) = protocol(port) else { return };
     let is_balancer = port.object.0["spec"]["type"] == "LoadBalancer";
-    let balancer_port = port["port"].integer::<u16>().filter(|_| is_balancer);
+    let mut balancer_port = port["port"].integer::<u16>().filter(|_| is_balancer);
+    let node_port = port["nodePort"].integer::<u16>().filter(|number| *number != 0);
+    let namespace = context.state.namespace_or_default(context.namespace);
+    if balancer_port.take_if(|number| is_reserved_port(&namespace, protocol, *number)).is_some() {
+        let message = format!(
+            "the gateway has this port, so the load balancer stays pending; use an Ingress, or apply the Service again once \
+             namespace {} has the quota hosts=*",
+            context.namespace
+        );
+        diagnostics.warn(port, message);
+        if node_port.is_none() {
+            return;
+        }
+    }
     if matches!((balancer_port, protocol), (Some(80 | 443), Protocol::Tcp)) {
         diagnostics.warn(
             port,
             "every node publishes this port, so Ingresses and other HTTP routes are not served on it",
         );
     }
-    let node_port = port["nodePort"].integer::<u16>().filter(|number| *number != 0);
     let ports = &mut workload.service.spec.endpoint.ports;
     for published in [balancer_port.or(node_port), node_port.or(balancer_port)] {
         let spec = PortSpec {

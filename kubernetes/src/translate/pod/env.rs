@@ -5,10 +5,12 @@ use super::{PodTranslator, resources};
 use crate::json::Json;
 use crate::object::{Field, Object};
 use crate::quantity;
+use crate::translate::labels::COMPLETION_INDEX;
 use rswarm_control::model::{ContainerSpec, ContentFile, EnvVar, RuntimeOptions, TaskField};
 
 const VARIABLES_MAX: usize = 4096;
 const ENV_BYTES_MAX: usize = 1 << 20;
+const INDEX_VARIABLE: &str = "JOB_COMPLETION_INDEX";
 
 /// A downward API value: literal text, optionally followed by a task field that the node resolves at run time.
 pub(super) type DownwardValue = (String, Option<TaskField>);
@@ -21,14 +23,8 @@ impl PodTranslator<'_> {
                 .diagnostics
                 .error(from, format!("use at most {VARIABLES_MAX} `env` and {FILES_MAX} `envFrom` entries"));
         }
-        if self.spec["enableServiceLinks"].is_true() {
-            container.env.extend(
-                self.context
-                    .objects_of_kind("Service")
-                    .into_iter()
-                    .flat_map(service_links)
-                    .take(VARIABLES_MAX),
-            );
+        if self.is_indexed() {
+            container.options.field_env.insert(INDEX_VARIABLE.into(), TaskField::Index);
         }
         for entry in from.at("envFrom").list() {
             let Some((source, _)) = self.find_config_map_or_secret(&entry, ["configMapRef", "secretRef"])
@@ -96,6 +92,9 @@ impl PodTranslator<'_> {
                 Some(self.pod_name())
             }
             ("metadata.labels", "apps.kubernetes.io/pod-index") => field(TaskField::Slot),
+            ("metadata.labels" | "metadata.annotations", COMPLETION_INDEX) if self.is_indexed() => {
+                field(TaskField::Index)
+            }
             ("metadata.namespace", "") => text(self.context.namespace),
             ("metadata.uid", "") => field(TaskField::Id),
             ("spec.nodeName", "") => field(TaskField::NodeName),
@@ -204,31 +203,4 @@ fn add_downward_env(name: &str, (text, field): DownwardValue, container: &mut Co
         value.extend(["$(", suffix, ")"]);
     }
     container.env.push(EnvVar { name: name.into(), value });
-}
-
-/// The Docker link variables for a Service, such as `WEB_SERVICE_HOST`. They hold its DNS name, because its IP is not
-/// allocated yet.
-fn service_links(service: &Object) -> Vec<EnvVar> {
-    let upper = |name: &str| name.to_ascii_uppercase().replace('-', "_");
-    let (host, spec, mut variables) = (service.name(), &service.0["spec"], Vec::new());
-    let mut add = |suffix: &str, value: &str| {
-        variables.push(EnvVar { name: upper(&format!("{host}_{suffix}")), value: value.into() })
-    };
-    let has_address = spec["clusterIP"] != "None" && spec["type"] != "ExternalName";
-    for (index, port) in spec["ports"].items().iter().enumerate().filter(|_| has_address) {
-        let (number, protocol) = (port["port"].to_string(), port["protocol"].text().to_ascii_lowercase());
-        let url = format!("{protocol}://{host}:{number}");
-        if index == 0 {
-            add("SERVICE_HOST", host);
-            add("SERVICE_PORT", &number);
-            add("PORT", &url);
-        }
-        if let Some(name) = port["name"].as_str() {
-            add(&format!("SERVICE_PORT_{name}"), &number);
-        }
-        for (suffix, value) in [("", &*url), ("_PROTO", &*protocol), ("_PORT", &*number), ("_ADDR", host)] {
-            add(&format!("PORT_{number}_{protocol}{suffix}"), value);
-        }
-    }
-    variables
 }

@@ -20,6 +20,7 @@ impl PodTranslator<'_> {
             "StatefulSet" => (format!("{name}-"), Some(TaskField::Slot)),
             "CronJob"
                 if name.len() <= CRON_NAME_MAX
+                    && !self.is_indexed()
                     && self.spec["hostname"].is_null()
                     && !self.spec["hostNetwork"].is_true() =>
             {
@@ -35,6 +36,10 @@ impl PodTranslator<'_> {
         }
         let (prefix, suffix) = self.pod_name();
         let (mut hostname, length) = match (suffix, self.spec["hostname"].as_str()) {
+            _ if self.is_indexed() && self.template.object.kind() == "CronJob" => {
+                ("{{.Service.Name}}-{{.Task.Index}}".to_owned(), NAME_MAX)
+            }
+            _ if self.is_indexed() => (format!("{prefix:.58}{{{{.Task.Index}}}}"), prefix.len() + 5),
             (Some(TaskField::Slot), _) => (format!("{prefix:.58}{{{{.Task.Slot}}}}"), prefix.len() + 3),
             (_, Some(name)) => (name.to_owned(), name.len()),
             (None, None) => (format!("{prefix:.63}"), prefix.len()),

@@ -5,8 +5,10 @@ mod contents;
 mod env;
 mod fields;
 mod identity;
+mod links;
 mod probes;
 mod resources;
+mod runtime;
 mod security;
 #[cfg(test)]
 mod tests;
@@ -15,12 +17,16 @@ mod volumes;
 pub use claims::check_claims;
 pub use contents::{content_name, contents};
 pub(crate) use fields::FIELDS;
+pub(crate) use links::service_links;
 
 use super::context::{Context, Workload};
 use crate::diagnostic::Diagnostics;
 use crate::json::Json;
 use crate::object::Field;
-use rswarm_control::model::{CONTAINERS_MAX, ContainerResources, ContainerRole, ContainerSpec, TaskSpec};
+use rswarm_control::model::{
+    CONTAINERS_MAX, ContainerResources, ContainerRole, ContainerSpec, Mount, TaskSpec,
+};
+use runtime::Runtime;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,7 +41,12 @@ pub fn translate(context: &Context<'_>, workload: &mut Workload<'_>, diagnostics
     }
     let task = Arc::make_mut(&mut service.task);
     task.containers.clear();
-    let mut pod = PodTranslator { context, template, spec, task, diagnostics };
+    let runtime = Runtime::select(context, &template);
+    let mut pod = PodTranslator { context, template, spec, runtime, task, diagnostics };
+    if pod.is_indexed() && !runtime.is_current() {
+        pod.diagnostics
+            .error(&pod.template.object.at("spec"), "an Indexed Job needs all nodes to run rswarm 0.3.0");
+    }
     for (index, from) in main.iter().chain(&init).enumerate() {
         let role = match (index < main.len(), from["restartPolicy"].text()) {
             (true, "") => ContainerRole::Main,
@@ -61,11 +72,17 @@ struct PodTranslator<'a> {
     context: &'a Context<'a>,
     template: Field<'a>,
     spec: Field<'a>,
+    runtime: Runtime<'a>,
     task: &'a mut TaskSpec,
     diagnostics: &'a mut Diagnostics,
 }
 
 impl PodTranslator<'_> {
+    /// Whether the pods belong to a Job that gives each a completion index.
+    fn is_indexed(&self) -> bool {
+        super::workloads::job_spec(self.template.object)["completionMode"] == "Indexed"
+    }
+
     fn add_container(&mut self, from: &Field<'_>, role: ContainerRole) {
         let grace = self.spec["terminationGracePeriodSeconds"].as_u64().unwrap_or(30);
         let mut container = ContainerSpec {
@@ -90,10 +107,23 @@ impl PodTranslator<'_> {
                 "rswarm ignores this file; write to the log instead",
             );
         }
+        if from["terminationMessagePolicy"] == "FallbackToLogsOnError" {
+            self.diagnostics
+                .warn(&from.at("terminationMessagePolicy"), "ignored: use `kubectl logs --previous`");
+        }
         self.set_security(from, &mut container);
         self.set_env(from, &mut container);
+        self.add_service_links(&mut container);
         self.set_probes(from, &mut container);
         self.set_mounts(from, &mut container);
+        if self.runtime.is_current() {
+            let mounts_volume = container.mounts.iter().any(|mount| matches!(mount, Mount::Volume { .. }));
+            let options = &mut container.options;
+            options.one_address = true;
+            options.loopback_ports = probes::loopback_ports(from);
+            options.follows_tag = from["imagePullPolicy"] == "Always" && !container.image.contains('@');
+            options.opens_empty_volumes = mounts_volume;
+        }
         self.set_resources(from, &mut container);
         if self.task.containers.is_empty() {
             self.set_hostname(&mut container);

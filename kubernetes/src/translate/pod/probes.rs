@@ -6,6 +6,7 @@ use crate::object::Field;
 use rswarm_control::model::{
     ContainerSpec, GrpcProbe, HealthSpec, HealthTest, HttpProbe, LifecycleHook, Probe, Readiness,
 };
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 impl PodTranslator<'_> {
@@ -72,14 +73,12 @@ impl PodTranslator<'_> {
             return None;
         };
         let request = handler.at(kind);
-        let named_port = container["ports"].items().iter().find(|it| it["name"] == request["port"]);
-        let number = named_port.map_or(&request["port"], |it| &it["containerPort"]);
-        let Some(port) = number.integer::<u16>().or(number.text().parse().ok()) else {
+        let Some(port) = port_of(&request, container) else {
             self.diagnostics
                 .error(&request.at("port"), "must be a number, or the name of one of the container's ports");
             return None;
         };
-        if !matches!(request["host"].text(), "" | "localhost" | "127.0.0.1" | "0.0.0.0" | "::1") {
+        if !request["host"].text().is_empty() && !is_for_loopback(&request) {
             self.diagnostics.error(
                 &request.at("host"),
                 "probe and hook requests go only to the pod itself; use a Host header, or `exec`",
@@ -98,4 +97,26 @@ impl PodTranslator<'_> {
             }),
         })
     }
+}
+
+/// The ports of the probes and hooks that name the loopback device as their host.
+pub(super) fn loopback_ports(container: &Field<'_>) -> Vec<u16> {
+    let handlers =
+        ["livenessProbe", "readinessProbe", "startupProbe", "lifecycle.postStart", "lifecycle.preStop"];
+    let requests = handlers
+        .into_iter()
+        .flat_map(|path| ["httpGet", "tcpSocket"].map(|kind| container.at(path).at(kind)));
+    let ports: BTreeSet<_> =
+        requests.filter(is_for_loopback).filter_map(|request| port_of(&request, container)).collect();
+    ports.into_iter().collect()
+}
+
+fn is_for_loopback(request: &Field<'_>) -> bool {
+    matches!(request["host"].text(), "localhost" | "127.0.0.1" | "0.0.0.0" | "::1")
+}
+
+fn port_of(request: &Field<'_>, container: &Field<'_>) -> Option<u16> {
+    let named_port = container["ports"].items().iter().find(|port| port["name"] == request["port"]);
+    let number = named_port.map_or(&request["port"], |port| &port["containerPort"]);
+    number.integer().or(number.text().parse().ok())
 }

@@ -52,7 +52,7 @@ pub(super) fn express_policy(
                 json!({"type": "Utilization", "averageUtilization": new.cpu_percent});
         }
     }
-    normalize(autoscaler).filter(|_| new.cpu_percent > 0)
+    normalize(autoscaler).filter(|_| (new.cpu_percent > 0) == (old.cpu_percent > 0))
 }
 
 pub(super) fn template_mut(workload: &mut Object) -> Option<&mut Value> {

@@ -152,7 +152,7 @@ pub(super) fn reflect(
     let objects: Vec<Object> = manifests.map(|manifest| stored::parse(manifest)).collect();
     let mut reflector = Reflector {
         before: state,
-        context: Context::new(namespace, &after, &objects),
+        context: Context::new(namespace, &after, &objects).following_services(),
         request: request.as_ref().map(Request::inner),
         updated,
         caller,

@@ -124,8 +124,8 @@ impl WorkloadSettings {
             cron.at_most_once = source.at_most_once;
         }
         if let Some((policy, source)) = self.autoscale.as_mut().zip(from.autoscale.clone()) {
-            let AutoscalePolicy { min, max, cpu_percent, scale_down_delay, .. } = *policy;
-            *policy = AutoscalePolicy { min, max, cpu_percent, scale_down_delay, ..source };
+            let AutoscalePolicy { min, max, cpu_percent, memory_bytes, scale_down_delay, .. } = *policy;
+            *policy = AutoscalePolicy { min, max, cpu_percent, memory_bytes, scale_down_delay, ..source };
         }
     }
 

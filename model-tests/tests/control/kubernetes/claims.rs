@@ -266,3 +266,48 @@ fn deleting_a_claim_keeps_the_data_of_a_stopped_native_service() {
     cluster.write(deletion(CLAIM, "data"));
     assert_eq!(cluster.storage(), [""; 2]);
 }
+
+#[test]
+fn deleting_a_replicas_claim_and_then_its_pod_starts_it_empty() {
+    let mut running = super::workloads::Running::new(&stateful_set());
+    running.cluster.report_copies(&["data-db-0"]);
+    running.pass(1);
+    let generation = |cluster: &Cluster| cluster.state.volume("data-db-0").unwrap().generation;
+    let first = generation(&running.cluster);
+
+    running.delete_pod(&running.live()[0]);
+    assert_eq!(generation(&running.cluster), first);
+
+    running.cluster.write(deletion(CLAIM, "data-db-0"));
+    running.delete_pod(&running.live()[0]);
+    assert!(generation(&running.cluster) > first);
+    assert_eq!(running.cluster.column(CLAIM, "metadata.deletionTimestamp"), "null");
+}
+
+#[test]
+fn a_claim_has_a_volume_whose_reclaim_policy_can_retain_the_data() {
+    let mut cluster = Cluster::with_data(api(&claim("")), &["data"]);
+    let name = cluster.column(CLAIM, "spec.volumeName");
+    assert_eq!(cluster.column(VOLUME, "metadata.name"), name);
+    cluster.write(cluster.edit_request(CLAIM, "data", |claim| claim["metadata"]["labels"]["a"] = "b".into()));
+    cluster.assert_rejects(&Caller::root(), deletion(VOLUME, &name), "ends with its claim");
+
+    let retain = cluster.edit_request(VOLUME, &name, |volume| {
+        volume["spec"]["persistentVolumeReclaimPolicy"] = "Retain".into()
+    });
+    cluster.assert_rejects(&user(AccessRole::Editor), retain.clone(), "may not");
+    cluster.write(retain);
+    cluster.write(api(&claim("")));
+    assert_eq!(cluster.column(VOLUME, "spec.persistentVolumeReclaimPolicy"), "Retain");
+    cluster.write(deletion(CLAIM, "data"));
+    assert_eq!(cluster.storage(), ["", "data"]);
+}
+
+#[test]
+fn a_patch_is_not_warned_about_the_fields_that_it_leaves_alone() {
+    let mut cluster = Cluster::new();
+    assert!(cluster.diagnostics(api(&stateful_set())).contains("neither reserved nor enforced"));
+    cluster.write(api(&stateful_set()));
+    let patch = cluster.edit_request("StatefulSet", "db", |set| set["metadata"]["labels"]["a"] = "b".into());
+    assert_eq!(cluster.diagnostics(patch), "");
+}

@@ -70,6 +70,7 @@ impl Running {
             ready,
             exposed_port,
             closed_ports,
+            image_digests: Default::default(),
             containers,
             reason,
         }
@@ -81,7 +82,7 @@ impl Running {
         self.pass(100);
     }
 
-    fn delete_pod(&mut self, task: &Task) {
+    pub(super) fn delete_pod(&mut self, task: &Task) {
         self.cluster.submit(&Request::EvictTask {
             service: task.service_name.clone(),
             task: task.id,

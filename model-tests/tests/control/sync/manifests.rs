@@ -515,3 +515,95 @@ fn what_a_sync_cannot_deploy_fails_with_its_place_and_changes_nothing() {
         repository.push(&[object]).run(5).assert("failed", "v1", message);
     }
 }
+
+#[test]
+fn a_cron_job_that_was_suspended_by_hand_stays_so_until_git_says_otherwise() {
+    let objects = |image: &str, suspend: Option<bool>| {
+        let mut spec = json!({"schedule": "@yearly", "jobTemplate": {"spec": job("report", "v1")["spec"]}});
+        spec["suspend"] = suspend.into();
+        [deployment("web", image), object("batch/v1", "CronJob", "report", json!({"spec": spec}))]
+    };
+    let is_suspended = |repository: &Repository| {
+        let state = &repository.ops.world.state;
+        let resource = rswarm_kubernetes::resource::Resource::for_kind("CronJob").unwrap();
+        let shown = rswarm_kubernetes::status::get(state, resource, "default", "report").unwrap();
+        assert_eq!(shown.0["spec"]["suspend"], state.cron_job("report").unwrap().suspended);
+        shown.0["spec"]["suspend"] == true
+    };
+    let mut repository = Repository::new(&objects("v1", None));
+    repository.edit("CronJob", "report", |job| job["spec"]["suspend"] = true.into());
+    assert!(is_suspended(repository.push(&objects("v2", None)).run(30).assert("synced", "v2", "")));
+    assert!(is_suspended(repository.push(&objects("broken", None)).run(90).assert(
+        "failed",
+        "v2",
+        "rolled back"
+    )));
+
+    repository.edit("CronJob", "report", |job| job["spec"]["suspend"] = false.into());
+    assert!(!is_suspended(repository.run(5)));
+    assert!(is_suspended(repository.push(&objects("v2", Some(true))).run(30)));
+    assert!(!is_suspended(repository.push(&objects("v2", None)).run(30)));
+}
+
+#[test]
+fn a_service_has_pods_throughout_a_commit_that_renames_its_workload_behind_a_hook() {
+    let objects = |name: &str, label: &str, migration: &str| {
+        let mut workload = deployment(label, "v1");
+        workload["metadata"]["name"] = name.into();
+        let mut front = service("web");
+        front["spec"]["type"] = "NodePort".into();
+        front["spec"]["selector"]["app"] = label.into();
+        [workload, front, annotated(job("migrate", migration), "hook", "PreSync")]
+    };
+    let backends = |repository: &Repository| {
+        let state = &repository.ops.world.state;
+        let table = rswarm_control::endpoints::table_for_node(state, state.nodes().next().unwrap().id);
+        let addresses: Vec<_> =
+            table.ports.iter().flat_map(|port| &port.backends).map(|backend| backend.address).collect();
+        let tasks = state.tasks().filter(|task| task.is_live() && addresses.contains(&task.addresses[0].1));
+        tasks.map(|task| task.service_name.clone()).collect::<Vec<_>>()
+    };
+    for (label, migration, last) in
+        [("web", "work", "front"), ("front", "work", "front"), ("front", "broken", "web")]
+    {
+        let mut repository = Repository::new(&objects("web", "web", "done"));
+        repository.push(&objects("front", label, migration));
+        for step in 0..900 {
+            assert!(!backends(&repository).is_empty(), "{label}, {migration}, step {step}");
+            repository.ops.world.step(Duration::from_millis(100));
+            repository.poll();
+        }
+        assert_eq!(backends(&repository), [last], "{label}, {migration}");
+    }
+}
+
+#[test]
+fn objects_in_use_move_between_directories_without_a_restart() {
+    let [mut web, claim] = with_claim("data");
+    web["spec"]["template"]["spec"]["containers"][0]["envFrom"] =
+        json!([{"configMapRef": {"name": "settings"}}]);
+    let shared = vec![claim, config_map("settings", "one")];
+    let mut repository = Repository::new(&[vec![web.clone()], shared.clone()].concat());
+    let tasks =
+        |repository: &Repository| repository.ops.world.state.tasks().map(|task| task.id).collect::<Vec<_>>();
+    let before = tasks(&repository);
+
+    repository.push_all(vec![("shop", vec![web.clone()]), ("storage", shared.clone())]).run(30);
+    assert!(sync::has_succeeded(repository.ops.sync()), "{:#?}", repository.ops.sync());
+    assert_eq!(repository.ops.world.state.manifests_of("storage").count(), 2);
+    assert_eq!(tasks(&repository), before);
+
+    repository.push(&[vec![web], shared].concat()).run(30);
+    assert!(sync::has_succeeded(repository.ops.sync()), "{:#?}", repository.ops.sync());
+    assert_eq!(repository.ops.world.state.manifests_of("shop").count(), 3);
+    assert_eq!(tasks(&repository), before);
+}
+
+#[test]
+fn a_failed_commit_is_rolled_back_without_the_config_map_that_it_has_moved_away() {
+    let mut repository = Repository::new(&shop("v1", "one"));
+    let web = mounting(deployment("web", "broken"), "settings");
+    repository.push_all(vec![("shop", vec![web]), ("storage", vec![config_map("settings", "one")])]);
+    repository.run(90).assert("failed", "v1", "rolled back to release 1");
+    assert_eq!(repository.ops.world.state.manifests_of("storage").count(), 1);
+}

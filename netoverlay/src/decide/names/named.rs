@@ -44,13 +44,14 @@ impl NetworkNames {
                     (tasks.filter(|task| service.is_member(name, *task)).collect(), None)
                 }
                 NamedEndpoint::Cname(host) => (Vec::new(), Name::from_ascii(format!("{host}.")).ok()),
+                NamedEndpoint::Addresses(addresses) => (addresses.clone(), None),
             };
             let srv = match endpoint {
                 NamedEndpoint::Mapped(_, ports) => Some(srv::virtual_ip_records(service, name, ports).into()),
                 NamedEndpoint::Headless { .. } => {
                     Some(self.add_srv_targets(service, owner, name, &addresses, hostnames).into())
                 }
-                NamedEndpoint::Cname(_) => None,
+                NamedEndpoint::Cname(_) | NamedEndpoint::Addresses(_) => None,
             };
             let entry = NameEntry { owner: owner.clone(), is_task_name: false, addresses, cname, srv };
             for name in [name, &format!("{name}.{}", owner.namespace)] {

@@ -77,7 +77,7 @@ impl Reconciler {
         let default = networks.iter().position(has_egress).unwrap_or(0);
         self.networks.set_default_route(networks[number], networks[default]);
         Attachment {
-            link: format!("eth{number}"),
+            link: Sandbox::link_name(number),
             address: networks[number].1,
             default_route: number == default,
         }
@@ -127,6 +127,7 @@ impl Reconciler {
         // Apply the rules before the container can send, so that the virtual IPs work from its first packet.
         self.render().await;
         let ids = networks.to_vec();
+        let attached = sandbox.clone();
         let (dns, resolver) = (self.stop.child_token(), self.resolver.clone());
         let (dns_ready, served) = oneshot::channel();
         let before = self.sandboxes.remove(&name);
@@ -152,7 +153,7 @@ impl Reconciler {
             let _ = dns_ready.send(open.await);
         });
         self.sandboxes.insert(name, AttachedSandbox { networks, dns, dns_startup });
-        Ok(PendingAttachment { netns: pin, dns_ready: served })
+        Ok(PendingAttachment { netns: pin, sandbox: attached, dns_ready: served })
     }
 
     /// Attaches a sandbox to the node-local network, at its first free address.

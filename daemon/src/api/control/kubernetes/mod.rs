@@ -11,6 +11,7 @@ pub(crate) use write::NamespaceLocks;
 use super::{Control, request_id};
 use rswarm_base::rpc::Reply;
 use rswarm_control::model::qualify;
+use rswarm_proto::v1::get_view_request::Position;
 use rswarm_proto::{shared_view, v1 as pb};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,13 +23,23 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(20);
 #[tonic::async_trait]
 impl pb::kubernetes_server::Kubernetes for Control {
     async fn get_view(&self, request: Request<pb::GetViewRequest>) -> Reply<pb::GetViewResponse> {
-        let (cluster, pb::GetViewRequest { after_index, secrets }) = (self.cluster()?, request.get_ref());
+        let cluster = self.cluster()?;
+        cluster.keep_history();
+        let pb::GetViewRequest { after_index, secrets, .. } = request.get_ref();
+        let position = request.get_ref().position();
         let view = if *after_index == 0 {
             self.read_linearizable().await?
         } else {
-            let _ = tokio::time::timeout(POLL_TIMEOUT, cluster.wait_for_index(after_index.saturating_add(1)))
-                .await;
-            cluster.state()
+            let awaited = after_index.saturating_add((position != Position::Same).into());
+            let _ = tokio::time::timeout(POLL_TIMEOUT, cluster.wait_for_index(awaited)).await;
+            let view = match position {
+                Position::Latest => Some(cluster.state()),
+                Position::Same => cluster.state_at(*after_index),
+                Position::Next => {
+                    cluster.state_after(*after_index).or_else(|| cluster.state_at(*after_index))
+                }
+            };
+            view.ok_or_else(|| Status::out_of_range("that state is no longer kept"))?
         };
         if let Some(key) = secrets {
             let selects = |filter: &str, name: &str| filter.is_empty() || filter == name;

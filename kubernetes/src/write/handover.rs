@@ -1,0 +1,52 @@
+//! A sync writes all objects of a commit at once, but its new pods may wait for hooks and waves. So a Service whose selector
+//! the commit changes also keeps the pods that it had, until the new ones serve or the commit has succeeded.
+
+use super::{Planner, SyncWrite, stored};
+use crate::json::{Json as _, object_mut};
+use crate::object::Object;
+use crate::translate::network::FORMER_SELECTOR;
+use rswarm_control::model::{local_name, namespace_of};
+use serde_json::Value;
+
+impl Planner<'_> {
+    pub(super) fn keep_former_selectors(&self, objects: &mut [Object]) {
+        for service in objects.iter_mut().filter(|object| object.kind() == "Service") {
+            if let Some(selector) = self.former_selector(service) {
+                object_mut(&mut service.0, "spec")[FORMER_SELECTOR] = selector;
+            }
+        }
+    }
+
+    fn former_selector(&self, service: &Object) -> Option<Value> {
+        let stack = &self.manifests.get(&service.key())?.owner;
+        let is_deploying =
+            || self.state.sync_of_manifests(stack).is_some_and(|(_, stack)| stack.deadline.is_some());
+        let is_in_transition = match &self.write.sync {
+            Some(SyncWrite::Commit) if local_name(stack) == self.write.stack => true,
+            Some(SyncWrite::Pruning(pruned)) if pruned == stack => false,
+            _ => self.write.stack_change.is_none() && is_deploying(),
+        };
+        if !is_in_transition {
+            return None;
+        }
+
+        let served = self.state.served_release_before(stack, u64::MAX)?;
+        let former =
+            served.manifests.iter().find(|old| old.kind == "Service" && old.name == service.name())?;
+        let former = stored::parse(former).0["spec"]["selector"].clone();
+        let selector = &service.0["spec"]["selector"];
+        let has_entries = |selector: &Value| selector.entries().next().is_some();
+        let is_changed = has_entries(&former) && has_entries(selector) && former != *selector;
+        (is_changed && !self.has_serving_pod(service.namespace(), selector)).then_some(former)
+    }
+
+    fn has_serving_pod(&self, namespace: &str, selector: &Value) -> bool {
+        let mut serving = self.state.tasks().filter(|task| {
+            task.is_serving() && task.is_wanted() && namespace_of(&task.service_name) == namespace
+        });
+        serving.any(|task| {
+            let label = |key: &String| task.spec.containers.first()?.labels.get(key);
+            selector.entries().all(|(key, value)| label(key).is_some_and(|own| value == own))
+        })
+    }
+}
