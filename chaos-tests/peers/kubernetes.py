@@ -84,7 +84,7 @@ class Kubernetes(Cluster):
         config = self.kubeconfig(node, node)
         node.start("apiserver", "kube-apiserver", "--etcd-servers=http://127.0.0.1:2379",
                    f"--bind-address={node.address}", f"--advertise-address={node.address}",
-                   "--service-cluster-ip-range=10.96.0.0/24",
+                   "--service-cluster-ip-range=10.96.0.0/24", "--kubelet-preferred-address-types=InternalIP",
                    "--service-account-issuer=https://peers", f"--service-account-key-file={self.key}",
                    f"--service-account-signing-key-file={self.key}", "--authorization-mode=Node,RBAC",
                    f"--token-auth-file={self.tokens}", f"--tls-cert-file={self.cert}",
@@ -125,6 +125,7 @@ runtime_type = "io.containerd.runc.v2"
             "authorization": {"mode": "AlwaysAllow"}, "cgroupDriver": "cgroupfs", "failCgroupV1": False,
             "cgroupRoot": f"/peers/{node.name}", "enforceNodeAllocatable": [], "makeIPTablesUtilChains": False,
             "containerRuntimeEndpoint": "unix:///run/containerd/containerd.sock", "resolvConf": "",
+            "clusterDomain": "cluster.local",
             # By default, pods are evicted when less than 15% of the disk is free, however large it is.
             "evictionHard": {"memory.available": "100Mi"}, "imageGCHighThresholdPercent": 100,
             "registerWithTaints": []})
