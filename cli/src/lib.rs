@@ -193,6 +193,28 @@ pub enum Command {
 }
 
 impl Command {
+    /// Whether the command means the node that it reaches, so that no other manager can take it.
+    fn acts_on_node(&self) -> bool {
+        match self {
+            Self::Node(command) => command.names_self(),
+            Self::Volume(command) => !matches!(command, volume::VolumeCommand::Backup(_)),
+            Self::Init(_)
+            | Self::Join(_)
+            | Self::Leave(_)
+            | Self::Rejoin(_)
+            | Self::Restore(_)
+            | Self::Doctor(_)
+            | Self::Version(_)
+            | Self::Image(_)
+            | Self::Builder(_)
+            | Self::Ps(_)
+            | Self::Unlock(_)
+            | Self::Login(_)
+            | Self::Logout(_) => true,
+            _ => false,
+        }
+    }
+
     /// Whether the command only reads the cluster's objects.
     fn is_read_only(&self) -> bool {
         use content::ContentCommand as Content;
@@ -306,7 +328,8 @@ impl Command {
 }
 
 /// Runs a command that talks to a daemon, prints any error, and returns the exit code.
-pub fn run_with_daemon(command: Command, cx: Context) -> ExitCode {
+pub fn run_with_daemon(command: Command, mut cx: Context) -> ExitCode {
+    cx.target.may_fail_over &= !command.acts_on_node();
     let only_reads = command.is_read_only();
     run_in_context(cx, only_reads, async |cx| command.run(cx).await)
 }

@@ -2,9 +2,9 @@
 
 use super::{describe_grant, format_expiry, parse_lifetime_ms};
 use crate::output::units::now_ms;
-use crate::remote::DaemonAddress;
 use crate::remote::credentials::Secret;
 use crate::remote::target::TOKEN_VARIABLE;
+use crate::remote::{DaemonAddress, managers};
 use crate::{Client, Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result, bail};
 use base64::Engine as _;
@@ -55,23 +55,36 @@ impl Kubeconfig {
             DaemonAddress::Api(address) => (address.to_string(), self.create_token(cx, &mut client).await?.1),
             _ => self.create_token(cx, &mut client).await?,
         };
-        let server = self.server.map_or(server, |address| address.to_string());
         let namespace = Some(cx.namespace().unwrap_or(&caller.home_namespace))
-            .filter(|it| !["", ALL_NAMESPACES].contains(it));
+            .filter(|it| !["", ALL_NAMESPACES].contains(it))
+            .unwrap_or(DEFAULT_NAMESPACE);
         let name = format!("rswarm-{}", info.cluster_id);
-        let cluster = json!({
-            "server": format!("https://{}", server.trim_start_matches("tcp://")),
-            "tls-server-name": API_SERVER_NAME,
-            "certificate-authority-data": base64::engine::general_purpose::STANDARD.encode(info.ca_pem),
+
+        // kubectl takes one server, so each other manager gets a context of its own.
+        let mut servers = vec![(name.clone(), self.server.as_ref().map_or(server, ApiAddress::to_string))];
+        if self.server.is_none() {
+            let addresses = managers::list(&cx.connection().await?).await.into_iter();
+            let others = addresses.filter(|address| address != servers[0].1.trim_start_matches("tcp://"));
+            let others: Vec<_> = others.map(|address| (format!("{name}-{address}"), address)).collect();
+            servers.extend(others);
+        }
+        let authority = base64::engine::general_purpose::STANDARD.encode(info.ca_pem);
+        let clusters = servers.iter().map(|(entry, server)| {
+            json!({"name": entry, "cluster": {
+                "server": format!("https://{}", server.trim_start_matches("tcp://")),
+                "tls-server-name": API_SERVER_NAME,
+                "certificate-authority-data": authority,
+            }})
         });
-        let context =
-            json!({"cluster": name, "user": name, "namespace": namespace.unwrap_or(DEFAULT_NAMESPACE)});
+        let contexts = servers.iter().map(|(entry, _)| {
+            json!({"name": entry, "context": {"cluster": entry, "user": name, "namespace": namespace}})
+        });
         let config = json!({
             "apiVersion": "v1",
             "kind": "Config",
             "current-context": name,
-            "clusters": [{"name": name, "cluster": cluster}],
-            "contexts": [{"name": name, "context": context}],
+            "clusters": Vec::from_iter(clusters),
+            "contexts": Vec::from_iter(contexts),
             "users": [{"name": name, "user": user}],
         });
         Ok(writeln!(cx.out, "{config:#}")?)

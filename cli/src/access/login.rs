@@ -59,7 +59,10 @@ impl Login {
         // Fail before the one-time token is used up, if the name is taken or the directory is not writable.
         ContextFile::update(|file| file.clone().add(&name, &address))?;
         let credentials = self.obtain_credentials(cx, &name).await;
-        let credentials = credentials.with_context(|| format!("cannot log in to {address}"))?;
+        let mut credentials = credentials.with_context(|| format!("cannot log in to {address}"))?;
+        if let Ok(connection) = credentials.connect(&self.address).await {
+            credentials.managers.refresh(&connection).await;
+        }
         ContextFile::update(|file| {
             file.add(&name, &address)?;
             file.select(&name)?;
@@ -124,7 +127,8 @@ impl Login {
                 let ca_pem = login.get_login_info(pb::GetLoginInfoRequest {}).await.into_message()?.ca_pem;
                 let secret =
                     Secret::Token { token: token.to_string(), namespace: cx.namespace().map(Into::into) };
-                let credentials = Credentials { ca_hash: token.ca_hash, ca_pem, secret };
+                let credentials =
+                    Credentials { ca_hash: token.ca_hash, ca_pem, secret, managers: Default::default() };
                 return who_am_i(&credentials, &self.address).await.map(|_| credentials);
             }
             request.credential = Some(pb::log_in_request::Credential::OneTimeToken(token.to_string()));

@@ -15,7 +15,7 @@ use std::fmt::Write as _;
 pub struct Inspect {
     /// Hostnames, IDs, ID prefixes or `self`
     #[arg(required = true, value_name = "NODE")]
-    nodes: Vec<String>,
+    pub(super) nodes: Vec<String>,
     /// `json`, or a template such as '{{.Description.Hostname}}'
     #[arg(short, long, value_name = "FORMAT", conflicts_with = "pretty")]
     format: Option<String>,

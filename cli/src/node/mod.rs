@@ -34,6 +34,22 @@ group! {
     }
 }
 
+impl NodeCommand {
+    /// Whether one of the command's nodes is `self`.
+    pub(crate) fn names_self(&self) -> bool {
+        let nodes: &[String] = match self {
+            Self::Ls(_) => &[],
+            Self::Inspect(command) => &command.nodes,
+            Self::Ps(command) => &command.nodes,
+            Self::Update(command) => std::slice::from_ref(&command.node),
+            Self::Promote(command) => &command.nodes,
+            Self::Demote(command) => &command.nodes,
+            Self::Rm(command) => &command.nodes,
+        };
+        nodes.iter().any(|node| node == "self")
+    }
+}
+
 /// The availability of a node, as an option's value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum AvailabilityArg {

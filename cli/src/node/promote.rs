@@ -9,7 +9,7 @@ use anyhow::Result;
 pub struct Promote {
     /// Hostnames, IDs or ID prefixes
     #[arg(required = true, value_name = "NODE")]
-    nodes: Vec<String>,
+    pub(super) nodes: Vec<String>,
 }
 
 impl Promote {

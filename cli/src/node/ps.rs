@@ -10,7 +10,7 @@ use anyhow::Result;
 pub struct Ps {
     /// Hostnames, IDs, ID prefixes or `self`
     #[arg(value_name = "NODE", default_value = "self")]
-    nodes: Vec<String>,
+    pub(super) nodes: Vec<String>,
     #[command(flatten)]
     options: PsOptions,
 }

@@ -10,7 +10,7 @@ use std::io::Write as _;
 pub struct Rm {
     /// Hostnames, IDs or ID prefixes
     #[arg(required = true, value_name = "NODE")]
-    nodes: Vec<String>,
+    pub(super) nodes: Vec<String>,
     /// Remove nodes even if they are up, or have volumes that services need
     #[arg(short, long)]
     force: bool,

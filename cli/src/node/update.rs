@@ -18,7 +18,7 @@ const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, clap::Args)]
 pub struct Update {
     /// Hostname, ID, ID prefix or `self`
-    node: String,
+    pub(super) node: String,
     /// Availability of the node
     #[arg(long, value_enum)]
     availability: Option<AvailabilityArg>,

@@ -2,6 +2,7 @@
 
 use super::contexts::config_directory;
 use super::docker;
+use super::managers::KnownManagers;
 use crate::output::units::{format_time_ago, now_ms};
 use crate::{Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
@@ -24,6 +25,8 @@ pub(crate) struct Credentials {
     pub ca_hash: String,
     pub ca_pem: String,
     pub secret: Secret,
+    #[serde(default)]
+    pub managers: KnownManagers,
 }
 
 #[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
@@ -44,6 +47,7 @@ impl Credentials {
             ca_hash,
             ca_pem,
             secret: Secret::Certificate { cert_pem, key_pem, expires_at_ms, renew_at_ms },
+            managers: KnownManagers::default(),
         }
     }
 
@@ -104,11 +108,11 @@ impl Credentials {
         }
     }
 
-    /// Connects, and keeps the certificate renewed while the command runs.
-    pub async fn connect_and_renew(mut self, address: &ApiAddress, context: String) -> Result<Connection> {
-        let connection = self.connect(address).await?;
-        // Ignore a failed renewal: the certificate is still valid, and the background task or a later command retries.
-        let _ = self.renew_if_due(address, &context, &connection).await;
+    /// Keeps the certificate renewed while the command runs, and the known managers current.
+    pub async fn maintain(mut self, address: &ApiAddress, context: String, connection: &Connection) {
+        // Ignore failures: the credentials are still valid, and the background task or a later command retries.
+        let _ = self.renew_if_due(address, &context, connection).await;
+        let _ = self.refresh_managers_if_due(&context, connection).await;
         let (address, renewed) = (address.clone(), connection.clone());
         tokio::spawn(async move {
             loop {
@@ -116,7 +120,18 @@ impl Credentials {
                 let _ = self.renew_if_due(&address, &context, &renewed).await;
             }
         });
-        Ok(connection)
+    }
+
+    async fn refresh_managers_if_due(&mut self, context: &str, connection: &Connection) -> Result<()> {
+        if !self.managers.is_outdated() {
+            return Ok(());
+        }
+        self.managers.refresh(connection).await;
+        // Another command may have renewed or replaced the login meanwhile.
+        match Self::load(context)? {
+            Some(stored) if stored.secret == self.secret => self.save(context),
+            _ => Ok(()),
+        }
     }
 
     /// Renews the login certificate if it is due. The private key is reused, so concurrent commands and the Docker CLI
@@ -137,7 +152,7 @@ impl Credentials {
             tokio::time::timeout(RENEWAL_TIMEOUT, login.renew_login(request)).await?.into_message()?;
         let renewed = Self::from_certificate(self.ca_hash.clone(), key_pem.clone(), issued);
         connection.switch_to(&renewed.connect(address).await?);
-        *self = renewed;
+        *self = Self { managers: self.managers.clone(), ..renewed };
         // Save the renewed certificate only if the user has not logged out or logged in again since this command
         // started.
         if Self::load(context)?.is_some_and(|stored| stored.key_pem() == self.key_pem()) {

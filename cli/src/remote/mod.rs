@@ -4,6 +4,7 @@ pub(crate) mod contexts;
 pub(crate) mod credentials;
 pub mod dial_stdio;
 pub(crate) mod docker;
+pub(crate) mod managers;
 pub(crate) mod target;
 
 pub use target::Target;

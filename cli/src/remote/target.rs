@@ -2,7 +2,7 @@
 
 use super::contexts::ContextFile;
 use super::credentials::Credentials;
-use super::{DaemonAddress, env_var};
+use super::{DaemonAddress, env_var, managers};
 use crate::Failure;
 use anyhow::{Context as _, Result};
 use rswarm_client::tls::ApiAddress;
@@ -20,13 +20,15 @@ pub struct Target {
     pub(crate) namespace: Option<String>,
     /// The context that the address comes from.
     context: Option<String>,
+    /// Whether another manager may answer if the context's own does not.
+    pub(crate) may_fail_over: bool,
     /// The cached connection. An error is cached too, so that a command attempts to log in only once.
     remote: OnceCell<Result<Connection, Error>>,
 }
 
 impl Target {
     pub(super) fn new(address: DaemonAddress, context: Option<String>, namespace: Option<String>) -> Self {
-        Self { address, namespace, context, remote: OnceCell::new() }
+        Self { address, namespace, may_fail_over: context.is_some(), context, remote: OnceCell::new() }
     }
 
     /// Creates a target that uses `connection` and never opens another.
@@ -52,10 +54,7 @@ impl Target {
         let connection = match (&self.address, env_var(TOKEN_VARIABLE)?) {
             (DaemonAddress::Unix(socket), None) => Connection::open(socket).await?,
             (DaemonAddress::Ssh(address), None) => address.connect().await?,
-            (DaemonAddress::Api(address), None) => {
-                let (context, credentials) = self.stored_login(address).await?;
-                credentials.connect_and_renew(address, context).await.map_err(suggest_other_manager)?
-            }
+            (DaemonAddress::Api(address), None) => self.connect_with_login(address).await?,
             (DaemonAddress::Api(address), Some(token)) => {
                 connect_with_token(address, &token.to_string_lossy()).await?
             }
@@ -68,6 +67,21 @@ impl Target {
             }
         };
         Ok(self.namespace.iter().try_fold(connection, |it, namespace| it.with_namespace(namespace))?)
+    }
+
+    async fn connect_with_login(&self, own: &ApiAddress) -> Result<Connection> {
+        let (context, credentials) = self.stored_login(own).await?;
+        let connected = if self.may_fail_over {
+            managers::connect_to_any(&credentials, own).await
+        } else {
+            credentials.connect(own).await.map(|connection| (own.clone(), connection))
+        };
+        let (address, connection) = connected.map_err(suggest_other_manager)?;
+        if address != *own {
+            eprintln!("Warning: {own} does not respond; using {address}");
+        }
+        credentials.maintain(&address, context, &connection).await;
+        Ok(connection)
     }
 
     /// The name and the credentials of the selected context, or else of a login to the same address or cluster.
@@ -116,8 +130,7 @@ async fn cluster_logins(file: &ContextFile, address: &ApiAddress) -> Result<Vec<
     Ok(logins)
 }
 
-/// Adds a hint to try another manager if this one is unavailable. There is no automatic failover, because commands such
-/// as `leave` and `volume rm` act on the node that they reach.
+/// Adds a hint to try another manager if this one is unavailable.
 fn suggest_other_manager(mut error: anyhow::Error) -> anyhow::Error {
     if let Some(Error { code: Code::Unavailable, help, .. }) = error.downcast_mut::<Error>() {
         *help = Some("your login works with every manager; select another with -H tcp://HOST".into());

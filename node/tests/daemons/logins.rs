@@ -95,6 +95,34 @@ fn the_listener_follows_settings_roles_and_the_root() {
     assert!(connect(&sandbox, ADDRESS).is_none());
 }
 
+#[test]
+fn a_login_uses_another_manager_unless_the_command_means_its_node() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let mut nodes = cluster(&sandbox, 3, 0);
+    run(&nodes[0], "update --api-addr :2378");
+    let one_time = run(&nodes[0], "user add ann --role admin --namespace * -q");
+    at_home(&nodes[0], &format!("auth login 127.0.0.3 --name prod --token {one_time}")).success();
+    let config = at_home(&nodes[0], "--context prod kubeconfig").success();
+    assert_eq!(config.matches("https://127.0.0.").count(), 3, "{config}");
+
+    nodes[2].stop();
+    let node = &nodes[0];
+    node.until("another manager answers", |node| at_home(node, "--context prod node ls").code == 0);
+    assert!(
+        at_home(node, "--context prod service ls").err.contains("127.0.0.3:2378 does not respond; using")
+    );
+    at_home(node, "--context prod kubeconfig --credential").success();
+    for command in ["leave --force", "volume prune -f", "node update --availability drain self"] {
+        let output = at_home(node, &format!("--context prod {command}"));
+        assert!(
+            output.code != 0 && output.err.contains("cannot connect to tcp://127.0.0.3"),
+            "{command}: {}",
+            output.err
+        );
+    }
+    assert_ne!(at_home(node, "-H tcp://127.0.0.3 service ls").code, 0);
+}
+
 fn last_use(node: &Node<'_>) -> Option<u64> {
     let listed = node.call(async |mut client| client.accounts.list_tokens(pb::ListTokensRequest {}).await);
     listed.ok()?.into_inner().tokens[0].last_used_at_ms

@@ -42,7 +42,7 @@ impl Rule {
     pub fn of(path: &str) -> Option<Self> {
         let call = path.strip_prefix("/rswarm.v1.")?.split_once('/')?;
         match call {
-            ("Accounts", "WhoAmI" | "CreateLoginLink") => Some(Self::Authenticated),
+            ("Accounts", "WhoAmI" | "ListApiAddresses" | "CreateLoginLink") => Some(Self::Authenticated),
             (
                 "Login",
                 "GetLoginInfo" | "StartOidcLogin" | "LogIn" | "LogInBrowser" | "RenewLogin" | "LogOut",

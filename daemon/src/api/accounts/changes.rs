@@ -95,8 +95,7 @@ impl Control {
         let lost =
             || Status::failed_precondition(format!("the token was issued, but its response was lost; {fix}"));
         let stored = stored.ok_or_else(lost)?;
-        let listeners = self.listener_reports(&state).await?.into_iter().map(|report| report.status.address);
-        let addresses: Vec<_> = listeners.filter(|address| !address.is_empty()).collect();
+        let addresses = self.api_addresses(&state).await?;
         let warnings = [
             (
                 addresses.is_empty() && rswarm_control::http::ui::host(&state).is_none(),

@@ -47,6 +47,12 @@ impl Control {
         Ok(futures_util::future::join_all(pending).await)
     }
 
+    /// Where the managers that respond serve remote clients.
+    pub(super) async fn api_addresses(&self, state: &State) -> Result<Vec<String>, Status> {
+        let listeners = self.listener_reports(state).await?.into_iter().map(|report| report.status.address);
+        Ok(listeners.filter(|address| !address.is_empty()).collect())
+    }
+
     pub(super) async fn access_settings(
         &self,
         state: &State,

@@ -38,6 +38,14 @@ impl pb::accounts_server::Accounts for Control {
         Ok(Response::new(pb::WhoAmIResponse { identity: Some((&identity).into()), grants, display_name }))
     }
 
+    async fn list_api_addresses(
+        &self,
+        _: Request<pb::ListApiAddressesRequest>,
+    ) -> Reply<pb::ListApiAddressesResponse> {
+        let addresses = self.api_addresses(&*self.unrestricted_state()?).await?;
+        Ok(Response::new(pb::ListApiAddressesResponse { addresses }))
+    }
+
     async fn create_login_link(
         &self,
         request: Request<pb::CreateLoginLinkRequest>,
