@@ -12,7 +12,6 @@ use serde_json::{Value as Json, json};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 
 /// The maximum number of exec instances retained. Clients request the exit code after the process exits.
 const EXECS_MAX: usize = 1_024;
@@ -154,16 +153,10 @@ impl Drop for ExecGuard {
 }
 
 pub(crate) async fn create(api: &Api, call: &mut Call, name: &str) -> Result<Reply, Failure> {
-    // Check the caller's exec permission by opening an empty stream, so that read-only users cannot fill memory with
-    // exec instances.
-    let (_, no_input) = mpsc::channel::<pb::EnterInput>(1);
-    if let Err(status) = api.client().containers.enter(ReceiverStream::new(no_input)).await
-        && status.code() == tonic::Code::PermissionDenied
-    {
-        return Err(status.into());
-    }
+    check_permission(api, None).await?;
     let body = call.read_json().await?;
     let container = find_running(api, name).await?;
+    check_permission(api, Some(&container.task)).await?;
     let id =
         format!("{:032x}{:032x}", u128::from_le_bytes(random_bytes()), u128::from_le_bytes(random_bytes()));
     let (task, stream_config) = (container.task, parse_exec_config(&body)?);
@@ -175,6 +168,16 @@ pub(crate) async fn create(api: &Api, call: &mut Call, name: &str) -> Result<Rep
         progress: ExecState::Created,
     })?;
     Ok(Reply::json(&json!({ "Id": id })).status(StatusCode::CREATED))
+}
+
+/// Checks that the caller may enter containers, or this one, with a stream that starts nothing. Without that, read-only users
+/// could fill memory with exec instances, and Docker's CLI would show no reason for a refusal to start one.
+async fn check_permission(api: &Api, task: Option<&str>) -> Result<(), Failure> {
+    let open = task.map(|task| input(Input::Open(pb::EnterOpen { task: task.into(), stream_kind: None })));
+    match api.client().containers.enter(tokio_stream::iter(open)).await {
+        Err(status) if status.code() == tonic::Code::PermissionDenied => Err(status.into()),
+        _ => Ok(()),
+    }
 }
 
 /// Parses the exec configuration in a request body.

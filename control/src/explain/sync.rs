@@ -5,7 +5,7 @@ use crate::access::View;
 use crate::model::{GitSync, Service, SyncState, short_commit};
 use crate::problems::sync_problems;
 use crate::state::State;
-use crate::state::events::Subject;
+use crate::state::events::{Action, Subject};
 use crate::sync::describe_drift;
 use crate::time::Timestamp;
 
@@ -56,12 +56,13 @@ fn history(state: &State, name: &str) -> Vec<HistoryEntry> {
         state.events().filter(|it| it.subject == Subject::Sync && &*it.name == name).collect();
     let entries = events[events.len().saturating_sub(HISTORY_MAX)..].iter().map(|event| {
         let get = |key: &str| event.attributes.iter().find(|it| it.0 == key).map(|it| it.1.as_str());
+        let is_manual = matches!(event.action, Action::Create | Action::Remove) || get("paused").is_some();
         HistoryEntry {
             at: event.at,
             index: event.index,
             subject: get("stack").unwrap_or(name).into(),
             event: get("state").unwrap_or(event.action.word()).into(),
-            author: "managers".into(),
+            author: if is_manual { "a user" } else { "managers" }.into(),
             reason: Vec::from_iter(get("commit").into_iter().chain(get("message"))).join(": "),
         }
     });

@@ -186,6 +186,9 @@ impl pb::containers_server::Containers for ContainersService {
         };
         let name = call.authorize_container(&mut open.task, action)?;
         call.check_entry(&member, &open.task)?;
+        if open.stream_kind.is_none() {
+            return Err(Status::invalid_argument("the stream has no kind"));
+        }
         call.audit(action.word(), Some(namespace_of(&name)), &name, &detail);
         member.agent().node_api().open_stream(open, input)
     }
