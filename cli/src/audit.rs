@@ -88,7 +88,8 @@ impl Args {
     }
 }
 
-fn format_caller(record: &AuditRecord) -> String {
+/// Who has made a request, with any name that the client has only claimed.
+pub fn format_caller(record: &AuditRecord) -> String {
     let verified = match record.kind {
         IdentityKind::User => record.name.clone(),
         kind if record.name.is_empty() => kind.to_string(),

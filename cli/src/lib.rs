@@ -72,12 +72,14 @@ mod why;
 
 /// CLI helpers that the web UI reuses.
 pub mod for_ui {
+    pub use crate::audit::format_caller;
     pub use crate::service::dry_run::{
         diff as plan_diff, file as plan_file, format_task_changes, volume_move_lines,
     };
     pub use crate::service::inspect::describe_mount as format_mount;
     pub use crate::service::results::{format_deferred, format_result as result_line};
     pub use crate::service::update::build_request as update_request;
+    pub use crate::volume::relocate::volumes_to_evacuate;
     pub use crate::why::view as why_view;
 }
 

@@ -18,6 +18,7 @@ const FILES: &[(&str, &str, &str)] = &[
     ("/action.js", SCRIPT, include_str!("page/action.js")),
     ("/api.js", SCRIPT, include_str!("page/api.js")),
     ("/app.js", SCRIPT, include_str!("page/app.js")),
+    ("/audit.js", SCRIPT, include_str!("page/audit.js")),
     ("/chart.js", SCRIPT, include_str!("page/chart.js")),
     ("/cluster.js", SCRIPT, include_str!("page/cluster.js")),
     ("/components.js", SCRIPT, include_str!("page/components.js")),

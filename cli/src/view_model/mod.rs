@@ -201,10 +201,15 @@ impl Snapshot {
         // Default to zero task counts, because daemons of release 0.1.0 send none.
         let statuses =
             services.statuses.iter().copied().chain(std::iter::repeat(pb::ServiceStatus::default()));
+        let mut unready = BTreeMap::<_, u32>::new();
+        for task in task_models.iter().filter(|task| task::is_unready(task, &lost)) {
+            *unready.entry(task.service).or_default() += 1;
+        }
         let service_views = service_models.iter().zip(statuses).map(|(service, status)| {
             let id = service.id.to_string();
             let is_impaired = impaired.contains(&id);
-            (id, Service::new(service, status, &routes, is_impaired))
+            let unready = unready.get(&service.id).copied().unwrap_or(0);
+            (id, Service::new(service, status, &routes, unready, is_impaired))
         });
         let reserved = node::reservations_by_node(&task_models);
         let node_views = nodes.iter().map(|node| {

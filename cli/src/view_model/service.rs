@@ -27,6 +27,8 @@ pub struct Service {
     pub display_status: DisplayStatus,
     /// Number of running tasks.
     pub running: u32,
+    /// Number of running tasks that do not serve, as before their first successful health check.
+    pub unready: u32,
     /// Number of desired tasks.
     pub desired: u32,
     /// For a job, the number of slots that have completed.
@@ -67,6 +69,7 @@ impl Service {
         service: &model::Service,
         status: pb::ServiceStatus,
         label_routes: &[pb::RouteStatus],
+        unready: u32,
         is_impaired: bool,
     ) -> Self {
         let pb::ServiceStatus { running, desired, completed, total } = status;
@@ -84,7 +87,7 @@ impl Service {
             DisplayStatus::Waiting
         } else if is_done {
             DisplayStatus::Ended
-        } else if running < desired || is_changing {
+        } else if running.saturating_sub(unready) < desired || is_changing {
             DisplayStatus::Busy
         } else if desired == 0 {
             DisplayStatus::Ended
@@ -101,6 +104,7 @@ impl Service {
             mode: service.spec.mode.name(),
             display_status,
             running,
+            unready,
             desired,
             completed,
             total,

@@ -103,6 +103,12 @@ impl Task {
     }
 }
 
+/// Whether a task counts as running, but does not serve.
+pub(super) fn is_unready(task: &model::Task, lost: &BTreeSet<String>) -> bool {
+    let is_lost = || task.node.is_some_and(|node| lost.contains(&node.to_string()));
+    task.observed == Observed::Running && task.is_wanted() && !task.is_serving() && !is_lost()
+}
+
 fn display_status(task: &model::Task, is_lost: bool) -> DisplayStatus {
     match task.observed {
         _ if is_lost => DisplayStatus::Bad,

@@ -79,11 +79,7 @@ pub async fn evacuate_node(cx: &mut Context, client: &mut Client, node: &str) ->
     let (mut tried, mut failures) = (std::collections::BTreeSet::new(), Vec::new());
     loop {
         let response = cluster::list(client).await?;
-        let is_next = |volume: &&pb::ClusterVolume| {
-            matches!(volume.kind(), pb::VolumeKind::Named | pb::VolumeKind::Anonymous)
-                && !tried.contains(&volume.name)
-        };
-        let Some(volume) = cluster::volumes_only_on(&response, node).map(|(volume, _)| volume).find(is_next)
+        let Some(volume) = volumes_to_evacuate(&response, node).find(|volume| !tried.contains(&volume.name))
         else {
             break;
         };
@@ -99,6 +95,15 @@ pub async fn evacuate_node(cx: &mut Context, client: &mut Client, node: &str) ->
     }
     anyhow::ensure!(failures.is_empty(), "{}", failures.join("; "));
     Ok(())
+}
+
+/// The volumes that only this node has, and that can move.
+pub fn volumes_to_evacuate<'a>(
+    response: &'a pb::ListClusterVolumesResponse,
+    node: &'a str,
+) -> impl Iterator<Item = &'a pb::ClusterVolume> {
+    let volumes = cluster::volumes_only_on(response, node).map(|(volume, _)| volume);
+    volumes.filter(|volume| matches!(volume.kind(), pb::VolumeKind::Named | pb::VolumeKind::Anonymous))
 }
 
 /// Waits for a volume move, and then for the previously running services that use the volume.

@@ -105,6 +105,40 @@ fn a_stack_is_deployed_by_its_plan_and_seen_at_once() {
 }
 
 #[test]
+fn the_audit_page_lists_the_matching_records_newest_first() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.manager("n1");
+    for name in ["first", "other", "first-too"] {
+        node.rswarm(&["network", "create", name]).success();
+    }
+    let page = UiSession::open(&node);
+    assert_eq!(page.json("GET /api/me", "")["can_audit"], true);
+
+    let listed = page.json("GET /api/audit?q=network+first", "");
+    let objects = listed["rows"].as_array().unwrap().iter().map(|row| &row["cells"][4]["text"]);
+    assert_eq!(Vec::from_iter(objects), ["first-too", "first"], "{listed}");
+    assert_eq!(page.json("GET /api/audit?namespace=shop", "")["total"], 0);
+}
+
+#[test]
+fn a_node_with_a_volume_offers_to_move_it_before_the_drain() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.manager("n1");
+    let page = UiSession::open(&node);
+    let id = node.node_id();
+    let is_offered =
+        || page.json(&format!("GET /api/detail?kind=node&id={id}"), "").to_string().contains("node.evacuate");
+    assert!(!is_offered());
+
+    node.rswarm(&["service", "create", "--name", "db", "--mount", "src=data,dst=/data", "rswarm/demo"])
+        .success();
+    node.until("the action is offered", |_| is_offered());
+    let plan = page.plan(serde_json::json!({"action": "node.evacuate", "id": id}));
+    assert!(plan["command"].as_str().unwrap().contains("--move-volumes"), "{plan}");
+    assert!(plan["lines"].to_string().contains("data moves to another node"), "{plan}");
+}
+
+#[test]
 fn usage_history_survives_a_daemon_restart() {
     let Some(sandbox) = Sandbox::open() else { return };
     let mut node = sandbox.daemon("n1");

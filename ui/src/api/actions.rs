@@ -43,6 +43,7 @@ actions! {
     PauseSync "sync.pause" "Pause" "sync pause" PauseUpdate,
     ResumeSync "sync.resume" "Resume" "sync resume" WriteStack,
     Drain "node.drain" "Drain" "node update --availability drain" ManageNodes,
+    Evacuate "node.evacuate" "Move volumes and drain" "node update --availability drain --move-volumes" ManageNodes,
     Activate "node.activate" "Activate" "node update --availability active" ManageNodes,
     MoveVolume "volume.move" "Move" "volume move" WriteVolume,
     BackUp "backup.run" "Back up now" "volume backup run" RunBackup,
@@ -73,7 +74,7 @@ impl Button {
             id: object.id.clone(),
             label: action.label().into(),
             allowed: caller.can(action.permission(), &object.namespace),
-            danger: matches!(action, Action::Remove | Action::RemoveStack | Action::Drain),
+            danger: matches!(action, Action::Remove | Action::RemoveStack | Action::Drain | Action::Evacuate),
             fields: Vec::new(),
         }
     }

@@ -5,6 +5,7 @@ use super::document::{Choice, Detail, Listing, Row, link, link_by_name, state, t
 use super::jobs::{self, arguments};
 use super::kinds::Kind;
 use super::listings::{CLUSTER_BACKUP, node_link, nodes, task_row};
+use super::preview::movable_volumes;
 use super::{Api, Permission, Result};
 use crate::error::HttpError;
 use crate::{reply, to_json};
@@ -108,6 +109,11 @@ impl ScreenBuilder<'_> {
                     if snapshot.nodes.get(&id).is_some_and(|node| node.availability != availability) {
                         detail.add_action(action, caller);
                     }
+                }
+                if caller.can(Permission::ManageNodes, &detail.namespace)
+                    && movable_volumes(api, &id).await.is_ok_and(|volumes| !volumes.is_empty())
+                {
+                    detail.add_action(Action::Evacuate, caller);
                 }
                 let tasks = snapshot.tasks.iter().filter(|(_, task)| task.node == id);
                 let tasks = Listing::new(&[], tasks.map(|(id, task)| task_row(snapshot, id, task)));

@@ -101,9 +101,22 @@ fn services(snapshot: &Snapshot) -> Listing {
 
 pub(super) const SERVICE_COLUMNS: [&str; 6] = ["Name", "State", "Image", "Stack", "Endpoints", "Update"];
 
+fn format_counts<'a>(services: impl IntoIterator<Item = &'a rswarm_cli::view_model::Service>) -> String {
+    let (mut running, mut unready, mut desired) = (0, 0, 0);
+    for service in services {
+        running += service.running;
+        unready += service.unready;
+        desired += service.desired;
+    }
+    match unready {
+        0 => format!("{running}/{desired} running"),
+        _ => format!("{}/{desired} ready", running.saturating_sub(unready)),
+    }
+}
+
 pub(super) fn service_row(id: &str, service: &rswarm_cli::view_model::Service) -> Row {
     let count = match service.total {
-        0 => format!("{}/{} running", service.running, service.desired),
+        0 => format_counts([service]),
         total => format!("{}/{total} completed", service.completed),
     };
     let endpoints = text(format!("{} {}", service.hostnames, service.ports).trim());
@@ -174,10 +187,9 @@ fn stacks(snapshot: &Snapshot, response: &pb::ListSetsResponse) -> Listing {
     let rows = response.sets.iter().map(|set| {
         let services = || set.services.iter().filter_map(|name| by_name.get(name));
         let status = services().map(|it| it.display_status).min().unwrap_or_default();
-        let (running, desired) = services().fold((0, 0), |sum, it| (sum.0 + it.running, sum.1 + it.desired));
         let last = set.releases.last();
         let cells = [
-            badge(status, format!("{running}/{desired} running")),
+            badge(status, format_counts(services().copied())),
             text(set.services.len().to_string()),
             text(last.map(|it| format!("#{} {}", it.number, outcome(it))).unwrap_or_default()),
             time(last.map_or(0, |it| it.at_ms)),

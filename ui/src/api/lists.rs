@@ -20,10 +20,15 @@ const ROWS_MAX: usize = 500;
 const RESULTS_MAX: usize = 30;
 
 #[derive(Debug, Deserialize)]
-pub(super) struct Page {
+pub(super) struct List {
     kind: Kind,
+}
+
+/// The rows of a list that a page shows.
+#[derive(Debug, Deserialize)]
+pub(super) struct Page {
     #[serde(default)]
-    namespace: String,
+    pub(super) namespace: String,
     #[serde(default)]
     q: String,
     #[serde(default)]
@@ -36,21 +41,25 @@ pub(super) struct Search {
     q: String,
 }
 
-pub(super) async fn list(State(api): State<Arc<Api>>, Query(page): Query<Page>) -> Result<Response> {
-    api.caller().await?.require_in_scope(page.kind.permission())?;
-    if page.kind == Kind::Task {
+pub(super) async fn list(
+    State(api): State<Arc<Api>>,
+    Query(List { kind }): Query<List>,
+    Query(page): Query<Page>,
+) -> Result<Response> {
+    api.caller().await?.require_in_scope(kind.permission())?;
+    if kind == Kind::Task {
         let (_, snapshot) = api.live.snapshot().await?;
         return Ok(reply::json(to_json(&page.render_tasks(&snapshot))));
     }
-    let listing = api.listing(page.kind).await?;
+    let listing = api.listing(kind).await?;
     let mut body = page.render(&listing);
-    if page.kind == Kind::Build {
+    if kind == Kind::Build {
         let (_, snapshot) = api.live.snapshot().await?;
         body["note"] =
             format!("The cached build steps on {}. Each node has its own cache.", snapshot.cluster.node)
                 .into();
     }
-    if page.kind == Kind::Alert {
+    if kind == Kind::Alert {
         let (firing, silences) = tokio::try_join!(api.firing_alerts(), api.silences())?;
         // The search filter and the pagination apply only to the list of receivers, not to these two tables.
         let unfiltered = Page { q: String::new(), offset: 0, limit: Some(ROWS_MAX), ..page };
@@ -100,7 +109,7 @@ impl Page {
         json!({ "columns": TASK_COLUMNS, "rows": rows, "total": total, "actions": [] })
     }
 
-    fn render(&self, listing: &Listing) -> Value {
+    pub(super) fn render(&self, listing: &Listing) -> Value {
         let matches = |row: &&Row| {
             (self.namespace.is_empty() || row.namespace.is_empty() || row.namespace == self.namespace)
                 && self.terms().all(|it| {
@@ -154,13 +163,7 @@ mod tests {
         for (namespace, offset) in
             [("", 0), ("", 25), ("shop", 5), ("shop", 20), ("default", 25), ("", usize::MAX)]
         {
-            let page = Page {
-                kind: Kind::Task,
-                namespace: namespace.into(),
-                q: String::new(),
-                offset,
-                limit: Some(10),
-            };
+            let page = Page { namespace: namespace.into(), q: String::new(), offset, limit: Some(10) };
             assert_eq!(page.render_tasks(&snapshot), page.render(&listing));
             let filtered = Page { q: "WEB .1".into(), ..page };
             assert_eq!(filtered.render_tasks(&snapshot), filtered.render(&listing));
@@ -178,13 +181,7 @@ mod tests {
         ];
         let listing =
             Listing::new(&[], rows.map(|(name, it)| Row::object(Kind::Service, name, name, [state(it)])));
-        let page = Page {
-            kind: Kind::Service,
-            namespace: "shop".into(),
-            q: "WEB".into(),
-            offset: 0,
-            limit: Some(2),
-        };
+        let page = Page { namespace: "shop".into(), q: "WEB".into(), offset: 0, limit: Some(2) };
         let page = page.render(&listing);
         assert_eq!(
             [0, 1, 2].map(|it| page["rows"][it]["cells"][0]["text"].as_str()),

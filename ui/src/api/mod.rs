@@ -4,6 +4,7 @@
 mod actions;
 mod alerts;
 mod apply;
+mod audit;
 mod cache;
 mod charts;
 mod configuration;
@@ -90,6 +91,7 @@ pub(super) fn router(connection: Connection, namespace: Option<&str>, feed: Arc<
     Router::new()
         .route("/api/me", get(me))
         .route("/api/list", get(lists::list))
+        .route("/api/audit", get(audit::list))
         .route("/api/search", get(lists::search))
         .route("/api/detail", get(detail::detail))
         .route("/api/charts", get(charts::charts))
@@ -141,6 +143,7 @@ async fn me(State(api): State<Arc<Api>>) -> Result<Response> {
         "namespace": api.namespace,
         "namespaces": Vec::from_iter(namespaces.rows.iter().map(|row| &row.id)),
         "kinds": Kind::visible_to(&caller),
+        "can_audit": caller.require_in_scope(Permission::ReadAudit).is_ok(),
         "can_deploy": caller.require_in_scope(Permission::WriteStack).is_ok(),
     }))))
 }

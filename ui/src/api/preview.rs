@@ -7,7 +7,7 @@ use super::plan::Request;
 use super::workloads::image;
 use super::{Api, Result, find_service};
 use crate::error::HttpError;
-use rswarm_cli::for_ui::{format_task_changes, plan_diff};
+use rswarm_cli::for_ui::{format_task_changes, plan_diff, volumes_to_evacuate};
 use rswarm_cli::view_model::Node;
 use rswarm_proto::v1 as pb;
 
@@ -95,6 +95,15 @@ pub(super) async fn preview(api: &Api, request: &Request) -> Result<Preview> {
                 .map(|it| format!("\n{it} stops for the final copy pass, and starts on {}.", target.name));
             format!("{name} is copied from {home} to {}.{}", target.name, String::from_iter(users))
         }
+        Evacuate => {
+            let (id, node) = find_node(api, &name).await?;
+            args = arguments(action.command(), &id);
+            name = node.name.clone();
+            let volumes = movable_volumes(api, &id).await?;
+            let moves =
+                volumes.iter().map(|volume| format!("{volume} moves to another node, with its services.\n"));
+            format!("{}Then the other tasks leave {name}.", String::from_iter(moves))
+        }
         BackUp | BackUpCluster => {
             let volume = if action == BackUp { name.as_str() } else { "" };
             let policy = client.backup_policies().await?.policies.into_iter().find(|it| it.volume == volume);
@@ -122,6 +131,13 @@ pub(super) async fn preview(api: &Api, request: &Request) -> Result<Preview> {
         _ => return Err(HttpError::not_found(&name)),
     };
     Ok(Preview { name, args, text, state_fingerprint })
+}
+
+/// The volumes that `--move-volumes` would take from a node.
+pub(super) async fn movable_volumes(api: &Api, node: &str) -> Result<Vec<String>> {
+    let response =
+        api.reader().control.list_cluster_volumes(pb::ListClusterVolumesRequest {}).await?.into_inner();
+    Ok(volumes_to_evacuate(&response, node).map(|volume| volume.name.clone()).collect())
 }
 
 /// Describes the commit that a Git sync would deploy, and its changes. Estimates are omitted, because they differ

@@ -10,7 +10,7 @@ use crate::error::HttpError;
 use rswarm_cli::view_model::{DisplayStatus, Task};
 use rswarm_client::decode_one;
 use rswarm_control::history::{self, Selector};
-use rswarm_control::model::{self, Service, ServiceSpec};
+use rswarm_control::model::{self, ALL_NAMESPACES, Service, ServiceSpec, namespace_of};
 use rswarm_proto::v1 as pb;
 use std::time::Duration;
 
@@ -210,6 +210,13 @@ impl ScreenBuilder<'_> {
 
     /// The last lines of a task's log; none if the caller may not read them.
     async fn last_output(self, task: &str) -> Vec<String> {
+        // A denied request would be audited, although the user has not asked for logs.
+        let may_read = |view: &Task| self.caller.can(Permission::ReadLogs, namespace_of(&view.name));
+        if !self.caller.can(Permission::ReadLogs, ALL_NAMESPACES)
+            && !self.snapshot.tasks.get(task).is_some_and(may_read)
+        {
+            return Vec::new();
+        }
         let request = pb::LogsRequest {
             of: task.into(),
             tail: OUTPUT_LINES,

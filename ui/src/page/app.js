@@ -1,5 +1,6 @@
 // Signs the browser in, follows the cluster, and renders the screen that the URL selects.
 import { session, signIn } from './api.js';
+import { auditScreen } from './audit.js';
 import { subscribe } from './cluster.js';
 import { link, message, notice, pageHeader } from './components.js';
 import { detailScreen } from './detail.js';
@@ -21,6 +22,7 @@ import { KINDS, currentRoute } from './routes.js';
 const SCREENS = new Map([
   ['', overviewScreen],
   ['events', eventsScreen],
+  ['audit', auditScreen],
   ['deploy', editorScreen],
   ['logs', (route) => route.id ? logsScreen(route) : logSearchScreen(route)],
   ...[...KINDS.keys()].flatMap((kind) => [[kind, detailScreen], [`${kind}s`, listScreen]]),

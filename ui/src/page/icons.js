@@ -28,6 +28,7 @@ const PATHS = {
   namespace: 'M2 4h6l2 2h8v10H2z',
   user: `${circle(10, 6, 3)}M4 17c0-7 12-7 12 0`,
   alert: 'M3 14l2-3V8a5 5 0 0 1 10 0v3l2 3zM8 17h4',
+  audit: `${box(4, 3, 12, 14)}M7 7h6M7 12l2 2 4-4`,
   search: `${circle(9, 9, 5.5)}M13 13l4 4`,
   theme: 'M17 12A7.4 7.4 0 1 1 8 3a7 7 0 0 0 9 9',
   menu: 'M3 5h14M3 10h14M3 15h14',

@@ -62,6 +62,7 @@ function sidebarView({ name }) {
       group !== kinds[index - 1]?.group && h('p', {}, group),
       item(listUrl(kind), kind, title, [kind, `${kind}s`].includes(name === 'deploy' ? 'stack' : name)),
     ]),
+    session.user.can_audit && item('#/audit', 'audit', 'Audit log', name === 'audit'),
     summary?.version && h('p', { class: 'version' }, `rswarm ${summary.version}`, summary.node && ` on ${summary.node}`),
     accountView(),
   ];
@@ -70,6 +71,9 @@ function sidebarView({ name }) {
 function bannerView() {
   const { trouble: error, behind_s, leaderless_since_ms, cures: fixes } = cluster.summary || {};
   if (session.isExpired) return sessionNotice();
+  if (session.user.name && !session.user.roles.length) {
+    return notice('bad', h('b', {}, 'You have no role in this cluster. '), 'Ask an admin to grant you one.');
+  }
   if (!cluster.isConnected) {
     if (cluster.outage) return notice('bad', h('b', {}, 'The cluster is unavailable. '), message(cluster.outage), ' You are seeing the last known state.');
     return notice('bad', h('b', {}, 'Connection lost. '), 'You are seeing the last known state. ',

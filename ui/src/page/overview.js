@@ -29,7 +29,7 @@ export function overviewScreen({ params }) {
       h('div', { class: 'stats' }, stats(services, nodes)),
       h('div', { class: 'sections' },
         summaryCard('service', services, (service) => service.hostnames.replaceAll(',', ', ') || service.image,
-          (service) => service.total ? `${service.completed}/${service.total} completed` : `${service.running}/${service.desired} running`),
+          taskCounts),
         nodes.length > 0 && summaryCard('node', nodes,
           (node) => `${node.is_leader ? 'Leader' : capitalize(node.role)} · ${plural(node.nano_cpus / 1e9, 'CPU')} · ${formatBytes(node.memory_bytes)}`,
           (node) => node.availability === 'active' ? node.status : `${node.status}, ${node.availability}`)),
@@ -92,4 +92,9 @@ function summaryCard(kind, objects, describe, state) {
       h('div', { class: 'row' }, link(objectUrl(kind, object.id), object.name), h('span', { class: 'muted small' }, describe(object))),
       h('span', { class: 'muted nowrap' }, state(object)))))
       : empty(icon(kind), `No ${title.toLowerCase()} yet.`));
+}
+
+function taskCounts({ running, unready, desired, completed, total }) {
+  if (total) return `${completed}/${total} completed`;
+  return unready ? `${Math.max(0, running - unready)}/${desired} ready` : `${running}/${desired} running`;
 }
