@@ -50,7 +50,8 @@ async fn revoke(cx: &mut Context, credentials: &Credentials, address: &ApiAddres
         }
         Secret::Certificate { expires_at_ms, .. } if expires_at_ms <= units::now_ms() => Ok(()),
         Secret::Certificate { .. } => {
-            match credentials.connect(address).await?.client(None).login.log_out(pb::LogOutRequest {}).await {
+            let (_, connection) = crate::remote::managers::connect_to_any(credentials, address).await?;
+            match connection.client(None).login.log_out(pb::LogOutRequest {}).await {
                 // The login has already been revoked, so treat this as success.
                 Err(status) if status.code() == Code::Unauthenticated => Ok(()),
                 response => Ok(response.into_message().map(drop)?),

@@ -61,7 +61,8 @@ impl Kubeconfig {
         let name = format!("rswarm-{}", info.cluster_id);
 
         // kubectl takes one server, so each other manager gets a context of its own.
-        let mut servers = vec![(name.clone(), self.server.as_ref().map_or(server, ApiAddress::to_string))];
+        let preferred = self.server.as_ref().or(cx.target.substitute.get());
+        let mut servers = vec![(name.clone(), preferred.map_or(server, ApiAddress::to_string))];
         if self.server.is_none() {
             let addresses = managers::list(&cx.connection().await?).await.into_iter();
             let others = addresses.filter(|address| address != servers[0].1.trim_start_matches("tcp://"));

@@ -56,7 +56,7 @@ pub(crate) async fn list(connection: &Connection) -> Vec<String> {
 }
 
 /// Connects to `own`, or to the first other manager that responds. If none does, the error is that of `own`.
-pub(super) async fn connect_to_any(
+pub(crate) async fn connect_to_any(
     credentials: &Credentials,
     own: &ApiAddress,
 ) -> Result<(ApiAddress, Connection)> {

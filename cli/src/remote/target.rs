@@ -22,13 +22,22 @@ pub struct Target {
     context: Option<String>,
     /// Whether another manager may answer if the context's own does not.
     pub(crate) may_fail_over: bool,
+    /// The manager that has answered instead.
+    pub(crate) substitute: OnceCell<ApiAddress>,
     /// The cached connection. An error is cached too, so that a command attempts to log in only once.
     remote: OnceCell<Result<Connection, Error>>,
 }
 
 impl Target {
     pub(super) fn new(address: DaemonAddress, context: Option<String>, namespace: Option<String>) -> Self {
-        Self { address, namespace, may_fail_over: context.is_some(), context, remote: OnceCell::new() }
+        Self {
+            address,
+            namespace,
+            may_fail_over: context.is_some(),
+            context,
+            substitute: OnceCell::new(),
+            remote: OnceCell::new(),
+        }
     }
 
     /// Creates a target that uses `connection` and never opens another.
@@ -79,6 +88,7 @@ impl Target {
         let (address, connection) = connected.map_err(suggest_other_manager)?;
         if address != *own {
             eprintln!("Warning: {own} does not respond; using {address}");
+            self.substitute.get_or_init(async || address.clone()).await;
         }
         credentials.maintain(&address, context, &connection).await;
         Ok(connection)

@@ -121,6 +121,8 @@ fn a_login_uses_another_manager_unless_the_command_means_its_node() {
         );
     }
     assert_ne!(at_home(node, "-H tcp://127.0.0.3 service ls").code, 0);
+    assert!(!at_home(node, "--context prod kubeconfig").success().contains("127.0.0.3"));
+    at_home(node, "--context prod auth logout").success();
 }
 
 fn last_use(node: &Node<'_>) -> Option<u64> {
