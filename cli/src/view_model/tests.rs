@@ -50,6 +50,15 @@ fn only_jobs_are_shown_as_completing() {
 }
 
 #[test]
+fn a_task_that_runs_without_serving_counts_as_unready() {
+    let mut sick = running(3, 3, 1);
+    sick.status.health = Health::Unhealthy;
+    let services = build_snapshot(responses(&[running(1, 1, 1), running(2, 2, 1), sick])).services;
+    let web = services.values().next().expect("a service");
+    assert_eq!((web.running, web.unready, web.display_status), (3, 1, DisplayStatus::Busy));
+}
+
+#[test]
 fn a_waiting_task_has_its_reason_and_a_running_one_needs_none() {
     let mut waiting = samples::sample_task(2, 2, None, Desired::Running, Observed::Pending);
     waiting.note = "insufficient memory on 2 nodes".into();

@@ -131,6 +131,15 @@ const testRole = (role) => withPage(async (page) => {
 export default {
   ...Object.fromEntries(ROLES.map((role) => [`the role ${role} can perform exactly its actions`, () => testRole(role)])),
 
+  'a drain can move the volumes of its node first': () => asAdmin(async (page) => {
+    await createService('stored --constraint node.hostname==n3 --mount source=stored,target=/data rswarm/demo');
+    await rswarm('service update --constraint-rm node.hostname==n3 stored');
+    const hasMoved = () => prints('service ps stored -f desired-state=running --format {{.Node}}', '^n[12]$');
+    await perform(page, true, { action: 'node.evacuate', id: 'n3', verify: async () => await prints('node ls', 'Drain') && hasMoved() });
+    await rswarm('node update --availability active n3');
+    await rswarm('service rm stored');
+  }),
+
   'a rollback names its target, waits for confirmation, and rejects a stale plan': () => asAdmin(async (page) => {
     await createService('revised rswarm/demo');
     await rswarm('service scale revised=2');

@@ -14,7 +14,7 @@ export async function visitEveryScreen(page, check) {
   };
   for (const path of [...await paths(page, '#sidebar a'), 'deploy']) {
     await show(path);
-    if (['', 'logs', 'events', 'deploy'].includes(path)) continue;
+    if (['', 'logs', 'events', 'audit', 'deploy'].includes(path)) continue;
     await show((await page.locator('td:first-child a').first().getAttribute('href')).slice(2));
     for (const tab of await paths(page, '.tabs a:not([aria-current])')) await show(tab);
   }
@@ -22,7 +22,7 @@ export async function visitEveryScreen(page, check) {
 
 export default {
   'every screen loads, is accessible, and fits a phone': () => asAdmin(async (page) => {
-    assert.equal(await page.locator('#sidebar a').count(), 20);
+    assert.equal(await page.locator('#sidebar a').count(), 21);
     await visitEveryScreen(page, async () => {
       assert.deepEqual(await page.locator('.notice.bad').allInnerTexts(), []);
       await checkAccessibility(page);
@@ -42,6 +42,25 @@ export default {
     for (const text of [/MODE.*strict/, /48 ?MiB/]) await waitForText(page, 'main', text);
     await rswarm('service rm crashing');
     await waitForText(page, 'h1', 'Service not found');
+  }),
+
+  'only admins have the audit log, which they can filter': () => asAdmin(async (page) => {
+    await rswarm('network create audited');
+    await visit(page, 'audit');
+    await page.getByRole('searchbox', { name: 'Filter records' }).fill('audited allowed');
+    await waitForText(page, 'main', /1 record.*network\.create/s);
+    await rswarm('network rm audited');
+    await withPage(async (other) => {
+      await signInWithToken(other, 'editor');
+      assert.equal(await other.locator('#sidebar a[href="#/audit"]').count(), 0);
+    });
+  }),
+
+  'the page loads although one of its scripts has failed to': () => asAdmin(async (page) => {
+    await page.route('**/chart.js', (route) => route.abort(), { times: 1 });
+    await page.reload();
+    await waitForText(page, 'main', 'did not load');
+    await page.waitForSelector('#sidebar a[href="#/services"]');
   }),
 
   'a service with many tasks links to the list of exactly those': () => asAdmin(async (page) => {

@@ -127,6 +127,27 @@ fn every_front_end_denies_host_access_to_an_editor() {
 }
 
 #[test]
+fn docker_refuses_to_create_an_exec_that_it_would_not_start() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = &sandbox.manager("n1");
+    let (editor, host) = &set_up(node);
+    for (flags, expected) in
+        [(format!("--mount type=bind,source={host},target=/host"), 403), ("--init".into(), 201)]
+    {
+        root(node, &format!("--namespace shop service create --name web{expected} {flags} rswarm/demo"));
+        let containers: Value =
+            serde_json::from_str(&docker_as(node, editor, "GET", "/containers/json", "").1).unwrap();
+        let is_new = |container: &&Value| container["Names"].to_string().contains(&format!("web{expected}"));
+        let id = containers.as_array().unwrap().iter().find(is_new).unwrap()["Id"].as_str().unwrap();
+
+        let (status, body) =
+            docker_as(node, editor, "POST", &format!("/containers/{id}/exec"), r#"{"Cmd": ["/rswarm"]}"#);
+        assert_eq!(status, expected, "{body}");
+    }
+    assert!(!root(node, "audit").contains("attach"));
+}
+
+#[test]
 fn an_editor_backs_up_a_volume_until_its_service_has_host_access() {
     let Some(sandbox) = Sandbox::open() else { return };
     let nodes = cluster(&sandbox, 1, 1);

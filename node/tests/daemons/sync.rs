@@ -72,6 +72,7 @@ fn commits_are_deployed_rolled_back_and_pruned() {
     run(node, &format!("sync update stacks {token_file}")).rejected(1, &["keeps its token", "401"]);
     std::fs::write(&token, "hunter3").unwrap();
     ok(&format!("sync update stacks --branch main {token_file}"));
+    assert!(ok("why stacks").contains("a user"), "the update is not the managers'");
     server.git(&["branch", "-m", "main", "other"]).unwrap();
     run(node, "sync now stacks").rejected(1, &["main"]);
     server.git(&["branch", "-m", "other", "main"]).unwrap();
