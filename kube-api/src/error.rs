@@ -16,7 +16,7 @@ pub(crate) struct ApiError {
     pub message: String,
     /// The `StatusCause` of each conflict of a server-side apply.
     pub causes: Vec<Value>,
-    /// The resource and name of the object that is missing, or exists already.
+    /// The resource and name of the object that is missing, or already exists.
     pub subject: Option<(String, String)>,
     /// Whether the error comes from a call whose denials the daemon records.
     pub is_audited: bool,

@@ -9,6 +9,7 @@ use crate::rejection::Rejection;
 use crate::state::{Change, State};
 use crate::template;
 use crate::time::Timestamp;
+use std::collections::BTreeSet;
 
 pub(super) fn evict(
     state: &State,
@@ -57,10 +58,11 @@ pub(super) fn evict(
 /// Deleting a StatefulSet's claim and then its pod is how Kubernetes users rebuild a replica: the next pod starts empty.
 fn finish_claim_deletions(state: &State, task: &Task, now: Timestamp) -> Result<Vec<Change>, Rejection> {
     let mut changes = Vec::new();
-    for name in task.spec.volumes().filter(|name| template::is_per_task(name)) {
+    for name in BTreeSet::from_iter(task.spec.volumes().filter(|name| template::is_per_task(name))) {
         let name = template::Placeholders::for_task(task, "", "").expand(name);
         let claim = state.manifest(namespace_of(&name), Manifest::CLAIM, local_name(&name));
-        let Some(claim) = claim.filter(|claim| claim.deleted_at.is_some() && !claim.retains_data) else {
+        let is_retained = state.retains_data_of_claim(namespace_of(&name), local_name(&name));
+        let Some(claim) = claim.filter(|claim| claim.deleted_at.is_some() && !is_retained) else {
             continue;
         };
         changes.push(manifests::removal(claim));

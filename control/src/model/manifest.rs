@@ -77,6 +77,9 @@ impl Manifest {
     pub const API_ORIGIN: &str = "kubernetes:api";
     /// The kind of a claim.
     pub const CLAIM: &str = "PersistentVolumeClaim";
+    /// The kind under which a deleted claim stays if it [retains its data](Self::retains_data), so that the next claim of its
+    /// name does too. No client can submit or list it.
+    pub const RETAINED_CLAIM: &str = "RetainedClaim";
     /// Marks a placeholder: a service without tasks that only holds a Kubernetes Service's name, or routes that have no
     /// backend. Its value is the name of the Service or the route's object.
     pub const PLACEHOLDER_LABEL: &str = "rswarm.kubernetes.service";

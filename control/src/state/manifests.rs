@@ -5,6 +5,13 @@ use crate::model::{Manifest, namespace_of};
 use std::sync::Arc;
 
 impl State {
+    /// Whether the volume of the claim with this name has the reclaim policy `Retain`.
+    pub fn retains_data_of_claim(&self, namespace: &str, name: &str) -> bool {
+        let manifests =
+            [Manifest::CLAIM, Manifest::RETAINED_CLAIM].map(|kind| self.manifest(namespace, kind, name));
+        manifests.into_iter().flatten().any(|manifest| manifest.retains_data)
+    }
+
     /// Looks up a Kubernetes object. The namespace of a cluster-wide kind is empty.
     pub fn manifest(&self, namespace: &str, kind: &str, name: &str) -> Option<&Arc<Manifest>> {
         self.manifests.get(&(namespace.to_owned(), kind.to_owned(), name.to_owned()))

@@ -85,7 +85,7 @@ async fn time_range(executor: &Executor, id: &str, request: &pb::TaskLogsRequest
     }
     let starts = executor.run_starts(id).await;
     let has_ended = executor.inspect(id).is_ok_and(|container| matches!(container.state, State::Exited(_)));
-    if request.run() == pb::ContainerRun::Ended && !has_ended {
+    if request.run() == pb::ContainerRun::Previous || request.run() == pb::ContainerRun::Ended && !has_ended {
         (request.since_ms.max(starts.previous_ms), starts.latest_ms)
     } else {
         (request.since_ms.max(starts.latest_ms), request.until_ms)

@@ -9,7 +9,7 @@ use futures_util::{StreamExt as _, stream};
 use http::StatusCode;
 use rswarm_control::access::View;
 use rswarm_control::level::POD_RUNTIME;
-use rswarm_control::model::{Observed, Task};
+use rswarm_control::model::{ContainerState, Observed, Task};
 use rswarm_formats::short::{format_rfc3339, parse_time_ms};
 use rswarm_proto::v1 as pb;
 use std::time::{Duration, UNIX_EPOCH};
@@ -72,8 +72,8 @@ pub(super) async fn serve(call: &mut Call) -> Result<Response> {
 /// Implements `--previous`: selects the output from before the container's last in-place restart, or else that of the
 /// slot's previous task.
 fn select_previous(call: &Call, state: &View, task: &Task, request: &mut pb::LogsRequest) -> Result<()> {
-    let has_restarted =
-        task.status.containers.get(target::find_container(call, task)?).is_some_and(|it| it.restarts > 0);
+    let status = task.status.containers.get(target::find_container(call, task)?);
+    let has_restarted = status.is_some_and(|status| status.restarts > 0);
     if let Some(at) = task.status.last_restart_at.filter(|_| has_restarted) {
         // A node of 0.2.0 knows no runs, and needs the time.
         let is_old = task
@@ -81,7 +81,8 @@ fn select_previous(call: &Call, state: &View, task: &Task, request: &mut pb::Log
             .and_then(|node| state.node(node))
             .is_some_and(|node| node.description.level < POD_RUNTIME);
         request.until_ms = if is_old { at.0 } else { 0 };
-        request.set_run(pb::ContainerRun::Ended);
+        let is_done = status.is_some_and(|status| status.state == ContainerState::Exited);
+        request.set_run(if is_done { pb::ContainerRun::Previous } else { pb::ContainerRun::Ended });
         return Ok(());
     }
     let exited =

@@ -154,6 +154,10 @@ pub(super) fn targets(autoscaler: &Value, _: Timestamp) -> String {
     }))
 }
 
+pub(super) fn claim_of_volume(volume: &Value, _: Timestamp) -> String {
+    join_values(volume, "spec.claimRef.namespace spec.claimRef.name").replace(',', "/")
+}
+
 pub(super) fn external_addresses(service: &Value, _: Timestamp) -> String {
     let paths = "status.loadBalancer.ingress.ip status.loadBalancer.ingress.hostname spec.externalName";
     let addresses = join_values(service, paths);

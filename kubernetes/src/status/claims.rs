@@ -77,8 +77,7 @@ pub(super) fn local_volume(state: &State, claim: &Object) -> Option<Object> {
         meta::derived_object(VOLUME, ("", &name), identity, Default::default(), meta::version(claim));
     meta::set(&mut volume, "metadata", "creationTimestamp", metadata["creationTimestamp"].clone());
 
-    let manifest = state.manifest(claim.namespace(), CLAIM, claim.name());
-    let retains_data = manifest.is_some_and(|manifest| manifest.retains_data);
+    let retains_data = state.retains_data_of_claim(claim.namespace(), claim.name());
     let spec = json!({
         "accessModes": spec["accessModes"],
         "capacity": spec["resources"]["requests"],

@@ -74,7 +74,7 @@ const TABLES: &[(&str, &[Column])] = &[
     ("PersistentVolumeClaim", &[NAME, PHASE, ("Volume", Text("spec.volumeName")), ("Capacity", Text("status.capacity.storage")),
         MODES, CLASS, AGE]),
     ("PersistentVolume", &[NAME, ("Capacity", Text("spec.capacity.storage")), MODES,
-        ("Reclaim Policy", Text("spec.persistentVolumeReclaimPolicy")), PHASE, ("Claim", Text("spec.claimRef.name")), CLASS, AGE]),
+        ("Reclaim Policy", Text("spec.persistentVolumeReclaimPolicy")), PHASE, ("Claim", Computed(cells::claim_of_volume)), CLASS, AGE]),
     ("StorageClass", &[NAME, ("Provisioner", Text("provisioner")), ("ReclaimPolicy", Text("reclaimPolicy")), AGE]),
     ("IngressClass", &[NAME, ("Controller", Text("spec.controller")), AGE]),
     ("Lease", &[NAME, ("Holder", Text("spec.holderIdentity")), AGE]),

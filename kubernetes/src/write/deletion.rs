@@ -138,7 +138,7 @@ impl Planner<'_> {
             .into_iter()
             .find(|it| it.name == name && !it.is_external() && !it.is_deleted());
         let Some(entry) = entry else { return };
-        if self.stored(claim).is_some_and(|manifest| manifest.retains_data) {
+        if self.state.retains_data_of_claim(&claim.namespace, &claim.name) {
             let message = format!(
                 "its data is retained for the next claim of this name; `rswarm volume rm {name}` erases it"
             );
@@ -195,7 +195,9 @@ impl Planner<'_> {
         volumes.retain(|it| namespace_of(&it.name) == name && !it.is_external());
         let current = BTreeSet::from_iter(volumes.iter().filter(|it| !it.is_deleted()).map(|it| &it.name));
         let mut claims_with_data = claims_of(state, name);
-        let keeps_data = |claim: &Arc<Manifest>| claim.deleted_at.is_none() || claim.retains_data;
+        let keeps_data = |claim: &Arc<Manifest>| {
+            claim.deleted_at.is_none() || state.retains_data_of_claim(name, &claim.name)
+        };
         claims_with_data
             .retain(|claim| current.contains(&volume_of(claim)) && self.stored(claim).is_none_or(keeps_data));
         if !claims_with_data.is_empty() {

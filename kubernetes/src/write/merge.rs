@@ -106,6 +106,11 @@ impl Planner<'_> {
 
     pub(super) fn delete(&mut self, key: ObjectKey) {
         let old = self.manifests.remove(&key);
+        if let Some(claim) =
+            old.as_ref().filter(|old| old.retains_data && !self.write.empties_namespace(&key.namespace))
+        {
+            self.remember_retention(claim);
+        }
         if old.as_ref().is_some_and(|it| !it.revisions.is_empty()) {
             self.replaced.insert(qualify(&key.namespace, &service_name(&key.name)));
         }

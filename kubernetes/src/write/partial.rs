@@ -119,6 +119,25 @@ impl Planner<'_> {
         if let Some(claim) = self.manifests.get_mut(&key) {
             Arc::make_mut(claim).retains_data = *policy == "Retain";
         }
+        self.manifests.remove(&ObjectKey { kind: Manifest::RETAINED_CLAIM.into(), ..key });
+    }
+
+    /// Keeps the reclaim policy of a claim that is being deleted.
+    pub(super) fn remember_retention(&mut self, claim: &Manifest) {
+        let Manifest { namespace, name, .. } = claim.clone();
+        let object =
+            json!({"kind": Manifest::RETAINED_CLAIM, "metadata": {"namespace": namespace, "name": name}});
+        let kind = Manifest::RETAINED_CLAIM.into();
+        let mut manifest = Manifest {
+            namespace,
+            kind,
+            name,
+            retains_data: true,
+            created_at: self.now,
+            ..Manifest::default()
+        };
+        stored::store(&mut manifest, &Object(object));
+        self.manifests.entry(key_of(&manifest)).or_insert_with(|| Arc::new(manifest));
     }
 }
 

@@ -236,6 +236,23 @@ fn kubectl_and_native_commands_share_objects_roles_and_audit_records() {
 }
 
 #[test]
+fn other_clients_get_the_responses_that_they_expect() {
+    let Some(sandbox) = has_program("kubectl").then(Sandbox::open).flatten() else { return };
+    let node = sandbox.manager("n1");
+    let [admin, viewer] = ["admin", "viewer"].map(|role| KubeUser::new(&node, role));
+    admin.expect("kubectl create service clusterip web --tcp 80; kubectl create configmap web", "created");
+    admin.expect("kubectl delete --raw /api/v1/namespaces/default/services/web", r#""kind":"Service""#);
+    admin.expect("kubectl delete --raw /api/v1/namespaces/default/configmaps/web", r#""kind":"Status""#);
+
+    let record = "kubectl create secret generic record --type helm.sh/release.v1; kubectl label secret record owner=helm";
+    admin.expect(record, "labeled");
+    let releases = "kubectl get secrets -l owner=helm -o json";
+    admin.expect(releases, "record");
+    assert!(viewer.run(releases).err.contains("Forbidden"));
+    viewer.expect("kubectl get secrets -l owner=helm", "record");
+}
+
+#[test]
 fn kubectl_deletes_a_namespace_after_its_claims() {
     let Some(sandbox) = has_program("kubectl").then(Sandbox::open).flatten() else { return };
     let nodes = cluster(&sandbox, 1, 0);

@@ -64,7 +64,7 @@ fn a_pod_is_probed_and_reached_from_other_namespaces_at_its_own_address() {
     let _loopback = listen(Ipv4Addr::LOCALHOST);
     let refusal = format!("cannot connect to port 9000 of {address}");
     node.until("the probe fails", |node| {
-        node.rswarm(&["--namespace", "shop", "service", "ps", "--no-trunc", "db"]).out.contains(&refusal)
+        node.rswarm(&["--namespace", "shop", "inspect", "db.1"]).out.contains(&refusal)
     });
 
     let _own = listen(address.parse().expect("an address"));

@@ -187,6 +187,6 @@ fn a_memory_target_alone_decides_the_count() {
         };
         let mut fixture = Fixture::new(web(4), policy);
         fixture.cpu = Box::new(move |_, _| Some(mebibytes));
-        assert_eq!(fixture.run(3).first().copied().unwrap_or(4), expected);
+        assert_eq!(fixture.run(5).first().copied().unwrap_or(4), expected);
     }
 }

@@ -88,13 +88,13 @@ pub(super) fn translate<'a>(
     for service in context.objects_of_kind("Service") {
         check_unsupported_values(context, service, diagnostics);
         let addresses = external::addresses(context, service, diagnostics);
+        let same_name_workload =
+            by_name.get(service.name()).copied().filter(|it| has_endpoints(&workloads[*it]));
         if !addresses.is_empty() {
-            let mut holder = placeholder(service);
             match NamedEndpoint::new(service.name(), EndpointKind::Addresses(addresses)) {
-                Ok(endpoint) => holder.service.spec.endpoint.named.push(endpoint),
+                Ok(endpoint) => add_external_endpoint(service, endpoint, same_name_workload, workloads),
                 Err(error) => diagnostics.error(&service.at("spec"), error.to_string()),
             }
-            workloads.push(holder);
             backends.insert(service.name(), Vec::new());
             continue;
         }
@@ -105,8 +105,6 @@ pub(super) fn translate<'a>(
         let candidates = ["selector", FORMER_SELECTOR].into_iter().filter_map(with_rarest_label).flatten();
         let candidates = Vec::from_iter(BTreeSet::from_iter(candidates.copied()));
         let selected = select(service, &candidates, workloads, diagnostics);
-        let same_name_workload =
-            by_name.get(service.name()).copied().filter(|it| has_endpoints(&workloads[*it]));
         let former = former.remove(service.name()).unwrap_or_default();
         let serving = connect(
             context,
@@ -236,6 +234,22 @@ fn add_endpoint(
     spec.client_affinity |= is_selected && service.0["spec"]["sessionAffinity"] == "ClientIP";
     spec.named.push(named_endpoint);
     Ok(())
+}
+
+/// Gives a name for other servers to the workload that would otherwise answer to it, or else to a placeholder.
+fn add_external_endpoint<'a>(
+    service: &'a Object,
+    endpoint: NamedEndpoint,
+    same_name_workload: Option<usize>,
+    workloads: &mut Vec<Workload<'a>>,
+) {
+    let holder = same_name_workload.unwrap_or_else(|| {
+        workloads.push(placeholder(service));
+        workloads.len() - 1
+    });
+    let holder = &mut workloads[holder];
+    holder.pods.iter_mut().for_each(|class| class.rules.named.push(endpoint.clone()));
+    holder.service.spec.endpoint.named.push(endpoint);
 }
 
 pub(super) fn has_endpoints(workload: &Workload<'_>) -> bool {

@@ -19,7 +19,7 @@ impl PodTranslator<'_> {
             self.diagnostics
                 .warn(&volume.at("hostPath.type"), "the file is not created; it must exist on the node");
         }
-        add_mount(String::new(), volume, mount, false, container);
+        self.add_mount(String::new(), volume, mount, false, container);
     }
 
     pub(super) fn mount_claim_template(
@@ -39,7 +39,7 @@ impl PodTranslator<'_> {
             claim["metadata"]["name"].text(),
             self.template.object.name()
         );
-        add_mount(name, &Value::Null, mount, false, container);
+        self.add_mount(name, &Value::Null, mount, false, container);
     }
 
     pub(super) fn mount_claim(
@@ -85,7 +85,7 @@ impl PodTranslator<'_> {
         } else if has_mode("ReadWriteMany") && storage["nfs"].is_null() {
             self.diagnostics.warn(reference, "the volume is on one node, so its pods run there; use an NFS PersistentVolume to spread them");
         }
-        add_mount(volume_name(name), storage, mount, reference["readOnly"].is_true(), container);
+        self.add_mount(volume_name(name), storage, mount, reference["readOnly"].is_true(), container);
     }
 }
 
@@ -134,45 +134,51 @@ fn nfs_spec(storage: &Value) -> VolumeSpec {
     }
 }
 
-/// Adds a mount of `storage`, which is an inline pod volume, a PersistentVolume's spec, or null for a plain named
-/// volume. `name` is empty for an inline volume.
-fn add_mount(
-    name: String,
-    storage: &Value,
-    mount: &Value,
-    is_read_only: bool,
-    container: &mut ContainerSpec,
-) {
-    let target = absolute_path(mount["mountPath"].text());
-    let read_only = is_read_only || mount["readOnly"].is_true() || storage["nfs"]["readOnly"].is_true();
-    let Some(source) = host_path(storage) else {
-        let spec = if storage["nfs"].is_null() { VolumeSpec::default() } else { nfs_spec(storage) };
-        let scope = VolumeScope::Auto;
-        return container.mounts.push(Mount::Volume {
-            source: name,
-            target,
-            read_only,
-            no_copy: true,
-            spec,
-            scope,
-            upload: None,
-        });
-    };
-    let propagation = match mount["mountPropagation"].text() {
-        "HostToContainer" => Propagation::Slave,
-        "Bidirectional" => Propagation::Shared,
-        _ => Propagation::Private,
-    };
-    // An inline hostPath uses the directory of whichever node runs the pod, whereas a claim pins its pods to the node
-    // that holds the data.
-    let scope = if name.is_empty() { VolumeScope::Node } else { VolumeScope::Auto };
-    let bind = Mount::Bind { source: source.clone(), target, read_only, propagation, scope };
-    let is_created = match storage["hostPath"]["type"].text() {
-        "" => {
-            storage["local"].is_null() && bind.writable_data_path().or(bind.read_only_data_path()).is_some()
-        }
-        kind => kind == "DirectoryOrCreate",
-    };
-    container.options.created_sources.extend(is_created.then_some(source));
-    container.mounts.push(bind);
+impl PodTranslator<'_> {
+    /// Adds a mount of `storage`, which is an inline pod volume, a PersistentVolume's spec, or null for a plain named
+    /// volume. `name` is empty for an inline volume.
+    fn add_mount(
+        &self,
+        name: String,
+        storage: &Value,
+        mount: &Value,
+        is_read_only: bool,
+        container: &mut ContainerSpec,
+    ) {
+        let target = absolute_path(mount["mountPath"].text());
+        let read_only = is_read_only || mount["readOnly"].is_true() || storage["nfs"]["readOnly"].is_true();
+        let Some(source) = host_path(storage) else {
+            let spec = if storage["nfs"].is_null() { VolumeSpec::default() } else { nfs_spec(storage) };
+            let scope = VolumeScope::Auto;
+            return container.mounts.push(Mount::Volume {
+                source: name,
+                target,
+                read_only,
+                no_copy: true,
+                spec,
+                scope,
+                upload: None,
+            });
+        };
+        let propagation = match mount["mountPropagation"].text() {
+            "HostToContainer" => Propagation::Slave,
+            "Bidirectional" => Propagation::Shared,
+            _ => Propagation::Private,
+        };
+        // An inline hostPath uses the directory of whichever node runs the pod, whereas a claim pins its pods to the node
+        // that holds the data.
+        let scope = if name.is_empty() { VolumeScope::Node } else { VolumeScope::Auto };
+        let bind = Mount::Bind { source: source.clone(), target, read_only, propagation, scope };
+        let is_created = match storage["hostPath"]["type"].text() {
+            "" => {
+                let is_data = bind.writable_data_path().or(bind.read_only_data_path()).is_some();
+                let is_runtime_state = ["/run/", "/var/run/"].iter().any(|parent| source.starts_with(parent))
+                    && !source.ends_with(".sock");
+                storage["local"].is_null() && (is_data || is_runtime_state && self.runtime.is_current())
+            }
+            kind => kind == "DirectoryOrCreate",
+        };
+        container.options.created_sources.extend(is_created.then_some(source));
+        container.mounts.push(bind);
+    }
 }

@@ -269,7 +269,8 @@ fn deleting_a_claim_keeps_the_data_of_a_stopped_native_service() {
 
 #[test]
 fn deleting_a_replicas_claim_and_then_its_pod_starts_it_empty() {
-    let mut running = super::workloads::Running::new(&stateful_set());
+    let mounted_twice = stateful_set().replace("/data}", "/data}, {name: data, mountPath: /again}");
+    let mut running = super::workloads::Running::new(&mounted_twice);
     running.cluster.report_copies(&["data-db-0"]);
     running.pass(1);
     let generation = |cluster: &Cluster| cluster.state.volume("data-db-0").unwrap().generation;
@@ -299,8 +300,18 @@ fn a_claim_has_a_volume_whose_reclaim_policy_can_retain_the_data() {
     cluster.write(retain);
     cluster.write(api(&claim("")));
     assert_eq!(cluster.column(VOLUME, "spec.persistentVolumeReclaimPolicy"), "Retain");
+    for _ in 0..2 {
+        cluster.write(deletion(CLAIM, "data"));
+        assert_eq!(cluster.storage(), ["", "data"]);
+        cluster.write(api(&claim("")));
+        assert_eq!(cluster.column(VOLUME, "spec.persistentVolumeReclaimPolicy"), "Retain");
+    }
+
+    cluster.write(cluster.edit_request(VOLUME, &name, |volume| {
+        volume["spec"]["persistentVolumeReclaimPolicy"] = "Delete".into()
+    }));
     cluster.write(deletion(CLAIM, "data"));
-    assert_eq!(cluster.storage(), ["", "data"]);
+    assert_eq!(cluster.storage(), ["", ""]);
 }
 
 #[test]

@@ -83,6 +83,25 @@ fn a_service_without_a_selector_resolves_to_its_endpoints() {
 
     cluster.assert_rejects(&Caller::root(), endpoints("192.0.2.7", 5433), "must equal port 5432");
     cluster.assert_rejects(&Caller::root(), endpoints("169.254.0.1", 5432), "link-local");
+
+    cluster.write(api(&deployment("web", PLAIN)));
+    assert_eq!(cluster.service("web").spec.endpoint.named[0].to_string(), "web=ip:192.0.2.7");
+}
+
+#[test]
+fn a_host_path_without_a_type_is_created_unless_it_belongs_to_the_system() {
+    for (path, is_created) in
+        [("/srv/a", true), ("/run/promtail", true), ("/run/a.sock", false), ("/sys/a", false)]
+    {
+        let pod = format!(
+            "containers: [{{name: app, image: app, volumeMounts: [{{name: host, mountPath: /host}}]}}],
+             volumes: [{{name: host, hostPath: {{path: {path}}}}}]"
+        );
+        let mut cluster = Cluster::new();
+        cluster.write(api(&deployment("web", &pod)));
+        let created = &cluster.service("web").spec.task.containers[0].options.created_sources;
+        assert_eq!(!created.is_empty(), is_created, "{path}");
+    }
 }
 
 #[test]
