@@ -56,7 +56,7 @@ impl Kubeconfig {
             _ => self.create_token(cx, &mut client).await?,
         };
         let namespace = Some(cx.namespace().unwrap_or(&caller.home_namespace))
-            .filter(|it| !["", ALL_NAMESPACES].contains(it))
+            .filter(|name| !["", ALL_NAMESPACES].contains(name))
             .unwrap_or(DEFAULT_NAMESPACE);
         let name = format!("rswarm-{}", info.cluster_id);
 

@@ -103,7 +103,7 @@ impl Tracker {
             policy.cpu_target().map(|percent| metrics::for_cpu(autoscale, percent, &tasks, reports, now));
         let requests = (policy.rps != 0).then(|| metrics::for_requests(autoscale, ready, inputs.gateways()));
         let memory = (policy.memory_bytes != 0).then(|| metrics::for_memory(autoscale, &tasks, reports, now));
-        let largest = cpu.into_iter().chain(memory).chain(requests).max_by_key(|it| it.replicas);
+        let largest = cpu.into_iter().chain(memory).chain(requests).max_by_key(|metric| metric.replicas);
         let (needed, mut reason) = largest.map_or((current, String::new()), |it| (it.replicas, it.reason));
         let desired = needed.max(policy.min).max(1).min(policy.max);
         let is_rolling_out = service.held || !service.is_settled() || service.traffic_split().is_some();
