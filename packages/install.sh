@@ -78,6 +78,16 @@ install_files() {
     done <"$work/list"
 }
 
+# On RHEL and its relatives, sudo does not search /usr/local/bin.
+link_for_sudo() {
+    search_path=$(cat "$root/etc/sudoers" "$root"/etc/sudoers.d/* 2>/dev/null |
+        sed -n 's/^[[:space:]]*Defaults[[:space:]].*secure_path[[:space:]]*=//p' | tail -n 1 | tr -d '" \t')
+    case :$search_path: in
+    :: | *:/usr/local/bin:*) ;;
+    *) mkdir -p "$root/usr/bin" && ln -sf ../local/bin/rswarm "$root/usr/bin/rswarm" ;;
+    esac
+}
+
 main() {
     root='' location='' partial=''
     while [ $# -gt 0 ]; do
@@ -98,7 +108,7 @@ main() {
     done
     [ -n "$location" ] || { usage >&2 && exit 2; }
     [ -n "$root" ] || [ "$(id -u)" = 0 ] || fail "installing under /usr/local needs root; run this with sudo"
-    [ ! -e "$root/usr/bin/rswarm" ] ||
+    [ ! -e "$root/usr/bin/rswarm" ] || [ -L "$root/usr/bin/rswarm" ] ||
         fail "$root/usr/bin/rswarm is installed from a package; upgrade it with the package manager"
     case $location in
     http://*) echo "install.sh: warning: without HTTPS, the checksum detects corruption but not tampering" >&2 ;;
@@ -110,6 +120,7 @@ main() {
     trap 'exit 1' HUP INT TERM
     download
     install_files
+    link_for_sudo
     echo "Installed ${tarball%.tar.gz} as $root/usr/local/bin/rswarm."
 
     [ -z "$root" ] || return 0

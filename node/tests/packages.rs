@@ -24,29 +24,53 @@ fn a_release_installs_into_an_empty_root_with_its_notices_and_sbom() {
     let release = rswarm_packages::build_release(binary, &toolchain, &directory).unwrap();
     let verified =
         run(Command::new("sha256sum").arg("--check").arg(&release.checksums).current_dir(&directory));
-    assert_eq!(verified.lines().count(), 4, "{verified}");
+    assert_eq!(verified.lines().count(), 5, "{verified}");
 
     let root = scratch.path().join("tarball");
     run(Command::new("sh").arg(&release.installer).arg("--root").arg(&root).arg(&directory));
-    check_installation(&root, "usr/local");
+    check_installation(&root, "usr/local", "site-functions");
     check_notices_and_sbom(&root.join("usr/local"), &release);
 
+    check_deb(&scratch.path().join("deb"), &release);
+    check_rpm(&scratch.path().join("rpm"), &release);
+}
+
+fn check_rpm(root: &Path, release: &Release) {
+    if Command::new("rpm").arg("--version").output().is_err() {
+        return rswarm_testing::skip_missing_program!("rpm is not installed");
+    }
+    // The root has no shell for the scriptlets, and no accounts.
+    let rpm = |args: &[&str], package: &OsStr| {
+        run(Command::new("rpm")
+            .arg("--root")
+            .arg(root)
+            .args(["--dbpath", "/var/lib/rpm"])
+            .args(args)
+            .arg(package))
+    };
+    rpm(&["--install", "--nodeps", "--noscripts"], release.rpm.as_ref());
+    check_installation(root, "usr", "site-functions");
+    assert_eq!(rpm(&["--verify", "--nodeps"], "rswarm".as_ref()), "");
+    rpm(&["--erase", "--noscripts"], "rswarm".as_ref());
+    assert!(!root.join("usr/bin/rswarm").exists() && !root.join("usr/share/doc/rswarm").exists());
+}
+
+fn check_deb(root: &Path, release: &Release) {
     if Command::new("dpkg").arg("--version").output().is_err() {
         return rswarm_testing::skip_missing_program!("dpkg is not installed");
     }
-    let root = scratch.path().join("deb");
     for directory in ["var/lib/dpkg/updates", "var/lib/dpkg/info"] {
         fs::create_dir_all(root.join(directory)).unwrap();
     }
     fs::write(root.join("var/lib/dpkg/status"), "").unwrap();
     let dpkg = |action: &str, package: &OsStr| {
         let mut dpkg = Command::new("dpkg");
-        dpkg.arg("--root").arg(&root).args(["--force-script-chrootless", "--force-not-root"]);
+        dpkg.arg("--root").arg(root).args(["--force-script-chrootless", "--force-not-root"]);
         // Container images configure dpkg to leave out documentation.
         run(dpkg.args(["--path-include=/usr/share/*", action]).arg(package));
     };
     dpkg("--install", release.deb.as_ref());
-    check_installation(&root, "usr");
+    check_installation(root, "usr", "vendor-completions");
     dpkg("--remove", "rswarm".as_ref());
     assert!(!root.join("usr/bin/rswarm").exists());
 }
@@ -58,7 +82,7 @@ fn run(command: &mut Command) -> String {
 }
 
 /// Checks that everything is there, and that the binary runs.
-fn check_installation(root: &Path, prefix: &str) {
+fn check_installation(root: &Path, prefix: &str, zsh_directory: &str) {
     let path = |file: &str| root.join(prefix).join(file);
     let text = |file: &str| fs::read_to_string(path(file)).unwrap();
     let binary = path("bin/rswarm");
@@ -67,7 +91,6 @@ fn check_installation(root: &Path, prefix: &str) {
     let version = run(Command::new(&binary).arg("--socket").arg(root.join("none.sock")).arg("version"));
     assert!(version.starts_with(&format!("Client:  {VERSION} ({COMMIT})\n")), "{version}");
 
-    let zsh_directory = if prefix == "usr" { "vendor-completions" } else { "site-functions" };
     for (file, expected) in [
         ("lib/systemd/system/rswarm.service", &*format!("ExecStart=/{prefix}/bin/rswarm daemon\n")),
         ("share/bash-completion/completions/rswarm", "service"),

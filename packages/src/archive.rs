@@ -8,6 +8,9 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::rc::Rc;
 
+pub(crate) const SUMMARY: &str = "container orchestrator in one binary";
+pub(crate) const DESCRIPTION: &str = "Turns a few Linux machines into one that runs containers.";
+
 /// A file to install.
 #[derive(Clone)]
 pub(crate) struct Entry {
@@ -70,8 +73,8 @@ pub(crate) fn build_deb(files: &[Entry], target: Target) -> io::Result<Vec<u8>> 
          Installed-Size: {kilobytes}\n\
          Section: admin\n\
          Priority: optional\n\
-         Description: container orchestrator in one binary\n \
-         Turns a few Linux machines into one that runs containers.\n",
+         Description: {SUMMARY}\n \
+         {DESCRIPTION}\n",
         target.debian_name(),
     );
     let control = [

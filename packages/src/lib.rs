@@ -1,10 +1,11 @@
-//! Builds the files of a release from a compiled binary: the Debian package, the tarball, the SBOM, the install script
-//! and their checksums. They are reproducible for the same binary and toolchain.
+//! Builds the files of a release from a compiled binary: the Debian and RPM packages, the tarball, the SBOM, the install
+//! script and their checksums. They are reproducible for the same binary and toolchain.
 
 mod archive;
 mod binary;
 mod crates;
 mod notices;
+mod rpm_package;
 mod sbom;
 mod target;
 mod toolchain;
@@ -31,7 +32,9 @@ const UNIT_BINARY: &str = "/usr/local/bin/rswarm";
 pub struct Release {
     /// The Debian package, for `dpkg` and `apt`.
     pub deb: PathBuf,
-    /// The tarball for non-Debian distributions, to be unpacked at `/`.
+    /// The RPM package, for `dnf`.
+    pub rpm: PathBuf,
+    /// The tarball for other distributions, to be unpacked at `/`.
     pub tarball: PathBuf,
     /// The CycloneDX software bill of materials.
     pub sbom: PathBuf,
@@ -74,6 +77,7 @@ pub fn build_release(binary: &Path, toolchain: &Toolchain, directory: &Path) -> 
     fs::create_dir_all(directory).with_context(|| format!("cannot create {}", directory.display()))?;
     let release = Release::new(target, directory);
     write(&release.tarball, &archive::tarball(&install_under("usr/local", &files))?)?;
+    write(&release.rpm, &rpm_package::build(&install_under("usr", &files), target)?)?;
     // Debian's zsh searches `site-functions` only under /usr/local.
     for file in files.iter_mut().filter(|file| file.path == ZSH_COMPLETION) {
         file.path = "share/zsh/vendor-completions/_rswarm".into();
@@ -89,6 +93,7 @@ impl Release {
     fn new(target: Target, directory: &Path) -> Self {
         Self {
             deb: directory.join(format!("rswarm_{VERSION}_{}.deb", target.debian_name())),
+            rpm: directory.join(format!("rswarm-{VERSION}-{}.{}.rpm", rpm_package::RELEASE, target.name())),
             tarball: directory.join(format!("rswarm-{VERSION}-{}.tar.gz", target.name())),
             sbom: directory.join(format!("rswarm-{VERSION}-{}.cdx.json", target.name())),
             installer: directory.join("install.sh"),
@@ -108,9 +113,9 @@ fn install_under(prefix: &str, files: &[Entry]) -> Vec<Entry> {
 /// Returns the checksums of this version's release files in `directory`, in the format of `sha256sum`.
 fn checksums(directory: &Path) -> Result<String> {
     let releases = Target::ALL.map(|target| Release::new(target, directory));
-    let files = releases
-        .iter()
-        .flat_map(|release| [&release.deb, &release.tarball, &release.sbom, &release.installer]);
+    let files = releases.iter().flat_map(|release| {
+        [&release.deb, &release.rpm, &release.tarball, &release.sbom, &release.installer]
+    });
     let mut files: Vec<_> = files.filter(|file| file.exists()).collect();
     files.sort();
     files.dedup();

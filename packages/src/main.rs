@@ -27,9 +27,9 @@ fn main() -> Result<()> {
     let target_directory = target_directory()?;
     let binary = args.binary.map_or_else(|| toolchain.build(&target_directory), Ok)?;
     let output = args.output.unwrap_or_else(|| target_directory.join("packages"));
-    let Release { deb, tarball, sbom, installer, checksums } =
+    let Release { deb, rpm, tarball, sbom, installer, checksums } =
         rswarm_packages::build_release(&binary, &toolchain, &output)?;
-    for path in [deb, tarball, sbom, installer, checksums] {
+    for path in [deb, rpm, tarball, sbom, installer, checksums] {
         println!("{}", path.display());
     }
     Ok(())

@@ -132,6 +132,25 @@ fn it_installs_nothing_from_a_release_that_it_cannot_verify() {
 }
 
 #[test]
+fn sudo_finds_the_binary() {
+    for (sudoers, needs_link) in [
+        ("Defaults    secure_path = /sbin:/bin:/usr/sbin:/usr/bin\n", true),
+        ("Defaults\tsecure_path=\"/usr/local/sbin:/usr/local/bin:/usr/bin\"\n", false),
+        ("# Defaults secure_path = /usr/bin\n", false),
+    ] {
+        let fixture = Fixture::new();
+        fs::create_dir(fixture.root.path().join("etc")).unwrap();
+        fs::write(fixture.root.path().join("etc/sudoers"), sudoers).unwrap();
+        for version in ["first", "second"] {
+            fixture.publish(version);
+            assert_eq!(fixture.install(fixture.release.path()), Ok(()));
+            let linked = fs::read_to_string(fixture.root.path().join("usr/bin/rswarm")).ok();
+            assert_eq!(linked.as_deref(), needs_link.then_some(version), "{sudoers}");
+        }
+    }
+}
+
+#[test]
 fn it_does_not_shadow_the_debian_package() {
     let fixture = Fixture::new();
     fs::create_dir_all(fixture.root.path().join("usr/bin")).unwrap();
