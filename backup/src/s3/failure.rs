@@ -85,7 +85,8 @@ impl Failure {
                 "the S3 server denied access",
                 "check that the credentials may list, read, write and delete in the bucket",
             ),
-            (408 | 429 | 500 | 502.., _) | (_, "RequestTimeout" | "OperationAborted" | "IncompleteBody") => (
+            (408 | 429 | 500 | 502.., _)
+            | (_, "RequestTimeout" | "OperationAborted" | "IncompleteBody" | "BadDigest") => (
                 ErrorKind::ResourceBusy,
                 "the S3 server failed",
                 "check its log, and whether its disk is full",

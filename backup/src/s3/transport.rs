@@ -2,9 +2,11 @@
 
 use super::failure::Failure;
 use crate::storage::FILE_BYTES_MAX;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
-use http::{Request, Response};
+use http::{Method, Request, Response};
 use http_body_util::BodyExt as _;
+use md5::{Digest as _, Md5};
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
@@ -96,10 +98,20 @@ impl Transport {
 impl HttpService for Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let (parts, body) = request.into_parts();
-        let request = Request::from_parts(parts, body.collect().await?.to_bytes());
+        let mut request = Request::from_parts(parts, body.collect().await?.to_bytes());
+        add_checksum(&mut request);
         let response =
             self.send(request).await.map_err(|failure| HttpError::new(HttpErrorKind::Unknown, failure))?;
         Ok(response.map(Into::into))
+    }
+}
+
+/// A bucket with Object Lock takes no upload without a checksum. Of the headers for that, all servers know `Content-MD5`.
+fn add_checksum(request: &mut Request<Bytes>) {
+    if request.method() == Method::PUT
+        && let Ok(checksum) = BASE64_STANDARD.encode(Md5::digest(request.body())).parse()
+    {
+        request.headers_mut().insert("content-md5", checksum);
     }
 }
 

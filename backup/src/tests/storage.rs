@@ -118,6 +118,27 @@ fn s3_retries_failed_and_truncated_responses() {
     assert_eq!(with_server("http", respond, |storage| storage.read("config")).unwrap(), "abc");
 }
 
+/// AWS and Backblaze B2 demand this in a bucket with a default retention period (apache/arrow-rs-object-store#190).
+#[test]
+fn s3_uploads_have_a_checksum() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let config = s3_config(&format!("http://{}", listener.local_addr().unwrap()), "p");
+    let server = thread::spawn(move || {
+        let (mut stream, _) = listener.accept().unwrap();
+        let mut request = Vec::new();
+        while !request.ends_with(b"\r\n\r\nabc") {
+            let mut byte = [0];
+            stream.read_exact(&mut byte).unwrap();
+            request.extend(byte);
+        }
+        stream.write_all(OK.as_bytes()).unwrap();
+        String::from_utf8(request).unwrap()
+    });
+    S3Storage::new(CLIENT.clone(), config).unwrap().write("config", "abc".into()).unwrap();
+    let request = server.join().unwrap();
+    assert!(request.contains("content-md5: kAFQmDzST7DWlj99KOF/cg==\r\n"), "{request}");
+}
+
 #[test]
 fn s3_gives_up_on_a_stalled_server() {
     let stall = |stream: &mut TcpStream| io::copy(stream, &mut io::sink()).map(drop);
