@@ -34,10 +34,14 @@ impl Gateway {
             response.headers_mut().insert(ALLOW, HeaderValue::from_static("POST"));
             return Err(response);
         }
-        let [signature, token] = ["x-hub-signature-256", "x-gitlab-token"].map(|name| {
-            let value = parts.headers.get(name).filter(|value| value.len() <= CREDENTIAL_BYTES_MAX);
-            value.and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned()
-        });
+        let header = |name: &str| {
+            let value = parts.headers.get(name).filter(|value| value.len() <= CREDENTIAL_BYTES_MAX)?;
+            value.to_str().ok().map(str::to_owned)
+        };
+        // Bitbucket sends its SHA-256 signature in the header that GitHub has for SHA-1 (adnanh/webhook#662).
+        let signature =
+            header("x-hub-signature-256").or_else(|| header("x-hub-signature")).unwrap_or_default();
+        let token = header("x-gitlab-token").unwrap_or_default();
         if signature.is_empty() && token.is_empty() {
             return Err(rejection(StatusCode::UNAUTHORIZED));
         }

@@ -16,6 +16,8 @@ const DISCOVERY: &str = "/info/refs?service=git-upload-pack";
 /// Some servers offer the smart protocol only to agents that begin with `git/`.
 const AGENT: &str = concat!("git/2.0 (rswarm ", env!("CARGO_PKG_VERSION"), ")");
 const DEFAULT_USERNAME: &str = "x-access-token";
+/// Bitbucket Cloud takes its access tokens only under this name (sourcebot-dev/sourcebot#892).
+const BITBUCKET_USERNAME: &str = "x-token-auth";
 const REDIRECTS_MAX: usize = 5;
 const ERROR_BYTES_MAX: usize = 8 << 10;
 
@@ -79,7 +81,11 @@ impl Transport {
 
     fn credentials(&self) -> String {
         let Remote { username, token, .. } = &self.remote;
-        let username = if username.is_empty() { DEFAULT_USERNAME } else { username };
+        let username = match username.as_str() {
+            "" if self.base.host_str() == Some("bitbucket.org") => BITBUCKET_USERNAME,
+            "" => DEFAULT_USERNAME,
+            username => username,
+        };
         BASE64_STANDARD.encode(format!("{username}:{token}"))
     }
 
@@ -120,7 +126,10 @@ impl Transport {
                 &format!("; a token is not sent to another host after a redirect, so use the URL {base}")
             }
             401 | 403 if self.remote.token.is_empty() => "; a private repository needs --token-file",
-            401 | 403 => "; check that the token has not expired and can read the repository",
+            401 => {
+                "; check that the token has not expired and can read the repository, and which --username it needs"
+            }
+            403 => "; check that the token has not expired and can read the repository",
             404 => "; check the URL, and that the token can read the repository",
             _ => "",
         };

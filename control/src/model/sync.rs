@@ -276,6 +276,23 @@ impl SyncSpec {
         release.set.files_origin().strip_prefix(&self.origin("")).unwrap_or("manual")
     }
 
+    /// Moves a user name from the URL to its own field, as for the clone URLs of Azure DevOps and Bitbucket. A name that
+    /// may be a token stays, to be rejected: only one that the path repeats, or that comes with another `token`, is moved.
+    pub fn extract_username(&mut self, token: Option<&str>) {
+        let Some((scheme, rest)) = self.url.split_once("://") else { return };
+        let Some((user, address)) = rest.split_once('@') else { return };
+        let is_plain = user.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
+        let is_in_path = address.split('/').skip(1).any(|segment| segment.eq_ignore_ascii_case(user));
+        let has_other_token = token.is_some_and(|token| !token.is_empty() && token != user);
+        if !is_plain || !(is_in_path || has_other_token) {
+            return;
+        }
+        if self.username.is_empty() {
+            self.username = user.to_owned();
+        }
+        self.url = format!("{scheme}://{address}");
+    }
+
     /// The last part of the URL, without `.git`.
     pub fn repository_name(&self) -> &str {
         self.url.trim_end_matches('/').rsplit('/').next().unwrap_or_default().trim_end_matches(".git")
@@ -355,4 +372,26 @@ impl SyncedStack {
 /// A commit ID as git abbreviates it.
 pub fn short_commit(id: &str) -> &str {
     id.get(..8).unwrap_or(id)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_user_name_leaves_the_url_unless_it_may_be_a_token() {
+        for (url, token, expected) in [
+            ("https://org@dev.azure.com/org/shop/_git/web", None, Some("org")),
+            ("https://ann@bitbucket.org/team/web.git", Some("secret"), Some("ann")),
+            ("https://secret@git.test/team/web.git", None, None),
+            ("https://secret@git.test/team/web.git", Some("secret"), None),
+            ("https://team:secret@git.test/team/web.git", Some("other"), None),
+            ("https://git.test/team@home/web.git", Some("secret"), None),
+        ] {
+            let mut spec = SyncSpec::new(url.to_owned());
+            spec.extract_username(token);
+            let rest = expected.map_or(url.to_owned(), |user| url.replace(&format!("{user}@"), ""));
+            assert_eq!((spec.username.as_str(), spec.url), (expected.unwrap_or_default(), rest));
+        }
+    }
 }

@@ -1,8 +1,9 @@
-//! Authenticates webhooks. A valid one only triggers a poll, so its body is never parsed and a replay is harmless.
+//! Authenticates webhooks. A valid one only triggers a poll, so its content is ignored and a replay is harmless.
 
 use ring::hmac;
 use rswarm_manager::Manager;
 use rswarm_proto::v1 as pb;
+use std::borrow::Cow;
 
 /// Verifies a webhook's token or signature and, if it is valid, triggers a poll. Returns whether it was valid.
 pub fn handle(manager: &Manager, call: &pb::WebhookCall) -> bool {
@@ -21,9 +22,17 @@ fn is_authentic(secret: &str, call: &pb::WebhookCall) -> bool {
     // Compare the HMACs of the token and the secret, so that the comparison takes constant time.
     let has_token =
         hmac::verify(&key, call.token.as_bytes(), hmac::sign(&key, secret.as_bytes()).as_ref()).is_ok();
-    let is_signed =
-        parse_signature(&call.signature).is_some_and(|tag| hmac::verify(&key, &call.body, &tag).is_ok());
+    let is_signed = parse_signature(&call.signature).is_some_and(|tag| {
+        let signs = |bytes: &[u8]| hmac::verify(&key, bytes, &tag).is_ok();
+        signs(&call.body) || form_payload(&call.body).is_some_and(|payload| signs(payload.as_bytes()))
+    });
     !secret.is_empty() && (has_token || is_signed)
+}
+
+/// With the content type for forms, Gitea signs the JSON before it encodes it (`services/webhook/deliver.go`).
+fn form_payload(body: &[u8]) -> Option<Cow<'_, str>> {
+    let (name, value) = url::form_urlencoded::parse(body).next()?;
+    (name == "payload").then_some(value)
 }
 
 fn parse_signature(header: &str) -> Option<Vec<u8>> {
@@ -42,6 +51,8 @@ mod tests {
         let not_hex = format!("sha256=a{}", "€".repeat(21));
         for (secret, signature, token, body, expected) in [
             (secret, valid, "", "Hello, World!", true),
+            (secret, valid, "", "payload=Hello%2C+World%21", true),
+            (secret, valid, "", "payload=Hello%2C+World%3F", false),
             (secret, "", secret, "", true),
             (secret, valid, "", "Hello, World?", false),
             (secret, &valid[..69], "", "Hello, World!", false),

@@ -194,6 +194,7 @@ impl Control {
         let invalid = |error: rswarm_proto::Invalid| Status::invalid_argument(error.to_string());
         let mut spec = SyncSpec::try_from(request.spec.unwrap_or_default()).map_err(invalid)?;
         let secrets = SyncSecrets::try_from(request.secrets.unwrap_or_default()).map_err(invalid)?;
+        spec.extract_username(secrets.token.as_ref().map(|token| token.0.as_str()));
         if !spec.allowed_signers.is_empty() {
             check_allowed_signers(&spec.allowed_signers)
                 .map_err(|error| Status::invalid_argument(format!("signed-by: {error:#}")))?;

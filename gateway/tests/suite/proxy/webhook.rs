@@ -34,7 +34,7 @@ async fn only_a_signed_post_of_limited_size_reaches_the_daemon() {
         ("POST /hook", "b", "x-gitlab-token", 2, 404),
         ("POST /hook", "a", "x-other", 2, 401),
         ("POST /hook", "a", "x-gitlab-token", WEBHOOK_BYTES_MAX + 1, 413),
-        ("POST /hook", "a", "x-hub-signature-256", 2, 202),
+        ("POST /hook", "a", "x-hub-signature", 2, 202),
         ("POST /hook", "a", "x-hub-signature-256", 2, 503),
     ] {
         let body = "x".repeat(bytes);
