@@ -70,6 +70,7 @@ impl SystemdService {
 
     async fn start_companion(&self, config: &Config) -> Result<()> {
         let program = std::env::current_exe().context("cannot find the rswarm binary")?;
+        let launcher = rswarm_system::selinux::launcher(&program);
         let unit = own_cgroup().and_then(|path| Some(path.rsplit_once('/')?.1.to_owned()));
         let absolute = |path: &Path| std::path::absolute(path).map(|path| quote(&path.to_string_lossy()));
         let (state_dir, run_dir) = (absolute(&config.state_dir)?, absolute(&config.run_dir)?);
@@ -90,14 +91,15 @@ impl SystemdService {
             format!("Before={}", unit.context("cannot read /proc/self/cgroup")?),
             format!("RequiresMountsFor={state_dir}"),
             format!(
-                "ExecStop={} prepare-shutdown --no-daemon --state-dir {state_dir} --run-dir {run_dir}",
+                "ExecStop={}{} prepare-shutdown --no-daemon --state-dir {state_dir} --run-dir {run_dir}",
+                launcher.map(|launcher| format!("{launcher} ")).unwrap_or_default(),
                 absolute(&program)?
             ),
         ];
         let mut command = Command::new("systemd-run");
         command.args(["--quiet", "--collect", "--unit", &self.companion_unit]);
         command.args(properties.iter().flat_map(|property| ["--property", property]));
-        command_output(command.arg(program).arg(HOLD_COMMAND)).await.map(drop)
+        command_output(command.args(launcher).arg(program).arg(HOLD_COMMAND)).await.map(drop)
     }
 
     /// Moves a process that must outlive the daemon out of the daemon's unit, so that systemd does not warn about it.

@@ -7,6 +7,7 @@ pub mod os_release;
 pub mod paths;
 pub mod platform;
 pub mod seccomp;
+pub mod selinux;
 pub mod tarball;
 pub mod tree_usage;
 pub mod wall_clock;

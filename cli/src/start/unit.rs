@@ -2,6 +2,7 @@
 
 use crate::Failure;
 use anyhow::{Context as _, Result, bail, ensure};
+use rswarm_system::selinux;
 use std::fs;
 use std::io::Write;
 use std::path::Path;
@@ -89,14 +90,14 @@ impl UnitSetup {
 
 fn install() -> Result<()> {
     let binary = std::env::current_exe().context("cannot find the rswarm binary")?;
-    let text = render(&binary)?;
+    restore_selinux_label(&binary);
+    let text = render(&binary, selinux::launcher(&binary))?;
     let mut file = fs::File::create_new(UNIT_PATH).with_context(|| format!("cannot create {UNIT_PATH}"))?;
     if let Err(error) = file.write_all(text.as_bytes()).and_then(|()| file.sync_all()) {
         // Remove the incomplete file, because systemd would treat an empty one as a masked unit.
         let _ = fs::remove_file(UNIT_PATH);
         return Err(error).with_context(|| format!("cannot write {UNIT_PATH}"));
     }
-    restore_selinux_label(&binary);
     Ok(())
 }
 
@@ -110,14 +111,15 @@ fn enable_unit() -> Result<bool> {
 }
 
 /// Renders the unit file for the given binary path.
-fn render(binary: &Path) -> Result<String> {
+fn render(binary: &Path, launcher: Option<&str>) -> Result<String> {
     let path = binary.to_string_lossy();
+    let command = launcher.map_or_else(|| path.to_string(), |launcher| format!("{launcher} {path}"));
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+@".contains(c);
     let is_temporary = ["/tmp", "/var/tmp", "/run", "/dev/shm"].iter().any(|dir| binary.starts_with(dir));
     let reason = match (is_temporary, path.chars().all(is_plain)) {
         (true, _) => "is in a temporary directory",
         (_, false) => "has special characters in its path",
-        (false, true) => return Ok(UNIT_TEMPLATE.replace(TEMPLATE_BINARY, &path)),
+        (false, true) => return Ok(UNIT_TEMPLATE.replace(TEMPLATE_BINARY, &command)),
     };
     bail!("the binary {path} {reason}; install it as {TEMPLATE_BINARY}")
 }
@@ -149,15 +151,17 @@ mod tests {
 
     #[test]
     fn the_unit_runs_the_real_binary() {
-        let unit = render(Path::new("/opt/rswarm-1.0/rswarm")).expect("a unit");
+        let unit = render(Path::new("/opt/rswarm-1.0/rswarm"), None).expect("a unit");
         assert!(unit.contains("\nExecStart=/opt/rswarm-1.0/rswarm daemon\n"), "{unit}");
+        let unit = render(Path::new("/root/.cargo/bin/rswarm"), Some("/usr/bin/env")).expect("a unit");
+        assert!(unit.contains("\nExecStart=/usr/bin/env /root/.cargo/bin/rswarm daemon\n"), "{unit}");
     }
 
     #[test]
     fn a_binary_that_a_unit_could_not_start_after_a_reboot_is_rejected() {
         for (path, reason) in [("/tmp/rswarm", "temporary"), ("/opt/100% mine/rswarm", "special characters")]
         {
-            let error = render(Path::new(path)).expect_err(path).to_string();
+            let error = render(Path::new(path), None).expect_err(path).to_string();
             assert!(error.contains(reason), "{error}");
         }
     }

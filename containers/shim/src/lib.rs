@@ -8,6 +8,7 @@ pub mod cgroup;
 mod device_filter;
 pub mod dial_filter;
 pub mod huge_pages;
+pub mod kernel;
 pub mod protocol;
 pub mod record;
 

@@ -35,7 +35,13 @@ pub fn build(bundle: &Bundle, users: Option<&UserNamespace>) -> Result<()> {
         bundle.launch_options.lower.iter().try_for_each(|layer| users.mount_idmapped_view(layer))?;
     }
     let mount_point = bundle.directory.join(ROOT_DIR);
-    overlay::mount(bundle, &mount_point)?;
+    overlay::mount(bundle, &mount_point).map_err(|failure| match users {
+        Some(_) => StartFailure::setup_error(format!(
+            "{}; in a user namespace, this needs Linux 5.19, whose overlayfs takes ID-mapped layers",
+            failure.message
+        )),
+        None => failure,
+    })?;
     // The kernel rejects new proc and sysfs mounts in a mount namespace that has no fully visible instance,
     // so all file systems are created before the old root is detached.
     let mut mounts = Vec::new();

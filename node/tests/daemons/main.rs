@@ -49,6 +49,7 @@ mod name_service;
 mod named_endpoints;
 mod namespaces;
 mod no_quorum;
+mod old_kernels;
 mod page;
 mod peer_pulls;
 mod pid_limit;

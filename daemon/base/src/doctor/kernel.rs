@@ -4,6 +4,7 @@ use super::{Check, failed_check, missing_privileges, passed_check, skipped_check
 use rswarm_control::model::NodeCondition;
 use rswarm_control::problems::Kind;
 use rswarm_netoverlay::host;
+use rswarm_shim::kernel::{self, MissingFeature};
 
 pub(super) const CHECK_NAME: &str = "kernel";
 
@@ -28,6 +29,28 @@ pub(super) async fn run_checks() -> Vec<Check> {
 
 /// The missing kernel features, each with a flag that is `true` if the feature is required.
 pub async fn missing_features() -> Vec<(NodeCondition, bool)> {
+    let for_containers =
+        kernel::missing_features().into_iter().map(|feature| (describe_missing(feature), true));
+    for_containers.chain(missing_network_features().await).collect()
+}
+
+fn describe_missing(feature: MissingFeature) -> NodeCondition {
+    let (message, fix) = match feature {
+        MissingFeature::SystemCall { name, since } => (
+            format!(
+                "the kernel lacks the system call {name} (Linux {since}), which is needed for containers"
+            ),
+            "install Linux 5.14 or newer; inside a container, turn its seccomp profile off",
+        ),
+        MissingFeature::Overlay => (
+            "the kernel lacks overlay, which is needed for containers".to_owned(),
+            "run `modprobe overlay`; if that fails, reboot into the installed kernel",
+        ),
+    };
+    NodeCondition::new(Kind::Kernel, message, fix.to_owned())
+}
+
+async fn missing_network_features() -> Vec<(NodeCondition, bool)> {
     let condition = |message, fix| NodeCondition::new(Kind::Kernel, message, fix);
     match host::missing_features().await {
         Ok(features) => {
