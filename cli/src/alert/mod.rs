@@ -6,7 +6,7 @@ mod silences;
 use crate::output::{ListOptions, Struct, filter};
 
 group! {
-    /// Send the cluster's problems to webhooks, Slack, Discord or ntfy
+    /// Send the cluster's problems to webhooks, Slack, Teams, Discord or ntfy
     AlertCommand {
         Add(receivers::Add),
         #[command(visible_alias = "list")]

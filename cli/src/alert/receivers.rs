@@ -5,7 +5,7 @@ use crate::{Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use clap::builder::PossibleValuesParser;
 use rswarm_control::model::{ALL_NAMESPACES, Severity, WebhookFormat};
-use std::io::Read;
+use std::io::{Read, Write as _};
 
 /// The maximum number of bytes read from a URL file, which is more than any URL that the managers accept.
 const FILE_BYTES_MAX: u64 = 16 << 10;
@@ -50,7 +50,13 @@ impl Add {
             heartbeat: self.heartbeat.or(read_url("--heartbeat-file", self.heartbeat_file)?),
             replace: self.replace,
         };
-        cx.client().await?.alerts.add_receiver(request).await.into_message()?;
+        let added = cx.client().await?.alerts.add_receiver(request).await.into_message()?;
+        if added.detected_format == WebhookFormat::Json.word() {
+            writeln!(
+                cx.err,
+                "The webhook gets rswarm's own JSON. For a chat service, add --type and --replace."
+            )?;
+        }
         cx.print(&format!("{}\n", self.name))
     }
 }

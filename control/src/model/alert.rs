@@ -65,6 +65,8 @@ declare! {
         Discord = "discord",
         /// An ntfy topic.
         Ntfy = "ntfy",
+        /// A webhook of a Microsoft Teams workflow.
+        Teams = "teams" [level 8],
     }
 }
 

@@ -43,6 +43,8 @@ impl pb::alerts_server::Alerts for Control {
     ) -> Reply<pb::ChangeAlertsResponse> {
         let (id, request) = (request_id(&request)?, request.into_inner());
         let spec = parse_spec(&request).map_err(Status::invalid_argument)?;
+        let is_detected = spec.webhook.is_some() && request.format.is_empty();
+        let detected_format = if is_detected { spec.format.word().to_owned() } else { String::new() };
         let action = AlertAction::Add {
             name: request.name,
             id: u64::from_be_bytes(random_bytes()),
@@ -50,7 +52,7 @@ impl pb::alerts_server::Alerts for Control {
             replace: request.replace,
         };
         self.admit(id, AdmissionRequest::ChangeAlerts(action)).await?;
-        Ok(Response::new(pb::ChangeAlertsResponse {}))
+        Ok(Response::new(pb::ChangeAlertsResponse { detected_format }))
     }
 
     async fn remove_receiver(
@@ -59,7 +61,7 @@ impl pb::alerts_server::Alerts for Control {
     ) -> Reply<pb::ChangeAlertsResponse> {
         let action = AlertAction::Remove { name: request.get_ref().name.clone() };
         self.admit(request_id(&request)?, AdmissionRequest::ChangeAlerts(action)).await?;
-        Ok(Response::new(pb::ChangeAlertsResponse {}))
+        Ok(Response::new(pb::ChangeAlertsResponse::default()))
     }
 
     async fn test_receiver(&self, request: Request<pb::ReceiverRequest>) -> Reply<pb::ReceiverStatus> {
@@ -139,7 +141,7 @@ impl pb::alerts_server::Alerts for Control {
     async fn remove_silence(&self, request: Request<pb::SilenceId>) -> Reply<pb::ChangeAlertsResponse> {
         let action = AlertAction::Unsilence { id: request.get_ref().id.clone() };
         self.admit(request_id(&request)?, AdmissionRequest::ChangeAlerts(action)).await?;
-        Ok(Response::new(pb::ChangeAlertsResponse {}))
+        Ok(Response::new(pb::ChangeAlertsResponse::default()))
     }
 }
 

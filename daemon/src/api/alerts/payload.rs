@@ -48,7 +48,9 @@ pub(super) fn render(origin: &Origin, format: WebhookFormat, events: &[AlertEven
         WebhookFormat::Discord => {
             render_lines_within_limit(events, DISCORD_BYTES_MAX, |it| it.replace('`', "'"))
         }
-        WebhookFormat::Ntfy => render_lines_within_limit(events, TEXT_BYTES_MAX, str::to_owned),
+        WebhookFormat::Ntfy | WebhookFormat::Teams => {
+            render_lines_within_limit(events, TEXT_BYTES_MAX, str::to_owned)
+        }
     };
     let events = &events[..count];
     let (title, mut headers) = (title(origin, events), vec![("content-type", "application/json".to_owned())]);
@@ -70,6 +72,7 @@ pub(super) fn render(origin: &Origin, format: WebhookFormat, events: &[AlertEven
             "flags": DISCORD_SUPPRESS_EMBEDS,
         })
         .to_string(),
+        WebhookFormat::Teams => adaptive_card_message(&title, &text).to_string(),
         WebhookFormat::Ntfy => {
             let (priority, tag) = match events.iter().filter(|it| it.resolved_at.is_none()).map(|it| it.severity).min() {
                 Some(Severity::Outage) => ("5", "rotating_light"),
@@ -87,6 +90,20 @@ pub(super) fn render(origin: &Origin, format: WebhookFormat, events: &[AlertEven
         }
     };
     (Payload { format, headers, body }, count)
+}
+
+/// A Teams workflow answers 202 to any body, but posts only the Adaptive Cards among its attachments
+/// (MicrosoftDocs/msteams-docs#11302). Unlike a `TextBlock`, a `TextRun` is not read as Markdown.
+fn adaptive_card_message(title: &str, text: &str) -> Value {
+    let block = |text: &str, weight: &str| json!({"type": "RichTextBlock", "inlines": [{"type": "TextRun", "text": text, "weight": weight}]});
+    let lines = text.lines().map(|line| block(line, "Default"));
+    let card = json!({
+        "type": "AdaptiveCard",
+        "version": "1.2",
+        "msteams": {"width": "Full"},
+        "body": Vec::from_iter(std::iter::once(block(title, "Bolder")).chain(lines)),
+    });
+    json!({"type": "message", "attachments": [{"contentType": "application/vnd.microsoft.card.adaptive", "content": card}]})
 }
 
 fn render_lines_within_limit(
@@ -178,6 +195,18 @@ mod tests {
                 assert!(count > 0 && text.len() <= limit, "{format}: {count} in {}", text.len());
                 assert_eq!(text.matches("[00000000000000ab-1]").count(), count, "{format}");
             }
+        }
+    }
+
+    /// Teams rejects messages of more than 28 KiB (MicrosoftDocs/msteams-docs#11274).
+    #[test]
+    fn teams_gets_a_card_with_a_line_for_each_event() {
+        for message in [String::new(), "\"".repeat(5000)] {
+            let (body, count) = text(WebhookFormat::Teams, &message);
+            let attachment = &serde_json::from_str::<Value>(&body).unwrap()["attachments"][0];
+            assert_eq!(attachment["contentType"], "application/vnd.microsoft.card.adaptive");
+            assert_eq!(attachment["content"]["body"].as_array().unwrap().len(), count + 1);
+            assert!(count > 0 && body.len() < 20_000, "{count} in {}", body.len());
         }
     }
 

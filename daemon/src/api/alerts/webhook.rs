@@ -12,6 +12,8 @@ use std::time::Duration;
 use url::Url;
 
 const URL_BYTES_MAX: usize = 2048;
+/// The domains of Teams workflows, old and new, and of the connectors that they replace.
+const TEAMS_DOMAINS: [&str; 3] = [".logic.azure.com", ".api.powerplatform.com", ".webhook.office.com"];
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Parses and validates a webhook URL. The error text is meant to follow the words "the URL".
@@ -33,6 +35,7 @@ pub(super) fn detect_format(url: &Url) -> WebhookFormat {
         "hooks.slack.com" | "hooks.slack-gov.com" => WebhookFormat::Slack,
         "discord.com" | "discordapp.com" | "ptb.discord.com" | "canary.discord.com" => WebhookFormat::Discord,
         "ntfy.sh" => WebhookFormat::Ntfy,
+        host if TEAMS_DOMAINS.iter().any(|domain| host.ends_with(domain)) => WebhookFormat::Teams,
         _ => WebhookFormat::Json,
     }
 }
@@ -143,6 +146,17 @@ mod tests {
             let error = exchange(response).await.1.unwrap_err();
             assert!(!error.message.contains("hunter2") && !error.message.contains("127."), "{error:?}");
             assert_eq!(error.retry_after.as_millis(), retry_after_ms);
+        }
+    }
+
+    #[test]
+    fn the_hosts_of_teams_select_its_format() {
+        for (host, expected) in [
+            ("prod-12.westeurope.logic.azure.com:443", WebhookFormat::Teams),
+            ("default1.2.environment.api.powerplatform.com", WebhookFormat::Teams),
+            ("logic.azure.com.test", WebhookFormat::Json),
+        ] {
+            assert_eq!(detect_format(&parse_url(&format!("https://{host}/workflows/1")).unwrap()), expected);
         }
     }
 
