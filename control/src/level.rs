@@ -130,6 +130,12 @@ pub const WRITE_THROUGH: u32 = 8;
 /// The feature level from which nodes resolve what Kubernetes resolves when a pod starts, give a pod one address, report
 /// the memory of autoscaled tasks, and answer for names with fixed addresses.
 pub const POD_RUNTIME: u32 = 8;
+/// Further OIDC clients, and a configured device endpoint or redirect URI.
+pub const OIDC_CLIENTS: u32 = 8;
+/// The slots of an ordered service begin above 1.
+pub const LATER_SLOTS: u32 = 8;
+/// A certificate records the challenge that has obtained it.
+pub const PREFERRED_CHALLENGE: u32 = 8;
 
 /// The lowest feature level at which a daemon supports everything in a task's spec. An older daemon would silently
 /// ignore parts of the spec.

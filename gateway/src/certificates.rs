@@ -9,6 +9,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
@@ -18,9 +19,25 @@ const WILDCARD: &str = "*.";
 /// The ALPN protocol of the TLS-ALPN-01 challenge (RFC 8737).
 pub(crate) const ACME_TLS_ALPN: &[u8] = b"acme-tls/1";
 
-/// Certificates by hostname or wildcard name, each with its expiry as a Unix timestamp.
+/// How far a CA's clock may be ahead.
+const CLOCK_SKEW_SECONDS: i64 = 60;
+
+/// Certificates by hostname or wildcard name, in the order in which they expire.
 #[derive(Debug, Default)]
-struct CertificateIndex(BTreeMap<String, (i64, Arc<CertifiedKey>)>);
+struct CertificateIndex(BTreeMap<String, Vec<Candidate>>);
+
+#[derive(Clone, Debug)]
+struct Candidate {
+    /// In Unix seconds.
+    validity: Range<i64>,
+    key: Arc<CertifiedKey>,
+}
+
+impl Candidate {
+    fn is_valid(&self) -> bool {
+        (self.validity.start - CLOCK_SKEW_SECONDS..self.validity.end).contains(&now())
+    }
+}
 
 /// The certificates that are currently served.
 #[derive(Debug, Default)]
@@ -70,11 +87,9 @@ impl Certificates {
     /// The certificate for a host.
     fn find(&self, host: &str) -> Option<Arc<CertifiedKey>> {
         let user_supplied = self.user_supplied.load().find(host);
-        let found = user_supplied
-            .clone()
-            .filter(|(expires_at, _)| *expires_at > now())
-            .or_else(|| self.hosts.load().find(host));
-        found.or(user_supplied).map(|(_, key)| key)
+        let found =
+            user_supplied.clone().filter(Candidate::is_valid).or_else(|| self.hosts.load().find(host));
+        found.or(user_supplied).map(|found| found.key)
     }
 }
 
@@ -89,7 +104,6 @@ impl CertificateIndex {
         }
     }
 
-    /// Indexes certificates by hostname. If a host has several, the certificate that expires last is used.
     fn new(certificates: &[Certificate], load_key: KeyLoader) -> Self {
         let usable = certificates.iter().filter_map(|certificate| {
             let read = parse_pem(&certificate.pem, load_key);
@@ -99,21 +113,30 @@ impl CertificateIndex {
             .ok()
         });
         let mut usable: Vec<(Subject, Arc<CertifiedKey>)> = usable.collect();
-        usable.sort_by_key(|(subject, _)| subject.expires_at);
-        let names = usable.into_iter().flat_map(|(subject, key)| {
-            let Subject { hosts, expires_at } = subject;
-            hosts.into_iter().map(move |host| (host, (expires_at, key.clone())))
-        });
-        Self(names.collect())
+        usable.sort_by_key(|(subject, _)| subject.validity.end);
+
+        let mut names = BTreeMap::<String, Vec<Candidate>>::new();
+        for (Subject { hosts, validity }, key) in usable {
+            for host in hosts {
+                names
+                    .entry(host)
+                    .or_default()
+                    .push(Candidate { validity: validity.clone(), key: key.clone() });
+            }
+        }
+        Self(names)
     }
 
-    /// The certificate for a host. Falls back to a wildcard certificate if the host's own is missing or has expired.
-    fn find(&self, host: &str) -> Option<(i64, Arc<CertifiedKey>)> {
-        let Self(names) = self;
+    /// The valid certificate for a host that expires last. Falls back to a wildcard certificate, and then to an invalid one.
+    fn find(&self, host: &str) -> Option<Candidate> {
+        let best = |name: &str| {
+            let candidates = self.0.get(name)?;
+            candidates.iter().rfind(|candidate| candidate.is_valid()).or(candidates.last())
+        };
         let host = host.to_ascii_lowercase();
-        let wildcard = || names.get(&format!("{WILDCARD}{}", host.split_once('.')?.1));
-        let exact = names.get(&host);
-        exact.filter(|(expires_at, _)| *expires_at > now()).or_else(wildcard).or(exact).cloned()
+        let wildcard = || best(&format!("{WILDCARD}{}", host.split_once('.')?.1));
+        let exact = best(&host);
+        exact.filter(|exact| exact.is_valid()).or_else(wildcard).or(exact).cloned()
     }
 }
 
@@ -128,17 +151,17 @@ impl ResolvesServerCert for Certificates {
         let is_challenge =
             hello.alpn().is_some_and(|mut protocols| protocols.any(|protocol| protocol == ACME_TLS_ALPN));
         match hello.server_name() {
-            Some(host) if is_challenge => self.challenges.load().find(host).map(|(_, key)| key),
+            Some(host) if is_challenge => self.challenges.load().find(host).map(|found| found.key),
             Some(host) => self.find(host),
             None => self.default.load_full().filter(|_| !is_challenge),
         }
     }
 }
 
-/// The DNS names of a certificate, and its expiry as a Unix timestamp.
+/// The DNS names of a certificate, and its validity in Unix seconds.
 struct Subject {
     hosts: Vec<String>,
-    expires_at: i64,
+    validity: Range<i64>,
 }
 
 /// Parses the certificate and the key in a PEM file.
@@ -205,7 +228,8 @@ fn parse_subject(certificate: &CertificateDer<'_>) -> Result<Subject> {
     let usage = parsed.extended_key_usage().ok().flatten();
     let is_for_servers = usage.is_none_or(|usage| usage.value.any || usage.value.server_auth);
     anyhow::ensure!(is_for_servers, "the extended key usage of the first certificate lacks serverAuth");
-    Ok(Subject { hosts, expires_at: parsed.validity().not_after.timestamp() })
+    let validity = parsed.validity();
+    Ok(Subject { hosts, validity: validity.not_before.timestamp()..validity.not_after.timestamp() })
 }
 
 #[cfg(test)]
@@ -271,9 +295,14 @@ mod tests {
 
     /// A certificate that expires in `year`, along with its DER encoding.
     fn valid_until(year: i32, host: &str) -> (Vec<u8>, Certificate) {
+        valid_during(2000..year, host)
+    }
+
+    fn valid_during(years: Range<i32>, host: &str) -> (Vec<u8>, Certificate) {
         let key = rcgen::KeyPair::generate().expect("a key");
         let mut params = rcgen::CertificateParams::new([host.to_owned()]).expect("a name");
-        params.not_after = rcgen::date_time_ymd(year, 1, 1);
+        params.not_before = rcgen::date_time_ymd(years.start, 1, 1);
+        params.not_after = rcgen::date_time_ymd(years.end, 1, 1);
         let generated = params.self_signed(&key).expect("a certificate");
         let pem = format!("{}{}", generated.pem(), key.serialize_pem());
         (generated.der().to_vec(), Certificate { name: "a".into(), pem })
@@ -301,6 +330,16 @@ mod tests {
             let found = certificates.find("a.test").expect("a certificate");
             assert_eq!(found.cert[0].to_vec(), expected);
         }
+    }
+
+    #[test]
+    fn a_certificate_that_is_not_valid_yet_displaces_no_other() {
+        let (expected, valid) = valid_until(2100, "a.test");
+        let (_, future) = valid_during(2150..2200, "a.test");
+        let certificates = Certificates::default();
+        certificates.replace(&[valid, future.clone()]);
+        certificates.replace_user_supplied(&[future]);
+        assert_eq!(certificates.find("a.test").expect("a certificate").cert[0].to_vec(), expected);
     }
 
     #[test]

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::PathBuf;
 use tonic::Code;
+use x509_parser::time::ASN1Time;
 
 /// Import certificates from Traefik
 ///
@@ -58,6 +59,7 @@ impl Import {
                 rejected.push(host);
                 continue;
             };
+            let is_expired = is_expired(&pem);
             let request = pb::CreateContentRequest {
                 kind: pb::ContentKind::Secret.into(),
                 name: secret_name(&host),
@@ -66,6 +68,12 @@ impl Import {
                 payload: client.add_payload(pem.into()).await?,
             };
             match client.control.create_content(request).await {
+                Ok(_) if is_expired => {
+                    writeln!(
+                        cx.out,
+                        "{host}: imported, but expired; clients reject it until the cluster has renewed it"
+                    )?;
+                }
                 Ok(_) if host.starts_with("*.") => {
                     writeln!(cx.out, "{host}: imported; renewal requires the DNS-01 challenge")?;
                 }
@@ -90,6 +98,11 @@ impl Import {
     }
 }
 
+fn is_expired(pem: &str) -> bool {
+    let Ok((_, first)) = x509_parser::pem::parse_x509_pem(pem.as_bytes()) else { return false };
+    first.parse_x509().is_ok_and(|certificate| certificate.validity().not_after < ASN1Time::now())
+}
+
 /// The labels that make gateways use a certificate and the cluster renew it.
 fn labels(host: &str) -> BTreeMap<String, String> {
     [(CERTIFICATE_LABEL, ""), (ACME_LABEL, host)]
@@ -112,6 +125,17 @@ fn read(text: &[u8]) -> Result<BTreeMap<String, Option<String>>, serde_json::Err
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_expired_certificate_is_recognized() {
+        for (year, expected) in [(2020, true), (2200, false)] {
+            let mut params = rcgen::CertificateParams::default();
+            params.not_after = rcgen::date_time_ymd(year, 1, 1);
+            let certificate =
+                params.self_signed(&rcgen::KeyPair::generate().expect("a key")).expect("a certificate");
+            assert_eq!(is_expired(&certificate.pem()), expected);
+        }
+    }
 
     #[test]
     fn traefiks_file_is_read() {

@@ -290,7 +290,9 @@ pub fn challenge_method(state: &State, host: &str) -> Option<ChallengeMethod> {
     let is_taken = |port| state.services().any(|service| has_port(service, port));
     let by_http = (!is_taken(80)).then_some(ChallengeMethod::Http);
     let by_tls = (by_http.is_none() || !is_taken(443)).then_some(ChallengeMethod::Tls);
-    let mut challenges: Vec<ChallengeMethod> = [by_dns, by_http, by_tls].into_iter().flatten().collect();
+    let prefers_tls = state.certificate(host).is_some_and(|record| record.prefers_tls);
+    let by_gateways = if prefers_tls { [by_tls, by_http] } else { [by_http, by_tls] };
+    let mut challenges: Vec<ChallengeMethod> = [by_dns].into_iter().chain(by_gateways).flatten().collect();
     let failures = |record: &HostCertificate| match &record.failure {
         Some(failure) => failure.count as usize,
         // `rswarm http renew` clears the failure, so count the unsuccessful orders instead.

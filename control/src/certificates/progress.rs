@@ -126,6 +126,7 @@ impl HostCertificate {
 
     /// Strips the fields that managers at a lower feature level cannot store.
     pub fn downgrade_to_level(mut self, level: u32) -> Self {
+        self.prefers_tls &= level >= level::PREFERRED_CHALLENGE;
         if level < level::HTTP_OPTIONS {
             self.issuer.clear();
             self.order.iter_mut().for_each(|order| order.issuer.clear());

@@ -160,6 +160,16 @@ fn challenges_use_a_port_that_gateways_listen_on() {
 }
 
 #[test]
+fn a_renewal_begins_with_the_challenge_that_has_worked() {
+    let mut testbed = cluster(&["a.test"]);
+    let now = testbed.now;
+    record(&mut testbed, "a.test", |known| HostCertificate { prefers_tls: true, ..known });
+    assert_eq!(challenge_method(&testbed.state, "a.test"), Some(ChallengeMethod::Tls));
+    record(&mut testbed, "a.test", |known| known.with_failure(&OrderError::default(), now));
+    assert_eq!(challenge_method(&testbed.state, "a.test"), Some(ChallengeMethod::Http));
+}
+
+#[test]
 fn a_new_leader_resumes_an_order() {
     let mut testbed = cluster(&["a.test"]);
     let Ok(RequestResult::Payload(key)) =

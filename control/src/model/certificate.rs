@@ -53,6 +53,8 @@ declare! {
         pub issuer: String [level 7],
         /// Whether an administrator has requested a new certificate.
         pub is_requested: bool [level 7],
+        /// Whether TLS-ALPN-01 has obtained the certificate, so that its renewal tries that before HTTP-01.
+        pub prefers_tls: bool [level 8],
     }
 }
 

@@ -28,23 +28,25 @@ pub fn route_problems(state: &State, certificates: &[ParsedCertificate], now: Ti
         });
     };
     for routed in &services {
-        let mut rules: BTreeMap<RouteProblem, Vec<String>> = BTreeMap::new();
+        let mut rules: BTreeMap<(RouteProblem, bool), Vec<String>> = BTreeMap::new();
         for route in &routed.routes {
             let has_failed_order = || {
                 inspector.route_certificate(route).and_then(|it| it.order_record?.failure.as_ref()).is_some()
             };
+            let is_expired = inspector.is_down_for_expiry(route);
             match inspector
                 .route_problem(routed.service, route)
                 .or_else(|| inspector.plain_http_problem(routed.service, route))
             {
                 // These problems are already reported for the service or for the ACME order.
                 None | Some(RouteProblem::NoReadyTask(_)) => {}
-                Some(RouteProblem::Certificate(_)) if has_failed_order() => {}
-                Some(problem) => rules.entry(problem).or_default().push(route.rule.to_string()),
+                Some(RouteProblem::Certificate(_)) if has_failed_order() && !is_expired => {}
+                Some(problem) => rules.entry((problem, is_expired)).or_default().push(route.rule.to_string()),
             }
         }
-        for (problem, mut rules) in rules {
+        for ((problem, is_expired), mut rules) in rules {
             let (severity, kind) = match problem {
+                RouteProblem::Certificate(_) if is_expired => (Severity::Outage, Kind::Certificate),
                 RouteProblem::Certificate(_) => (Severity::Degraded, Kind::Certificate),
                 RouteProblem::NotServed(_)
                 | RouteProblem::ScaledToZero(_)

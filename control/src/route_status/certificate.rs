@@ -8,6 +8,9 @@ use rswarm_routes::{EntryPoints, HostRule, Route};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+/// How far a CA's clock may be ahead.
+const CLOCK_SKEW_SECONDS: u64 = 60;
+
 /// A TLS certificate, as parsed by a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ParsedCertificate {
@@ -32,13 +35,20 @@ pub struct CertificateStatus<'a> {
     pub problem: Option<String>,
 }
 
-/// The latest-expiring certificate for each name, indexed separately for user-provided and managed certificates.
+impl ParsedCertificate {
+    fn is_valid_at(&self, now: Timestamp) -> bool {
+        let seconds = now.0 / 1000;
+        self.validity.start <= seconds + CLOCK_SKEW_SECONDS && seconds < self.validity.end
+    }
+}
+
+/// The valid or else the latest-expiring certificate for each name, indexed separately for user-provided and managed certificates.
 pub(super) struct CertificateIndex<'a>(BTreeMap<(bool, &'a str), &'a ParsedCertificate>);
 
 impl<'a> CertificateIndex<'a> {
-    pub(super) fn new(certificates: &'a [ParsedCertificate]) -> Self {
+    pub(super) fn new(certificates: &'a [ParsedCertificate], now: Timestamp) -> Self {
         let mut sorted: Vec<&ParsedCertificate> = certificates.iter().collect();
-        sorted.sort_by_key(|certificate| certificate.validity.end);
+        sorted.sort_by_key(|certificate| (certificate.is_valid_at(now), certificate.validity.end));
         Self(
             sorted
                 .into_iter()
@@ -53,7 +63,7 @@ impl<'a> RouteInspector<'a> {
     pub fn certificate_status(&self, host: &str) -> CertificateStatus<'a> {
         let seconds = self.now.0 / 1000;
         let wildcard = host.split_once('.').map(|(_, domain)| format!("*.{domain}")).unwrap_or_default();
-        let is_valid = |it: &&ParsedCertificate| it.validity.end > seconds;
+        let is_valid = |certificate: &&ParsedCertificate| certificate.is_valid_at(self.now);
         let [custom, renewed] = [false, true].map(|is_renewed| {
             let [exact, of_domain] =
                 [host, &wildcard].map(|name| self.certificates.0.get(&(is_renewed, name)).copied());
@@ -63,10 +73,17 @@ impl<'a> RouteInspector<'a> {
         let issuer = certificates::select_issuer(self.state, self.settings, host);
         let records = [host, &wildcard].into_iter().filter_map(|name| self.state.certificate(name));
         let mut records = records.map(AsRef::as_ref).filter(|_| issuer.is_ok());
-        let managed = records
-            .find(|it| served.is_none_or(|served| served.is_renewed && served.hosts.contains(&it.host)));
-        let cause = match (issuer, managed.and_then(|it| it.failure.as_ref())) {
-            _ if served.is_some_and(|it| !it.is_renewed) => "renew it with `rswarm secret update`".to_owned(),
+        let managed = records.find(|record| match served {
+            Some(served) if served.is_renewed => served.hosts.contains(&record.host),
+            // The cluster replaces a user's certificate once that is no longer valid.
+            Some(served) => !is_valid(&served),
+            None => true,
+        });
+        let failure = managed.and_then(|record| record.failure.as_ref());
+        let cause = match (issuer, failure) {
+            (_, None) if served.is_some_and(|served| !served.is_renewed) => {
+                "renew it with `rswarm secret update`".to_owned()
+            }
             (Err(reason), _) => reason.to_string(),
             (_, Some(failure)) => format!("{}; `rswarm http renew` tries again", failure.message),
             _ => certificates::blocking_rate_limit(self.state, host, self.state.cluster_time())
@@ -75,9 +92,7 @@ impl<'a> RouteInspector<'a> {
         let problem = match served {
             None => Some(format!("no certificate: {cause}")),
             Some(it) if it.validity.end <= seconds => Some(format!("the certificate has expired: {cause}")),
-            Some(it) if it.validity.start > seconds + 60 => {
-                Some("the certificate is not valid yet".to_owned())
-            }
+            Some(it) if !is_valid(&it) => Some("the certificate is not valid yet".to_owned()),
             Some(_) => None,
         };
         CertificateStatus { served_certificate: served, order_record: managed, problem }
@@ -100,11 +115,7 @@ impl<'a> RouteInspector<'a> {
     /// The route's certificate problem. For a route that also works over plain HTTP, a missing certificate is reported
     /// only if one is expected.
     pub(super) fn certificate_problem(&self, route: &Route) -> Option<String> {
-        // With trusted proxies, a certificate may be optional: a load balancer in front of the cluster may terminate
-        // TLS.
-        let may_be_offloaded =
-            route.entry_points == EntryPoints::All && !self.settings.gateways.trusted.is_empty();
-        let is_required = route.requires_tls() && !may_be_offloaded;
+        let is_required = self.needs_certificate(route);
         let Some(name) = certificates::certificate_name(route) else {
             let has_none = self.certificates.0.is_empty()
                 && matches!(route.rule.host, HostRule::Any | HostRule::Pattern(_));
@@ -118,6 +129,19 @@ impl<'a> RouteInspector<'a> {
             Err(_) => self.settings.acme.is_some(),
         };
         status.problem.filter(|_| is_required || is_expected || status.served_certificate.is_some())
+    }
+
+    /// Whether a route works only over HTTPS, and has lost that because its certificate has expired.
+    pub(crate) fn is_down_for_expiry(&self, route: &Route) -> bool {
+        let served = self.route_certificate(route).and_then(|status| status.served_certificate);
+        self.needs_certificate(route) && served.is_some_and(|served| served.validity.end <= self.now.0 / 1000)
+    }
+
+    fn needs_certificate(&self, route: &Route) -> bool {
+        // A trusted load balancer in front of the cluster may terminate TLS.
+        let may_be_offloaded =
+            route.entry_points == EntryPoints::All && !self.settings.gateways.trusted.is_empty();
+        route.requires_tls() && !may_be_offloaded
     }
 }
 

@@ -117,7 +117,7 @@ impl<'a> RouteInspector<'a> {
             };
             state.services().map(AsRef::as_ref).find(publishes)
         });
-        let certificates = certificate::CertificateIndex::new(certificates);
+        let certificates = certificate::CertificateIndex::new(certificates, now);
         Self { state, settings, router: http::build_router(routed_services), certificates, port_holders, now }
     }
 

@@ -120,6 +120,45 @@ fn an_https_route_needs_a_valid_certificate() {
 }
 
 #[test]
+fn an_expired_certificate_is_an_outage_of_a_site_without_plain_http() {
+    let mut testbed = testbed();
+    testbed.service(native("secure", &["https://example.com"]));
+    testbed.service(native("plain", &["example.org"]));
+    run(&mut testbed);
+    let now = testbed.now.0 / 1000;
+    let own = |validity| ParsedCertificate {
+        secret: "own".into(),
+        hosts: vec!["example.com".into(), "example.org".into()],
+        validity,
+        is_renewed: false,
+    };
+    let problems = |testbed: &Testbed, certificates: &[ParsedCertificate]| {
+        let found = crate::problems::route_problems(&testbed.state, certificates, testbed.now);
+        let mut lines = Vec::from_iter(
+            found.iter().map(|problem| format!("{} {}", problem.severity.word(), problem.message)),
+        );
+        lines.sort();
+        lines
+    };
+    assert_eq!(
+        problems(&testbed, &[own(0..now + 9), own(now + 999..now + 9999)]),
+        [""; 0],
+        "a later one displaces none"
+    );
+    let expired = problems(&testbed, &[own(0..now)]);
+    assert!(expired.last().is_some_and(|line| line.starts_with("outage route example.com")), "{expired:?}");
+    assert_eq!(expired.iter().filter(|line| line.starts_with("outage")).count(), 1, "{expired:?}");
+
+    let acme = Acme { email: "a@example.com".into(), server: Acme::LETS_ENCRYPT.into(), ..Acme::default() };
+    set(&mut testbed, Settings { acme: Some(acme), ..Settings::default() });
+    let error = crate::certificates::OrderError { message: "no address".into(), ..Default::default() };
+    let failed = crate::model::HostCertificate::new("example.com").with_failure(&error, testbed.now);
+    testbed.commit(vec![failed.into_change()]).expect("a record");
+    let outage = problems(&testbed, &[own(0..now)]).pop().expect("a problem");
+    assert!(outage.starts_with("outage") && outage.contains("no address"), "{outage}");
+}
+
+#[test]
 fn container_labels_and_the_images_port_apply_once_labels_are_enabled_again() {
     let mut testbed = testbed();
     set(&mut testbed, enabled(None));

@@ -56,7 +56,8 @@ fn retry_after_of(response: &Parts) -> Option<Duration> {
     let seconds = || response.headers.get(RETRY_AFTER)?.to_str().ok()?.trim().parse().ok();
     match response.status {
         StatusCode::TOO_MANY_REQUESTS => Some(seconds().map_or(DEFAULT_RETRY_AFTER, Duration::from_secs)),
-        StatusCode::SERVICE_UNAVAILABLE => seconds().map(Duration::from_secs),
+        // Let's Encrypt also sends the header with a 500 (Boulder's `wfe2/wfe.go`).
+        status if status.is_server_error() => seconds().map(Duration::from_secs),
         _ => None,
     }
 }
@@ -74,6 +75,7 @@ mod tests {
                 .map(|retry_after| retry_after.as_secs())
         };
         assert_eq!((requested(429, "600"), requested(429, "soon")), (Some(600), Some(3600)));
+        assert_eq!(requested(500, "60"), Some(60));
         assert_eq!((requested(503, "60"), requested(503, ""), requested(200, "3")), (Some(60), None, None));
     }
 }

@@ -255,8 +255,11 @@ impl OrderManager {
         let stored =
             self.store_secret(existing, &certificates::secret_name(host), labels, pem.into_bytes()).await?;
         let expires_at = Timestamp(expires_secs.saturating_mul(1000));
+        let prefers_tls =
+            certificates::challenge_method(&state, host) == Some(certificates::ChallengeMethod::Tls);
         self.record(host, |existing, now| HostCertificate {
             issuer,
+            prefers_tls,
             ..existing.issue(stored, expires_at, renew_at, now)
         })
         .await?;

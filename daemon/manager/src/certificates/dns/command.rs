@@ -2,7 +2,7 @@
 //! lego's `exec` provider: the action, the fully qualified name with a trailing dot, and the TXT value.
 
 use crate::cluster::Cluster;
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, anyhow, bail};
 use futures_util::{StreamExt as _, stream};
 use rswarm_base::rpc::dial::{Dialer, Purpose};
 use rswarm_control::certificates::dns;
@@ -14,6 +14,7 @@ use rswarm_proto::v1::enter_open::StreamKind;
 use rswarm_proto::v1::enter_output::What as Output;
 use std::time::Duration;
 use tokio::time::timeout;
+use tonic::{Code, Status};
 
 /// How much of a command's output is retained for the error message, in bytes.
 const OUTPUT_BYTES_MAX: usize = 4_096;
@@ -48,17 +49,27 @@ pub(super) async fn run(
     let running_task = timeout(TASK_START_TIMEOUT, wait_for_task(cluster, service)).await.ok().flatten();
     let (task, node, addr) =
         running_task.with_context(|| format!("service {name} has no running, reachable task"))?;
-    let channel = dialer.probed_channel(&node.to_string(), &addr, Purpose::Bulk).await?;
+    let hostname = cluster.state().node(node).map(|node| node.hostname.clone()).unwrap_or_default();
+    let unreachable = |cause: &dyn std::fmt::Display| {
+        tracing::debug!(%cause, "cannot reach the DNS-01 solver");
+        anyhow!("node {hostname}, which runs service {name}, does not respond")
+    };
+    let describe = |status: Status| match status.code() {
+        Code::Unavailable | Code::Unknown | Code::Cancelled => unreachable(&status),
+        _ => anyhow!("cannot run the command of service {name}: {}", status.message()),
+    };
+
+    let channel = dialer.probed_channel(&node.to_string(), &addr, Purpose::Bulk).await;
+    let channel = channel.map_err(|error| unreachable(&error))?;
     let exec = pb::ExecStream { args, ..Default::default() };
     let open = pb::EnterOpen { task: task.to_string(), stream_kind: Some(StreamKind::Exec(exec)) };
     let first = pb::EnterInput { what: Some(Input::Open(open)) };
     // The stream stays open: closing it would look like a client disconnect.
     let input = stream::iter([first]).chain(stream::pending());
     let response = AgentClient::new(channel).enter(input).await;
-    let mut output =
-        response.with_context(|| format!("cannot run the command of service {name}"))?.into_inner();
+    let mut output = response.map_err(describe)?.into_inner();
     let mut captured = Vec::new();
-    while let Some(message) = output.message().await? {
+    while let Some(message) = output.message().await.map_err(describe)? {
         match message.what {
             Some(Output::Stdout(bytes) | Output::Stderr(bytes)) => {
                 captured.extend_from_slice(&bytes);
