@@ -58,6 +58,22 @@ fn message_requirement(path: &str, message: &[u8]) -> Option<Requirement> {
             let manifests = pb::PutSyncRequest::decode(message).ok()?.spec?.manifests?;
             return manifests.then(|| Requirement::new(level::SYNCED_MANIFESTS, "--manifests"));
         }
+        "/rswarm.v1.Accounts/UpdateAccessSettings" => {
+            let request = pb::UpdateAccessSettingsRequest::decode(message).ok()?;
+            let options = [
+                request.oidc_device_client_id,
+                request.oidc_device_client_secret,
+                request.oidc_ui_client_id,
+                request.oidc_ui_client_secret,
+                request.oidc_device_endpoint,
+                request.oidc_redirect_uri,
+            ];
+            let feature = "the OIDC options for devices, the web UI and redirects";
+            return options
+                .iter()
+                .any(Option::is_some)
+                .then(|| Requirement::new(level::OIDC_CLIENTS, feature));
+        }
         "/rswarm.v1.Control/UpdateCluster" => {
             let request = pb::UpdateClusterRequest::decode(message).ok()?;
             let has_http =

@@ -5,6 +5,7 @@ use crate::{Client, Context, IntoMessage, browser, pb};
 use anyhow::{Context as _, Result, anyhow};
 use pb::log_in_request::Credential;
 use rswarm_client::tls::ApiAddress;
+use rswarm_control::accounts::LoopbackRedirect;
 use rswarm_proto::secret::random_bytes;
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -34,9 +35,15 @@ impl OidcFlow<'_> {
         cx: &mut Context,
         opens_browser: bool,
     ) -> Result<pb::LogInResponse> {
-        let listener =
-            TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.context("cannot listen on 127.0.0.1")?;
-        self.request.redirect_uri = format!("http://{}/callback", listener.local_addr()?);
+        let info =
+            self.connect().await?.login.get_login_info(pb::GetLoginInfoRequest {}).await.into_message()?;
+        let redirect = LoopbackRedirect::parse(&info.oidc_redirect_uri);
+        let LoopbackRedirect { host, port } =
+            redirect.context("the cluster's redirect URI is not on this machine")?;
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await;
+        let listener = listener
+            .with_context(|| format!("cannot listen on 127.0.0.1:{port} for the provider's redirect"))?;
+        self.request.redirect_uri = format!("http://{host}:{}/callback", listener.local_addr()?.port());
         let state = format!("{:032x}", u128::from_be_bytes(random_bytes()));
         let url = self.start(Some(&state)).await?.url;
         writeln!(cx.err, "To log in, open this URL in a browser on this machine:\n\n{url}\n")?;

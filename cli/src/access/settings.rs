@@ -42,6 +42,24 @@ pub struct AccessOptions {
     /// Scopes to request (repeatable), or `none` for the default ones
     #[arg(long, value_name = "SCOPE", value_delimiter = ',')]
     oidc_scope: Option<Vec<String>>,
+    /// Redirect URI of `auth login --oidc`, if the provider needs `localhost` or a fixed port, or `none`
+    #[arg(long, value_name = "URI")]
+    oidc_redirect_uri: Option<String>,
+    /// Device authorization endpoint, if the provider does not announce it, or `none`
+    #[arg(long, value_name = "URL")]
+    oidc_device_endpoint: Option<String>,
+    /// ID of a separate client for `auth login --device`, or `none`
+    #[arg(long, value_name = "ID")]
+    oidc_device_client_id: Option<String>,
+    /// File with the secret of the client for `--device`, or `none`
+    #[arg(long, value_name = "FILE")]
+    oidc_device_client_secret_file: Option<PathBuf>,
+    /// ID of a separate client for the web UI, or `none`
+    #[arg(long, value_name = "ID")]
+    oidc_ui_client_id: Option<String>,
+    /// File with the secret of the web UI's client, or `none`
+    #[arg(long, value_name = "FILE")]
+    oidc_ui_client_secret_file: Option<PathBuf>,
 }
 
 impl AccessOptions {
@@ -64,6 +82,12 @@ impl AccessOptions {
             oidc_ca_pem: self.oidc_ca.map(read_file).transpose()?,
             oidc_groups_claim: self.oidc_groups_claim,
             oidc_scopes: self.oidc_scope.map(list),
+            oidc_redirect_uri: self.oidc_redirect_uri.map(text),
+            oidc_device_endpoint: self.oidc_device_endpoint.map(text),
+            oidc_device_client_id: self.oidc_device_client_id.map(text),
+            oidc_device_client_secret: self.oidc_device_client_secret_file.map(read_file).transpose()?,
+            oidc_ui_client_id: self.oidc_ui_client_id.map(text),
+            oidc_ui_client_secret: self.oidc_ui_client_secret_file.map(read_file).transpose()?,
         };
         let updated = cx.client().await?.accounts.update_access_settings(request).await;
         let updated = updated.into_message().context("cannot update the cluster")?;
@@ -125,6 +149,15 @@ fn render(response: pb::AccessSettingsResponse) -> String {
     }
     if let Some(oidc) = settings.oidc {
         text += &format!("OIDC:\t{}, client {}\n", oidc.issuer, oidc.client_id);
+        let options = [
+            ("redirect URI", oidc.redirect_uri),
+            ("device endpoint", oidc.device_endpoint),
+            ("device client", oidc.device_client.unwrap_or_default().id),
+            ("web UI client", oidc.ui_client.unwrap_or_default().id),
+        ];
+        for (name, value) in options.into_iter().filter(|(_, value)| !value.is_empty()) {
+            text += &format!("OIDC {name}:\t{value}\n");
+        }
     }
     if settings.strict_env {
         text += "Environment:\tstrict\n";
@@ -139,7 +172,11 @@ fn settings_struct(response: pb::AccessSettingsResponse) -> Struct {
         .with("Issuer", oidc.issuer)
         .with("ClientID", oidc.client_id)
         .with("GroupsClaim", oidc.groups_claim)
-        .with("Scopes", oidc.scopes);
+        .with("Scopes", oidc.scopes)
+        .with("RedirectURI", oidc.redirect_uri)
+        .with("DeviceEndpoint", oidc.device_endpoint)
+        .with("DeviceClientID", oidc.device_client.unwrap_or_default().id)
+        .with("UIClientID", oidc.ui_client.unwrap_or_default().id);
     let listener = |it: pb::ListenerStatus| {
         Struct::new("listener")
             .with("Hostname", it.hostname)

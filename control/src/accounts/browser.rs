@@ -68,7 +68,7 @@ pub(super) fn log_in(state: &State, action: &AccountAction, login: &BrowserLogin
         BrowserCredential::User(credential) => {
             let (user, groups) = authenticate(state, action, name, credential)?;
             session.groups = groups;
-            check_roles(state, &user, &session)?;
+            check_roles(state, &user, &session, credential)?;
             user
         }
         BrowserCredential::ApiToken { secret_hash, ca_hash } => {

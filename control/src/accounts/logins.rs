@@ -47,8 +47,8 @@ pub struct Login {
 pub enum LoginCredential {
     /// A one-time token, and the hash of the cluster's current root certificate.
     OneTimeToken { secret_hash: String, ca_hash: String },
-    /// The claims of a verified ID token.
-    Oidc { issuer: String, display_name: String, groups: Vec<String> },
+    /// The claims of a verified ID token. `omits_groups` says that the provider found the groups too many to list.
+    Oidc { issuer: String, display_name: String, groups: Vec<String>, omits_groups: bool },
 }
 
 /// The name of the user with this `sub` claim. Different subjects have different names.
@@ -89,7 +89,7 @@ pub(super) fn log_in(state: &State, action: &AccountAction, login: &Login) -> Ch
         server_ip: login.server_ip.map(|ip| ip.to_string()).unwrap_or_default(),
         ..LoginSession::default()
     };
-    check_roles(state, &user, &session)?;
+    check_roles(state, &user, &session, &login.credential)?;
     if session.home_namespace.is_empty() {
         session.home_namespace = choose_default_namespace(state, &user, &session);
     }
@@ -109,7 +109,7 @@ pub(super) fn authenticate(
         LoginCredential::OneTimeToken { secret_hash, ca_hash } => {
             (redeem_one_time_token(existing, secret_hash, ca_hash, now)?, Vec::new())
         }
-        LoginCredential::Oidc { issuer, display_name, groups } => {
+        LoginCredential::Oidc { issuer, display_name, groups, .. } => {
             let user = existing.map_or_else(|| new_oidc_user(state, action, name), Ok)?;
             if user.issuer != *issuer {
                 return Err(Rejection::Denied(format!(
@@ -245,10 +245,21 @@ fn choose_default_namespace(state: &State, user: &Account, session: &LoginSessio
     }
 }
 
-pub(super) fn check_roles(state: &State, user: &Account, session: &LoginSession) -> Result<(), Rejection> {
+pub(super) fn check_roles(
+    state: &State,
+    user: &Account,
+    session: &LoginSession,
+    credential: &LoginCredential,
+) -> Result<(), Rejection> {
     let (name, home, grants) = (user.name(), &session.home_namespace, session_grants(state, user, session));
     // Reject OIDC users who have no role, or anyone with an ID token from a public provider could fill the user table.
     if grants.is_empty() && !user.issuer.is_empty() {
+        if matches!(credential, LoginCredential::Oidc { omits_groups: true, .. }) {
+            return Err(Rejection::Denied(format!(
+                "user {name} has no role, because the provider omits the groups of users who have too many; an admin can \
+                 have it send only the groups that are assigned to the application"
+            )));
+        }
         let groups = if session.groups.is_empty() { "none".into() } else { session.groups.join(", ") };
         return Err(Rejection::Denied(format!(
             "user {name} has no role (groups: {groups}); an admin can grant one with `rswarm role grant ROLE \

@@ -17,7 +17,7 @@ pub use browser::{
 pub use grants::changes_for_removed_namespace;
 pub use logins::{Login, LoginCredential, oidc_user_name, server_ips};
 pub use resolve::{check_token, resolve, token_identity, user_identity};
-pub use settings::{API_PORT, AccessUpdate, is_secure_url, parse_api_addr};
+pub use settings::{API_PORT, AccessUpdate, ClientUpdate, LoopbackRedirect, is_secure_url, parse_api_addr};
 pub use tokens::{dependent_tokens, token_name};
 pub use users::ONE_TIME_TOKEN_LIFETIME;
 

@@ -1,7 +1,7 @@
 //! Validates and applies changes to the API's address and the OIDC provider.
 
 use super::records::{Changes, require};
-use crate::model::{AccessSettings, OidcSettings, SecretString, Settings};
+use crate::model::{AccessSettings, OidcClient, OidcSettings, SecretString, Settings};
 use crate::rejection::{Rejection, no_cluster_error};
 use crate::spelling::sanitize_for_display;
 use crate::state::{Change, State};
@@ -28,6 +28,56 @@ pub struct AccessUpdate {
     pub ca_pem: Option<String>,
     pub groups_claim: Option<String>,
     pub scopes: Option<Vec<String>>,
+    pub device_client: ClientUpdate,
+    pub ui_client: ClientUpdate,
+    pub device_endpoint: Option<String>,
+    pub redirect_uri: Option<String>,
+}
+
+/// New values for an [`OidcClient`]. An empty ID removes the client.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the client documents them")]
+pub struct ClientUpdate {
+    pub id: Option<String>,
+    pub secret: Option<SecretString>,
+}
+
+impl ClientUpdate {
+    /// `purpose` is the word in the names of the client's options.
+    fn apply(self, before: Option<OidcClient>, purpose: &str) -> Result<Option<OidcClient>, Rejection> {
+        let kept = before.filter(|before| self.id.as_ref().is_none_or(|id| *id == before.id));
+        let (kept_id, kept_secret) = kept.map(|client| (client.id, client.secret)).unzip();
+        let id = self.id.or(kept_id).unwrap_or_default();
+        let secret = self.secret.or(kept_secret).unwrap_or(SecretString(String::new()));
+        require(!id.is_empty() || secret.0.is_empty(), || {
+            format!("--oidc-{purpose}-client-secret-file needs --oidc-{purpose}-client-id")
+        })?;
+        check_text("client ID", &id)?;
+        check_text("client secret", &secret.0)?;
+        Ok((!id.is_empty()).then_some(OidcClient { id, secret }))
+    }
+}
+
+/// Where the CLI receives a provider's redirect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LoopbackRedirect {
+    /// The name of the loopback interface.
+    pub host: &'static str,
+    /// The port; 0 for any.
+    pub port: u16,
+}
+
+impl LoopbackRedirect {
+    /// Parses the setting [`OidcSettings::redirect_uri`].
+    pub fn parse(uri: &str) -> Option<Self> {
+        if uri.is_empty() {
+            return Some(Self { host: "127.0.0.1", port: 0 });
+        }
+        let server = uri.strip_prefix("http://")?.strip_suffix("/callback")?;
+        let (host, port) = server.split_once(':').unwrap_or((server, "0"));
+        let host = ["127.0.0.1", "localhost"].into_iter().find(|name| *name == host)?;
+        Some(Self { host, port: port.parse().ok()? })
+    }
 }
 
 impl AccessUpdate {
@@ -50,6 +100,12 @@ impl AccessUpdate {
             ("oidc-ca", self.ca_pem.as_ref().map(|_| "…".into())),
             ("oidc-groups-claim", self.groups_claim.clone()),
             ("oidc-scope", self.scopes.as_ref().map(|it| it.join(","))),
+            ("oidc-device-client-id", self.device_client.id.clone()),
+            ("oidc-device-client-secret", self.device_client.secret.as_ref().map(|_| "***".into())),
+            ("oidc-ui-client-id", self.ui_client.id.clone()),
+            ("oidc-ui-client-secret", self.ui_client.secret.as_ref().map(|_| "***".into())),
+            ("oidc-device-endpoint", self.device_endpoint.clone()),
+            ("oidc-redirect-uri", self.redirect_uri.clone()),
         ];
         let assignments = values.into_iter().filter_map(|(key, value)| Some(format!("{key}={}", value?)));
         assignments.collect::<Vec<_>>().join(" ")
@@ -122,6 +178,10 @@ fn updated_oidc(
         ca_pem: String::new(),
         groups_claim: String::new(),
         scopes: Vec::new(),
+        device_client: None,
+        ui_client: None,
+        device_endpoint: String::new(),
+        redirect_uri: String::new(),
     };
     // Discard the old settings if the issuer changes, so that one provider's client secret is not sent to another.
     let before = before.filter(|before| update.issuer.as_ref().is_none_or(|issuer| *issuer == before.issuer));
@@ -133,6 +193,10 @@ fn updated_oidc(
         ca_pem: update.ca_pem.unwrap_or(before.ca_pem),
         groups_claim: update.groups_claim.unwrap_or(before.groups_claim),
         scopes: update.scopes.unwrap_or(before.scopes),
+        device_client: update.device_client.apply(before.device_client, "device")?,
+        ui_client: update.ui_client.apply(before.ui_client, "ui")?,
+        device_endpoint: update.device_endpoint.unwrap_or(before.device_endpoint),
+        redirect_uri: update.redirect_uri.unwrap_or(before.redirect_uri),
     };
     if oidc == empty {
         return Ok(None);
@@ -143,16 +207,22 @@ fn updated_oidc(
     require(is_secure_url(&oidc.issuer) && !oidc.issuer.contains(['?', '#']), || {
         "--oidc-issuer must be an https:// URL without credentials, a query or a fragment".into()
     })?;
-    let texts = [
-        ("client ID", &oidc.client_id),
-        ("client secret", &oidc.client_secret.0),
-        ("groups claim", &oidc.groups_claim),
-    ];
-    for (name, text) in texts.into_iter().chain([("scopes", &oidc.scopes.join(" "))]) {
-        require(text.len() <= TEXT_BYTES_MAX && !text.chars().any(char::is_control), || {
-            format!("the OIDC {name} must have at most {TEXT_BYTES_MAX} bytes, without control characters")
-        })?;
-    }
+    require(oidc.device_endpoint.is_empty() || is_secure_url(&oidc.device_endpoint), || {
+        "--oidc-device-endpoint must be an https:// URL without credentials".into()
+    })?;
+    require(LoopbackRedirect::parse(&oidc.redirect_uri).is_some(), || {
+        "--oidc-redirect-uri must be http://127.0.0.1/callback or http://localhost/callback, with or without a port".into()
+    })?;
+    check_text("client ID", &oidc.client_id)?;
+    check_text("client secret", &oidc.client_secret.0)?;
+    check_text("groups claim", &oidc.groups_claim)?;
+    check_text("scopes", &oidc.scopes.join(" "))?;
     require(oidc.ca_pem.len() <= CA_BYTES_MAX, || "--oidc-ca is too large (maximum 64 KiB)".into())?;
     Ok(Some(oidc))
+}
+
+fn check_text(name: &str, text: &str) -> Result<(), Rejection> {
+    require(text.len() <= TEXT_BYTES_MAX && !text.chars().any(char::is_control), || {
+        format!("the OIDC {name} must have at most {TEXT_BYTES_MAX} bytes, without control characters")
+    })
 }

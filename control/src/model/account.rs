@@ -163,5 +163,24 @@ declare! {
         pub groups_claim: String,
         /// The scopes to request besides `openid`; empty for the defaults.
         pub scopes: Vec<String>,
+        /// The client for device logins, if they need their own.
+        pub device_client: Option<OidcClient> [level 8],
+        /// The client for the web UI, if it needs its own.
+        pub ui_client: Option<OidcClient> [level 8],
+        /// The device authorization endpoint; empty to discover it.
+        pub device_endpoint: String [level 8],
+        /// The redirect URI of the CLI; empty for `http://127.0.0.1/callback`. Without a port, any free one is used.
+        pub redirect_uri: String [level 8],
+    }
+}
+
+declare! {
+    /// A client that is registered at an OIDC provider.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct OidcClient [level 8] [wire OidcClient] {
+        /// The client ID, which is the audience of ID tokens.
+        pub id: String,
+        /// Empty for a public client.
+        pub secret: SecretString,
     }
 }

@@ -171,7 +171,7 @@ macro_rules! each_declared {
             BackupResult BackupRun BackupSpec BackupVerification Consistency Retention StoredSnapshot
             ContainerResources ContainerRole ContainerState ContainerStatus
             AccessRole Grant Identity IdentityKind AuditRecord
-            Account AccessSettings HashedToken LoginSession OidcSettings
+            Account AccessSettings HashedToken LoginSession OidcClient OidcSettings
             GitSync SyncSpec SyncSecrets SyncCommit SyncedStack SyncDeadline SyncState
             AlertEvent AlertOutbox AlertReceiver AlertSilence ReceiverSpec Severity WebhookFormat
             Namespace AdmissionPolicy TaskDefaults

@@ -4,7 +4,6 @@ use super::strings;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine as _};
 use ring::signature::{self, RsaPublicKeyComponents, UnparsedPublicKey};
 use rswarm_control::WallTime;
-use rswarm_control::model::OidcSettings;
 use serde_json::Value;
 
 const TOKEN_BYTES_MAX: usize = 48 << 10;
@@ -60,13 +59,14 @@ impl<'a> IdToken<'a> {
     pub fn into_verified_claims(
         self,
         keys: &[Value],
-        settings: &OidcSettings,
+        issuer: &str,
+        client: &str,
         nonce: Nonce<'_>,
         now: WallTime,
     ) -> Result<Value, &'static str> {
         self.check_signature(keys)?;
-        let (claims, client) = (self.claims, settings.client_id.as_str());
-        require(claims["iss"] == settings.issuer, "is from another issuer")?;
+        let claims = self.claims;
+        require(claims["iss"] == issuer, "is from another issuer")?;
         let is_authorized_party =
             claims.get("azp").map_or(strings(&claims["aud"]).count() == 1, |party| party == client);
         require(
@@ -85,10 +85,7 @@ impl<'a> IdToken<'a> {
             Nonce::Optional(nonce) | Nonce::Required(nonce) => claims["nonce"] == nonce,
         };
         require(has_nonce, "has the nonce of another login")?;
-        require(
-            claims["sub"].as_str().is_some_and(|it| (1..=255).contains(&it.len())),
-            "has no valid subject",
-        )?;
+        require(has_subject(&claims), "has no valid subject")?;
         Ok(claims)
     }
 
@@ -118,6 +115,10 @@ impl<'a> IdToken<'a> {
         };
         result.ok()
     }
+}
+
+pub(super) fn has_subject(claims: &Value) -> bool {
+    claims["sub"].as_str().is_some_and(|subject| (1..=255).contains(&subject.len()))
 }
 
 fn require(is_valid: bool, problem: &'static str) -> Result<(), &'static str> {

@@ -7,12 +7,14 @@ mod provider;
 
 pub use provider::{Provider, parse_roots};
 
+use anyhow::Context as _;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine as _};
 use id_token::{IdToken, Nonce};
 use provider::{endpoint, provider_error};
 use ring::digest::{SHA256, digest};
 use rswarm_base::authentication;
 use rswarm_control::accounts::{LoginCredential, is_secure_url, oidc_user_name};
+use rswarm_control::model::OidcClient;
 use rswarm_control::spelling::sanitize_for_display;
 use rswarm_proto::secret::random_bytes;
 use rswarm_proto::v1 as pb;
@@ -59,21 +61,19 @@ impl Provider {
         let response = pb::StartOidcLoginResponse { code_verifier, ..Default::default() };
         if !request.device {
             // Native clients must use a loopback redirect URI (RFC 8252, section 7.3).
-            let is_loopback =
-                request.redirect_uri.starts_with("http://") && is_secure_url(&request.redirect_uri);
-            if !is_loopback && !is_for_ui {
+            if !is_loopback(&request.redirect_uri) && !is_for_ui {
                 return Err(OidcError::Rejected("the redirect URI must be on the loopback interface".into()));
             }
             let mut url = endpoint(&metadata, "authorization_endpoint")?;
             url.query_pairs_mut().extend_pairs(form).extend_pairs([
                 ("response_type", "code"),
-                ("client_id", &self.settings.client_id),
+                ("client_id", &self.browser_client(&request.redirect_uri).id),
                 ("redirect_uri", &request.redirect_uri),
                 ("state", &request.state),
             ]);
             return Ok(pb::StartOidcLoginResponse { url: url.into(), ..response });
         }
-        let device = self.post_form(&metadata, "device_authorization_endpoint", &form).await?;
+        let device = self.request_device_code(&metadata, &self.device_client(), &form).await?;
         let (Some(device_code), Some(user_code)) =
             (device["device_code"].as_str(), device["user_code"].as_str())
         else {
@@ -99,9 +99,10 @@ impl Provider {
         use pb::log_in_request::Credential;
         let hash = s256(&request.csr_pem);
         let mut form = vec![("code_verifier", request.code_verifier.as_str())];
-        let nonce = match &request.credential {
+        let (client, nonce) = match &request.credential {
             Some(Credential::IdToken(token)) => {
-                return Ok(self.user_from_claims(&self.verify_id_token(token, Nonce::Required(&hash)).await?));
+                let claims = self.verify_id_token(token, &self.main_client(), Nonce::Required(&hash)).await?;
+                return Ok(self.user_from_claims(&claims));
             }
             Some(Credential::AuthorizationCode(code)) => {
                 form.extend([
@@ -109,49 +110,94 @@ impl Provider {
                     ("code", code),
                     ("redirect_uri", &request.redirect_uri),
                 ]);
-                Nonce::Required(&hash)
+                (self.browser_client(&request.redirect_uri), Nonce::Required(&hash))
             }
             Some(Credential::DeviceCode(code)) => {
                 form.extend([
                     ("grant_type", "urn:ietf:params:oauth:grant-type:device_code"),
                     ("device_code", code),
                 ]);
-                Nonce::Optional(&hash)
+                (self.device_client(), Nonce::Optional(&hash))
             }
             Some(Credential::OneTimeToken(_)) | None => {
                 return Err(OidcError::Rejected("no credential was sent".into()));
             }
         };
+
         let metadata = self.discover().await?;
-        let tokens = self.post_form(&metadata, "token_endpoint", &form).await?;
-        let mut claims = match (tokens["id_token"].as_str(), tokens["error"].as_str()) {
-            (Some(token), None) => self.verify_id_token(token, nonce).await?,
-            (_, Some("authorization_pending")) => return Err(OidcError::Pending { slow_down: false }),
-            (_, Some("slow_down")) => return Err(OidcError::Pending { slow_down: true }),
+        let tokens = self.request_tokens(&metadata, &client, &form).await?;
+        let claims = match (tokens["id_token"].as_str(), tokens["error"].as_str(), nonce) {
+            (Some(token), None, _) => {
+                let claims = self.verify_id_token(token, &client, nonce).await?;
+                self.add_groups(claims, &metadata, &tokens).await?
+            }
+            // RFC 8628 promises no ID token. The access token has come straight from the provider, for our own client.
+            (None, None, Nonce::Optional(_)) => self.user_info(&metadata, &tokens).await?,
+            (_, Some("authorization_pending"), _) => return Err(OidcError::Pending { slow_down: false }),
+            (_, Some("slow_down"), _) => return Err(OidcError::Pending { slow_down: true }),
             _ => return Err(OidcError::Rejected(provider_error(&tokens))),
         };
-        // Fetch the groups from the UserInfo endpoint, because providers that follow OpenID Connect Core, section 5.4,
-        // omit scope claims from the ID token.
-        if self.groups_claim(&claims).is_null()
-            && metadata["userinfo_endpoint"].is_string()
-            && let Some(token) = tokens["access_token"].as_str()
-        {
-            match self.get_json(endpoint(&metadata, "userinfo_endpoint")?.as_str(), Some(token)).await {
-                Ok(info) if info["sub"] == claims["sub"] => claims = info,
-                Ok(_) => {
-                    return Err(OidcError::Rejected("the UserInfo response is about another user".into()));
-                }
-                Err(error) => tracing::warn!("cannot read a user's groups: {error:#}"),
-            }
-        }
         Ok(self.user_from_claims(&claims))
     }
 
-    async fn verify_id_token(&self, text: &str, nonce: Nonce<'_>) -> Result<Value, OidcError> {
+    /// Takes the groups from the UserInfo endpoint if an ID token lacks them, as with providers that follow OpenID Connect
+    /// Core, section 5.4.
+    async fn add_groups(&self, claims: Value, metadata: &Value, tokens: &Value) -> Result<Value, OidcError> {
+        if !self.groups_claim(&claims).is_null() || !metadata["userinfo_endpoint"].is_string() {
+            return Ok(claims);
+        }
+        match self.user_info(metadata, tokens).await {
+            Ok(info) if info["sub"] != claims["sub"] => {
+                Err(OidcError::Rejected("the UserInfo response is about another user".into()))
+            }
+            Ok(Value::Object(info)) => {
+                let own = claims.as_object().cloned().unwrap_or_default();
+                Ok(Value::Object(own.into_iter().chain(info).collect()))
+            }
+            Ok(_) => Ok(claims),
+            Err(error) => {
+                tracing::warn!("cannot read a user's groups: {error:#}");
+                Ok(claims)
+            }
+        }
+    }
+
+    async fn user_info(&self, metadata: &Value, tokens: &Value) -> anyhow::Result<Value> {
+        let token =
+            tokens["access_token"].as_str().context("the OIDC provider has returned no access token")?;
+        let info = self.get_json(endpoint(metadata, "userinfo_endpoint")?.as_str(), Some(token)).await?;
+        anyhow::ensure!(id_token::has_subject(&info), "the UserInfo response has no valid subject");
+        Ok(info)
+    }
+
+    async fn verify_id_token(
+        &self,
+        text: &str,
+        client: &OidcClient,
+        nonce: Nonce<'_>,
+    ) -> Result<Value, OidcError> {
         let invalid = |reason: &str| OidcError::Rejected(format!("the ID token {reason}"));
         let token = IdToken::decode(text).map_err(invalid)?;
         let keys = self.signing_keys(|keys| token.check_signature(keys).is_ok()).await?;
-        token.into_verified_claims(&keys, &self.settings, nonce, authentication::now()).map_err(invalid)
+        token
+            .into_verified_claims(&keys, &self.settings.issuer, &client.id, nonce, authentication::now())
+            .map_err(invalid)
+    }
+
+    fn main_client(&self) -> OidcClient {
+        OidcClient { id: self.settings.client_id.clone(), secret: self.settings.client_secret.clone() }
+    }
+
+    fn device_client(&self) -> OidcClient {
+        self.settings.device_client.clone().unwrap_or_else(|| self.main_client())
+    }
+
+    fn browser_client(&self, redirect_uri: &str) -> OidcClient {
+        self.settings
+            .ui_client
+            .clone()
+            .filter(|_| !is_loopback(redirect_uri))
+            .unwrap_or_else(|| self.main_client())
     }
 
     fn scope(&self, metadata: &Value) -> String {
@@ -180,9 +226,15 @@ impl Provider {
             issuer: self.settings.issuer.clone(),
             display_name: display_name.unwrap_or_default().into(),
             groups: strings(self.groups_claim(claims)).map(Into::into).collect(),
+            // Entra ID replaces more than 200 groups with a distributed claim (OpenID Connect Core, section 5.6.2).
+            omits_groups: !self.groups_claim(&claims["_claim_names"]).is_null(),
         };
         (oidc_user_name(claims["sub"].as_str().unwrap_or_default()), credential)
     }
+}
+
+fn is_loopback(redirect_uri: &str) -> bool {
+    redirect_uri.starts_with("http://") && is_secure_url(redirect_uri)
 }
 
 /// The value itself if it is a string, or the strings in an array.

@@ -8,7 +8,7 @@ use http::Request;
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, USER_AGENT};
 use rswarm_base::background;
 use rswarm_control::accounts::is_secure_url;
-use rswarm_control::model::OidcSettings;
+use rswarm_control::model::{OidcClient, OidcSettings, SecretString};
 use rswarm_control::spelling::sanitize_for_display;
 use rswarm_https::HttpsClient;
 use rustls::RootCertStore;
@@ -40,6 +40,14 @@ struct KeyCache {
     keys: Arc<Vec<Value>>,
     fetched_at: Option<Instant>,
     last_cache_miss_at: Option<Instant>,
+}
+
+/// Where a request with Basic authentication names the client.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ClientId {
+    /// Only in the header. Okta takes a second mention for a second credential (ueberauth/oauth2#175).
+    Once,
+    AlsoInForm,
 }
 
 impl Provider {
@@ -99,27 +107,60 @@ impl Provider {
         self.exchange(url, access_token.map(|token| format!("Bearer {token}")), None).await
     }
 
-    /// Posts a form with the client's credentials (RFC 6749, section 2.3.1). The result may be an OAuth error.
-    pub(super) async fn post_form(
+    /// Makes a token request. The result may be an OAuth error.
+    pub(super) async fn request_tokens(
         &self,
         metadata: &Value,
-        name: &str,
+        client: &OidcClient,
         form: &[(&str, &str)],
     ) -> Result<Value> {
-        let (id, secret) = (self.settings.client_id.as_str(), self.settings.client_secret.0.as_str());
-        let supports =
-            |method| strings(&metadata["token_endpoint_auth_methods_supported"]).any(|it| it == method);
-        let uses_basic = supports("client_secret_basic") || !supports("client_secret_post");
-        let encode = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
-        let basic =
-            || format!("Basic {}", BASE64_STANDARD.encode(format!("{}:{}", encode(id), encode(secret))));
-        let body = form_urlencoded::Serializer::new(String::new())
-            .extend_pairs(form)
-            .append_pair("client_id", id)
-            .extend_pairs((!secret.is_empty() && !uses_basic).then_some(("client_secret", secret)))
-            .finish();
-        let authorization = (!secret.is_empty() && uses_basic).then(basic);
-        self.exchange(endpoint(metadata, name)?.as_str(), authorization, Some(body)).await
+        self.post_form(&endpoint(metadata, "token_endpoint")?, metadata, client, form, ClientId::Once).await
+    }
+
+    /// Makes a device authorization request (RFC 8628, section 3.1). The result may be an OAuth error.
+    pub(super) async fn request_device_code(
+        &self,
+        metadata: &Value,
+        client: &OidcClient,
+        form: &[(&str, &str)],
+    ) -> Result<Value> {
+        let url = match self.settings.device_endpoint.as_str() {
+            "" => endpoint(metadata, "device_authorization_endpoint")
+                .map_err(|error| anyhow::anyhow!("{error}; if it has one, set --oidc-device-endpoint"))?,
+            configured => Url::parse(configured).context("invalid --oidc-device-endpoint")?,
+        };
+        // Some providers look for the client only in the form, and others reject that beside a header.
+        let response = self.post_form(&url, metadata, client, form, ClientId::AlsoInForm).await?;
+        if response["error"].is_string() && uses_basic_auth(metadata, client) {
+            return self.post_form(&url, metadata, client, form, ClientId::Once).await;
+        }
+        Ok(response)
+    }
+
+    /// Posts a form with the client's credentials (RFC 6749, section 2.3.1).
+    async fn post_form(
+        &self,
+        url: &Url,
+        metadata: &Value,
+        client: &OidcClient,
+        form: &[(&str, &str)],
+        client_id: ClientId,
+    ) -> Result<Value> {
+        let OidcClient { id, secret: SecretString(secret) } = client;
+        let mut form = form.to_vec();
+        let mut authorization = None;
+        if uses_basic_auth(metadata, client) {
+            let encode = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
+            let credentials = BASE64_STANDARD.encode(format!("{}:{}", encode(id), encode(secret)));
+            authorization = Some(format!("Basic {credentials}"));
+        } else if !secret.is_empty() {
+            form.push(("client_secret", secret));
+        }
+        if authorization.is_none() || client_id == ClientId::AlsoInForm {
+            form.push(("client_id", id));
+        }
+        let body = form_urlencoded::Serializer::new(String::new()).extend_pairs(form).finish();
+        self.exchange(url.as_str(), authorization, Some(body)).await
     }
 
     async fn exchange(
@@ -153,6 +194,12 @@ impl Provider {
             result.unwrap_or_else(|_| Err(anyhow::anyhow!("no response within {REQUEST_TIMEOUT:?}")));
         result.with_context(|| format!("the request to the OIDC provider at {url} failed"))
     }
+}
+
+fn uses_basic_auth(metadata: &Value, client: &OidcClient) -> bool {
+    let supports =
+        |method| strings(&metadata["token_endpoint_auth_methods_supported"]).any(|offered| offered == method);
+    !client.secret.0.is_empty() && (supports("client_secret_basic") || !supports("client_secret_post"))
 }
 
 /// Parses the provider's CA certificates, if there are any.

@@ -118,7 +118,7 @@ fn one_time(secret: &str) -> LoginCredential {
 /// A member of more groups than a session holds, of which `team` sorts last.
 fn oidc(issuer: &str) -> LoginCredential {
     let groups = (0..200).map(|number| format!("g{number}")).chain(["team".into()]).collect();
-    LoginCredential::Oidc { issuer: issuer.into(), display_name: "ann".into(), groups }
+    LoginCredential::Oidc { issuer: issuer.into(), display_name: "ann".into(), groups, omits_groups: false }
 }
 
 fn grant(kind: AccountKind, name: &str, role: AccessRole, namespace: &str) -> Op {

@@ -3,6 +3,8 @@
 mod browser;
 mod mock_provider;
 mod oidc;
+mod profiles;
+mod providers;
 
 use crate::sandbox::{CommandOutput, Node, Sandbox, cluster};
 use crate::teams::{docker_as, enable_api, rswarm_as, token};

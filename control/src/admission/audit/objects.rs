@@ -69,6 +69,8 @@ impl AuditRecordBuilder<'_> {
             Change::RemoveContent { content, .. } => {
                 self.content_record(state.content(*content)?.kind, "remove", &content.to_string())
             }
+            Change::PutManifest(manifest) if manifest.kind == Manifest::DELETED_WORKLOAD => return None,
+            Change::RemoveManifest { kind, .. } if kind == Manifest::DELETED_WORKLOAD => return None,
             Change::PutManifest(manifest) if self.is_edited(manifest) => {
                 self.manifest_record("manifest.write", manifest)
             }

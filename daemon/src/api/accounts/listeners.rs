@@ -5,7 +5,7 @@ use crate::{api_listener, oidc};
 use rswarm_base::authentication::{certificates, token_uses};
 use rswarm_base::rpc::Reply;
 use rswarm_base::rpc::dial::{Dialer, Purpose};
-use rswarm_control::accounts::{AccessUpdate, AccountOperation};
+use rswarm_control::accounts::{AccessUpdate, AccountOperation, ClientUpdate};
 use rswarm_control::model::{Node, Role, SecretString};
 use rswarm_control::state::{RequestId, State};
 use rswarm_proto::v1 as pb;
@@ -60,8 +60,10 @@ impl Control {
     ) -> Reply<pb::AccessSettingsResponse> {
         warnings.extend(super::browser::unreachable_ui_warning(state));
         let mut settings = pb::AccessSettings::from(&certificates::cluster_of(state)?.settings.access);
-        if let Some(oidc) = settings.oidc.as_mut().filter(|oidc| !oidc.client_secret.is_empty()) {
-            oidc.client_secret = "***".into();
+        if let Some(oidc) = &mut settings.oidc {
+            let clients = oidc.device_client.iter_mut().chain(&mut oidc.ui_client);
+            let secrets = clients.map(|client| &mut client.secret).chain([&mut oidc.client_secret]);
+            secrets.filter(|secret| !secret.is_empty()).for_each(|secret| *secret = "***".into());
         }
         let listeners = self.listener_reports(state).await?.into_iter().map(|report| report.status).collect();
         let ca_hash = certificates::ca_hash(state)?;
@@ -91,6 +93,16 @@ impl Control {
             ca_pem: request.oidc_ca_pem,
             groups_claim: request.oidc_groups_claim,
             scopes: request.oidc_scopes.map(|list| list.values),
+            device_client: ClientUpdate {
+                id: request.oidc_device_client_id,
+                secret: request.oidc_device_client_secret.map(SecretString),
+            },
+            ui_client: ClientUpdate {
+                id: request.oidc_ui_client_id,
+                secret: request.oidc_ui_client_secret.map(SecretString),
+            },
+            device_endpoint: request.oidc_device_endpoint,
+            redirect_uri: request.oidc_redirect_uri,
         };
         let (changes_oidc, mut warnings) = (update.changes_oidc(), Vec::new());
         let state = self.change_accounts(id, AccountOperation::UpdateSettings(update), false).await?;

@@ -36,6 +36,10 @@ impl pb::login_server::Login for Control {
             cluster_name: cluster.name.clone(),
             ca_pem: cluster.ca_cert_pem.clone(),
             oidc_issuer: state.oidc_settings().map(|oidc| oidc.issuer.clone()).unwrap_or_default(),
+            oidc_redirect_uri: state
+                .oidc_settings()
+                .map(|oidc| oidc.redirect_uri.clone())
+                .unwrap_or_default(),
         }))
     }
 

@@ -1,5 +1,6 @@
 //! An OIDC provider that checks the client's secret, PKCE and the redirect URI, and accepts each code once.
 
+use super::profiles::Profile;
 use crate::sandbox::Sandbox;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD as BASE64, Engine as _};
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
@@ -22,6 +23,7 @@ pub struct MockProvider {
 
 #[derive(Default)]
 pub struct ProviderState {
+    pub profile: Profile,
     pub key: u8,
     pub key_requests: u32,
     /// The parameters of the login in progress.
@@ -83,53 +85,105 @@ fn serve(mut stream: TcpStream, state: &Mutex<ProviderState>) {
     let header = |name| head.lines().find_map(|line| line.strip_prefix(name));
     let mut body = vec![0; header("content-length: ").map_or(0, |it| it.parse().unwrap())];
     reader.read_exact(&mut body).unwrap();
-    let is_client = header("authorization: Basic ") == Some(&BASE64_STANDARD.encode("rswarm:s3cret%3A%26"));
-    let json =
-        state.lock().unwrap().respond(head.split(" HTTP").next().unwrap(), is_client, parse_form(&body));
+    let request = head.split(" HTTP").next().unwrap();
+    let json = state.lock().unwrap().respond(request, header("authorization: "), parse_form(&body));
     let (status, body) =
         (if json["error"].is_null() { "200 OK" } else { "400 Bad Request" }, json.to_string());
     write!(stream, "HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();
 }
 
 impl ProviderState {
-    fn respond(&mut self, request: &str, is_client: bool, form: Form) -> Value {
-        let url = |path: &str| format!("{ISSUER}/{path}");
+    fn respond(&mut self, request: &str, authorization: Option<&str>, form: Form) -> Value {
         match request {
-            "GET /.well-known/openid-configuration" => json!({
-                "issuer": ISSUER, "jwks_uri": url("keys"), "authorization_endpoint": url("auth"),
-                "token_endpoint": url("token"), "device_authorization_endpoint": url("device"),
-            }),
+            "GET /.well-known/openid-configuration" => self.metadata(),
             "GET /keys" => {
                 self.key_requests += 1;
                 let x = BASE64.encode(key_pair(self.key).public_key());
                 json!({"keys": [{"kty": "OKP", "crv": "Ed25519", "kid": self.key.to_string(), "x": x}]})
             }
-            _ if !is_client => json!({"error": "invalid_client"}),
+            "GET /userinfo" if authorization == Some("Bearer access") => self.profile.user_info(),
             "POST /device" => {
-                self.login = form;
-                self.login.remove("nonce");
-                json!({"device_code": "code", "user_code": "ABCD", "verification_uri": url("verify"), "interval": 1})
-            }
-            "POST /token" if std::mem::take(&mut self.is_pending) => {
-                json!({"error": "authorization_pending"})
+                self.authorize_device(authorization, form).unwrap_or_else(|error| json!({"error": error}))
             }
             "POST /token" => {
-                let login = std::mem::take(&mut self.login);
-                let (grant_type, code) = match login.get("response_type") {
-                    Some(_) => ("authorization_code", "code"),
-                    None => ("urn:ietf:params:oauth:grant-type:device_code", "device_code"),
-                };
-                let is_valid = login.get("code_challenge") == Some(&s256(&form["code_verifier"]))
-                    && login.get("redirect_uri") == form.get("redirect_uri")
-                    && [&login["code_challenge_method"], &login["scope"], &login["client_id"]]
-                        == ["S256", "openid", "rswarm"]
-                    && [&form["grant_type"], &form[code]] == [grant_type, "code"];
-                match is_valid {
-                    true => json!({"id_token": id_token(self.key, login.get("nonce"), &Value::Null)}),
-                    false => json!({"error": "invalid_grant"}),
-                }
+                self.issue_tokens(authorization, &form).unwrap_or_else(|error| json!({"error": error}))
             }
             _ => json!({"error": "invalid_request"}),
         }
+    }
+
+    fn metadata(&self) -> Value {
+        let url = |path: &str| format!("{ISSUER}/{path}");
+        json!({
+            "issuer": ISSUER, "jwks_uri": url("keys"), "authorization_endpoint": url("auth"),
+            "token_endpoint": url("token"), "userinfo_endpoint": url("userinfo"),
+            "device_authorization_endpoint": self.profile.announces_device_endpoint().then(|| url("device")),
+        })
+    }
+
+    /// The ID of the client that has authenticated.
+    fn client(&self, authorization: Option<&str>, form: &Form) -> Result<String, &'static str> {
+        let Some(header) = authorization else {
+            return form
+                .get("client_id")
+                .filter(|_| self.profile.has_public_client())
+                .cloned()
+                .ok_or("invalid_client");
+        };
+        if form.contains_key("client_id") && self.profile.rejects_repeated_client_id() {
+            return Err("invalid_request");
+        }
+        let has_header =
+            |id: &&str| header == format!("Basic {}", BASE64_STANDARD.encode(format!("{id}:s3cret%3A%26")));
+        let client = ["rswarm", "device", "ui"]
+            .into_iter()
+            .find(has_header)
+            .filter(|_| !self.profile.has_public_client());
+        client.map(str::to_owned).ok_or("invalid_client")
+    }
+
+    fn authorize_device(&mut self, authorization: Option<&str>, form: Form) -> Result<Value, &'static str> {
+        let client = self.client(authorization, &form)?;
+        if client != self.profile.client_for(None)
+            || self.profile.needs_client_id_in_form() && !form.contains_key("client_id")
+        {
+            return Err("invalid_client");
+        }
+        self.login = form;
+        self.login.insert("client_id".into(), client);
+        self.login.remove("nonce");
+        let mut response = json!({"device_code": "code", "user_code": "ABCD", "interval": 1});
+        response[self.profile.verification_key()] = format!("{ISSUER}/verify").into();
+        Ok(response)
+    }
+
+    fn issue_tokens(&mut self, authorization: Option<&str>, form: &Form) -> Result<Value, &'static str> {
+        let client = self.client(authorization, form)?;
+        if std::mem::take(&mut self.is_pending) {
+            return Err("authorization_pending");
+        }
+        let login = std::mem::take(&mut self.login);
+        let redirect_uri = login.get("redirect_uri").map(String::as_str);
+        let (grant_type, code) = match login.get("response_type") {
+            Some(_) => ("authorization_code", "code"),
+            None => ("urn:ietf:params:oauth:grant-type:device_code", "device_code"),
+        };
+        let is_valid = login.get("code_challenge") == Some(&s256(&form["code_verifier"]))
+            && login.get("redirect_uri") == form.get("redirect_uri")
+            && redirect_uri.is_none_or(|uri| self.profile.allows_redirect(uri))
+            && [&login["code_challenge_method"], &login["scope"], &login["client_id"]]
+                == ["S256", "openid", &client]
+            && client == self.profile.client_for(redirect_uri)
+            && [&form["grant_type"], &form[code]] == [grant_type, "code"];
+        if !is_valid {
+            return Err("invalid_grant");
+        }
+
+        let mut claims = self.profile.claims();
+        claims["aud"] = client.into();
+        let has_id_token = redirect_uri.is_some() || self.profile.has_id_token_for_devices();
+        Ok(
+            json!({"access_token": "access", "id_token": has_id_token.then(|| id_token(self.key, login.get("nonce"), &claims))}),
+        )
     }
 }
