@@ -51,10 +51,45 @@ pub enum RegistryResponse {
         /// The registry or mirror that responded.
         host: String,
     },
-    /// The registry has no such image. Contains the registry's error message.
-    NotFound(String),
-    /// The registry did not respond, or denied access. Contains the reason.
-    None(String),
+    /// The name has no image, or that is not known.
+    Failed(LookupFailure),
+}
+
+/// Why a registry has not supplied an image.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct LookupFailure {
+    /// The outcome.
+    pub kind: FailureKind,
+    /// The description, with the registry's own reason.
+    pub message: String,
+}
+
+/// The ways in which a lookup fails. If nodes disagree, the greatest says most about the image.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum FailureKind {
+    /// The node that was to ask the registry did not respond.
+    NotAsked,
+    /// The registry did not respond, or responded with an error of its own.
+    Unreachable,
+    /// The registry takes no more requests for now.
+    RateLimited,
+    /// The registry denied access, as many do for a repository that does not exist.
+    Denied,
+    /// The registry has no such image.
+    Missing,
+}
+
+impl LookupFailure {
+    /// The failure of a lookup that has reached no registry.
+    pub fn not_asked(message: impl Into<String>) -> Self {
+        Self { kind: FailureKind::NotAsked, message: message.into() }
+    }
+
+    /// The more informative of two failures, or else this one.
+    pub fn or_better(self, other: Self) -> Self {
+        if other.kind > self.kind { other } else { self }
+    }
 }
 
 /// An image that a manager holds under a name.
@@ -68,6 +103,8 @@ pub struct LocalImage {
     pub is_request_origin: bool,
     /// Whether a user pulled, built or tagged the image on this manager, rather than it being pulled for a service.
     pub is_user_supplied: bool,
+    /// Whether the image was built, loaded or given this name on this manager, rather than pulled under it.
+    pub is_original: bool,
 }
 
 /// The image that a service will use for a name.
@@ -77,33 +114,24 @@ pub struct ImageChoice {
     pub image: PinnedImage,
     /// The manager or registry that the choice is based on, for display.
     pub source: String,
-    /// A warning that lists the managers that have a different image under this name, if any.
-    pub warning: Option<String>,
-}
-
-/// The error for an image name that cannot be resolved.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum UnresolvedImage {
-    /// The registry has no such image, and no manager has one.
-    NotFound(String),
-    /// The registry did not respond: a node may still be able to pull the image.
-    RegistryUnavailable(String),
+    /// What the user may not expect: the registry has not confirmed the image, or managers have different ones.
+    pub warnings: Vec<String>,
 }
 
 /// Resolves `name`, given the registry's response and the managers' local images (`local_images`).
 ///
 /// # Errors
-/// [`UnresolvedImage`], with the registry's message, if neither the registry nor a manager has the image.
+/// The registry's failure, if no manager has the image either.
 pub fn resolve_image(
     name: &str,
     response: RegistryResponse,
     mut local_images: Vec<LocalImage>,
-) -> Result<ImageChoice, UnresolvedImage> {
-    let message = match response {
+) -> Result<ImageChoice, LookupFailure> {
+    let failure = match response {
         RegistryResponse::Has { image, host } => {
-            return Ok(ImageChoice { image, source: format!("from {host}"), warning: None });
+            return Ok(ImageChoice { image, source: format!("from {host}"), warnings: Vec::new() });
         }
-        RegistryResponse::NotFound(ref message) | RegistryResponse::None(ref message) => message.clone(),
+        RegistryResponse::Failed(failure) => failure,
     };
     local_images.sort_by(|a, b| {
         (!a.is_request_origin, !a.is_user_supplied, &a.manager).cmp(&(
@@ -112,12 +140,20 @@ pub fn resolve_image(
             &b.manager,
         ))
     });
-    let Some(first) = local_images.first().cloned() else {
-        return Err(match response {
-            RegistryResponse::NotFound(_) => UnresolvedImage::NotFound(message),
-            _ => UnresolvedImage::RegistryUnavailable(message),
-        });
-    };
+    let Some(first) = local_images.first().cloned() else { return Err(failure) };
+
+    let is_original =
+        local_images.iter().any(|local| local.is_original && local.image.digest == first.image.digest);
+    // An image that is made in the cluster needs a name, and one without a registry counts as Docker Hub's.
+    let is_private_name =
+        failure.kind == FailureKind::Missing || matches!(registry_host(name), DOCKER_HUB | "localhost");
+    let unconfirmed = (!(is_original && is_private_name)).then(|| {
+        format!(
+            "{name} may be outdated: its tag could not be checked, so the copy on node {} is used ({})",
+            first.manager, failure.message
+        )
+    });
+
     let reason = if first.is_request_origin { " because the command was run there" } else { "" };
     let from = format!("from node {}", first.manager);
     let conflicting = local_images
@@ -126,7 +162,7 @@ pub fn resolve_image(
     let conflicting: Vec<String> = conflicting
         .map(|other| format!("{} has {}", other.manager, short_digest(&other.image.digest)))
         .collect();
-    let warning = (!conflicting.is_empty()).then(|| {
+    let conflict = (!conflicting.is_empty()).then(|| {
         format!(
             "managers have different images under the name {name}: {}, and {} has {}, which is used{reason}",
             conflicting.join(", "),
@@ -134,7 +170,11 @@ pub fn resolve_image(
             short_digest(&first.image.digest)
         )
     });
-    Ok(ImageChoice { image: first.image, source: from, warning })
+    Ok(ImageChoice {
+        image: first.image,
+        source: from,
+        warnings: unconfirmed.into_iter().chain(conflict).collect(),
+    })
 }
 
 /// Shortens a digest for display.
@@ -238,7 +278,8 @@ mod tests {
         PinnedImage { digest: format!("sha256:{}", String::from(letter).repeat(64)), platforms: Vec::new() }
     }
 
-    /// Parses `n1=a`; `n2=b!` if the command was run there, `n3=c~` if the image was only pulled for a service.
+    /// Parses `n1=a`; `n2=b!` if the command was run there, `n3=c~` if the image was only pulled for a service, and
+    /// `n4=d^` if a user has pulled it.
     fn held(text: &str) -> LocalImage {
         let (manager, what) = text.split_once('=').expect("a manager and its image");
         LocalImage {
@@ -246,6 +287,7 @@ mod tests {
             image: image(what.chars().next().expect("an image")),
             is_request_origin: what.contains('!'),
             is_user_supplied: !what.contains('~'),
+            is_original: !what.contains(['~', '^']),
         }
     }
 
@@ -255,11 +297,10 @@ mod tests {
             let mut local_images: Vec<LocalImage> = managers.iter().map(|text| held(text)).collect();
             local_images.rotate_left(rotation);
             output.assert_eq(&match resolve_image("app", response.clone(), local_images) {
-                Ok(ImageChoice { image, source: from, warning }) => {
-                    let warning = warning.map(|warning| format!("\n{warning}")).unwrap_or_default();
-                    format!("{}, {from}{warning}", short_digest(&image.digest))
+                Ok(ImageChoice { image, source: from, warnings }) => {
+                    [vec![format!("{}, {from}", short_digest(&image.digest))], warnings].concat().join("\n")
                 }
-                Err(unknown) => format!("{unknown:?}"),
+                Err(failure) => failure.message,
             });
         }
     }
@@ -267,8 +308,8 @@ mod tests {
     #[test]
     fn the_registry_takes_precedence_and_then_the_originating_manager() {
         let has = || RegistryResponse::Has { image: image('f'), host: "lan:5000".into() };
-        let not_found = || RegistryResponse::NotFound("it has no such image".into());
-        let silent = || RegistryResponse::None("it does not answer".into());
+        let not_found = || failed(FailureKind::Missing, "it has no such image");
+        let silent = || failed(FailureKind::Unreachable, "it does not answer");
         case(has(), &["n1=a", "n2=b!"], &expect!["sha256:ffffffffffff, from lan:5000"]);
         case(
             silent(),
@@ -285,8 +326,37 @@ mod tests {
                 sha256:cccccccccccc, from node n3
                 managers have different images under the name app: n4 has sha256:dddddddddddd, and n3 has sha256:cccccccccccc, which is used"]],
         );
-        case(not_found(), &[], &expect![[r#"NotFound("it has no such image")"#]]);
-        case(silent(), &[], &expect![[r#"RegistryUnavailable("it does not answer")"#]]);
+        case(not_found(), &[], &expect!["it has no such image"]);
+        case(silent(), &[], &expect!["it does not answer"]);
+    }
+
+    fn failed(kind: FailureKind, message: &str) -> RegistryResponse {
+        RegistryResponse::Failed(LookupFailure { kind, message: message.into() })
+    }
+
+    #[test]
+    fn a_copy_that_the_registry_has_not_confirmed_gets_a_warning_unless_the_name_is_the_clusters_own() {
+        use FailureKind::{Denied, Missing, RateLimited, Unreachable};
+        for (name, kind, managers, warns) in [
+            ("nginx", Denied, &["n1=a~"][..], true),
+            ("nginx", RateLimited, &["n1=a^"], true),
+            ("nginx", Unreachable, &["n1=a~", "n2=a~"], true),
+            ("nginx", Missing, &["n1=a~"], true),
+            ("registry.test/app", Denied, &["n1=a"], true),
+            ("registry.test/app", Unreachable, &["n1=a"], true),
+            ("registry.test/app", Missing, &["n1=a"], false),
+            ("app", Denied, &["n1=a~!", "n2=a"], false),
+            ("localhost/app", Unreachable, &["n1=a"], false),
+        ] {
+            let local_images = managers.iter().map(|text| held(text)).collect();
+            let choice =
+                resolve_image(name, failed(kind, "the reason"), local_images).expect("a manager has it");
+            assert_eq!(
+                choice.warnings.concat().contains("the reason"),
+                warns,
+                "{name} {kind:?} {managers:?}"
+            );
+        }
     }
 
     #[test]

@@ -77,6 +77,7 @@ pub struct Reader<R> {
     globals: PaxRecords,
     done: bool,
     reads_sparse_files: bool,
+    needs_final_padding: bool,
 }
 
 type PaxRecords = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -95,12 +96,19 @@ impl<R: Read> Reader<R> {
             globals: PaxRecords::new(),
             done: false,
             reads_sparse_files: false,
+            needs_final_padding: true,
         }
     }
 
     /// Also accepts the sparse files of GNU tar. The caller has to apply [`Entry::sparse`].
     pub fn with_sparse_files(inner: R) -> Self {
         Self { reads_sparse_files: true, ..Self::new(inner) }
+    }
+
+    /// Reads an image layer, whose digest shows whether it is complete. As with Go's reader, it may have sparse files, and
+    /// may end right after the data of its last file, as those of `umoci insert` do.
+    pub fn for_layer(inner: R) -> Self {
+        Self { needs_final_padding: false, ..Self::with_sparse_files(inner) }
     }
 
     /// The underlying reader, positioned somewhere after the last entry.
@@ -151,7 +159,8 @@ impl<R: Read> Reader<R> {
             return Ok(None);
         }
         let skip = self.remaining + self.padding;
-        if io::copy(&mut self.inner.by_ref().take(skip), &mut io::sink())? != skip {
+        let required = if self.needs_final_padding { skip } else { self.remaining };
+        if io::copy(&mut self.inner.by_ref().take(skip), &mut io::sink())? < required {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         (self.remaining, self.padding) = (0, 0);

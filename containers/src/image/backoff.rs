@@ -31,7 +31,8 @@ impl Backoff {
         true
     }
 
-    fn next_delay(&mut self, error: &RequestError) -> Option<Duration> {
+    /// The delay before the next attempt, if there should be one.
+    pub fn next_delay(&mut self, error: &RequestError) -> Option<Duration> {
         let retry_after = error.retry_after().unwrap_or_default();
         if self.attempts_left == 0 || retry_after > RETRY_AFTER_MAX {
             return None;
@@ -52,6 +53,7 @@ mod tests {
         let busy = |seconds: Option<u64>| RequestError::Status {
             status: 429,
             error_message: String::new(),
+            has_reason: false,
             retry_after: seconds.map(Duration::from_secs),
         };
         let mut attempts = Backoff::default();

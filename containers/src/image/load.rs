@@ -7,10 +7,11 @@ use std::io::{self, BufRead, BufReader, Read};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::compression::{Compression, decompress};
 use super::index::{ImageRecord, LayerRecord};
 use super::scratch::{AddLock, BlobWriter, is_disk_error};
 use super::tarball::{Kind, Reader};
-use super::unpack::{Compression, decompress, describe_error};
+use super::unpack::describe_error;
 use super::{Digest, Error, Image, IoContext, Platform, Reference, Result, Store, config, rejected_error};
 
 /// The maximum number of blobs and links in an archive.

@@ -6,15 +6,22 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
+use rswarm_control::images::{FailureKind, LookupFailure};
 use rswarm_control::model;
+use tokio::time::timeout;
 
-use super::pull::{BlockingWorkers, PullSource};
-use super::registry::RequestError;
-use super::{Digest, Reference, RegistrySettings, Store};
+use super::backoff::Backoff;
+use super::pull::{BlockingWorkers, PullSource, pull_error};
+use super::registry::{RepositoryClient, RequestError};
+use super::{Digest, Error, Reference, RegistrySettings, Store};
 
 /// The timeouts for resolving a reference at a registry and at a mirror. After a timeout, the next host is tried.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(3);
 const MIRROR_RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a busy registry is asked again.
+const RETRY_PERIOD: Duration = Duration::from_millis(2500);
+/// The timeout for learning why a registry has refused.
+const REASON_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for listing the image's platforms. Without the list, each node checks the platform itself.
 const PLATFORMS_TIMEOUT: Duration = Duration::from_secs(2);
 /// A registry is temporarily skipped only if a request took at least this long to fail, since fast failures delay
@@ -33,16 +40,6 @@ pub struct ResolvedImage {
     pub platforms: Vec<model::Platform>,
     /// The registry or mirror that responded.
     pub host: String,
-}
-
-/// The reason why a name could not be resolved.
-#[derive(Clone, Debug, thiserror::Error)]
-#[error("{error_message}")]
-pub struct NotFound {
-    /// The registry responded that the image does not exist.
-    pub is_confirmed_missing: bool,
-    /// The error, with the registry's own message.
-    pub error_message: String,
 }
 
 /// Registries that were slow to fail, with the time and the error.
@@ -81,12 +78,12 @@ impl Store {
     /// can run the same image.
     ///
     /// # Errors
-    /// [`NotFound`] if the registry does not have the image, denies access, or times out.
+    /// If the registry does not have the image, denies access, or times out.
     pub fn resolve_remote<'a>(
         &'a self,
         reference: &'a Reference,
         registries: &'a RegistrySettings,
-    ) -> BoxFuture<'a, Result<ResolvedImage, NotFound>> {
+    ) -> BoxFuture<'a, Result<ResolvedImage, LookupFailure>> {
         // Boxed, so that the future is compiled once here instead of in every crate that awaits it.
         Box::pin(self.resolve_at_any_host(reference, registries))
     }
@@ -95,31 +92,16 @@ impl Store {
         &self,
         reference: &Reference,
         registries: &RegistrySettings,
-    ) -> Result<ResolvedImage, NotFound> {
-        let hosts = registries.candidate_hosts(reference.registry());
-        let mut not_found =
-            NotFound { is_confirmed_missing: false, error_message: "no registry was contacted".into() };
-        for host in &hosts {
-            let is_mirror = host != reference.registry();
-            if let Some(error_message) = registries.unresponsive_hosts.error_message(host) {
-                not_found = NotFound { is_confirmed_missing: false, error_message };
-                continue;
-            }
-            match self
-                .resolve_at_host(
-                    host,
-                    reference,
-                    registries,
-                    if is_mirror { MIRROR_RESOLVE_TIMEOUT } else { RESOLVE_TIMEOUT },
-                )
-                .await
-            {
+    ) -> Result<ResolvedImage, LookupFailure> {
+        let mut failure = LookupFailure::not_asked("no registry was contacted");
+        for host in &registries.candidate_hosts(reference.registry()) {
+            match self.resolve_at_host(host, reference, registries).await {
                 Ok(found) => return Ok(found),
-                Err(error) if is_mirror => tracing::info!("mirror {host} failed: {error}"),
-                Err(error) => not_found = error,
+                Err(error) if host != reference.registry() => tracing::info!("mirror {host} failed: {error}"),
+                Err(error) => failure = error,
             }
         }
-        Err(not_found)
+        Err(failure)
     }
 
     async fn resolve_at_host(
@@ -127,39 +109,62 @@ impl Store {
         host: &str,
         reference: &Reference,
         registries: &RegistrySettings,
-        timeout: Duration,
-    ) -> Result<ResolvedImage, NotFound> {
+    ) -> Result<ResolvedImage, LookupFailure> {
+        let unreachable =
+            |error: Error| LookupFailure { kind: FailureKind::Unreachable, message: error.to_string() };
+        if let Some(why) = registries.unresponsive_hosts.error_message(host) {
+            return Err(unreachable(pull_error(reference, host, why)));
+        }
+
+        let is_mirror = host != reference.registry();
         let workers = BlockingWorkers::default();
-        let request = async {
-            let source = PullSource::connect(self, host, reference, registries, &workers).await;
-            let source = source.map_err(|error| NotFound {
-                is_confirmed_missing: false,
-                error_message: error.to_string(),
-            })?;
-            match source.remote.digest(&source.tag_or_digest()).await {
-                Ok(digest) => Ok((source, digest)),
-                Err(request_error) => {
-                    let is_not_found = matches!(request_error, RequestError::Status { status: 404, .. });
-                    Err(NotFound {
-                        is_confirmed_missing: is_not_found,
-                        error_message: source.handle_request_error(&request_error).to_string(),
-                    })
-                }
-            }
+        let source =
+            PullSource::connect(self, host, reference, registries, &workers).await.map_err(unreachable)?;
+        let tag = source.tag_or_digest();
+        let digest = if is_mirror {
+            within(MIRROR_RESOLVE_TIMEOUT, source.remote.digest(&tag)).await
+        } else {
+            look_up_with_retries(&source.remote, &tag).await
         };
-        let Ok(response) = tokio::time::timeout(timeout, request).await else {
-            let (name, seconds) = (reference.familiar_string(), timeout.as_secs());
-            let error_message = format!("timed out after {seconds} s resolving `{name}` at {host}");
-            registries.unresponsive_hosts.record_failure(host, timeout, &error_message);
-            return Err(NotFound { is_confirmed_missing: false, error_message });
-        };
-        let (source, digest) = response?;
+        let digest = digest.map_err(|error| LookupFailure {
+            kind: error.kind(),
+            message: source.handle_request_error(&error).to_string(),
+        })?;
         registries.unresponsive_hosts.record_success(host);
+
         // Fetching the platform list is best effort: without it, each node checks whether it can run the image.
-        let platforms = tokio::time::timeout(PLATFORMS_TIMEOUT, source.fetch_platforms(&digest)).await;
+        let platforms = timeout(PLATFORMS_TIMEOUT, source.fetch_platforms(&digest)).await;
         let platforms = platforms.ok().and_then(Result::ok).unwrap_or_default();
         Ok(ResolvedImage { digest, platforms, host: host.to_owned() })
     }
+}
+
+/// Retries while the registry says that it is busy, as long as a user can be kept waiting.
+async fn look_up_with_retries(registry: &RepositoryClient, tag: &str) -> Result<Digest, RequestError> {
+    let deadline = Instant::now() + RETRY_PERIOD;
+    let mut backoff = Backoff::default();
+    loop {
+        let error = match within(RESOLVE_TIMEOUT, registry.digest(tag)).await {
+            Ok(digest) => return Ok(digest),
+            Err(error) => error,
+        };
+        let is_busy = error.is_transient() && matches!(error, RequestError::Status { .. });
+        match backoff.next_delay(&error).filter(|delay| is_busy && Instant::now() + *delay <= deadline) {
+            Some(delay) => tokio::time::sleep(delay).await,
+            None => {
+                let explained = timeout(REASON_TIMEOUT, registry.explain_failure(tag, error.clone())).await;
+                return explained.unwrap_or(Err(error));
+            }
+        }
+    }
+}
+
+async fn within(
+    limit: Duration,
+    request: impl Future<Output = Result<Digest, RequestError>>,
+) -> Result<Digest, RequestError> {
+    let timed_out = |_| Err(RequestError::Interrupted(format!("timed out after {} s", limit.as_secs())));
+    timeout(limit, request).await.unwrap_or_else(timed_out)
 }
 
 #[cfg(test)]

@@ -35,6 +35,8 @@ const INITIAL_BACKOFF: Duration = Duration::from_millis(200);
 /// the start of the pull, and the second from the last blob that a peer sent.
 const PEER_START_TIMEOUT: Duration = Duration::from_secs(5);
 const PEER_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a pull waits to learn whether a tag is unchanged.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// The maximum number of layers in an image, which is more than overlayfs can stack.
 const LAYERS_MAX: usize = 500;
@@ -199,7 +201,10 @@ impl Store {
         report: ProgressCallback<'_>,
     ) -> Result<Image> {
         let (reference, workers) = (source.reference, source.workers);
-        let (top, mut manifest) = source.fetch_manifest(None).await?;
+        let (top, mut manifest) = match source.find_unchanged_manifest().await {
+            Some(unchanged) => unchanged,
+            None => source.fetch_manifest(None).await?,
+        };
         let mut digest = top.clone();
         if manifest.config.is_none() {
             let subject = format!("image `{}`", reference.familiar_string());
@@ -421,15 +426,11 @@ impl<'a> PullSource<'a> {
 
     /// Converts a request error for the user. A registry that was slow to fail is skipped for a while.
     pub fn handle_request_error(&self, request_error: &RequestError) -> Error {
-        let error = Error::Registry {
-            operation: format!("pull `{}` from", self.reference.familiar_string()),
-            registry: self.host.into(),
-            why: format_request_error(request_error, self.host),
-        };
+        let why = format_request_error(request_error, self.host);
         if matches!(request_error, RequestError::Unreachable { .. } | RequestError::Interrupted(_)) {
-            self.unresponsive_hosts.record_failure(self.host, self.started_at.elapsed(), &error.to_string());
+            self.unresponsive_hosts.record_failure(self.host, self.started_at.elapsed(), &why);
         }
-        error
+        pull_error(self.reference, self.host, why)
     }
 
     /// Whether a peer could be fetching the blobs that this node needs. A peer may have credentials or a route to the
@@ -463,24 +464,44 @@ impl<'a> PullSource<'a> {
         error.is_transient() && !has_fallback && !(has_digest && self.should_defer_to_peers(Some(error)))
     }
 
-    /// Fetches and stores the manifest for the reference, or the one with the given digest.
+    /// The stored manifest of a tag that has not moved. Docker Hub counts each GET of a manifest as a pull, but no HEAD.
+    async fn find_unchanged_manifest(&self) -> Option<(Digest, Manifest)> {
+        if self.reference.digest().is_some() {
+            return None;
+        }
+        let store = self.store.clone();
+        let name = self.reference.to_string();
+        let stored = self.workers.run(move || Ok(store.find_stored_image(&name))).await.ok()??;
+        // The GET that follows reports any error.
+        let head = tokio::time::timeout(HEAD_TIMEOUT, self.remote.digest(&self.tag_or_digest())).await;
+        let current = head.ok()?.ok().filter(|current| *current == stored.digest)?;
+        self.read_manifest(&current).await.ok()
+    }
+
+    async fn read_manifest(&self, digest: &Digest) -> Result<(Digest, Manifest)> {
+        let store = self.store.clone();
+        let digest = digest.clone();
+        let read = move || {
+            let manifest =
+                Manifest::parse(&format!("manifest {digest}"), &store.read_verified_blob(&digest)?)?;
+            Ok((digest, manifest))
+        };
+        self.workers.run(read).await
+    }
+
+    /// Fetches and stores the manifest for the reference, or the one with the given digest, unless the store has it.
     async fn fetch_manifest(&self, digest: Option<&Digest>) -> Result<(Digest, Manifest)> {
+        if let Some(digest) = digest.or(self.reference.digest()).filter(|digest| self.store.has_blob(digest))
+            && let Ok(stored) = self.read_manifest(digest).await
+        {
+            return Ok(stored);
+        }
         let name = digest.map_or_else(|| self.tag_or_digest(), ToString::to_string);
         let mut backoff = INITIAL_BACKOFF;
         let (bytes, permit) = loop {
             let permit = match digest.or(self.reference.digest()) {
                 Some(digest) => match self.fetch_from_peers(digest, None, None).await? {
-                    PeerFetch::Stored => {
-                        let (store, digest) = (self.store.clone(), digest.clone());
-                        let read = move || {
-                            let manifest = Manifest::parse(
-                                &format!("manifest {digest}"),
-                                &store.read_verified_blob(&digest)?,
-                            )?;
-                            Ok((digest, manifest))
-                        };
-                        return self.workers.run(read).await;
-                    }
+                    PeerFetch::Stored => return self.read_manifest(digest).await,
                     PeerFetch::Unavailable(permit) => permit,
                 },
                 None => None,
@@ -692,6 +713,14 @@ impl<'a> PullSource<'a> {
                 });
             }
         }
+    }
+}
+
+pub(super) fn pull_error(reference: &Reference, host: &str, why: String) -> Error {
+    Error::Registry {
+        operation: format!("pull `{}` from", reference.familiar_string()),
+        registry: host.into(),
+        why,
     }
 }
 

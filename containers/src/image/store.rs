@@ -121,6 +121,8 @@ pub struct StoredImage {
     pub architecture: String,
     /// Whether the name resolved only through a service's reference, rather than a tag assigned by a local user.
     pub by_service: bool,
+    /// Whether the image was built, loaded or given this name here, rather than pulled under it.
+    pub is_original: bool,
 }
 
 impl Store {
@@ -220,12 +222,26 @@ impl Store {
         let image = index.image(&by_name.or_else(by_id)?);
         let pinned = image.repo_digests.iter().find(|pinned| pinned.name() == reference.name());
         let digest = pinned.and_then(|pinned| pinned.digest()).unwrap_or(&image.digest).clone();
+        let is_original =
+            pinned.is_none() || index.images.get(&image.digest).is_some_and(|record| record.is_loaded);
         if digest != image.digest {
             // Leave the platform empty, because the digest identifies an index that may cover several platforms.
-            return Some(StoredImage { digest, os: String::new(), architecture: String::new(), by_service });
+            return Some(StoredImage {
+                digest,
+                os: String::new(),
+                architecture: String::new(),
+                by_service,
+                is_original,
+            });
         }
         let config = self.config(&image).ok()?;
-        Some(StoredImage { digest, os: config.os, architecture: config.architecture, by_service })
+        Some(StoredImage {
+            digest,
+            os: config.os,
+            architecture: config.architecture,
+            by_service,
+            is_original,
+        })
     }
 
     /// Sets the peers from which blobs are fetched before falling back to a registry.

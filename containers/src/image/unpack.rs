@@ -3,27 +3,37 @@
 //! The kernel resolves every path beneath the layer's directory (`openat2`, `RESOLVE_IN_ROOT`), so no
 //! symbolic link can lead out of the layer. The image format marks deletions with files named `.wh.*`; here
 //! they become overlayfs whiteouts: a character device 0:0, or an `opaque` attribute.
+//!
+//! The rules follow containerd's `pkg/archive/tar.go`; docs/design/containers.md lists the differences.
 
+use std::collections::HashSet;
 use std::ffi::OsStr;
 use std::fs::File;
-use std::io::{self, BufReader, BufWriter, Read};
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::hash::BuildHasher as _;
+use std::io::{self, BufWriter, Read, Seek as _, SeekFrom};
+use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{
     AtFlags, FileType, Gid, Mode, OFlags, ResolveFlags, Timespec, Timestamps, Uid, XattrFlags, chownat,
-    fchmod, fchown, fsetxattr, futimens, linkat, makedev, mkdirat, mknodat, openat2, statat, symlinkat,
-    unlinkat, utimensat,
+    fchmod, fchown, fsetxattr, futimens, linkat, makedev, mkdirat, mknodat, openat2, readlinkat, statat,
+    symlinkat, unlinkat, utimensat,
 };
 use rustix::io::Errno;
 
+use super::compression::decompress;
 use super::digest::LimitedHashReader;
+use super::scratch::discard_path;
 use super::tarball::{Entry, Kind, Reader};
 use super::{Digest, SizeLimits};
 
 pub const WHITEOUT_PREFIX: &[u8] = b".wh.";
 pub const OPAQUE_WHITEOUT: &[u8] = b".wh..wh..opq";
+/// The directory in which aufs keeps the targets of hard links.
+const AUFS_LINKS: &[u8] = b".wh..wh.plnk";
+/// The kernel's limit for the symbolic links in one path.
+const SYMLINKS_MAX: usize = 40;
 /// The maximum number of directories whose modification time is restored. This is cosmetic, and costs memory.
 const DIRECTORY_MTIMES_MAX: usize = 100_000;
 /// The buffer size for copying a file, in bytes.
@@ -76,52 +86,15 @@ pub fn unpack_tar(
     // Limit the tar stream to the maximum file data plus an allowance for each entry's header and padding.
     let max_bytes =
         limits.layer_bytes.saturating_add(limits.layer_entries.saturating_mul(2048)).saturating_add(1 << 20);
-    let mut reader = Reader::new(LimitedHashReader::new(tar, max_bytes));
+    let mut reader = Reader::for_layer(LimitedHashReader::new(tar, max_bytes));
     while let Some(entry) = reader.next()? {
         unpacker.unpack_entry(&entry, &mut reader).map_err(|error| {
             io::Error::new(error.kind(), format!("entry `{}`: {}", entry.name(), describe_error(&error)))
         })?;
     }
+    remove_entry(&unpacker.root, AUFS_LINKS)?;
     unpacker.set_directory_times();
     reader.into_inner().finish()
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Compression {
-    None,
-    Gzip,
-    Zstd,
-    /// xz or bzip2.
-    Unsupported,
-}
-
-impl Compression {
-    /// Detects the compression from a blob's magic bytes.
-    pub fn detect(magic: &[u8]) -> Self {
-        match magic {
-            [0x1f, 0x8b, ..] => Self::Gzip,
-            // The second pattern is a zstd skippable frame, which parallel compressors emit first.
-            [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => Self::Zstd,
-            [0xfd, b'7', b'z', b'X', b'Z', ..] | [b'B', b'Z', b'h', ..] => Self::Unsupported,
-            _ => Self::None,
-        }
-    }
-}
-
-/// Chooses the decompressor by the first bytes.
-pub fn decompress<'a>(blob: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
-    let mut blob = BufReader::with_capacity(1 << 17, blob);
-    let compression = Compression::detect(io::BufRead::fill_buf(&mut blob)?);
-    Ok(match compression {
-        Compression::Gzip => Box::new(flate2::bufread::MultiGzDecoder::new(blob)),
-        Compression::Zstd => Box::new(zstd::Decoder::with_buffer(blob)?),
-        Compression::None => Box::new(blob),
-        Compression::Unsupported => {
-            return Err(invalid_layer_error(
-                "the data is compressed with xz or bzip2; only gzip, zstd and plain tar are supported",
-            ));
-        }
-    })
 }
 
 fn invalid_layer_error(reason: impl Into<String>) -> io::Error {
@@ -145,6 +118,8 @@ struct Unpacker<'a> {
     directory_mtimes: Vec<(PathBuf, i64)>,
     /// The cached parent directory of the previous entry. Entries are usually sorted, so it is often reused.
     last_directory: Option<(Vec<u8>, OwnedFd)>,
+    /// The hashed paths of the device entries, most of which are skipped, and with them their hard links.
+    devices: HashSet<u64>,
 }
 
 impl<'a> Unpacker<'a> {
@@ -159,6 +134,7 @@ impl<'a> Unpacker<'a> {
             bytes: 0,
             directory_mtimes: Vec::new(),
             last_directory: None,
+            devices: HashSet::new(),
         })
     }
 
@@ -174,15 +150,20 @@ impl<'a> Unpacker<'a> {
         let Some((name, parents)) = parts.split_last() else {
             return if entry.kind == Kind::Directory { self.apply_root_entry(entry) } else { Ok(()) };
         };
-        // Skip aufs metadata files, which no image needs.
-        if *name != OPAQUE_WHITEOUT && parts.iter().any(|part| part.starts_with(b".wh..wh.")) {
+        let is_aufs_metadata = *name != OPAQUE_WHITEOUT && name.starts_with(b".wh..wh.");
+        let is_deleted =
+            parents != [AUFS_LINKS] && parents.iter().any(|part| part.starts_with(WHITEOUT_PREFIX));
+        if is_aufs_metadata || is_deleted {
             return Ok(());
         }
-        if parents.iter().any(|part| part.starts_with(WHITEOUT_PREFIX)) {
-            return Err(invalid_layer_error("the path is inside a whiteout"));
+        if entry.kind == Kind::Device && !name.starts_with(WHITEOUT_PREFIX) {
+            self.devices.insert(self.devices.hasher().hash_one(&parts));
+            // Each container mounts its own `/dev` over these, so they can never be opened.
+            if parts[0] == b"dev" {
+                return Ok(());
+            }
         }
-        // Skip device nodes under `/dev`: each container mounts its own `/dev` over them, so they can never be opened.
-        if entry.kind == Kind::Device && parts[0] == b"dev" && !name.starts_with(WHITEOUT_PREFIX) {
+        if entry.kind == Kind::HardLink && self.links_to_skipped_device(entry)? {
             return Ok(());
         }
         let parent = self.open_or_create_dir(parents)?;
@@ -232,27 +213,40 @@ impl<'a> Unpacker<'a> {
         openat2(&self.root, path, flags, Mode::empty(), ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS)
     }
 
+    /// Creates the missing directories of a path, including those that its symbolic links lead to.
     fn make_directories(&self, parts: &[&[u8]]) -> io::Result<OwnedFd> {
+        let mut remaining: Vec<Vec<u8>> = parts.iter().rev().map(|part| part.to_vec()).collect();
+        let mut resolved: Vec<Vec<u8>> = Vec::new();
         let mut directory = self.root.try_clone()?;
-        for end in 1..=parts.len() {
-            let name = parts[end - 1];
-            directory = match self.open_directory(&parts[..end].join(&b'/')) {
-                Ok(next) => next,
-                Err(Errno::NOENT | Errno::NOTDIR) => {
-                    match existing_kind(&directory, name)? {
-                        None => make_directory(&directory, name)?,
-                        Some(ExistingKind::Whiteout) => self.replace_whiteout(&directory, name)?,
-                        Some(_) => {
-                            return Err(invalid_layer_error(format!(
-                                "`{}` is not a directory or a symlink to one",
-                                String::from_utf8_lossy(name)
-                            )));
-                        }
+        let mut symlinks = 0;
+        while let Some(name) = remaining.pop() {
+            if name == b".." {
+                // As for a container, the root is its own parent.
+                resolved.pop();
+                directory = self.open_directory(&resolved.join(&b'/'))?;
+                continue;
+            }
+            match existing_kind(&directory, &name)? {
+                None => make_directory(&directory, &name)?,
+                Some(ExistingKind::Directory) => {}
+                Some(ExistingKind::Whiteout) => self.replace_whiteout(&directory, &name)?,
+                Some(ExistingKind::Other) => {
+                    let target = symlink_target(&directory, &name)?;
+                    symlinks += 1;
+                    if symlinks > SYMLINKS_MAX {
+                        return Err(Errno::LOOP.into());
                     }
-                    open_dir_nofollow(&directory, name)?
+                    if target.starts_with(b"/") {
+                        resolved.clear();
+                        directory = self.root.try_clone()?;
+                    }
+                    remaining.extend(components(&target).rev().map(<[u8]>::to_vec));
+                    continue;
                 }
-                Err(error) => return Err(error.into()),
-            };
+            }
+            directory = open_dir_nofollow(&directory, &name)?;
+            resolved.push(name);
+            check_depth(resolved.len())?;
         }
         Ok(directory)
     }
@@ -301,10 +295,7 @@ impl<'a> Unpacker<'a> {
         match (existing, entry.kind) {
             (None, _) | (Some(ExistingKind::Directory), Kind::Directory) => {}
             (Some(ExistingKind::Whiteout), Kind::Directory) => self.replace_whiteout(parent, name)?,
-            (Some(ExistingKind::Directory), _) => {
-                unlinkat(parent, name, AtFlags::REMOVEDIR)
-                    .map_err(|_| invalid_layer_error("cannot replace a directory that is not empty"))?;
-            }
+            (Some(ExistingKind::Directory), _) => remove_entry(parent, name)?,
             (Some(ExistingKind::Whiteout | ExistingKind::Other), Kind::HardLink)
                 if self.is_self_link(entry, parent, name)? =>
             {
@@ -340,7 +331,8 @@ impl<'a> Unpacker<'a> {
         name: &[u8],
         data: &mut impl Read,
     ) -> io::Result<()> {
-        self.bytes = self.bytes.saturating_add(entry.size);
+        let size = entry.sparse.as_ref().map_or(entry.size, |map| map.size);
+        self.bytes = self.bytes.saturating_add(size);
         if self.bytes > self.limits.layer_bytes {
             return Err(invalid_layer_error(format!(
                 "the layer unpacks to more than {} bytes",
@@ -350,10 +342,8 @@ impl<'a> Unpacker<'a> {
         let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let mode = Mode::from_raw_mode(0o600);
         let file = openat2(parent, name, flags, mode, ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS)?;
-        // The `BufWriter`'s capacity also sets the read size that `io::copy` uses.
-        let mut file = BufWriter::with_capacity(entry.size.min(COPY_BUFFER_BYTES) as usize, File::from(file));
-        io::copy(data, &mut file)?;
-        let file = file.into_inner()?;
+        let file = File::from(file);
+        write_data(entry, data, &file)?;
         // The owner is set before the mode, because changing it clears setuid.
         self.chown(|uid, gid| fchown(&file, uid, gid), entry)?;
         set_xattrs(entry, file.as_fd())?;
@@ -369,6 +359,13 @@ impl<'a> Unpacker<'a> {
             None => return Err(invalid_layer_error("hard link to a file that is not in this layer")),
         }
         Ok(linkat(&directory, &target[..], parent, name, AtFlags::empty())?)
+    }
+
+    fn links_to_skipped_device(&self, entry: &Entry) -> io::Result<bool> {
+        let path = self.devices.hasher().hash_one(split_components(&entry.link)?);
+        let exists =
+            |(directory, name): (OwnedFd, Vec<u8>)| matches!(existing_kind(&directory, &name), Ok(Some(_)));
+        Ok(self.devices.contains(&path) && !self.link_target(entry).is_ok_and(exists))
     }
 
     fn link_target(&self, entry: &Entry) -> io::Result<(OwnedFd, Vec<u8>)> {
@@ -410,6 +407,9 @@ impl<'a> Unpacker<'a> {
     /// Creates the device node if it is a standard device such as `null`, for processes that chroot. Other devices are
     /// skipped, because containers are not allowed to open them.
     fn create_device(&self, entry: &Entry, parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
+        if entry.character_device == Some((0, 0)) {
+            return self.create_whiteout(parent, name);
+        }
         let Some((major, minor)) = entry.character_device.filter(|numbers| COMMON_DEVICES.contains(numbers))
         else {
             return Ok(());
@@ -458,17 +458,62 @@ impl<'a> Unpacker<'a> {
     }
 }
 
-/// Splits a path into components. An absolute path starts at the layer's root; `..` is rejected.
+/// Splits a path into components, and resolves `..` among them. An absolute path starts at the layer's root.
 fn split_components(path: &[u8]) -> io::Result<Vec<&[u8]>> {
-    let parts: Vec<&[u8]> =
-        path.split(|byte| *byte == b'/').filter(|part| !matches!(*part, b"" | b".")).collect();
-    if parts.contains(&&b".."[..]) {
-        return Err(invalid_layer_error("the path contains `..`"));
+    let mut parts = Vec::new();
+    for part in components(path) {
+        if part == b".." {
+            parts.pop().ok_or_else(|| invalid_layer_error("the path leaves the layer through `..`"))?;
+        } else {
+            parts.push(part);
+        }
     }
-    if parts.len() > DEPTH_MAX {
+    check_depth(parts.len())?;
+    Ok(parts)
+}
+
+fn components(path: &[u8]) -> impl DoubleEndedIterator<Item = &[u8]> {
+    path.split(|byte| *byte == b'/').filter(|part| !matches!(*part, b"" | b"."))
+}
+
+fn check_depth(depth: usize) -> io::Result<()> {
+    if depth > DEPTH_MAX {
         return Err(invalid_layer_error(format!("the path is deeper than {DEPTH_MAX} directories")));
     }
-    Ok(parts)
+    Ok(())
+}
+
+fn symlink_target(parent: &OwnedFd, name: &[u8]) -> io::Result<Vec<u8>> {
+    match readlinkat(parent, name, Vec::new()) {
+        Ok(target) => Ok(target.into_bytes()),
+        Err(Errno::INVAL) => Err(invalid_layer_error(format!(
+            "`{}` is not a directory or a symlink to one",
+            String::from_utf8_lossy(name)
+        ))),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Removes a file or a whole directory, if it exists.
+fn remove_entry(parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
+    let parent = PathBuf::from(format!("/proc/self/fd/{}", parent.as_raw_fd()));
+    discard_path(&parent.join(OsStr::from_bytes(name)))
+}
+
+fn write_data(entry: &Entry, data: &mut impl Read, file: &File) -> io::Result<()> {
+    // The `BufWriter`'s capacity also sets the read size that `io::copy` uses.
+    let mut writer = BufWriter::with_capacity(entry.size.min(COPY_BUFFER_BYTES) as usize, file);
+    if let Some(map) = &entry.sparse {
+        file.set_len(map.size)?;
+        for extent in &map.extents {
+            writer.seek(SeekFrom::Start(extent.start))?;
+            io::copy(&mut data.take(extent.end - extent.start), &mut writer)?;
+        }
+    } else {
+        io::copy(data, &mut writer)?;
+    }
+    writer.into_inner().map_err(io::IntoInnerError::into_error)?;
+    Ok(())
 }
 
 enum ExistingKind {
@@ -501,19 +546,13 @@ fn open_dir_nofollow(parent: &OwnedFd, name: &[u8]) -> io::Result<OwnedFd> {
     Ok(openat2(parent, name, flags, Mode::empty(), ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS)?)
 }
 
-/// Applies xattrs that affect a file's permissions, rejects those that control overlayfs, and ignores the rest.
+/// Applies the xattrs of users and those that affect a file's permissions. It skips the rest, including those that would
+/// control overlayfs, which rootless Buildah and Podman leave in their layers (containers/storage#1847).
 fn set_xattrs(entry: &Entry, file: BorrowedFd<'_>) -> io::Result<()> {
     for (key, value) in &entry.xattrs {
-        if key.starts_with(b"trusted.") || key.starts_with(b"user.overlay.") {
-            return Err(invalid_layer_error(format!(
-                "the attribute `{}` is not allowed in an image",
-                String::from_utf8_lossy(key)
-            )));
-        }
-        if !(key.starts_with(b"user.")
-            || key == b"security.capability"
-            || key.starts_with(b"system.posix_acl_"))
-        {
+        let is_users = key.starts_with(b"user.") && !key.starts_with(b"user.overlay.");
+        let is_permission = key == b"security.capability" || key.starts_with(b"system.posix_acl_");
+        if !is_users && !is_permission {
             continue;
         }
         match fsetxattr(file, &key[..], value, XattrFlags::empty()) {

@@ -1,6 +1,7 @@
 //! Handmade images, a store for them, and a registry that misbehaves on demand.
 #![allow(dead_code, reason = "each test program uses a part of it")]
 
+pub mod profiles;
 pub mod quirks;
 pub mod registry;
 
@@ -91,11 +92,20 @@ impl Layer {
 
     /// Adds a PAX header for the next entry.
     pub fn pax(self, key: &str, value: &[u8]) -> Self {
-        let body = [b" ", key.as_bytes(), b"=", value, b"\n"].concat();
-        let length =
-            (1..).map(|digits| body.len() + digits).find(|n| n.to_string().len() + body.len() == *n).unwrap();
-        let record = [length.to_string().as_bytes(), &body].concat();
-        self.sized(EntryType::XHeader, "pax", record.len() as u64, &record)
+        self.pax_records(&[(key, value)])
+    }
+
+    pub fn pax_records(self, records: &[(&str, &[u8])]) -> Self {
+        let mut header = Vec::new();
+        for (key, value) in records {
+            let body = [b" ", key.as_bytes(), b"=", value, b"\n"].concat();
+            let length = (1..)
+                .map(|digits| body.len() + digits)
+                .find(|n| n.to_string().len() + body.len() == *n)
+                .unwrap();
+            header.extend([length.to_string().as_bytes(), &body].concat());
+        }
+        self.sized(EntryType::XHeader, "pax", header.len() as u64, &header)
     }
 
     pub fn end(mut self) -> Vec<u8> {

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use rswarm_containers::image::{Digest, Reference};
 
+use super::profiles::{Cause, Profile, Refusal};
 use super::quirks::Quirks;
 use super::{gzip, oci_blobs};
 
@@ -47,6 +48,10 @@ pub struct RegistryState {
     pub auth: Auth,
     /// The registry's deviations from the protocol.
     pub quirks: Quirks,
+    /// The public registry whose errors this one sends.
+    pub profile: Option<Profile>,
+    /// With a profile, why all requests are refused.
+    pub outage: Option<Cause>,
     /// Requests for a range get the whole blob.
     pub no_ranges: bool,
     /// Redirects: the `Location` for each path.
@@ -78,6 +83,20 @@ pub struct Registry {
 impl Registry {
     pub fn start() -> Self {
         Self::listen(None, None)
+    }
+
+    /// Starts a registry that behaves like a public one, and takes the credentials u:p.
+    pub fn imitate(profile: Profile) -> Self {
+        let registry = Self::start();
+        let login = "Basic dTpw".to_owned();
+        registry.require_auth(if profile.uses_tokens() { Auth::Bearer(login) } else { Auth::Basic(login) });
+        registry.state.lock().unwrap().profile = Some(profile);
+        registry
+    }
+
+    /// The number of pulls, as Docker Hub counts them.
+    pub fn pulls(&self) -> usize {
+        self.requests("/manifests/").iter().filter(|line| line.starts_with("GET")).count()
     }
 
     pub fn start_tls() -> Self {
@@ -280,8 +299,33 @@ impl RegistryState {
         until
     }
 
+    /// The profile's error for a request that is for a token, or has answered a challenge.
+    fn refusal(&self, request: &ParsedRequest) -> Option<Refusal> {
+        let is_for_token = request.path == "/token";
+        let repository = if is_for_token {
+            request.query.split("repository%3A").nth(1)?.split("%3A").next()?.replace("%2F", "/")
+        } else {
+            request.auth.as_ref()?;
+            request.path.strip_prefix("/v2/")?.split_once("/manifests/")?.0.to_owned()
+        };
+        let exists = self.content.keys().any(|path| path.starts_with(&format!("/v2/{repository}/")));
+        let cause = match self.outage {
+            Some(cause) => cause,
+            None if !exists => Cause::MissingRepository,
+            None if !is_for_token && !self.content.contains_key(&request.path) => Cause::MissingTag,
+            None => return None,
+        };
+        Some(self.profile?.refusal(cause)).filter(|refusal| refusal.is_from_token_server == is_for_token)
+    }
+
     fn respond(&mut self, request: &ParsedRequest, base: &str) -> (String, Vec<u8>) {
         let json = "Content-Type: application/json";
+        if let Some(Refusal { status, code, message, .. }) = self.refusal(request) {
+            let challenge =
+                format!("WWW-Authenticate: {},error=\"insufficient_scope\"", self.quirks.challenge(base));
+            let body = format!(r#"{{"errors":[{{"code":"{code}","message":"{message}"}}]}}"#);
+            return (format!("{status} No\r\n{challenge}\r\n{json}"), body.into_bytes());
+        }
         if request.path == "/old-token" {
             return (
                 format!("307 Temporary Redirect\r\nLocation: {base}/token?{}", request.query),

@@ -3,6 +3,8 @@
 mod archives;
 #[path = "../image_kit/mod.rs"]
 mod image_kit;
+mod layers;
+mod profiles;
 mod quirks;
 mod registry;
 mod store;

@@ -9,12 +9,12 @@ use crate::image_kit::{Fixture, Layer, docker_archive, pull, pull_with};
 use rswarm_containers::image::{Error, RegistrySettings};
 use serde_json::json;
 
-fn small() -> [Vec<u8>; 1] {
+pub fn small() -> [Vec<u8>; 1] {
     [Layer::new().file("a", "").end()]
 }
 
 /// Settings with the registry's certificate, if it uses TLS, and the credentials u:p.
-fn settings(registry: &Registry, directory: &tempfile::TempDir) -> RegistrySettings {
+pub fn settings(registry: &Registry, directory: &tempfile::TempDir) -> RegistrySettings {
     let host = registry.address.to_string();
     let credentials = directory.path().join("config.json");
     fs::write(&credentials, json!({"auths": {&host: {"auth": "dTpw"}}}).to_string()).unwrap();

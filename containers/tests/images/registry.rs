@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use crate::image_kit::registry::{Auth, Fault, Registry};
 use crate::image_kit::{Fixture, Layer, docker_archive, gzip, oci_archive, pull, pull_with, two_layers};
 use rswarm_containers::image::{Digest, Error, PushResult, Reference, RegistrySettings};
+use rswarm_control::images::FailureKind;
 use serde_json::json;
 
 fn small() -> [Vec<u8>; 1] {
@@ -36,7 +37,7 @@ fn docker_config(directory: &tempfile::TempDir, registry: &Registry) -> PathBuf 
     path
 }
 
-fn block_on<T>(work: impl Future<Output = T>) -> T {
+pub fn block_on<T>(work: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async { tokio::time::timeout(Duration::from_secs(60), work).await.expect("it ends") })
 }
@@ -327,6 +328,13 @@ fn debian_registry_supports_push_pull_and_auth() {
     block_on(registries.login(&real.host, "u", "p")).unwrap();
     let error = pull_with(&fixture, &reference, &registries, |_| {}).unwrap_err().to_string();
     assert!(error.contains("manifest unknown"), "{error}");
+    for (settings, kind, reason) in [
+        (&RegistrySettings::default(), FailureKind::Denied, "authentication required"),
+        (&registries, FailureKind::Missing, "manifest unknown"),
+    ] {
+        let failure = block_on(fixture.store.resolve_remote(&reference, settings)).unwrap_err();
+        assert!(failure.kind == kind && failure.message.contains(reason), "{failure:?}");
+    }
 
     let archive = docker_archive(&[&reference.to_string()], &two_layers());
     let sent = fixture.load(archive).unwrap().remove(0).image;
@@ -511,7 +519,7 @@ fn mirrors_are_tried_first_and_an_unresponsive_one_is_skipped() {
 
     let error = block_on(fixture.store.resolve_remote(&registry.reference("x:2"), &registries)).unwrap_err();
     assert!(
-        error.is_confirmed_missing && error.to_string().contains("the registry has no such image"),
+        error.kind == FailureKind::Missing && error.to_string().contains("the registry has no such image"),
         "{error}"
     );
 }

@@ -17,7 +17,7 @@ use rswarm_containers::image::{
 use serde_json::json;
 use tar::EntryType;
 
-fn is_root(test: &str) -> bool {
+pub fn is_root(test: &str) -> bool {
     let root = rustix::process::geteuid().is_root();
     if !root {
         rswarm_testing::skip!("{test} makes devices and owners, which needs root");
@@ -26,11 +26,11 @@ fn is_root(test: &str) -> bool {
 }
 
 /// The whiteout of overlayfs: a character device 0:0.
-fn is_whiteout(path: &Path) -> bool {
+pub fn is_whiteout(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_char_device() && file.rdev() == 0)
 }
 
-fn is_opaque(path: &Path) -> bool {
+pub fn is_opaque(path: &Path) -> bool {
     let mut value = [0; 1];
     ["trusted.overlay.opaque", "user.overlay.opaque"]
         .iter()
@@ -78,41 +78,13 @@ fn hostile_layers_are_rejected_and_leave_nothing() {
         ("a hard link to a directory", l().dir("d").hard_link("h", "d"), "directory"),
         ("a hard link to a deleted file", l().file(".wh.w", "").hard_link("h", "w"), "deleted"),
         ("a hard link to nothing", l().hard_link("h", ""), "has no target"),
-        (
-            "a file beneath a dangling symlink",
-            l().symlink("s", "/nowhere").file("s/f", "x"),
-            "symlink to one",
-        ),
-        (
-            "a file beneath an upward symlink",
-            l().symlink("s", "../../gone").file("s/f", "x"),
-            "symlink to one",
-        ),
         ("a file beneath a symlink to itself", l().symlink("s", "s").file("s/f", "x"), "symbolic links"),
         ("a file beneath a file", l().file("f", "x").file("f/g", "x"), "not a directory"),
         ("a symlink without target", l().symlink("s", ""), "has no target"),
-        ("a symlink over a full directory", l().file("d/f", "x").symlink("d", "/etc"), "not empty"),
         ("a whiteout of ..", l().file(".wh...", ""), "invalid whiteout"),
         ("a whiteout of .", l().file(".wh..", ""), "invalid whiteout"),
         ("a whiteout of nothing", l().file(".wh.", ""), "invalid whiteout"),
-        ("a file inside a whiteout", l().file(".wh.d/f", "x"), "inside a whiteout"),
-        (
-            "a device over a full directory",
-            l().file("d/f", "x").device(EntryType::Char, "d", 1, 3),
-            "not empty",
-        ),
         ("a device outside", l().device(EntryType::Char, "../null", 1, 3), "`..`"),
-        (
-            "an overlayfs redirect",
-            l().pax("SCHILY.xattr.trusted.overlay.redirect", b"/etc").dir("d"),
-            "not allowed",
-        ),
-        (
-            "an overlayfs mark",
-            l().pax("SCHILY.xattr.user.overlay.whiteout", b"y").file("f", ""),
-            "not allowed",
-        ),
-        ("any trusted attribute", l().pax("SCHILY.xattr.trusted.x", b"y").file("f", ""), "not allowed"),
         ("a huge extended header", huge_pax, "claims 8388608 bytes"),
         ("a malformed extended header", l().sized(EntryType::XHeader, "p", 3, b"9 a"), "malformed"),
         ("an extended header for nothing", l().pax("path", b"f"), "ends after an extended header"),
@@ -123,8 +95,38 @@ fn hostile_layers_are_rejected_and_leave_nothing() {
         ("an overlong name", l().pax("path", &[b'a'; 5000]).file("f", ""), "longer than"),
         ("an overlong component", l().pax("path", &[b'a'; 300]).file("f", ""), "name too long"),
         ("a path too deep", l().pax("path", "a/".repeat(600).as_bytes()).dir("f"), "deeper"),
-        ("a sparse file", l().push(Layer::header(EntryType::GNUSparse, "f", 0o644), b""), "sparse"),
-        ("a sparse file in PAX", l().pax("GNU.sparse.major", b"1").file("f", "x"), "sparse"),
+        ("a sparse file without a map", l().pax("GNU.sparse.major", b"1").file("f", "x"), "sparse"),
+        (
+            "a hard link to a device outside",
+            l().device(EntryType::Block, "d", 8, 0).hard_link("h", "../d"),
+            "`..`",
+        ),
+        (
+            "a hard link into the directory that it replaces",
+            l().file("d/f", "x").hard_link("d", "d/f"),
+            "not in this layer",
+        ),
+        (
+            "a file beneath a symlink to a file",
+            l().file("f", "x").symlink("s", "f").file("s/g", "x"),
+            "not a directory",
+        ),
+        (
+            "symlinks that loop through a new directory",
+            l().symlink("s", "new/../s").file("s/f", "x"),
+            "symbolic links",
+        ),
+        (
+            "a symlink to a path that is too deep",
+            l().pax("linkpath", "a/".repeat(600).as_bytes()).symlink("s", "a").file("s/f", "x"),
+            "deeper",
+        ),
+        (
+            "a directory beneath a pipe",
+            l().push(Layer::header(EntryType::Fifo, "p", 0o644), b"").dir("p/d"),
+            "not a directory",
+        ),
+        ("a path that leaves and returns", l().file("../fs/f", "x"), "`..`"),
         ("an unknown entry", l().push(Layer::header(EntryType::new(b'Z'), "f", 0o644), b""), "not supported"),
         (
             "a file cut off",
@@ -184,7 +186,6 @@ fn unusual_but_valid_layers_stay_inside_the_root() {
         .device(EntryType::Block, "dev/sda", 8, 0)
         .device(EntryType::Block, "etc/sda", 8, 0)
         .device(EntryType::Char, "etc/mem", 1, 1)
-        .device(EntryType::Char, "etc/whiteout", 0, 0)
         .file(".wh..wh.plnk/1", "aufs")
         .end();
     fixture.load(docker_archive(&["x"], &[layer])).unwrap();
@@ -206,7 +207,7 @@ fn unusual_but_valid_layers_stay_inside_the_root() {
         fs::metadata(root.join("etc/passwd")).unwrap().ino()
     );
     assert!(fs::symlink_metadata(root.join("etc-hard")).unwrap().is_symlink());
-    for left_out in ["dev/sda", "etc/sda", "etc/mem", "etc/whiteout", ".wh..wh.plnk"] {
+    for left_out in ["dev/sda", "etc/sda", "etc/mem", ".wh..wh.plnk"] {
         assert!(fs::symlink_metadata(root.join(left_out)).is_err(), "{left_out}");
     }
     fixture.assert_tidy("harmless");
@@ -218,7 +219,9 @@ fn decompression_bombs_hit_the_size_limits() {
         SizeLimits { layer_bytes: 1 << 20, layer_entries: 100, blob_bytes: 1 << 20, archive_bytes: 4 << 20 };
     let zeros = vec![0; 600_000];
     let many = (0..200).fold(Layer::new(), |layer, i| layer.file(&format!("f{i}"), ""));
-    let cases: [(&str, Vec<u8>, &str); 4] = [
+    let holes = Layer::new().pax_records(&[("GNU.sparse.size", b"2000000"), ("GNU.sparse.map", b"0,1")]);
+    let cases: [(&str, Vec<u8>, &str); 5] = [
+        ("holes", holes.file("f", "x").end(), "1048576 bytes"),
         ("data", Layer::new().mode("a", &zeros, 0o644).mode("b", &zeros, 0o644).end(), "1048576 bytes"),
         ("entries", many.end(), "100 entries"),
         ("padding", [Layer::new().end(), vec![0; 3 << 20]].concat(), "size limit exceeded"),

@@ -253,6 +253,7 @@ impl pb::agent_server::Agent for NodeApi {
             os: stored.os,
             architecture: stored.architecture,
             by_service: stored.by_service,
+            is_original: stored.is_original,
         });
         Ok(Response::new(response.unwrap_or_default()))
     }

@@ -30,7 +30,7 @@ impl TaskRunner {
                 Some(image.digest.to_string()).filter(|digest| Some(digest) != spec.image_digest.as_ref())
             }
             Err(error) => {
-                tracing::info!(task = %task.id, error = error.error_message, "cannot look up the tag; using the deployed image");
+                tracing::info!(task = %task.id, error = error.message, "cannot look up the tag; using the deployed image");
                 None
             }
         }

@@ -3,35 +3,21 @@
 //! among the results.
 
 use super::control::{Control, rejected};
-use futures_util::StreamExt as _;
-use futures_util::future::{BoxFuture, FutureExt as _, join_all};
-use futures_util::stream::FuturesUnordered;
+use super::image_sources::ImageLookup;
+use futures_util::future::join_all;
 use rswarm_base::rpc::access::{self, Peer};
-use rswarm_base::rpc::dial::Purpose;
-use rswarm_base::{image_namespace, registry_credentials};
-use rswarm_containers::image::{Digest, NotFound, Reference, ResolvedImage, StoredImage, is_builtin};
+use rswarm_containers::image::{Digest, Reference, is_builtin};
 use rswarm_control::access::Action;
-use rswarm_control::images::{
-    ImageChoice, LocalImage, PinnedImage, RegistryResponse, UnresolvedImage, resolve_image,
-};
+use rswarm_control::images::{FailureKind, ImageChoice, LookupFailure, RegistryResponse, resolve_image};
 use rswarm_control::model::{
     ContainerSpec, DEFAULT_NAMESPACE, Node, NodeStatus, Platform, Role, ServiceSpec, namespace_of,
 };
 use rswarm_control::state::State;
 use rswarm_control::{image_access, namespaces};
 use rswarm_proto::v1 as pb;
-use rswarm_proto::v1::agent_client::AgentClient;
-use rswarm_proto::v1::registries_client::RegistriesClient;
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 use tonic::Request;
-
-/// How long a manager may take to find an image in its own store.
-const LOCAL_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long to wait for a manager's registry lookup. Longer than the manager's own registry timeout.
-const REGISTRY_LOOKUP_TIMEOUT: Duration = Duration::from_secs(7);
-/// The other managers also query the registry after this delay, or as soon as the first manager finds no image.
-const FAN_OUT_DELAY: Duration = Duration::from_secs(1);
 
 /// The result of resolving the images of a spec.
 #[derive(Default)]
@@ -40,17 +26,16 @@ pub(super) struct ResolvedImages {
     pub images: Vec<String>,
     /// Warnings about results that a user may not expect.
     pub warnings: Vec<String>,
+    /// Why names have stayed unresolved, by name.
+    pub failures: BTreeMap<String, LookupFailure>,
 }
 
-/// The context in which image names are resolved to digests.
-#[derive(Clone, Copy)]
-struct ImageLookup<'a> {
-    /// The manager where the command was run.
-    origin_node: &'a str,
-    /// The namespace whose credentials are used; `None` for the shared images.
-    namespace: Option<&'a str>,
-    /// Whether the namespace's private images are candidates.
-    includes_private: bool,
+/// What becomes of an image that no node has or may pull.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum OnDenial {
+    Reject,
+    /// For Kubernetes, whose clients may write a pull secret after the workload that needs it.
+    Warn,
 }
 
 /// The platforms in both lists. An empty list stands for all platforms.
@@ -80,12 +65,13 @@ impl Control {
     /// name stays unresolved, with a warning, because a node may still have the image.
     ///
     /// # Errors
-    /// If an image name is malformed, or if the image exists neither in its registry nor on any manager.
+    /// If an image name is malformed, or if no manager has the image and its registry lacks it or denies every node.
     pub(super) async fn pin_digests(
         &self,
         origin_node: &str,
         spec: &mut ServiceSpec,
         before: Option<&ServiceSpec>,
+        on_denial: OnDenial,
     ) -> Result<ResolvedImages, tonic::Status> {
         let mut resolution = ResolvedImages::default();
         let (state, caller) = (self.cluster()?.unrestricted().state(), self.caller());
@@ -158,23 +144,24 @@ impl Control {
                 None => self.choose_image(lookup, container, &reference).await,
             };
             match choice {
-                Ok(ImageChoice { image, source: from, warning }) => {
-                    resolution.images.push(format!("{} is {}, {from}", container.image, rswarm_control::images::short_digest(&image.digest)));
-                    resolution.warnings.extend(warning);
+                Ok(ImageChoice { image, source, warnings }) => {
+                    let digest = rswarm_control::images::short_digest(&image.digest);
+                    resolution.images.push(format!("{} is {digest}, {source}", container.image));
+                    resolution.warnings.extend(warnings);
                     container.image_digest = Some(image.digest);
                     platforms = Some(common_platforms(platforms.unwrap_or_default(), image.platforms)?);
                 }
-                Err(UnresolvedImage::NotFound(message)) if !was_unknown => {
-                    return Err(tonic::Status::failed_precondition(format!(
-                        "{message}, and no manager has it\nhelp: check the name for typos, push the image, or load it on a \
-                         manager with `rswarm image load`"
-                    )));
+                Err(failure) => {
+                    if !was_unknown {
+                        self.check_may_exist(lookup, &reference, &failure, on_denial).await?;
+                    }
+                    resolution.warnings.push(format!(
+                        "image {} could not be resolved to a digest ({failure}); each node will resolve it independently, so \
+                         nodes may run different versions",
+                        container.image
+                    ));
+                    resolution.failures.insert(container.image.clone(), failure);
                 }
-                Err(UnresolvedImage::NotFound(message) | UnresolvedImage::RegistryUnavailable(message)) => resolution.warnings.push(format!(
-                    "image {} could not be resolved to a digest ({message}); each node will resolve it independently, so nodes \
-                     may run different versions",
-                    container.image
-                )),
             }
         }
         if let Some(platforms) = platforms.filter(|_| !has_chosen_platforms) {
@@ -184,6 +171,29 @@ impl Control {
         }
         image_access::mark_private_images(&state, caller, spec, before);
         Ok(resolution)
+    }
+
+    /// Rejects an image that no manager has, if its tasks could not start either.
+    async fn check_may_exist(
+        &self,
+        lookup: ImageLookup<'_>,
+        reference: &Reference,
+        failure: &LookupFailure,
+        on_denial: OnDenial,
+    ) -> Result<(), tonic::Status> {
+        let fix = match failure.kind {
+            FailureKind::Missing => "push the image",
+            FailureKind::Denied
+                if on_denial == OnDenial::Reject && !self.may_be_on_a_worker(lookup, reference).await =>
+            {
+                "log in with `rswarm login --cluster`"
+            }
+            _ => return Ok(()),
+        };
+        Err(tonic::Status::failed_precondition(format!(
+            "{failure}, and no manager has it\nhelp: check the name for typos, {fix}, or load it on a manager with \
+             `rswarm image load`"
+        )))
     }
 
     /// Resolves an image name to the digest and platforms that a new service would get.
@@ -204,18 +214,11 @@ impl Control {
         let state = self.cluster()?.unrestricted().state();
         namespaces::check_image(&state, namespace.unwrap_or(DEFAULT_NAMESPACE), name).map_err(rejected)?;
         let lookup = ImageLookup { origin_node, namespace, includes_private: true };
-        Ok(match self.choose_image(lookup, &ContainerSpec::new(name), &reference).await {
-            Ok(ImageChoice { image: PinnedImage { digest, platforms }, .. }) => {
-                let platforms = platforms.iter().map(Into::into).collect();
-                pb::LookUpResponse { digest, platforms, ..Default::default() }
-            }
-            Err(UnresolvedImage::NotFound(why)) => {
-                pb::LookUpResponse { why, lacks: true, ..Default::default() }
-            }
-            Err(UnresolvedImage::RegistryUnavailable(why)) => {
-                pb::LookUpResponse { why, ..Default::default() }
-            }
-        })
+        let choice = self.choose_image(lookup, &ContainerSpec::new(name), &reference).await;
+        Ok(super::registries::encode_response(match choice {
+            Ok(choice) => RegistryResponse::Has { image: choice.image, host: String::new() },
+            Err(failure) => RegistryResponse::Failed(failure),
+        }))
     }
 
     /// Checks that `namespace` can obtain this image from a manager or from its registry. Returns the registry's error
@@ -232,7 +235,7 @@ impl Control {
         }
         match self.query_registry_via_nodes(lookup, &self.ready_managers(), reference).await {
             RegistryResponse::Has { .. } => Ok(()),
-            RegistryResponse::NotFound(why) | RegistryResponse::None(why) => Err(why),
+            RegistryResponse::Failed(failure) => Err(failure.message),
         }
     }
 
@@ -313,7 +316,7 @@ impl Control {
         Some(ImageChoice {
             image: local.image,
             source: format!("from node {}", local.manager),
-            warning: None,
+            warnings: Vec::new(),
         })
     }
 
@@ -322,143 +325,13 @@ impl Control {
         lookup: ImageLookup<'_>,
         container: &ContainerSpec,
         reference: &Reference,
-    ) -> Result<ImageChoice, UnresolvedImage> {
+    ) -> Result<ImageChoice, LookupFailure> {
         let managers = self.ready_managers();
         let local_images =
             managers.iter().map(|manager| self.find_local_image(lookup, manager, &container.image));
         let (response, local_images) =
             tokio::join!(self.query_registry_via_nodes(lookup, &managers, reference), join_all(local_images));
         resolve_image(&container.image, response, local_images.into_iter().flatten().collect())
-    }
-
-    /// Queries the registry from the originating manager. If the image is not found, retries from the other managers,
-    /// which might have different credentials or network access.
-    async fn query_registry_via_nodes(
-        &self,
-        lookup: ImageLookup<'_>,
-        managers: &[Arc<Node>],
-        reference: &Reference,
-    ) -> RegistryResponse {
-        let is_first = |manager: &&Arc<Node>| manager.id.to_string() == lookup.origin_node;
-        let mut pending: FuturesUnordered<BoxFuture<'_, RegistryResponse>> = FuturesUnordered::new();
-        let mut message = RegistryResponse::None("no manager could query the registry".into());
-        if let Some(first) = managers.iter().find(is_first) {
-            pending.push(self.query_registry(lookup, first, reference).boxed());
-            match tokio::time::timeout(FAN_OUT_DELAY, pending.next()).await {
-                Ok(Some(response @ RegistryResponse::Has { .. })) => return response,
-                Ok(Some(response)) => message = response,
-                Ok(None) | Err(_) => {}
-            }
-        }
-        pending.extend(
-            managers
-                .iter()
-                .filter(|manager| !is_first(manager))
-                .map(|at| self.query_registry(lookup, at, reference).boxed()),
-        );
-        while let Some(response) = pending.next().await {
-            match response {
-                RegistryResponse::Has { .. } => return response,
-                RegistryResponse::NotFound(_) if !matches!(message, RegistryResponse::NotFound(_)) => {
-                    message = response
-                }
-                _ => {}
-            }
-        }
-        message
-    }
-
-    async fn query_registry(
-        &self,
-        lookup: ImageLookup<'_>,
-        manager: &Node,
-        reference: &Reference,
-    ) -> RegistryResponse {
-        let node = manager.id.to_string();
-        if node == (self.local_node_id)() {
-            let Some(host_services) = (self.host_services)() else {
-                return RegistryResponse::None("this node is leaving the cluster".into());
-            };
-            let registries = match self.cluster() {
-                Ok(cluster) => registry_credentials::with_stored_credentials(
-                    &host_services.registries,
-                    reference.registry(),
-                    &cluster.unrestricted().state(),
-                    lookup.namespace,
-                ),
-                Err(_) => registry_credentials::for_namespace(&host_services.registries, lookup.namespace),
-            };
-            return match host_services.images.resolve_remote(reference, &registries).await {
-                Ok(ResolvedImage { digest, platforms, host }) => RegistryResponse::Has {
-                    image: PinnedImage { digest: digest.to_string(), platforms },
-                    host,
-                },
-                Err(NotFound { is_confirmed_missing: true, error_message: message }) => {
-                    RegistryResponse::NotFound(message)
-                }
-                Err(NotFound { error_message: message, .. }) => RegistryResponse::None(message),
-            };
-        }
-        let failure = |why: &str| RegistryResponse::None(format!("manager {} {why}", manager.hostname));
-        let channel =
-            self.dialer().ok().and_then(|dialer| dialer.channel(&node, &manager.addr, Purpose::Calls).ok());
-        let Some(channel) = channel else { return failure("is unreachable") };
-        let mut registries = RegistriesClient::new(channel);
-        let request =
-            image_namespace::request(pb::LookUpRequest { name: reference.to_string() }, lookup.namespace);
-        match tokio::time::timeout(REGISTRY_LOOKUP_TIMEOUT, registries.look_up(request)).await {
-            Ok(Ok(response)) => {
-                let pb::LookUpResponse { digest, platforms, host, why, lacks } = response.into_inner();
-                let platforms = platforms.into_iter().map(Into::into).collect();
-                match (digest.is_empty(), lacks) {
-                    (false, _) => RegistryResponse::Has { image: PinnedImage { digest, platforms }, host },
-                    (true, true) => RegistryResponse::NotFound(why),
-                    (true, false) => RegistryResponse::None(why),
-                }
-            }
-            // An older manager does not implement this call.
-            Ok(Err(status)) => failure(&format!("cannot query the registry: {}", status.message())),
-            Err(_) => failure("does not respond"),
-        }
-    }
-
-    /// Looks up a name in a manager's local image store. Workers are not queried, because they are not trusted to
-    /// resolve names.
-    async fn find_local_image(
-        &self,
-        lookup: ImageLookup<'_>,
-        manager: &Node,
-        name: &str,
-    ) -> Option<LocalImage> {
-        let node = manager.id.to_string();
-        let namespace = lookup.namespace.filter(|_| lookup.includes_private);
-        let local = if node == (self.local_node_id)() {
-            let (images, name) = ((self.host_services)()?.images.in_namespace(namespace), name.to_owned());
-            rswarm_base::background::spawn_blocking(move || images.find_stored_image(&name)).await.ok()??
-        } else {
-            let channel = self.dialer().ok()?.channel(&node, &manager.addr, Purpose::Calls).ok()?;
-            let request = image_namespace::request(pb::FindImageRequest { name: name.to_owned() }, namespace);
-            let response =
-                tokio::time::timeout(LOCAL_LOOKUP_TIMEOUT, AgentClient::new(channel).find_image(request))
-                    .await;
-            let pb::FindImageResponse { digest, os, architecture, by_service } =
-                response.ok()?.ok()?.into_inner();
-            StoredImage { digest: digest.parse().ok()?, os, architecture, by_service }
-        };
-        let StoredImage { digest, os, architecture: arch, by_service } = local;
-        // Ignore an image that was only pulled for a service in `default`, because it is not shared with other
-        // namespaces.
-        if by_service && namespace != lookup.namespace {
-            return None;
-        }
-        let has_platform = !os.is_empty() && !arch.is_empty();
-        let platforms = has_platform.then_some(Platform { os, arch }).into_iter().collect();
-        Some(LocalImage {
-            manager: manager.hostname.clone(),
-            image: PinnedImage { digest: digest.to_string(), platforms },
-            is_request_origin: node == lookup.origin_node,
-            is_user_supplied: !by_service,
-        })
     }
 }
 

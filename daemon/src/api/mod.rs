@@ -20,6 +20,7 @@ mod events;
 mod fan_out;
 mod image_checks;
 mod image_digests;
+mod image_sources;
 mod images;
 mod insight;
 pub mod join;

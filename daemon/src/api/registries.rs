@@ -5,8 +5,9 @@ use super::control::rejected;
 use rswarm_base::host::HostServices;
 use rswarm_base::rpc::{Reply, access};
 use rswarm_base::{image_namespace, registry_credentials};
-use rswarm_containers::image::{NotFound, Reference, ResolvedImage};
+use rswarm_containers::image::{Reference, RegistrySettings, ResolvedImage, Store};
 use rswarm_control::access::Action;
+use rswarm_control::images::{FailureKind, LookupFailure, PinnedImage, RegistryResponse};
 use rswarm_control::model::DEFAULT_NAMESPACE;
 use rswarm_control::{image_access, namespaces};
 use rswarm_manager::Manager;
@@ -61,15 +62,53 @@ impl Registries for RegistryService {
                 ));
             }
         };
-        let response = match images.resolve_remote(&name, &registries).await {
-            Ok(ResolvedImage { digest, platforms, host }) => {
-                let (digest, platforms) = (digest.to_string(), platforms.iter().map(Into::into).collect());
-                pb::LookUpResponse { digest, platforms, host, ..Default::default() }
-            }
-            Err(NotFound { is_confirmed_missing: lacks, error_message: message }) => {
-                pb::LookUpResponse { lacks, why: message, ..Default::default() }
-            }
-        };
-        Ok(Response::new(response))
+        Ok(Response::new(encode_response(look_up(images, &name, &registries).await)))
     }
+}
+
+/// Queries a registry from this node.
+pub(super) async fn look_up(
+    images: &Store,
+    name: &Reference,
+    registries: &RegistrySettings,
+) -> RegistryResponse {
+    match images.resolve_remote(name, registries).await {
+        Ok(ResolvedImage { digest, platforms, host }) => {
+            RegistryResponse::Has { image: PinnedImage { digest: digest.to_string(), platforms }, host }
+        }
+        Err(failure) => RegistryResponse::Failed(failure),
+    }
+}
+
+pub(super) fn encode_response(response: RegistryResponse) -> pb::LookUpResponse {
+    match response {
+        RegistryResponse::Has { image, host } => {
+            let platforms = image.platforms.iter().map(Into::into).collect();
+            pb::LookUpResponse { digest: image.digest, platforms, host, ..Default::default() }
+        }
+        RegistryResponse::Failed(LookupFailure { kind, message }) => pb::LookUpResponse {
+            why: message,
+            lacks: kind == FailureKind::Missing,
+            is_denied: kind == FailureKind::Denied,
+            is_rate_limited: kind == FailureKind::RateLimited,
+            ..Default::default()
+        },
+    }
+}
+
+pub(super) fn decode_response(response: pb::LookUpResponse) -> RegistryResponse {
+    if !response.digest.is_empty() {
+        let platforms = response.platforms.into_iter().map(Into::into).collect();
+        return RegistryResponse::Has {
+            image: PinnedImage { digest: response.digest, platforms },
+            host: response.host,
+        };
+    }
+    let kind = match response {
+        pb::LookUpResponse { lacks: true, .. } => FailureKind::Missing,
+        pb::LookUpResponse { is_denied: true, .. } => FailureKind::Denied,
+        pb::LookUpResponse { is_rate_limited: true, .. } => FailureKind::RateLimited,
+        _ => FailureKind::Unreachable,
+    };
+    RegistryResponse::Failed(LookupFailure { kind, message: response.why })
 }

@@ -3,6 +3,7 @@
 
 use std::fs;
 
+use crate::image_kit::profiles::{Cause, Profile};
 use crate::image_kit::registry::{Auth, Registry};
 use crate::image_kit::{Layer, docker_archive};
 use crate::sandbox::{CommandOutput, Node, Sandbox, cluster};
@@ -85,7 +86,8 @@ fn the_registry_takes_precedence_over_images_on_managers() {
 
     // A wrong tag in an update does not stop any task.
     let wrong = format!("{}/app:9.9", registry.address);
-    let expected = ["the registry has no such image, and no manager has it", "image load"];
+    let expected =
+        ["the registry has no such image: manifest unknown", "and no manager has it", "image load"];
     nodes[1].rswarm(&["service", "update", "-d", "--image", &wrong, "app"]).rejected(1, &expected);
     create(&nodes[0], "wrong", &wrong, &[]).rejected(1, &expected);
     assert_eq!(service_digest(&nodes[0], "app"), new.to_string());
@@ -184,4 +186,70 @@ fn an_expired_login_does_not_hide_the_clusters_credentials() {
         nodes[0].rswarm(&["service", "create", "-d", "--constraint", &here, &format!("{address}/app:1")]);
     assert!(created.code == 0 && !created.err.contains("Warning"), "{created}");
     nodes[0].until("the node has pulled the image", |node| has_image(node, digest.as_str()));
+}
+
+#[test]
+fn a_deployment_says_why_it_could_not_check_its_tag_and_a_misspelled_name_is_rejected() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 1);
+    let (node, file) = (&nodes[0], sandbox.path("compose.yaml").display().to_string());
+    for profile in Profile::ALL {
+        let registry = sandbox.netns.run(|| Registry::imitate(profile)).expect("the namespace exists");
+        let name = format!("{}/app:latest", registry.address);
+        let (old, _) = registry.offer("app", "latest", &layers("old"));
+        node.rswarm(&["login", "-u", "u", "-p", "p", &registry.address.to_string()]).success();
+        node.rswarm(&["image", "pull", &name]).success();
+        let compose = format!("services:\n  app:\n    image: {name}\n    deploy: {{replicas: 0}}\n");
+        fs::write(&file, compose).expect("a file");
+        let deploy = || node.rswarm(&["stack", "deploy", "-c", &file, "shop"]);
+        let pulls = registry.pulls();
+        let deployed = deploy();
+        assert!(deployed.code == 0 && !deployed.err.contains("Warning"), "{deployed}");
+        assert_eq!(registry.pulls(), pulls, "{profile:?}");
+
+        let reason = profile.refusal(Cause::MissingRepository).message;
+        create(node, "typo", &name.replace("app", "pap"), &[]).rejected(1, &[reason, "typos"]);
+
+        registry.offer("app", "latest", &layers("new"));
+        for cause in [Cause::ExpiredLogin, Cause::RateLimit] {
+            registry.state.lock().unwrap().outage = Some(cause);
+            let deployed = deploy();
+            let is_explained = ["Warning", "may be outdated", profile.refusal(cause).message]
+                .map(|text| deployed.err.contains(text));
+            assert_eq!(is_explained, [true; 3], "{profile:?} {cause:?}: {deployed}");
+            assert_eq!(service_digest(node, "shop_app"), old.to_string());
+        }
+    }
+}
+
+#[test]
+fn a_denied_image_is_accepted_if_a_worker_has_a_login_or_the_image() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let registry = sandbox.netns.run(|| Registry::imitate(Profile::Ghcr)).expect("the namespace exists");
+    registry.offer("app", "1", &layers("1"));
+    let (nodes, address) = (cluster(&sandbox, 1, 1), registry.address.to_string());
+    let (private, loaded) = (format!("{address}/app:1"), format!("{address}/loaded:1"));
+    create(&nodes[0], "early", &private, &[]).rejected(1, &["rswarm login"]);
+
+    nodes[1].rswarm(&["login", "-u", "u", "-p", "p", &address]).success();
+    load(&nodes[1], &loaded, "loaded");
+    for (service, image) in [("private", &private), ("loaded", &loaded)] {
+        let created = create(&nodes[0], service, image, &["--replicas", "0"]);
+        assert!(created.code == 0 && created.err.contains("each node will resolve it"), "{created}");
+    }
+}
+
+#[test]
+fn the_denial_of_a_slow_registry_reaches_the_user() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let registry = sandbox.netns.run(|| Registry::imitate(Profile::Ecr)).expect("the namespace exists");
+    let nodes = cluster(&sandbox, 2, 0);
+    let path = "/v2/app/manifests/1";
+    registry.state.lock().unwrap().paused_path = Some(path.into());
+    std::thread::scope(|scope| {
+        let created = scope.spawn(|| create(&nodes[0], "app", &format!("{}/app:1", registry.address), &[]));
+        nodes[0].until("the other manager asks too", |_| registry.requests(path).len() > 1);
+        registry.state.lock().unwrap().paused_path = None;
+        created.join().expect("it ends").rejected(1, &["authentication required", "rswarm login"]);
+    });
 }

@@ -16,41 +16,66 @@ use super::{
 };
 use crate::image::credentials::Credentials;
 
+/// Who asks for authentication.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Challenger {
+    Registry,
+    /// A host that the registry has redirected to, which must not get the registry's credentials.
+    RedirectTarget,
+}
+
 impl RepositoryClient {
-    /// Responds to one of the registry's challenges. Returns the `Authorization` header.
+    /// Responds to one of a response's challenges. Returns the `Authorization` header.
     pub(super) async fn authenticate(
         &self,
         response: Response<Incoming>,
+        challenger: Challenger,
     ) -> Result<HeaderValue, RequestError> {
         let headers = response.headers().get_all(WWW_AUTHENTICATE).iter();
         let offers: Vec<auth::Challenge> =
             headers.filter_map(|value| value.to_str().ok()).flat_map(auth::parse_challenges).collect();
         let offer = |scheme: &str| offers.iter().find(|offer| offer.scheme == scheme);
         if let Some(bearer) = offer("bearer") {
-            let token = self.fetch_token(bearer).await?;
+            let token = self.fetch_token(bearer, challenger).await?;
             return Ok(sensitive_header_value(&format!("Bearer {token}")));
         }
-        match (offer("basic"), self.current_credentials()) {
+        match (offer("basic"), self.credentials_for(challenger)) {
             (Some(_), Credentials::Basic { username, password }) => Ok(basic_auth_header(username, password)),
             _ => Err(self.response_error(response, false).await),
         }
     }
 
-    /// Requests a token from the token server that the registry names.
-    async fn fetch_token(&self, challenge: &auth::Challenge) -> Result<String, RequestError> {
+    fn credentials_for(&self, challenger: Challenger) -> &Credentials {
+        match challenger {
+            Challenger::Registry => self.current_credentials(),
+            Challenger::RedirectTarget => &Credentials::None,
+        }
+    }
+
+    /// Requests a token from the token server that the challenge names.
+    async fn fetch_token(
+        &self,
+        challenge: &auth::Challenge,
+        challenger: Challenger,
+    ) -> Result<String, RequestError> {
         let param = |name: &str| challenge.params.get(name).map_or("", String::as_str);
         let realm = param("realm");
         if realm.parse::<Uri>().is_err() || !(realm.starts_with("https://") || realm.starts_with("http://")) {
             return Err(RequestError::Protocol(format!("invalid token server URL `{}`", sanitize(realm))));
         }
-        let (realm, scope) = (self.with_registry_tls(realm), self.token_scope(param("scope")));
+        let realm = self.with_registry_tls(realm);
+        let scope = match param("scope") {
+            // The repository may have another name there.
+            scope if challenger == Challenger::RedirectTarget && !scope.is_empty() => scope.to_owned(),
+            scope => self.token_scope(scope),
+        };
         let mut pairs = vec![("service", param("service"))];
         if !scope.is_empty() {
             pairs.push(("scope", &scope));
         }
         let mut headers = HeaderMap::new();
         headers.insert(USER_AGENT, HeaderValue::from_static(USER_AGENT_VALUE));
-        let response = match self.current_credentials() {
+        let response = match self.credentials_for(challenger) {
             Credentials::Token(token) => {
                 pairs.extend([
                     ("grant_type", "refresh_token"),

@@ -29,9 +29,10 @@ use bytes::Bytes;
 use hyper::body::Incoming;
 
 use self::address::{content_range_start, is_same_host, redirect_target, url_origin, with_tls};
+use self::authenticate::Challenger;
 use self::http::{HttpClient, full_body};
 pub use self::request_error::RequestError;
-use self::request_error::error_detail;
+use self::request_error::{error_detail, has_denial_code};
 use self::upload::{Payload, Upload};
 use super::credentials::Credentials;
 use super::store::JSON_BLOB_BYTES_MAX;
@@ -63,6 +64,8 @@ pub struct RepositoryClient {
     credential_index: AtomicUsize,
     /// The authorization header that the registry has accepted.
     authorization: Mutex<Option<HeaderValue>>,
+    /// The origin of the last other registry that a redirect has led to, and the header with its anonymous token.
+    redirect_authorization: Mutex<Option<(String, HeaderValue)>>,
 }
 
 /// A response that streams a blob.
@@ -94,6 +97,7 @@ impl RepositoryClient {
             credentials,
             credential_index: AtomicUsize::new(0),
             authorization: Mutex::default(),
+            redirect_authorization: Mutex::default(),
         })
     }
 
@@ -117,6 +121,14 @@ impl RepositoryClient {
                 .map_err(|_| RequestError::Protocol("the registry returned a malformed digest".into())),
             None => Ok(Digest::compute(&self.fetch_manifest(tag).await?)),
         }
+    }
+
+    /// Repeats a failed [`Self::digest`] as a GET, if the registry has given no reason because responses to HEAD have no body.
+    pub async fn explain_failure(&self, tag: &str, error: RequestError) -> Result<Digest, RequestError> {
+        if !error.lacks_reason() || error.retry_after().is_some() {
+            return Err(error);
+        }
+        Ok(Digest::compute(&self.fetch_manifest(tag).await?))
     }
 
     /// Fetches a manifest, up to the size limit for manifests and configurations.
@@ -230,9 +242,11 @@ impl RepositoryClient {
         headers: &HeaderMap,
         body: Option<&dyn Payload>,
     ) -> Result<Response<Incoming>, RequestError> {
-        let (mut url, mut authenticated, mut redirects) = (url, false, 0);
+        let mut url = url;
+        let mut redirects = 0;
+        let mut authenticated_origins = Vec::new();
         loop {
-            let is_same_origin = url_origin(&url) == url_origin(&self.base_url);
+            let origin = url_origin(&url);
             let mut request = Request::new(match body {
                 Some(body) => body.body().await?,
                 None => full_body(Bytes::new()),
@@ -247,7 +261,7 @@ impl RepositoryClient {
                 // The HTTP library omits `Content-Length` for an empty body, but some registries require it.
                 request.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
             }
-            if is_same_origin && let Some(authorization) = self.authorization() {
+            if let Some(authorization) = self.authorization(&origin) {
                 request.headers_mut().insert(AUTHORIZATION, authorization);
             }
             let upload_time =
@@ -266,14 +280,13 @@ impl RepositoryClient {
                     }
                     url = to;
                 }
-                StatusCode::UNAUTHORIZED if is_same_origin && !authenticated => {
-                    authenticated = true;
-                    let authorization = self.authenticate(response).await?;
-                    *self.authorization.lock().unwrap_or_else(PoisonError::into_inner) = Some(authorization);
+                StatusCode::UNAUTHORIZED if !authenticated_origins.contains(&origin) => {
+                    self.authorize(&origin, response).await?;
+                    authenticated_origins.push(origin);
                 }
                 status => {
                     let has_token = self
-                        .authorization()
+                        .authorization(&origin)
                         .is_some_and(|authorization| authorization.as_bytes().starts_with(b"Bearer "));
                     return Err(self
                         .response_error(response, has_token || status == StatusCode::FORBIDDEN)
@@ -289,8 +302,25 @@ impl RepositoryClient {
         if needs_tls { with_tls(&url) } else { url }
     }
 
-    fn authorization(&self) -> Option<HeaderValue> {
-        self.authorization.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    /// Answers the challenge of the registry, or of a host that it has redirected to.
+    async fn authorize(&self, origin: &str, challenge: Response<Incoming>) -> Result<(), RequestError> {
+        if origin == url_origin(&self.base_url) {
+            let header = self.authenticate(challenge, Challenger::Registry).await?;
+            *self.authorization.lock().unwrap_or_else(PoisonError::into_inner) = Some(header);
+        } else {
+            let header = self.authenticate(challenge, Challenger::RedirectTarget).await?;
+            *self.redirect_authorization.lock().unwrap_or_else(PoisonError::into_inner) =
+                Some((origin.to_owned(), header));
+        }
+        Ok(())
+    }
+
+    fn authorization(&self, origin: &str) -> Option<HeaderValue> {
+        if origin == url_origin(&self.base_url) {
+            return self.authorization.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        }
+        let redirected = self.redirect_authorization.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        redirected.filter(|(issuer, _)| issuer == origin).map(|(_, header)| header)
     }
 
     /// Converts an error response. `is_authenticated` says whether the credentials themselves were accepted before.
@@ -300,11 +330,15 @@ impl RepositoryClient {
         let retry_hint = after.map_or(String::new(), |seconds| format!("; retry after {seconds} s"));
         let body = self.http.read(response.into_body(), SMALL_BODY_MAX).await.unwrap_or_default();
         let error_detail = error_detail(&body);
+        let has_reason = error_detail.is_some();
+        // ECR Public answers an expired token with 400 (aws/containers-roadmap#2835).
+        let is_denial = status == StatusCode::BAD_REQUEST && has_denial_code(&body);
         match status {
-            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
+            _ if is_denial || matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => {
                 let had_credentials = *self.current_credentials() != Credentials::None;
                 RequestError::Denied {
                     error_message: error_detail.unwrap_or_else(|| format!("HTTP status {}", status.as_u16())),
+                    has_reason,
                     had_credentials,
                     repository_may_be_missing: self.scope_actions == "pull"
                         && (is_authenticated || !had_credentials),
@@ -312,8 +346,15 @@ impl RepositoryClient {
             }
             status => {
                 let message = match (error_detail, status) {
-                    (Some(error_detail), _) => format!("registry error: {error_detail}{retry_hint}"),
+                    (detail, StatusCode::TOO_MANY_REQUESTS) => {
+                        let detail = detail.map(|detail| format!(": {detail}")).unwrap_or_default();
+                        format!("the registry's rate limit is exceeded (HTTP status 429){detail}{retry_hint}")
+                    }
+                    (Some(detail), StatusCode::NOT_FOUND) => {
+                        format!("the registry has no such image: {detail}")
+                    }
                     (None, StatusCode::NOT_FOUND) => "the registry has no such image".into(),
+                    (Some(error_detail), _) => format!("registry error: {error_detail}{retry_hint}"),
                     (None, StatusCode::BAD_REQUEST) if self.is_tls_required_error(&body) => format!(
                         "the registry requires TLS but was contacted over plain HTTP; set `ca` to its certificate under \
                          `[registry.\"{}\"]` in rswarm.toml and restart the daemon",
@@ -324,6 +365,7 @@ impl RepositoryClient {
                 RequestError::Status {
                     status: status.as_u16(),
                     error_message: message,
+                    has_reason,
                     retry_after: after.map(Duration::from_secs),
                 }
             }

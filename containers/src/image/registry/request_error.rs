@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use rswarm_control::images::FailureKind;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -31,6 +32,8 @@ pub enum RequestError {
     )]
     Denied {
         error_message: String,
+        /// Whether the message quotes the registry.
+        has_reason: bool,
         /// Whether the request had credentials.
         had_credentials: bool,
         /// Whether the repository might not exist. Many registries respond alike for missing and private repositories.
@@ -42,6 +45,8 @@ pub enum RequestError {
         /// The HTTP status.
         status: u16,
         error_message: String,
+        /// Whether the message quotes the registry.
+        has_reason: bool,
         /// The delay in `Retry-After`, if any.
         retry_after: Option<Duration>,
     },
@@ -59,6 +64,23 @@ impl RequestError {
             Self::Status { status, .. } => *status >= 500 && *status != 501 || *status == 429,
             Self::Denied { .. } | Self::Protocol(_) => false,
         }
+    }
+
+    /// What the failure says about the image.
+    pub fn kind(&self) -> FailureKind {
+        match self {
+            Self::Denied { .. } => FailureKind::Denied,
+            Self::Status { status: 404, .. } => FailureKind::Missing,
+            Self::Status { status: 429, .. } => FailureKind::RateLimited,
+            Self::Status { .. } | Self::Unreachable { .. } | Self::Interrupted(_) | Self::Protocol(_) => {
+                FailureKind::Unreachable
+            }
+        }
+    }
+
+    /// Whether the registry has responded, but without a message.
+    pub fn lacks_reason(&self) -> bool {
+        matches!(self, Self::Denied { has_reason: false, .. } | Self::Status { has_reason: false, .. })
     }
 
     /// The delay that the registry requests before a retry.
@@ -109,6 +131,12 @@ pub fn error_detail(body: &[u8]) -> Option<String> {
         }
     };
     Some(sanitize(&error_message)).filter(|error_message| !error_message.is_empty())
+}
+
+/// Whether an error response has one of the distribution specification's codes for a denial.
+pub fn has_denial_code(body: &[u8]) -> bool {
+    let is_denial = |error: &ErrorDetail| matches!(error.code.as_str(), "DENIED" | "UNAUTHORIZED");
+    serde_json::from_slice::<ErrorResponse>(body).is_ok_and(|response| response.errors.iter().any(is_denial))
 }
 
 /// Truncates an untrusted message and strips control characters, which could move a terminal's cursor.

@@ -37,7 +37,7 @@ impl Control {
         };
 
         let version = state.service(id).map_or(0, |service| entry.version(service));
-        let ResolvedImages { images, mut warnings } = prepared.resolved;
+        let ResolvedImages { images, mut warnings, .. } = prepared.resolved;
         warnings.extend(self.service_warnings(&state, id)?);
         Ok(Response::new(pb::CreateServiceResponse { id: id.to_string(), warnings, version, images }))
     }
@@ -51,7 +51,7 @@ impl Control {
         let prepared = self.prepare_call(&view, request.map(What::UpdateService)).await?;
         let committed = self.commit(&prepared).await?;
 
-        let ResolvedImages { images, mut warnings } = prepared.resolved;
+        let ResolvedImages { images, mut warnings, .. } = prepared.resolved;
         warnings.extend(self.service_warnings(&committed.state, before.id)?);
         let updated = update_service_response(&committed, &before, prepared.is_repeated, warnings);
         Ok(Response::new(pb::UpdateServiceResponse { images, ..updated }))

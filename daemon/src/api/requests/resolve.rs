@@ -2,7 +2,7 @@
 
 use super::Submitted;
 use crate::api::control::{Control, rejected};
-use crate::api::image_digests::ResolvedImages;
+use crate::api::image_digests::{OnDenial, ResolvedImages};
 use crate::api::set_images::keep_existing_digests;
 use futures_util::future::try_join_all;
 use rswarm_control::access::{Action, View};
@@ -74,10 +74,12 @@ impl Control {
         submitted: &mut Submitted,
     ) -> Result<ResolvedImages, Status> {
         match submitted.request.inner_mut() {
-            Request::CreateService { spec, .. } => self.resolve_spec(origin_node, view, spec, None).await,
+            Request::CreateService { spec, .. } => {
+                self.resolve_spec(origin_node, view, spec, None, OnDenial::Reject).await
+            }
             Request::UpdateService { service, spec, .. } => {
                 let current = find_service(view, service).map_err(rejected)?;
-                self.resolve_spec(origin_node, view, spec, Some(&current.spec)).await
+                self.resolve_spec(origin_node, view, spec, Some(&current.spec), OnDenial::Reject).await
             }
             Request::ApplySet(set) => {
                 if !keep_existing_digests(view, set, submitted.resolve_image) {
@@ -113,17 +115,19 @@ impl Control {
         state: &State,
         set: &mut DeclaredSet,
     ) -> Result<ResolvedImages, Status> {
+        let on_denial = if set.source_kind().is_kubernetes() { OnDenial::Warn } else { OnDenial::Reject };
         let lookups = set.services.iter_mut().map(|service| async move {
             let name = service.spec.name.clone();
             let current = OwnedObjects::declared_spec(state, &name);
-            let resolved = self.resolve_spec(origin_node, state, &mut service.spec, current).await;
+            let resolved = self.resolve_spec(origin_node, state, &mut service.spec, current, on_denial).await;
             resolved
                 .map_err(|status| Status::new(status.code(), format!("service {name}: {}", status.message())))
         });
         let mut all = ResolvedImages::default();
-        for ResolvedImages { images, warnings } in try_join_all(lookups).await? {
+        for ResolvedImages { images, warnings, failures } in try_join_all(lookups).await? {
             all.images.extend(images);
             all.warnings.extend(warnings);
+            all.failures.extend(failures);
         }
         Ok(all)
     }
@@ -134,8 +138,9 @@ impl Control {
         state: &State,
         spec: &mut ServiceSpec,
         current: Option<&ServiceSpec>,
+        on_denial: OnDenial,
     ) -> Result<ResolvedImages, Status> {
-        let mut resolved = self.pin_digests(origin_node, spec, current).await?;
+        let mut resolved = self.pin_digests(origin_node, spec, current, on_denial).await?;
         resolved.warnings.extend(volumes::missing_data_warnings(state, spec, current));
         Ok(resolved)
     }

@@ -81,10 +81,11 @@ impl Control {
         let brings_pull_secret = set.source_kind().is_kubernetes()
             && set.contents.iter().any(|content| content.kind == ContentKind::Credential);
         if !brings_pull_secret {
-            pinned.map_err(to_image_blocker)?;
+            let failures = pinned.map_err(to_image_blocker)?.failures;
             if let Some(image) = unresolved_image(state, set) {
-                let reason = format!("no manager has image {image}, and its registry is unavailable");
-                return Err(Blocker::MissingImage(reason));
+                let reason =
+                    failures.get(image).map_or("its registry is unavailable", |failure| &failure.message);
+                return Err(Blocker::MissingImage(format!("no manager has image {image}: {reason}")));
             }
         }
 
