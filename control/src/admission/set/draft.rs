@@ -125,8 +125,10 @@ impl<'a> Draft<'a> {
             let is_successor =
                 old.awaits_first_start() && old.pending.is_some() && gating == DependencyGating::All;
             if let Some(intent) = self.intents.get_mut(&new.id) {
+                let is_change =
+                    new.spec.task != old.spec.task || (!self.options.is_edit && moves_endpoint(old, new));
                 let has_to_wait = || {
-                    (changes_tasks_or_endpoint(old, new) && awaits_dependencies())
+                    (is_change && awaits_dependencies())
                         || pending::must_await_run(self.before, old, &new.spec, self.options)
                 };
                 intent.is_gated = is_successor || (!old.awaits_first_start() && has_to_wait());
@@ -215,8 +217,8 @@ fn yield_endpoints(state: &State, set: &DeclaredSet, steps: &[ApplyStep<'_>]) ->
     yielded.collect()
 }
 
-/// Whether an update changes what a service runs, or where its clients reach it.
-fn changes_tasks_or_endpoint(old: &Service, new: &Service) -> bool {
+/// Whether an update changes where the clients of a service reach it.
+fn moves_endpoint(old: &Service, new: &Service) -> bool {
     let [old, new] = [&old.spec, &new.spec];
-    new.task != old.task || old.endpoint.ports != new.endpoint.ports || old.endpoint.http != new.endpoint.http
+    old.endpoint.ports != new.endpoint.ports || old.endpoint.http != new.endpoint.http
 }

@@ -4,7 +4,7 @@ use super::super::{Rejection, data_guard, handover, pending};
 use super::draft::{Draft, Entry, ServiceIntent};
 use crate::allocator;
 use crate::ids::ServiceId;
-use crate::model::{Declaration, PendingSpec, PublishedPort, Service, ServiceSpec};
+use crate::model::{Declaration, Endpoint, PendingSpec, PublishedPort, Service, ServiceSpec};
 use crate::state::{Change, Object, State, Transaction};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -107,6 +107,9 @@ impl<'a> Emitter<'a> {
     fn update(&mut self, id: ServiceId, intent: &ServiceIntent) -> Result<(), Rejection> {
         let old = self.service(id)?;
         if self.is_gated(id) {
+            if self.draft.options.is_edit {
+                self.update_endpoint(&old, intent)?;
+            }
             let next = pending::new_pending_spec(
                 self.draft.before,
                 intent.spec.without_update_options(),
@@ -140,6 +143,26 @@ impl<'a> Emitter<'a> {
             reversal: intent.reversal,
         })?;
         if self.draft.redeclared.contains(&id) { self.set_pending(id, None) } else { Ok(()) }
+    }
+
+    /// Only a deployment's ports, routes and allow lists wait with its tasks. Those of an edit take effect now, because the
+    /// user may rely on them for protection.
+    fn update_endpoint(&mut self, old: &Service, intent: &ServiceIntent) -> Result<(), Rejection> {
+        if intent.spec.endpoint == old.desired_spec().endpoint {
+            return Ok(());
+        }
+        let spec = Box::new(ServiceSpec { endpoint: intent.spec.endpoint.clone(), ..old.spec.clone() });
+        let mut endpoint = Endpoint { vips: old.endpoint.vips.clone(), ..intent.endpoint.clone() };
+        self.avoid_taken_ports(old.id, &spec, &mut endpoint.ports)?;
+        self.push(Change::UpdateService {
+            service: old.id,
+            version: old.meta.version,
+            spec,
+            endpoint,
+            author: String::new(),
+            rollback: None,
+            reversal: None,
+        })
     }
 
     /// What other services have to give up before `service` can get `spec`.
