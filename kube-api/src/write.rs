@@ -72,6 +72,7 @@ pub(crate) async fn delete(call: &mut Call, resource: &'static Resource) -> Resu
     let (options, view) = (call.json()?, call.view().await?);
     let query = Query::new(call, resource)?;
     let mut objects = query.select(&view).await?;
+    objects.retain(|object| !status::is_orphaned(&view, object));
     if objects.is_empty() && !call.target.name.is_empty() {
         return Err(read::not_found(resource, &call.target.name));
     }
@@ -111,7 +112,10 @@ pub(crate) async fn modify(
     change: impl Fn(&mut Call, Option<&Object>) -> Result<Object>,
 ) -> Result<(StatusCode, Object)> {
     let target = call.target.clone();
-    let find = |view: &View| status::get(view, resource, target.namespace_or_empty(), &target.name);
+    let find = |view: &View| {
+        status::get(view, resource, target.namespace_or_empty(), &target.name)
+            .filter(|found| !status::is_orphaned(view, found))
+    };
     for _ in 0..=RETRIES_MAX {
         call.warnings.clear();
         let view = call.view().await?;

@@ -72,8 +72,8 @@ pub struct OrderOptions {
     /// Give slots stable identities, and start, update and remove them in order; parallel orders only updates
     #[arg(long, value_parser = ["slots", "parallel"])]
     order: Option<String>,
-    /// First slot number of an ordered service: 0 or 1 [default: 1]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(..=1))]
+    /// First slot number of an ordered service [default: 1]
+    #[arg(long, value_name = "N")]
     slots_from: Option<u32>,
     /// Keep the lower slots of an ordered service on their revision; 0 updates all
     #[arg(long, value_name = "N")]

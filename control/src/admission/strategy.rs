@@ -191,8 +191,8 @@ fn check_canary_eligible(spec: &ServiceSpec) -> Result<(), Rejection> {
 }
 
 fn check_ordering(spec: &ServiceSpec, ordering: SlotOrdering) -> Result<(), Rejection> {
-    if ordering.first_slot > 1 {
-        return invalid("--slots-from must be 0 or 1");
+    if ordering.first_slot > SlotOrdering::FIRST_SLOT_MAX {
+        return invalid(format!("--slots-from must be at most {}", SlotOrdering::FIRST_SLOT_MAX));
     }
     for (name, config) in [("update", &spec.update), ("rollback", &spec.rollback)] {
         if config.order == UpdateOrder::StartFirst || config.parallelism != 1 {

@@ -80,6 +80,8 @@ impl Manifest {
     /// The kind under which a deleted claim stays if it [retains its data](Self::retains_data), so that the next claim of its
     /// name does too. No client can submit or list it.
     pub const RETAINED_CLAIM: &str = "RetainedClaim";
+    /// The kind of the record that names a deleted workload's pods until they have stopped. No client can submit or list it.
+    pub const DELETED_WORKLOAD: &str = "DeletedWorkload";
     /// Marks a placeholder: a service without tasks that only holds a Kubernetes Service's name, or routes that have no
     /// backend. Its value is the name of the Service or the route's object.
     pub const PLACEHOLDER_LABEL: &str = "rswarm.kubernetes.service";

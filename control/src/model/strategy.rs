@@ -63,13 +63,22 @@ impl CanaryConfig {
 declare! {
     /// The settings of an ordered service, whose slots are numbered without gaps and updated from the highest down.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-    pub struct SlotOrdering [level 7] [wire SlotOrdering] [json "SlotOrdering"] {
-        /// The lowest slot number: 0 or 1.
+    pub struct SlotOrdering [level 7, and Self::feature_level_for_first_slot] [wire SlotOrdering] [json "SlotOrdering"] {
+        /// The lowest slot number.
         pub first_slot: u32 [json always "SlotsFrom"],
         /// Whether scaling adds and removes slots without waiting for others.
         pub parallel: bool [json "Parallel"],
         /// Slots below this number keep their revision during updates, like a StatefulSet's `partition`.
         pub update_from_slot: u32 [json "UpdateFromSlot"],
+    }
+}
+
+impl SlotOrdering {
+    /// The limit of a StatefulSet's `ordinals.start`.
+    pub const FIRST_SLOT_MAX: u32 = i32::MAX as u32;
+
+    fn feature_level_for_first_slot(&self) -> u32 {
+        if self.first_slot > 1 { crate::level::LATER_SLOTS } else { 0 }
     }
 }
 

@@ -8,6 +8,7 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Method, StatusCode};
 use rswarm_control::access::Action;
 use rswarm_kubernetes::json::Json as _;
+use rswarm_kubernetes::status;
 use rswarm_proto::v1 as pb;
 use tonic::Code;
 
@@ -16,6 +17,9 @@ use tonic::Code;
 pub(super) async fn serve(call: &mut Call) -> Result<Option<Response>> {
     let (state, body, is_eviction) = (call.view().await?, call.json()?, call.method == Method::POST);
     let options = if is_eviction { &body["deleteOptions"] } else { &body };
+    if options["gracePeriodSeconds"].is_u64() {
+        call.warnings.push("gracePeriodSeconds is ignored; the pod's own grace period applies".into());
+    }
     if state.manifest(target::namespace(call), "Pod", &call.target.name).is_some() {
         (call.method, call.body) = (Method::DELETE, options.to_string().into());
         call.headers.insert(CONTENT_TYPE, HeaderValue::from_static(response::JSON));
@@ -32,7 +36,8 @@ pub(super) async fn serve(call: &mut Call) -> Result<Option<Response>> {
         ));
     }
     call.caller.require(Action::SignalTask, target::namespace(call))?;
-    if !call.is_dry_run() && options["dryRun"].items().is_empty() {
+    let is_dry_run = call.is_dry_run() || !options["dryRun"].items().is_empty();
+    if !is_dry_run && !status::is_orphaned(&state, &pod) {
         let request = pb::EvictTaskRequest { task: task.id.to_string(), respects_budget: is_eviction };
         call.client.tasks.evict(request).await.map_err(|status| match status.code() {
             // Report a blocked eviction as 429, which makes `kubectl drain` retry.
@@ -41,9 +46,6 @@ pub(super) async fn serve(call: &mut Call) -> Result<Option<Response>> {
             }
             _ => status.into(),
         })?;
-    }
-    if options["gracePeriodSeconds"].is_u64() {
-        call.warnings.push("gracePeriodSeconds is ignored; the pod's own grace period applies".into());
     }
     Ok(Some(if is_eviction {
         response::success(StatusCode::CREATED)

@@ -2,8 +2,11 @@
 
 use super::meta::{condition, time};
 use super::workload::{Workload, is_on_lost_node};
+use crate::json::Json as _;
+use rswarm_control::Timestamp;
 use rswarm_control::convergence::{self, ConvergenceStatus};
-use rswarm_control::model::{Desired, Observed, Service, Slot, Task};
+use rswarm_control::model::{Desired, Manifest, Observed, Service, Slot, Task};
+use rswarm_control::state::State;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -70,6 +73,17 @@ pub(super) fn status(workload: &Workload<'_>) -> Value {
         "completedIndexes": completed_indexes(&tasks).filter(|_| workload.object.0["spec"]["completionMode"] == "Indexed"),
         "conditions": Some(conditions).filter(|it| !it.is_empty()),
     })
+}
+
+/// When a stored Job has completed or failed for good, to the second.
+pub(crate) fn finished_at(state: &State, job: &Manifest) -> Option<Timestamp> {
+    let status = status(&Workload::stored(state, job));
+    let last = status["conditions"]
+        .items()
+        .iter()
+        .find(|entry| matches!(entry["type"].text(), "Complete" | "Failed"))?;
+    let at: jiff::Timestamp = last["lastTransitionTime"].text().parse().ok()?;
+    Some(Timestamp(at.as_millisecond().unsigned_abs()))
 }
 
 pub(super) fn is_past_deadline(service: &Service) -> bool {

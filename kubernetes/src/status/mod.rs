@@ -18,20 +18,25 @@ mod pods;
 mod policies;
 mod revisions;
 mod table;
+mod terminating;
 mod workload;
 
 pub use autoscalers::{PodUsage, add_current_metrics};
 pub use changes::changed_objects;
 pub(crate) use claims::stateful_set_claims;
 pub use cluster::{find_node, node_name};
+pub(crate) use job::finished_at as job_finished_at;
 pub use native::container_name;
-pub use pods::{find_task, pod_name};
 pub use table::table;
+pub use terminating::is_orphaned;
+pub(crate) use terminating::{deletion_record, has_terminating_pods};
 
 use crate::object::Object;
 use crate::resource::Resource;
 use meta::Scope;
+use rswarm_control::model::Task;
 use rswarm_control::state::State;
+use std::sync::Arc;
 use workload::Workload;
 
 /// Lists the objects of a kind in one namespace or in all, sorted by namespace and name.
@@ -53,6 +58,16 @@ pub fn get(state: &State, resource: &Resource, namespace: &str, name: &str) -> O
     .pop()
 }
 
+/// Finds the task that backs the pod with this name.
+pub fn find_task<'a>(state: &'a State, namespace: &str, pod: &str) -> Option<&'a Arc<Task>> {
+    pods::find_task(state, namespace, pod).or_else(|| terminating::find_task(state, namespace, pod))
+}
+
+/// The name of a task's pod.
+pub fn pod_name(state: &State, task: &Task) -> String {
+    terminating::pod_name(state, task).unwrap_or_else(|| pods::pod_name(state, task))
+}
+
 fn select(state: &State, kind: &str, scope: Scope<'_>) -> Vec<Object> {
     let list_scope = Scope { name: None, ..scope };
     let workloads = |kinds: &[&str]| Workload::list(state, kinds, list_scope).into_iter();
@@ -64,6 +79,7 @@ fn select(state: &State, kind: &str, scope: Scope<'_>) -> Vec<Object> {
         _ => scope.manifests(state).filter(|it| it.kind == kind).map(|it| meta::stored(state, it)).collect(),
     };
     match kind {
+        "Pod" => objects.extend(terminating::list(state, scope)),
         "ReplicaSet" => {
             objects.extend(workloads(&["Deployment"]).flat_map(|it| revisions::replica_sets(&it)))
         }

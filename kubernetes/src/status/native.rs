@@ -99,6 +99,13 @@ pub(super) fn cron_job(state: &State, job: &CronJob) -> Option<Object> {
 pub(super) fn template(service: &ServiceSpec, spec: &TaskSpec) -> Value {
     let mut labels = spec.containers.first().map(|it| it.labels.clone()).unwrap_or_default();
     labels.insert(SERVICE_LABEL.into(), local_name(&service.name).into());
+    let mut pod = pod_spec(spec);
+    pod["restartPolicy"] = if service.mode.is_job() { "Never" } else { "Always" }.into();
+    json!({"metadata": {"labels": labels}, "spec": pod})
+}
+
+/// The containers of a task, in the form of a pod's spec.
+pub(super) fn pod_spec(spec: &TaskSpec) -> Value {
     let amounts = |it: Resources| {
         json!({
             "cpu": cpu_quantity(it.nano_cpus).filter(|_| it.nano_cpus > 0),
@@ -118,12 +125,5 @@ pub(super) fn template(service: &ServiceSpec, spec: &TaskSpec) -> Value {
             "restartPolicy": (container.role == ContainerRole::Sidecar).then_some("Always"),
         }));
     }
-    without_nulls(json!({
-        "metadata": {"labels": labels},
-        "spec": {
-            "containers": main,
-            "initContainers": Some(init).filter(|it| !it.is_empty()),
-            "restartPolicy": if service.mode.is_job() { "Never" } else { "Always" },
-        },
-    }))
+    without_nulls(json!({"containers": main, "initContainers": Some(init).filter(|init| !init.is_empty())}))
 }

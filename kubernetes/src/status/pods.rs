@@ -7,21 +7,20 @@ use crate::json::{Json, object_mut, remove};
 use crate::object::Object;
 use crate::stored::{self, POD_METADATA};
 use crate::translate::labels;
+use rswarm_control::Timestamp;
 use rswarm_control::model::{Desired, Observed, Service, Step, Task, TaskField, local_name};
 use rswarm_control::state::State;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// Finds the task that backs the pod with this name.
-pub fn find_task<'a>(state: &'a State, namespace: &str, pod: &str) -> Option<&'a Arc<Task>> {
+pub(super) fn find_task<'a>(state: &'a State, namespace: &str, pod: &str) -> Option<&'a Arc<Task>> {
     let workloads = Workload::list(state, workload::KINDS, Scope { namespace: Some(namespace), name: None });
     workloads
         .iter()
         .find_map(|it| it.tasks.iter().copied().find(|task| pod_name_in_workload(it, task) == pod))
 }
 
-/// The name of a task's pod.
-pub fn pod_name(state: &State, task: &Task) -> String {
+pub(super) fn pod_name(state: &State, task: &Task) -> String {
     match template_hash_of(&task.spec)
         .and_then(|_| native::manifest_of(state, workload::KINDS, &task.service_name))
     {
@@ -70,7 +69,7 @@ fn pod_name_in_workload(workload: &Workload<'_>, task: &Task) -> String {
     name(workload.object.kind(), workload.object.name(), task)
 }
 
-fn name(kind: &str, workload: &str, task: &Task) -> String {
+pub(super) fn name(kind: &str, workload: &str, task: &Task) -> String {
     match kind {
         "Pod" => workload.to_owned(),
         "StatefulSet" => format!("{workload}-{}", task.slot),
@@ -88,18 +87,29 @@ fn pod(workload: &Workload<'_>, service: &Service, task: &Task) -> Object {
             .iter()
             .find(|it| matches!(it.to, Step::Desired(Desired::Shutdown | Desired::Remove)));
         if let Some(stop) = stop.filter(|_| task.is_live()) {
-            let grace = task.spec.containers.iter().map(|it| it.stop_grace).max().unwrap_or_default();
-            meta::set(&mut pod, "metadata", "deletionTimestamp", time(stop.at.after(grace)));
-            meta::set(&mut pod, "metadata", "deletionGracePeriodSeconds", grace.as_secs());
+            mark_terminating(&mut pod, task, stop.at);
         }
     }
+    add_status(&mut pod, state, Some(service), task);
+    pod
+}
+
+pub(super) fn mark_terminating(pod: &mut Object, task: &Task, since: Timestamp) {
+    let grace = task.spec.containers.iter().map(|container| container.stop_grace).max().unwrap_or_default();
+    meta::set(pod, "metadata", "deletionTimestamp", time(since.after(grace)));
+    meta::set(pod, "metadata", "deletionGracePeriodSeconds", grace.as_secs());
+}
+
+/// Fills in a pod's node and status. It has no `service` if its workload has been deleted.
+pub(super) fn add_status(pod: &mut Object, state: &State, service: Option<&Service>, task: &Task) {
     let node = task.node.and_then(|node| state.node(node));
-    meta::set(&mut pod, "spec", "nodeName", node.map(|node| cluster::node_name(state, node)));
+    meta::set(pod, "spec", "nodeName", node.map(|node| cluster::node_name(state, node)));
     let host_ip = node.and_then(|node| cluster::address(node));
     let own_ip = task.addresses.first().map(|(_, address)| address.to_string());
     let pod_ip = own_ip.or(host_ip.clone().filter(|_| task.spec.uses_host_network()));
-    let is_final =
-        service.spec.mode.is_job() || service.may_complete() && task.observed == Observed::Completed;
+    let is_final = service.is_some_and(|service| {
+        service.spec.mode.is_job() || service.may_complete() && task.observed == Observed::Completed
+    });
     let previous = (task.failures > 0).then(|| previous_attempt(state, task)).flatten();
     let statuses = |key: &str| {
         let container_statuses = pod.0["spec"][key]
@@ -119,12 +129,12 @@ fn pod(workload: &Workload<'_>, service: &Service, task: &Task) -> Object {
     };
     let is_late = phase == "Failed"
         && !pod.0["spec"]["activeDeadlineSeconds"].is_null()
-        && job::is_past_deadline(service);
+        && service.is_some_and(job::is_past_deadline);
     let status = json!({
         "phase": phase,
         "reason": is_late.then_some("DeadlineExceeded"),
         "message": non_empty(&task.status.error),
-        "conditions": conditions(workload, task),
+        "conditions": conditions(state, task),
         "startTime": node.map(|_| time(task.meta.created_at)),
         "hostIP": host_ip,
         "podIP": pod_ip,
@@ -133,8 +143,7 @@ fn pod(workload: &Workload<'_>, service: &Service, task: &Task) -> Object {
         "initContainerStatuses": statuses("initContainers"),
         "containerStatuses": statuses("containers"),
     });
-    meta::set_section(&mut pod, "status", status);
-    pod
+    meta::set_section(pod, "status", status);
 }
 
 /// See <https://kubernetes.io/docs/concepts/workloads/pods/pod-qos/>.
@@ -224,13 +233,13 @@ fn apply_template(pod: &mut Object, workload: &Workload<'_>, service: &Service, 
     labels.iter().for_each(|(key, value)| meta::set(pod, "metadata.labels", key, non_empty(value)));
 }
 
-fn conditions(workload: &Workload<'_>, task: &Task) -> Value {
+fn conditions(state: &State, task: &Task) -> Value {
     let (created_at, changed_at) = (task.meta.created_at, task.status.at);
     if task.node.is_none() {
         let reason = if task.note.is_empty() { "" } else { "Unschedulable" };
         return json!([condition("PodScheduled", false, reason, &task.note, created_at)]);
     }
-    let is_ready = workload.is_ready(task);
+    let is_ready = workload::is_ready(state, task);
     let reason = match task.observed {
         _ if is_ready => "",
         Observed::Completed => "PodCompleted",

@@ -44,8 +44,7 @@ impl<'a> Workload<'a> {
         let (mut workloads, mut translated) = (Vec::new(), BTreeSet::new());
         let list_scope = Scope { name: None, ..scope };
         for manifest in list_scope.manifests(state).filter(|it| KINDS.contains(&it.kind.as_str())) {
-            let service = service_of(state, &manifest.namespace, &manifest.name)
-                .filter(|it| template_hash_of(&it.spec.task).is_some());
+            let service = translated_service(state, manifest);
             translated.extend(service.map(|it| it.id));
             if kinds.contains(&manifest.kind.as_str()) && scope.contains(&manifest.namespace, &manifest.name)
             {
@@ -62,6 +61,10 @@ impl<'a> Workload<'a> {
             }
         }
         workloads
+    }
+
+    pub(super) fn stored(state: &'a State, manifest: &'a Manifest) -> Self {
+        Self::new(state, meta::stored(state, manifest), Some(manifest), translated_service(state, manifest))
     }
 
     fn new(
@@ -133,7 +136,7 @@ impl<'a> Workload<'a> {
     }
 
     pub(super) fn is_ready(&self, task: &Task) -> bool {
-        task.is_wanted() && task.is_serving() && !is_on_lost_node(self.state, task)
+        is_ready(self.state, task)
     }
 
     /// Whether a task runs the latest template, with the latest configuration.
@@ -177,6 +180,15 @@ pub(super) fn revision_name(workload: &str, hash: &str) -> String {
 
 pub(super) fn service_of<'a>(state: &'a State, namespace: &str, workload: &str) -> Option<&'a Service> {
     state.service_by_name(&qualify(namespace, &translate::service_name(workload))).map(|it| &**it)
+}
+
+pub(super) fn translated_service<'a>(state: &'a State, workload: &Manifest) -> Option<&'a Service> {
+    service_of(state, &workload.namespace, &workload.name)
+        .filter(|service| template_hash_of(&service.spec.task).is_some())
+}
+
+pub(super) fn is_ready(state: &State, task: &Task) -> bool {
+    task.is_wanted() && task.is_serving() && !is_on_lost_node(state, task)
 }
 
 pub(super) fn is_on_lost_node(state: &State, task: &Task) -> bool {

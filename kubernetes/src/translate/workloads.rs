@@ -7,7 +7,7 @@ use crate::names::revision_hash;
 use crate::names::{TEMPLATE_HASH_LABEL, service_name};
 use crate::object::{Field, Object};
 use crate::quantity::number_or_percentage;
-use crate::support::{Support, applied, rejected, warned, whole};
+use crate::support::{Support, applied, rejected, whole};
 use rswarm_control::admission::field_names;
 use rswarm_control::model::{
     ContainerSpec, CronJob, CronSpec, DeclaredService, FailureAction, Mode, Overlap, RestartCondition,
@@ -38,8 +38,7 @@ pub(super) const FIELDS: &[Support] = &[
         "updateStrategy ordinals minReadySeconds revisionHistoryLimit persistentVolumeClaimRetentionPolicy",
     ),
     applied("JobSpec", "template completions parallelism backoffLimit activeDeadlineSeconds completionMode"),
-    applied("JobSpec", "selector manualSelector podReplacementPolicy"),
-    warned("JobSpec", "ttlSecondsAfterFinished", "a finished Job stays until it is deleted"),
+    applied("JobSpec", "selector manualSelector podReplacementPolicy ttlSecondsAfterFinished"),
     rejected("JobSpec", "suspend", "a Job starts at once; create it when it should run"),
     applied("JobTemplateSpec", "metadata spec"),
     applied("CronJobSpec", "schedule timeZone jobTemplate concurrencyPolicy startingDeadlineSeconds suspend"),
@@ -159,6 +158,10 @@ fn check_job(job: &Field<'_>, diagnostics: &mut Diagnostics) {
     }
     if let Some(deadline) = job.at("template.spec.activeDeadlineSeconds").present() {
         diagnostics.warn(&deadline, "applies to the whole Job, so a pod that exceeds it is not retried");
+    }
+    if let Some(ttl) = job.at("ttlSecondsAfterFinished").present().filter(|_| job.object.kind() == "CronJob")
+    {
+        diagnostics.warn(&ttl, "ignored: the CronJob's history limits decide which runs stay");
     }
     if job["parallelism"] == 0 {
         diagnostics.error(&job.at("parallelism"), "must be at least 1; create the Job when it should run");

@@ -12,6 +12,7 @@ use crate::resource::Resource;
 use crate::status;
 use crate::translate::service_name;
 use rswarm_control::admission::{Done, Rejection, Request, VolumeAction, preview_batch};
+use rswarm_control::level;
 use rswarm_control::model::{Manifest, local_name, namespace_of, qualify};
 use rswarm_control::namespaces::describe_removal_blockers;
 use rswarm_control::state::State;
@@ -113,8 +114,23 @@ impl Planner<'_> {
             }
             _ => {}
         }
+        self.record_terminating_pods(key);
         self.delete(key.clone());
         Ok(())
+    }
+
+    fn record_terminating_pods(&mut self, workload: &ObjectKey) {
+        let is_stored = self.state.feature_level() >= level::POD_RUNTIME;
+        let workload = self.stored(workload).filter(|_| is_stored);
+        let Some(record) = workload.and_then(|workload| status::deletion_record(self.state, workload)) else {
+            return;
+        };
+        let ObjectKey { namespace, kind, name } = record.key();
+        let version = self.stored(&record.key()).map_or(0, |earlier| earlier.version);
+        let json = record.0.to_string();
+        let manifest =
+            Manifest { namespace, kind, name, json, version, created_at: self.now, ..Manifest::default() };
+        self.manifests.insert(record.key(), Arc::new(manifest));
     }
 
     /// Stores the derived claims of deleted StatefulSets as manifests, because their labels would otherwise be lost.

@@ -3,7 +3,8 @@
 
 use super::deletion::find_storage_consumer;
 use super::through::{NativeChange, is_behind};
-use super::{Write, key_of};
+use super::{Write, expiry, key_of};
+use crate::status;
 use rswarm_control::admission::Request;
 use rswarm_control::model::Manifest;
 use rswarm_control::namespaces::{NamespaceAction, remaining_objects};
@@ -30,9 +31,11 @@ pub enum FollowUp {
 
 /// Whether any manifest has a deferred rollout or a pending deletion, or has missed a native change.
 pub fn has_follow_ups(state: &State) -> bool {
-    state
-        .manifests()
-        .any(|manifest| manifest.deferred_at.or(manifest.deleted_at).is_some() || is_behind(state, manifest))
+    state.manifests().any(|manifest| {
+        manifest.deferred_at.or(manifest.deleted_at).is_some()
+            || is_forgotten(state, manifest)
+            || is_behind(state, manifest)
+    })
 }
 
 /// The deferred rollouts and deletions that are due at `now`, keyed by a unique description.
@@ -67,12 +70,27 @@ pub fn due_follow_ups(state: &State, now: Timestamp) -> BTreeMap<String, FollowU
             let write = Write { namespace: namespace.clone(), ..leader_write() };
             due.insert(format!("roll out the values of {namespace}"), FollowUp::Write(Box::new(write)));
         }
-        due.extend(
-            deletion_follow_up(state, manifest, now)
-                .map(|it| (format!("delete {kind} {namespace}/{name}"), it)),
-        );
+        let deletion = deletion_follow_up(state, manifest, now).or_else(|| cleanup(state, manifest, now));
+        due.extend(deletion.map(|deletion| (format!("delete {kind} {namespace}/{name}"), deletion)));
     }
     due
+}
+
+/// Removes an object that has served its purpose.
+fn cleanup(state: &State, manifest: &Manifest, now: Timestamp) -> Option<FollowUp> {
+    if is_forgotten(state, manifest) {
+        let namespace = manifest.namespace.clone();
+        let removal = Request::WriteManifests { namespace, put: Vec::new(), remove: vec![manifest.clone()] };
+        return Some(FollowUp::Request(Box::new(removal)));
+    }
+    expiry::expires_at(state, manifest).filter(|due| *due <= now)?;
+    let deletions = vec![(key_of(manifest), Some(manifest.version))];
+    Some(FollowUp::Write(Box::new(Write { deletions, may_defer: true, ..leader_write() })))
+}
+
+/// Whether this is the record of a deleted workload whose last pod has stopped.
+fn is_forgotten(state: &State, manifest: &Manifest) -> bool {
+    manifest.kind == Manifest::DELETED_WORKLOAD && !status::has_terminating_pods(state, manifest)
 }
 
 fn deletion_follow_up(state: &State, manifest: &Manifest, now: Timestamp) -> Option<FollowUp> {

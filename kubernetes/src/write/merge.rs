@@ -35,6 +35,7 @@ impl Planner<'_> {
                 Some(current) => objects.extend(self.put_part(object, &current)?),
                 None => objects.extend(self.put(object.clone())?),
             }
+            self.warn_of_kept_job(object);
         }
         for (key, version) in &write.deletions {
             self.check_version(key, *version)?;

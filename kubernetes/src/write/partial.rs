@@ -26,6 +26,7 @@ impl Planner<'_> {
             && self.stored(&key).is_none();
         let resource = Resource::for_kind(&key.kind).filter(|_| is_candidate)?;
         status::get(self.state, resource, &key.namespace, &key.name)
+            .filter(|current| !status::is_orphaned(self.state, current))
     }
 
     /// Stores the changes to a [derived object](Self::partly_writable). Returns what translation needs to see of them.

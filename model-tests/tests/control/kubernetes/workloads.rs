@@ -310,3 +310,76 @@ fn a_missing_config_map_is_a_problem_only_until_its_job_completes() {
     job.exit(Observed::Completed);
     assert!(!is_reported(&job.cluster));
 }
+
+#[test]
+fn the_pods_of_a_deleted_workload_are_terminating_until_they_have_stopped() {
+    let pod = object("v1", "Pod", "web", &format!("spec: {{{PLAIN}}}"));
+    for yaml in [pod, deployment("web", PLAIN)] {
+        let mut running = Running::new(&yaml);
+        let identities =
+            |cluster: &Cluster| ["name", "uid"].map(|key| cluster.column("Pod", &format!("metadata.{key}")));
+        let before = identities(&running.cluster);
+        running.cluster.write(deletion_of(&yaml));
+        running.cluster.tick();
+        running.cluster.follow_up(1);
+        assert_eq!(identities(&running.cluster), before);
+        for pod in running.list("Pod") {
+            assert_eq!(pod.0["metadata"]["deletionGracePeriodSeconds"], 30);
+            let task =
+                rswarm_kubernetes::status::find_task(&running.cluster.state, "default", pod.name()).unwrap();
+            assert_eq!(rswarm_kubernetes::status::pod_name(&running.cluster.state, task), pod.name());
+        }
+
+        running.pass(10);
+        assert!(running.list("Pod").is_empty());
+        running.cluster.follow_up(1);
+        assert_eq!(running.cluster.state.manifests().count(), 0);
+    }
+}
+
+#[test]
+fn the_name_of_a_terminating_pod_can_be_taken_at_once() {
+    let pod = object("v1", "Pod", "web", &format!("spec: {{{PLAIN}}}"));
+    let mut running = Running::new(&pod);
+    for _ in 0..2 {
+        running.cluster.write(deletion_of(&pod));
+        running.cluster.write(api(&pod));
+        assert_eq!(running.cluster.column("Pod", "metadata.deletionTimestamp"), "null");
+        running.pass(10);
+    }
+}
+
+#[test]
+fn a_finished_job_is_deleted_after_its_time_to_live_unless_a_stack_has_it() {
+    for outcome in [Observed::Completed, Observed::Failed] {
+        let mut running = Running::job("ttlSecondsAfterFinished: 60, backoffLimit: 0");
+        running.cluster.follow_up(3600);
+        running.exit(outcome);
+        running.cluster.follow_up(50);
+        assert_eq!(running.list("Job").len(), 1);
+        running.cluster.follow_up(61);
+        assert!(running.list("Job").is_empty() && running.list("Pod").is_empty());
+    }
+
+    let spec = format!(
+        "spec: {{ttlSecondsAfterFinished: 0, template: {{spec: {{restartPolicy: Never, {PLAIN}}}}}}}"
+    );
+    let job = || stack(&object("batch/v1", "Job", "job", &spec));
+    let mut running = Running { cluster: Cluster::new() };
+    assert!(running.cluster.diagnostics(job()).contains("a stack keeps its finished Job"));
+    running.cluster.write(job());
+    running.pass(1);
+    running.exit(Observed::Completed);
+    running.cluster.follow_up(60);
+    assert_eq!(running.cluster.column("Job", "status.succeeded"), "1");
+}
+
+#[test]
+fn a_stateful_set_can_start_at_any_ordinal() {
+    let set = deployment("db", PLAIN)
+        .replace("Deployment", "StatefulSet")
+        .replace("replicas: 2", "replicas: 2, ordinals: {start: 5}");
+    let mut running = Running::new(&set);
+    running.pass(10);
+    assert_eq!(running.cluster.column("Pod", "metadata.name"), "db-5 db-6");
+}

@@ -4,7 +4,7 @@ use super::super::Control;
 use super::write::Mode;
 use crate::leader_runner::{Controller, Due, Term};
 use rswarm_control::{State, Timestamp};
-use rswarm_kubernetes::write::{FollowUp, due_follow_ups, has_follow_ups};
+use rswarm_kubernetes::write::{FollowUp, due_follow_ups, has_follow_ups, next_job_expiry};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -23,7 +23,10 @@ impl Controller for ManifestController {
 
     fn due(state: &State, now: Timestamp) -> Due<FollowUp> {
         if !has_follow_ups(state) {
-            return Due { work: Default::default(), wake_at: None };
+            let expiry = next_job_expiry(state);
+            if expiry.is_none_or(|expiry| now < expiry) {
+                return Due { work: Default::default(), wake_at: expiry };
+            }
         }
         Due { work: due_follow_ups(state, now), wake_at: Some(now.after(Self::SCAN_INTERVAL)) }
     }
