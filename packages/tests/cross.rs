@@ -53,6 +53,7 @@ fn packages_are_named_for_their_target_and_are_reproducible() {
     let names: Vec<_> = first.lines().map(|line| &line[66..]).collect();
     let expected = [
         "install.sh".to_owned(),
+        format!("rswarm-{VERSION}-1.{arch}.rpm"),
         format!("rswarm-{VERSION}-{arch}.cdx.json"),
         format!("rswarm-{VERSION}-{arch}.tar.gz"),
         format!("rswarm_{VERSION}_{debian_arch}.deb"),

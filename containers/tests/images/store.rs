@@ -84,6 +84,8 @@ fn hostile_layers_are_rejected_and_leave_nothing() {
         ("a whiteout of ..", l().file(".wh...", ""), "invalid whiteout"),
         ("a whiteout of .", l().file(".wh..", ""), "invalid whiteout"),
         ("a whiteout of nothing", l().file(".wh.", ""), "invalid whiteout"),
+        ("a whiteout outside", l().file("../.wh.canary", ""), "`..`"),
+        ("a whiteout beneath a file", l().file("f", "x").file("f/.wh.g", ""), "not a directory"),
         ("a device outside", l().device(EntryType::Char, "../null", 1, 3), "`..`"),
         ("a huge extended header", huge_pax, "claims 8388608 bytes"),
         ("a malformed extended header", l().sized(EntryType::XHeader, "p", 3, b"9 a"), "malformed"),
@@ -391,7 +393,9 @@ fn a_tree_deeper_than_open_files_allow_is_removed_again() {
     // Each link starts where the last one ended, so the tree is far deeper than the longest path.
     for i in 0..6 {
         let base = if i == 0 { String::new() } else { format!("l{i}/") };
-        layer = layer.pax("path", format!("{base}{step}").as_bytes()).dir("x");
+        for depth in 1..=500 {
+            layer = layer.pax("path", format!("{base}{}", "d/".repeat(depth)).as_bytes()).dir("x");
+        }
         layer =
             layer.pax("linkpath", format!("{base}{step}").as_bytes()).symlink(&format!("l{}", i + 1), "x");
     }

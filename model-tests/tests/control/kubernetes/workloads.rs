@@ -352,12 +352,12 @@ fn the_name_of_a_terminating_pod_can_be_taken_at_once() {
 #[test]
 fn a_finished_job_is_deleted_after_its_time_to_live_unless_a_stack_has_it() {
     for outcome in [Observed::Completed, Observed::Failed] {
-        let mut running = Running::job("ttlSecondsAfterFinished: 60, backoffLimit: 0");
+        let mut running = Running::job("ttlSecondsAfterFinished: 600, backoffLimit: 0");
         running.cluster.follow_up(3600);
         running.exit(outcome);
-        running.cluster.follow_up(50);
+        running.cluster.follow_up(490);
         assert_eq!(running.list("Job").len(), 1);
-        running.cluster.follow_up(61);
+        running.cluster.follow_up(601);
         assert!(running.list("Job").is_empty() && running.list("Pod").is_empty());
     }
 
