@@ -9,7 +9,7 @@ use crate::storage::{FileKind, Storage};
 use crate::store::Store;
 use crate::writer::SnapshotWriter;
 use crate::{init, parallel, repair};
-use rswarm_control::backups::SnapshotInfo;
+use rswarm_control::reconcile::backups::SnapshotInfo;
 use std::io;
 use std::sync::Arc;
 

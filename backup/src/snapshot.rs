@@ -4,7 +4,7 @@ use crate::encoding::{Base64, Id, Time, nullable};
 use crate::error::{Error, Result, printable};
 use crate::tree::{DIRECTORY, Entry};
 use rswarm_control::WallTime;
-use rswarm_control::backups::SnapshotInfo;
+use rswarm_control::reconcile::backups::SnapshotInfo;
 use serde::{Deserialize, Serialize};
 
 /// Describes the snapshot that a backup creates.

@@ -11,7 +11,7 @@ use crate::storage::FileKind;
 use crate::store::Store;
 use crate::tree::{self, DEPTH_MAX, DIRECTORY, Entry, Node, NodeKind, TYPE_MASK};
 use crate::upload::Uploader;
-use rswarm_control::backups::SnapshotInfo;
+use rswarm_control::reconcile::backups::SnapshotInfo;
 use std::collections::HashMap;
 use std::{io, mem};
 

@@ -5,12 +5,12 @@ use super::figure::{Figure, Samples, Stat};
 use super::log_progress;
 use anyhow::{Context, Result, ensure};
 use rswarm_control::admission::{self, ClusterInit, NetworkSpec, Request, RequestResult};
-use rswarm_control::liveness::Heartbeats;
 use rswarm_control::model::{
     Affinity, AffinityRule, Availability, ContainerSpec, Description, Health, JoinTokens, Meta, Node,
     NodeStatus, Observed, PlacementPreference, Resources, Role, SecretString, ServiceSpec, Settings, Task,
     TaskSpec,
 };
+use rswarm_control::reconcile::liveness::Heartbeats;
 use rswarm_control::{Change, ControlLoop, NodeId, Proposal, Report, State, Timestamp, tick};
 use rustix::time::{ClockId, clock_gettime};
 use std::sync::Arc;

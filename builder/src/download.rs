@@ -58,7 +58,7 @@ pub async fn download(
 
 fn reject_host_address(address: IpAddr) -> Result<()> {
     ensure!(
-        !rswarm_control::image_access::is_host_address(address),
+        !rswarm_control::admission::image_access::is_host_address(address),
         "{address} is a loopback or link-local address, which needs a cluster admin or the exception `host-address`"
     );
     Ok(())

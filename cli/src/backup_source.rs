@@ -3,7 +3,7 @@
 use crate::{Failure, pb};
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
-pub use rswarm_control::backups::short_id;
+pub use rswarm_control::reconcile::backups::short_id;
 use std::fs::File;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};

@@ -12,7 +12,7 @@ use crate::{Client, Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use pb::change_project_request::Action;
 use rswarm_control::model::{ServiceSpec, Upload};
-use rswarm_control::volumes::anonymous_volume_pattern;
+use rswarm_control::reconcile::volumes::anonymous_volume_pattern;
 use rswarm_deploy::stack::all_specs;
 use rswarm_formats::files::{Declared, ExistingObjects};
 use std::collections::BTreeSet;

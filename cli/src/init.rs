@@ -58,7 +58,8 @@ impl Init {
             );
             return Err(failure.with_help("restart it with `systemctl restart rswarm`").into());
         }
-        if request.autolock && client.brief_status().await?.level_max < rswarm_control::autolock::LEVEL {
+        if request.autolock && client.brief_status().await?.level_max < rswarm_control::rules::autolock::LEVEL
+        {
             let failure =
                 Failure::general("the running daemon is an older version that does not support autolock");
             return Err(failure.with_help("restart it with `systemctl restart rswarm`").into());

@@ -6,8 +6,8 @@ use crate::service::ps::{HostPorts, fetch_host_ports};
 use crate::{Context, pb};
 use anyhow::Result;
 use rswarm_client::decode_all;
-use rswarm_control::health::health_text;
 use rswarm_control::model::{Labels, Observed, Task};
+use rswarm_control::rules::health::health_text;
 use rswarm_formats::docker::container::{NameFilter, swarm_labels};
 use std::time::Duration;
 

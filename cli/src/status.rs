@@ -10,7 +10,7 @@ use crate::{Client, Context, SilentExit, pb};
 use anyhow::Result;
 use rswarm_client::{BackupPolicies, decode_all};
 use rswarm_control::model::{Node, Role};
-use rswarm_control::problems::{Kind, Severity};
+use rswarm_control::report::problems::{Kind, Severity};
 use rswarm_formats::docker::node::host_part;
 use std::fmt::Write as _;
 use std::io::Write as _;

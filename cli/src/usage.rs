@@ -3,8 +3,8 @@
 use crate::output::units::{format_cpus, format_memory, size};
 use crate::output::{Struct, Value};
 use rswarm_client::Client;
-use rswarm_control::huge_pages;
 use rswarm_control::model::{Node, Resources};
+use rswarm_control::util::huge_pages;
 use rswarm_proto::v1 as pb;
 use std::collections::BTreeMap;
 

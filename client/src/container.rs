@@ -1,7 +1,7 @@
 //! A container on the local node, with the ID, name and labels that Docker tools expect.
 
 use crate::{Result, decode_one, pb};
-use rswarm_control::assignment::AssignedTask;
+use rswarm_control::dispatch::assignment::AssignedTask;
 use rswarm_control::model::{ContainerSpec, Resources, STACK_LABEL};
 use rswarm_formats::docker::container::swarm_labels;
 use rswarm_formats::docker::container_id;

@@ -12,7 +12,7 @@
 //! | 2 | stored responses, for idempotent requests |
 //! | 3 | health events, rebalancing, [container options](crate::model::RuntimeOptions), [task limits](crate::model::Bounds), in-place updates of limits |
 //! | 4 | isolated networks, allow lists, services without a virtual IP, client affinity, the PROXY protocol |
-//! | 5 | [rotation](crate::root_ca) of the root certificate, aliases, more limits and [volumes](crate::model::VolumeSpec) |
+//! | 5 | [rotation](crate::reconcile::root_ca) of the root certificate, aliases, more limits and [volumes](crate::model::VolumeSpec) |
 //! | 6 to 8 | see `docs/upgrades.md` |
 //!
 //! Workers need not understand the log, but an older worker would silently ignore container options that it does not
@@ -70,16 +70,16 @@ pub const ACME_CERTIFICATES: u32 = 6;
 pub const DOCKER_CLIENTS: u32 = 7;
 /// The feature level from which the cluster's time can be set back.
 pub const CLOCK_CORRECTION: u32 = 6;
-/// The feature level from which the managers know that a node is [shutting down](crate::shutdown), or that its daemon
+/// The feature level from which the managers know that a node is [shutting down](crate::dispatch::shutdown), or that its daemon
 /// is restarting.
 pub const NODE_SHUTDOWN: u32 = 7;
-/// The feature level from which nodes report their [conditions](crate::conditions).
+/// The feature level from which nodes report their [conditions](crate::reconcile::conditions).
 pub const NODE_CONDITIONS: u32 = 7;
 /// The feature level from which the address pools can be changed, and the default network replaced.
 pub const ADDRESS_POOLS: u32 = 7;
-/// The feature level from which [volumes](crate::volumes) are cluster objects with a home node and a generation.
+/// The feature level from which [volumes](crate::reconcile::volumes) are cluster objects with a home node and a generation.
 pub const VOLUME_OBJECTS: u32 = 7;
-/// The feature level from which [rollouts](crate::rollout) have an identity and an outcome, and updates wait for
+/// The feature level from which [rollouts](crate::leader::rollout) have an identity and an outcome, and updates wait for
 /// dependencies.
 pub const ROLLOUTS: u32 = 7;
 /// The feature level from which nodes can bind a published port to one address, and keep unhealthy containers.
@@ -120,7 +120,7 @@ pub const FINAL_COMPLETIONS: u32 = 8;
 pub const MOVED_SERVICES: u32 = 8;
 /// The feature level from which a sync can deploy Kubernetes manifests.
 pub const SYNCED_MANIFESTS: u32 = 8;
-/// The feature level from which the [history](crate::history) is stored, and one-shot services are protected.
+/// The feature level from which the [history](crate::reconcile::history) is stored, and one-shot services are protected.
 pub const HISTORY: u32 = 8;
 /// The feature level from which a restored cluster has [holds](crate::model::RestoreHolds).
 pub const RESTORE_HOLDS: u32 = 8;

@@ -3,11 +3,11 @@
 //! cannot link, because it would bring a second copy of this crate's types.
 
 use crate::admission::{self, ClusterInit, JoinRequest, Rejection, Request, RequestResult, SessionRequest};
-use crate::control_loop::{ControlLoop, tick};
 use crate::ids::{NodeId, PayloadId, ServiceId, TaskId};
-use crate::liveness::Heartbeats;
+use crate::leader::control_loop::{ControlLoop, tick};
 use crate::model::*;
-use crate::plan::Plan;
+use crate::reconcile::liveness::Heartbeats;
+use crate::reconcile::plan::Plan;
 use crate::state::{ApplyResult, Change, Proposal, Report, StaleProposal, State};
 use crate::time::Timestamp;
 use std::sync::Arc;

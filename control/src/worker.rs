@@ -4,11 +4,11 @@
 //! Actions are idempotent and numbered. The executor ignores an action that is older than the latest action for the
 //! same task, and each response carries the sequence number of its action.
 
-use crate::assignment::{AssignedTask, Assignment};
+use crate::dispatch::assignment::{AssignedTask, Assignment};
+use crate::dispatch::shutdown::{DEFAULT_GRACE_PERIOD, NODE_SHUTDOWN_ERROR};
 use crate::ids::{NodeId, PayloadId, TaskId};
-use crate::liveness::{LEASE_DURATION, LEASE_GRACE};
 use crate::model::{Desired, Health, Observed, TaskReason, TaskResources, TaskSpec};
-use crate::shutdown::{DEFAULT_GRACE_PERIOD, NODE_SHUTDOWN_ERROR};
+use crate::reconcile::liveness::{LEASE_DURATION, LEASE_GRACE};
 use crate::state::Report;
 use crate::time::Timestamp;
 use message::StatusMessage;
@@ -34,7 +34,7 @@ pub struct Worker {
 }
 
 /// The lease that allows fenced tasks (those that must stop if the node loses contact with the managers) to run on this
-/// node. It expires [`LEASE_DURATION`](crate::liveness::LEASE_DURATION) after the node sent its last acknowledged
+/// node. It expires [`LEASE_DURATION`](crate::reconcile::liveness::LEASE_DURATION) after the node sent its last acknowledged
 /// message to the leader, as measured by the node's own clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Lease {

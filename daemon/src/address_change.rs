@@ -9,7 +9,7 @@ use rswarm_base::identity::Identity;
 use rswarm_base::rpc::addresses::ADDRESS_IN_USE_PERIOD;
 use rswarm_base::{config, handover};
 use rswarm_control::ids::NodeId;
-use rswarm_control::membership::is_only_manager_of_others;
+use rswarm_control::rules::membership::is_only_manager_of_others;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

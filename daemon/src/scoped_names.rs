@@ -4,8 +4,8 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use hyper::body::Frame;
-use rswarm_control::access::Caller;
 use rswarm_control::model::DEFAULT_NAMESPACE;
+use rswarm_control::rules::access::Caller;
 use rswarm_proto::headers::NAMESPACE;
 use rswarm_proto::names::{Direction, Layout, METHODS, REQUEST_BYTES_MAX, translate};
 use std::pin::Pin;

@@ -4,7 +4,7 @@ use crate::nodes::parse_availability;
 use crate::{Api, Call, Client, Failure, Reply, pb, versions};
 use http::StatusCode;
 use pb::change_autolock_request::Action as AutolockAction;
-use rswarm_control::address_pools::{DOCKER_DEFAULT_POOL, DOCKER_POOL_PREFIX};
+use rswarm_control::reconcile::address_pools::{DOCKER_DEFAULT_POOL, DOCKER_POOL_PREFIX};
 use rswarm_formats::docker::get_ignoring_case;
 use rswarm_formats::short::format_rfc3339;
 use serde_json::{Value as Json, json};

@@ -3,10 +3,10 @@
 use crate::{Api, Call, Failure, Filters, Reply, pb};
 use http::StatusCode;
 use rswarm_client::{Client, decode_one, lists};
-use rswarm_control::access::View;
 use rswarm_control::admission::TaskSelection;
 use rswarm_control::model::{Desired, Network, Node, Observed, Service, Slot, Task};
-use rswarm_control::{NetworkId, NodeId, ServiceId, convergence};
+use rswarm_control::rules::access::View;
+use rswarm_control::{NetworkId, NodeId, ServiceId, reconcile::convergence};
 use rswarm_formats::docker::task::{desired_state, render_task};
 use rswarm_formats::docker::task_list::TaskList;
 use rswarm_formats::docker::value::Value;

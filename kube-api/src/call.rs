@@ -8,7 +8,7 @@ use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use hyper::body::{Body as _, Incoming};
 use hyper::upgrade::OnUpgrade;
 use rswarm_client::Client;
-use rswarm_control::access::Caller;
+use rswarm_control::rules::access::Caller;
 use rswarm_kubernetes::json::Json as _;
 use rswarm_kubernetes::manifest::Reader;
 use rswarm_kubernetes::object::Object;

@@ -4,9 +4,9 @@ use crate::call::{Call, Target};
 use crate::error::ApiError;
 use crate::reviews::required_action;
 use http::{Method, StatusCode};
-use rswarm_control::access::Action;
-use rswarm_control::audit;
 use rswarm_control::model::{AuditRecord, is_namespace_name, qualify};
+use rswarm_control::rules::access::Action;
+use rswarm_control::rules::audit;
 
 const WORKLOADS: [&str; 7] =
     ["deployments", "statefulsets", "daemonsets", "jobs", "pods", "replicasets", "replicationcontrollers"];

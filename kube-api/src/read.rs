@@ -7,7 +7,7 @@ use crate::response::{self, Response};
 use crate::{usage, versions};
 use http::StatusCode;
 use rswarm_control::Timestamp;
-use rswarm_control::access::{Action, View};
+use rswarm_control::rules::access::{Action, View};
 use rswarm_kubernetes::json::{items_mut, object_mut};
 use rswarm_kubernetes::object::Object;
 use rswarm_kubernetes::resource::Resource;

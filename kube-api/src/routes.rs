@@ -5,7 +5,7 @@ use crate::error::{ApiError, Result};
 use crate::response::Response;
 use crate::{discovery, pods, read, reviews, scale, versions, watch, write};
 use http::{Method, StatusCode};
-use rswarm_control::access::Action;
+use rswarm_control::rules::access::Action;
 
 pub(crate) async fn dispatch(call: &mut Call) -> Result<Response> {
     let not_allowed =

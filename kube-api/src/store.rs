@@ -3,7 +3,7 @@
 use crate::call::Call;
 use crate::error::{ApiError, Result};
 use rswarm_client::Client;
-use rswarm_control::access::View;
+use rswarm_control::rules::access::View;
 use rswarm_kubernetes::object::{Object, ObjectKey};
 use rswarm_proto::shared_view::ViewSlot;
 use rswarm_proto::v1 as pb;

@@ -1,8 +1,8 @@
 //! Adds what pods use now to the status of autoscalers.
 
 use crate::call::Call;
-use rswarm_control::access::View;
 use rswarm_control::model::Resources;
+use rswarm_control::rules::access::View;
 use rswarm_kubernetes::object::Object;
 use rswarm_kubernetes::status::{self, PodUsage};
 use rswarm_proto::v1 as pb;

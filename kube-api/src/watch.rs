@@ -8,7 +8,7 @@ use crate::response::{self, Response};
 use crate::store;
 use bytes::Bytes;
 use rswarm_client::Client;
-use rswarm_control::access::View;
+use rswarm_control::rules::access::View;
 use rswarm_kubernetes::object::{Object, ObjectKey};
 use rswarm_kubernetes::resource::Resource;
 use rswarm_kubernetes::status;

@@ -7,7 +7,7 @@ use crate::read::{self, Query, group_resource};
 use crate::response::{self, Response};
 use crate::{store, versions};
 use http::{Method, StatusCode};
-use rswarm_control::access::View;
+use rswarm_control::rules::access::View;
 use rswarm_kubernetes::json::{Json as _, object_mut};
 use rswarm_kubernetes::object::Object;
 use rswarm_kubernetes::operation::Operation;

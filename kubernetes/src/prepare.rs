@@ -10,7 +10,7 @@ use crate::object::Object;
 use crate::resource::{self, KindSupport, Resource, group_of};
 use crate::support::{Support, SupportTable, warned, whole};
 use crate::{defaults, schema, translate, validate};
-use rswarm_control::spelling::typo_hint;
+use rswarm_control::util::spelling::typo_hint;
 use serde_json::Value;
 use std::sync::LazyLock;
 

@@ -5,7 +5,7 @@ use super::{namespaces, schedules};
 use rswarm_client::BackupPolicies;
 use rswarm_control::model::legacy;
 use rswarm_control::model::{CronJob, PendingReason};
-use rswarm_control::problems::Kind as Problem;
+use rswarm_control::report::problems::Kind as Problem;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::{Desired, Health, NodeStatus, Observed, UpdateState};
 use std::collections::BTreeMap;

@@ -3,7 +3,7 @@
 
 use super::text::{Kind, Labels, TextEncoder};
 use rswarm_client::BackupPolicies;
-use rswarm_control::cron::next_start;
+use rswarm_control::leader::cron::next_start;
 use rswarm_control::model::{BackupPolicy, CronJob, CronRunState};
 use rswarm_control::time::WallTime;
 

@@ -6,7 +6,7 @@ use super::text::{Format, MetricSubset};
 use super::{Containers, MetricsSnapshot};
 use expect_test::expect_file;
 use rswarm_client::{BackupPolicies, Container};
-use rswarm_control::assignment::AssignedTask;
+use rswarm_control::dispatch::assignment::AssignedTask;
 use rswarm_control::model::{BackupPolicy, BackupResult, CronJob, Mode, ServiceSpec, StoredSnapshot};
 use rswarm_control::model::{ContainerSpec, Desired, Slot, TaskSpec};
 use rswarm_control::time::WallTime;

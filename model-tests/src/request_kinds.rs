@@ -1,11 +1,11 @@
 //! Each kind of request is either generated or exempt. A new one does not compile until it is listed here, and a search
 //! fails if a generated kind was never accepted.
 
-use rswarm_control::accounts::AccountOperation;
 use rswarm_control::admission::{
     BackupAction, CronAction, ProjectAction, ProjectChange, Request, SyncAction, VolumeAction,
 };
-use rswarm_control::namespaces::NamespaceAction;
+use rswarm_control::reconcile::namespaces::NamespaceAction;
+use rswarm_control::rules::accounts::AccountOperation;
 use std::collections::BTreeSet;
 
 /// The names of all generated kinds.

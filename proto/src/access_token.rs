@@ -6,7 +6,7 @@ use ring::digest::{SHA256, digest};
 use std::fmt;
 use std::str::FromStr;
 
-pub use rswarm_control::accounts::API_PORT;
+pub use rswarm_control::rules::accounts::API_PORT;
 
 /// The TLS server name that clients verify when they connect to `api-addr`. No node or user certificate contains this
 /// name.

@@ -2,8 +2,8 @@
 //! saves encoding and decoding thousands of objects. The call is authenticated and authorized like any other, and a
 //! handler in another process responds as usual.
 
-use rswarm_control::access::{Caller, View};
 use rswarm_control::model::DEFAULT_NAMESPACE;
+use rswarm_control::rules::access::{Caller, View};
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -59,7 +59,7 @@ pub fn share<T>(request: &Request<T>, caller: &Caller, view: &View) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rswarm_control::access;
+    use rswarm_control::rules::access;
     use std::sync::Arc;
 
     #[test]

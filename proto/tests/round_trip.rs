@@ -8,8 +8,8 @@ mod strategies;
 use proptest::prelude::*;
 use prost::Message;
 use rswarm_control::admission::DeclaredSet;
-use rswarm_control::assignment::{Assignment, AssignmentDelta};
-use rswarm_control::endpoints::{EndpointDirectory, EndpointTable, PartDelta};
+use rswarm_control::dispatch::assignment::{Assignment, AssignmentDelta};
+use rswarm_control::dispatch::endpoints::{EndpointDirectory, EndpointTable, PartDelta};
 use rswarm_control::model::{
     EndpointSpec, HealthSpec, Network, Node, RuntimeOptions, Service, ServiceSpec, Task,
 };

@@ -10,7 +10,7 @@ use crate::tree::{DIRECTORY, REGULAR};
 use crate::{Entry, Item, NewSnapshot, Repository, Result, SnapshotWriter, Storage, StoredFile};
 use bytes::Bytes;
 use rswarm_control::WallTime;
-use rswarm_control::backups::SnapshotInfo;
+use rswarm_control::reconcile::backups::SnapshotInfo;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -11,7 +11,7 @@ use rswarm_base::identity::tls::Credentials;
 use rswarm_base::identity::token::JoinToken;
 use rswarm_base::identity::{ManagerAddr, ca};
 use rswarm_base::rpc::dial::Dialer;
-use rswarm_control::assignment::{Assignment, AssignmentDelta};
+use rswarm_control::dispatch::assignment::{Assignment, AssignmentDelta};
 use rswarm_control::ids::{NodeId, TaskId};
 use rswarm_control::model::{Description, Resources};
 use rswarm_control::worker::{Action, Observation, SequencedAction, Worker};

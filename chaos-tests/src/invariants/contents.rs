@@ -2,7 +2,7 @@
 
 use super::{CheckResult, fail, has_gateway};
 use rswarm_control::model::TaskSpec;
-use rswarm_control::{PayloadId, State, assignment};
+use rswarm_control::{PayloadId, State, dispatch::assignment};
 use std::collections::BTreeSet;
 
 fn files(spec: &TaskSpec) -> impl Iterator<Item = PayloadId> {

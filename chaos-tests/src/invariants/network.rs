@@ -3,7 +3,7 @@
 use super::{CheckResult, ClusterView, fail, is_lost};
 use rswarm_control::model::{Health, Observed, PortMode, Protocol};
 use rswarm_control::state::Owner;
-use rswarm_control::{NetworkId, ServiceId, State, endpoints};
+use rswarm_control::{NetworkId, ServiceId, State, dispatch::endpoints};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;

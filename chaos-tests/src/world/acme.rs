@@ -3,8 +3,8 @@
 //! the requests that it receives.
 
 use super::rng::Rng;
-use rswarm_control::certificates::{HOST_ORDERS_MAX, OrderError};
 use rswarm_control::model::{ChallengeResponse, Content};
+use rswarm_control::rules::certificates::{HOST_ORDERS_MAX, OrderError};
 use rswarm_control::{State, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -5,7 +5,7 @@ use super::acme::Certificate;
 use super::machine::Power;
 use crate::invariants::has_gateway;
 use rswarm_control::model::{ACME_LABEL, HostCertificate, NodeStatus};
-use rswarm_control::{PayloadId, State, Timestamp, certificates, level};
+use rswarm_control::{PayloadId, State, Timestamp, level, rules::certificates};
 use std::collections::BTreeSet;
 use std::time::Duration;
 

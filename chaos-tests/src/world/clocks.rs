@@ -4,9 +4,9 @@
 
 use super::rng::Rng;
 use super::{Event, InjectedBug, MachineIndex, Options, World};
-use rswarm_control::liveness::LeaderClock;
 use rswarm_control::model::Role;
-use rswarm_control::{NodeId, State, Timestamp, WallTime, level, monotonic};
+use rswarm_control::reconcile::liveness::LeaderClock;
+use rswarm_control::{NodeId, State, Timestamp, WallTime, level, util::monotonic};
 use std::time::Duration;
 
 const HOUR: i64 = 3_600_000;

@@ -8,11 +8,11 @@ use super::rng::Rng;
 use super::{InjectedBug, MachineIndex, World};
 use crate::invariants;
 use rswarm_control::admission::{ContentSpec, Request};
-use rswarm_control::images::DOCKER_HUB;
 use rswarm_control::model::{
     ContentFile, ContentKind, Labels, NodeStatus, OnChange, RedactedBytes, ServiceSpec, TaskSpec,
 };
-use rswarm_control::{PayloadId, ServiceId, TaskId, assignment};
+use rswarm_control::rules::images::DOCKER_HUB;
+use rswarm_control::{PayloadId, ServiceId, TaskId, dispatch::assignment};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

@@ -6,7 +6,7 @@ use crate::invariants::{self, Check, ClusterView, Invariant};
 use rswarm_control::model::{
     Availability, CanaryPhase, Desired, Node, NodeStatus, Observed, Service, Task, TaskSpec,
 };
-use rswarm_control::{Change, ServiceId, State, root_ca};
+use rswarm_control::{Change, ServiceId, State, reconcile::root_ca};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

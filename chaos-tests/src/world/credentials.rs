@@ -7,7 +7,7 @@ use super::machine::{NodeMessage, Power};
 use super::{Event, InjectedBug, MachineIndex, World};
 use rswarm_control::level;
 use rswarm_control::model::{Cluster, JoinTokens, SecretString};
-use rswarm_control::root_ca::{self, NextRoot};
+use rswarm_control::reconcile::root_ca::{self, NextRoot};
 use rswarm_control::{NodeId, Timestamp};
 use std::ops::Range;
 use std::time::Duration;

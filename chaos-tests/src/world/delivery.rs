@@ -6,14 +6,14 @@ use super::rng::Rng;
 use super::{Event, MachineIndex, World};
 use crate::invariants;
 use rswarm_control::admission::{DeclaredService, DeclaredSet, Request, SyncAction, field_names};
-use rswarm_control::autoscale::Autoscaler;
-use rswarm_control::load::{CanaryTraffic, Comparison, LoadReport, LoadReports, RequestLoad};
+use rswarm_control::leader::sync::{self, Commit, StackSource};
 use rswarm_control::model::{
     AutoscalePolicy, CanaryConfig, ContainerSpec, RolloutStrategy, Service, ServiceSpec, SlotOrdering,
     SyncSpec, SyncState, TaskSpec,
 };
-use rswarm_control::sync::{self, Commit, StackSource};
-use rswarm_control::{Proposal, ServiceId, canary, level};
+use rswarm_control::reconcile::autoscale::Autoscaler;
+use rswarm_control::rules::load::{CanaryTraffic, Comparison, LoadReport, LoadReports, RequestLoad};
+use rswarm_control::{Proposal, ServiceId, level, reconcile::canary};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

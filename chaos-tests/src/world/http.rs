@@ -8,11 +8,11 @@ use super::rng::Rng;
 use super::{Event, InjectedBug, Options, World};
 use crate::invariants::has_gateway;
 use rswarm_control::admission::{ContentSpec, NodeUpdate, Request};
-use rswarm_control::certificates::dns::SOLVER_LABEL;
 use rswarm_control::model::{
     ACME_LABEL, Acme, AddressBlock, ContainerSpec, ContentKind, HTTP_LABEL, HttpRoute, Labels, NodeStatus,
     RedactedBytes, ServiceSpec, Settings,
 };
+use rswarm_control::rules::certificates::dns::SOLVER_LABEL;
 use rswarm_control::{PayloadId, level};
 
 /// The service that always has routes, unless the user has just removed it.

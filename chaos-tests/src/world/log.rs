@@ -7,7 +7,8 @@ use crate::invariants::{self, Check, Step};
 use rswarm_control::model::Rebalance;
 use rswarm_control::state::{EventKind, Object};
 use rswarm_control::{
-    Change, NodeId, Proposal, RaftId, StaleProposal, State, affected_nodes, endpoints, membership,
+    Change, NodeId, Proposal, RaftId, StaleProposal, State, dispatch::affected_nodes, dispatch::endpoints,
+    rules::membership,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

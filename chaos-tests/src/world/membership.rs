@@ -9,8 +9,8 @@ use super::user::MACHINES_MAX;
 use super::{Event, InjectedBug, MachineIndex, World};
 use crate::invariants;
 use rswarm_control::admission::{NodeUpdate, Request};
-use rswarm_control::membership::{Departure, raft_membership};
 use rswarm_control::model::Role;
+use rswarm_control::rules::membership::{Departure, raft_membership};
 use rswarm_control::{Proposal, State};
 
 /// The leader's decision on a request that has passed admission.

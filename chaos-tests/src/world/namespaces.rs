@@ -4,7 +4,7 @@ use super::World;
 use rswarm_control::State;
 use rswarm_control::admission::Request;
 use rswarm_control::model::{Namespace, QuotaResource, Scheduling, ServiceSpec, namespace_of, qualify};
-use rswarm_control::namespaces::NamespaceAction;
+use rswarm_control::reconcile::namespaces::NamespaceAction;
 
 const NAMESPACE: &str = "team";
 const SERVICES_MAX: usize = 2;

@@ -1,8 +1,8 @@
 //! What each node is sent for a state. Deriving it dominates the cost of a run, and the same state is asked for after
 //! one entry, before the next, and when the leader sends updates.
 
-use rswarm_control::assignment::{self, Assignment};
-use rswarm_control::endpoints::{self, DirectoryPart, EndpointDirectory, EndpointTable, PartDelta};
+use rswarm_control::dispatch::assignment::{self, Assignment};
+use rswarm_control::dispatch::endpoints::{self, DirectoryPart, EndpointDirectory, EndpointTable, PartDelta};
 use rswarm_control::{NodeId, State};
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -9,7 +9,7 @@ use super::{Event, MachineIndex, World};
 use crate::invariants;
 use rswarm_control::admission::{NetworkSpec, NodeUpdate, Request};
 use rswarm_control::model::{Availability, Node, NodeStatus, Role};
-use rswarm_control::{Change, NodeId, level, membership, root_ca};
+use rswarm_control::{Change, NodeId, level, reconcile::root_ca, rules::membership};
 use std::collections::VecDeque;
 use std::sync::Arc;
 

@@ -8,10 +8,10 @@ use super::machine::Power;
 use super::{Event, InjectedBug, MachineIndex, World};
 use crate::invariants::{self, has_gateway};
 use rswarm_control::admission::{self, ContentSpec, Request, RequestResult};
-use rswarm_control::certificates::{self, ChallengeMethod, OrderError};
 use rswarm_control::model::{
     ACME_LABEL, CERTIFICATE_LABEL, ChallengeResponse, Content, ContentKind, HostCertificate, RedactedBytes,
 };
+use rswarm_control::rules::certificates::{self, ChallengeMethod, OrderError};
 use rswarm_control::{Change, ContentId, PayloadId, Proposal, State, Timestamp};
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,7 +2,7 @@
 
 use super::machine::Power;
 use super::{Event, MachineIndex, World};
-use rswarm_control::shutdown::{DRAIN_TIMEOUT, StopPlan};
+use rswarm_control::dispatch::shutdown::{DRAIN_TIMEOUT, StopPlan};
 use std::time::Duration;
 
 /// How often a machine checks whether its tasks have stopped.

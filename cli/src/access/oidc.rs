@@ -5,7 +5,7 @@ use crate::{Client, Context, IntoMessage, browser, pb};
 use anyhow::{Context as _, Result, anyhow};
 use pb::log_in_request::Credential;
 use rswarm_client::tls::ApiAddress;
-use rswarm_control::accounts::LoopbackRedirect;
+use rswarm_control::rules::accounts::LoopbackRedirect;
 use rswarm_proto::secret::random_bytes;
 use std::collections::BTreeMap;
 use std::io::Write as _;

@@ -6,8 +6,8 @@ use crate::parser::one_of;
 use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use rswarm_client::decode_one;
-use rswarm_control::access::{Action, Caller};
 use rswarm_control::model::{AccessRole, DEFAULT_NAMESPACE, Grant};
+use rswarm_control::rules::access::{Action, Caller};
 use std::io::Write as _;
 
 const ACTIONS: ListFormat = ListFormat {

@@ -16,7 +16,7 @@ use pb::change_project_request::Action;
 use rswarm_client::decode_all;
 use rswarm_control::admission::stop_order;
 use rswarm_control::model::{Condition, Observed, Service, Task, signal_number};
-use rswarm_control::volumes::anonymous_volume_pattern;
+use rswarm_control::reconcile::volumes::anonymous_volume_pattern;
 use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::time::Duration;

@@ -6,7 +6,7 @@ use crate::stack::file_flags::FileFlags;
 use crate::stack::project_options::ProjectOptions;
 use crate::{Context, Failure, pb};
 use anyhow::Result;
-use rswarm_control::images::short_digest;
+use rswarm_control::rules::images::short_digest;
 use rswarm_deploy::stack::project::no_such_service;
 use rswarm_deploy::stack::pull::{LocalImage, is_builtin};
 use rswarm_formats::compose::tree::Node;

@@ -5,7 +5,7 @@ use crate::output::{inspect, table};
 use crate::service::inspect::write_task;
 use crate::{Context, IntoMessage, pb};
 use anyhow::Result;
-use rswarm_control::cron::next_start;
+use rswarm_control::leader::cron::next_start;
 use rswarm_control::model::CronJob;
 use rswarm_formats::docker::schedules::render_cron_job;
 use std::collections::BTreeMap;

@@ -4,7 +4,7 @@ use crate::output::{ListFormat, ListOptions, Struct, filter, natural_cmp, units}
 use crate::service::ls::without_digest;
 use crate::{Context, IntoMessage, pb};
 use anyhow::Result;
-use rswarm_control::cron::next_start;
+use rswarm_control::leader::cron::next_start;
 use rswarm_control::model::{CronJob, CronRun, CronRunState};
 
 /// List cron jobs

@@ -4,7 +4,7 @@
 use super::{ls, settings};
 use crate::{Context, Failure, pb};
 use anyhow::Result;
-use rswarm_control::certificates::internal_ca_after_enable;
+use rswarm_control::rules::certificates::internal_ca_after_enable;
 use std::io::Write as _;
 
 /// Enable routing by Traefik labels, and automatic certificates

@@ -14,8 +14,8 @@ pub mod why;
 use crate::{IntoMessage, pb};
 use anyhow::Result;
 use rswarm_client::{Client, decode_all};
-use rswarm_control::http::GATEWAY_PORTS;
 use rswarm_control::model::{Protocol, Service};
+use rswarm_control::rules::http::GATEWAY_PORTS;
 
 group! {
     /// Manage HTTP routes and their certificates

@@ -2,8 +2,8 @@
 
 use anyhow::Result;
 use rswarm_client::{Client, decode_all};
-use rswarm_control::http::has_gateway;
 use rswarm_control::model::{Node, NodeStatus};
+use rswarm_control::rules::http::has_gateway;
 
 /// A warning that lists the nodes that serve HTTP, if some do not.
 pub(super) async fn partial_coverage_warning(client: &mut Client) -> Result<Option<String>> {

@@ -3,7 +3,7 @@
 use super::{PolicyOptions, replace_list};
 use crate::output::units::{parse_bytes, parse_cpus};
 use anyhow::{Context as _, Result};
-use rswarm_control::host_access::HostAccess;
+use rswarm_control::admission::host_access::HostAccess;
 use rswarm_control::model::{Constraint, Namespace, QuotaResource};
 
 #[derive(Debug, Default, PartialEq, clap::Args)]

@@ -5,7 +5,7 @@ use anyhow::{Context as _, Result};
 use rswarm_client::{decode_all, decode_one};
 use rswarm_control::NetworkId;
 use rswarm_control::model::{Network, PortMode, Protocol, Service};
-use rswarm_control::policy::{self, PolicyDecision, Reachability};
+use rswarm_control::rules::policy::{self, PolicyDecision, Reachability};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io::Write as _;

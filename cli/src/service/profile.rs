@@ -5,10 +5,10 @@ use super::removals::removal_warnings;
 use super::security::SecurityOption;
 use crate::Failure;
 use crate::output::units::format_memory;
-use rswarm_control::huge_pages;
 use rswarm_control::model::{
     Bounds, ContainerSpec, Device, IoBound, RuntimeOptions, Seccomp, Swap, TaskSpec, Ulimit, Userns,
 };
+use rswarm_control::util::huge_pages;
 use rswarm_formats::short::{
     self, normalize_capability, parse_bytes, parse_storage_size, parse_swap, parse_userns,
 };

@@ -6,7 +6,7 @@ use crate::{Context, pb, usage};
 use anyhow::Result;
 use rswarm_client::{Client, decode_all};
 use rswarm_control::model::{Desired, Observed, PortMode, Service, Slot, Task};
-use rswarm_control::{ServiceId, health};
+use rswarm_control::{ServiceId, rules::health};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
 

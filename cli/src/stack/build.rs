@@ -7,7 +7,7 @@ use crate::build::Progress;
 use crate::image::push::push;
 use crate::{Context, Failure};
 use anyhow::{Context as _, Result};
-use rswarm_control::spelling::sanitize_for_display;
+use rswarm_control::util::spelling::sanitize_for_display;
 use rswarm_deploy::stack::build::jobs;
 use rswarm_deploy::stack::project::no_such_service;
 use rswarm_deploy::stack::source::ProjectSource;

@@ -6,7 +6,7 @@ use anyhow::Result;
 use pb::remove_set_volumes_response::{Kept, Removed};
 use rswarm_client::Client;
 use rswarm_control::model::{Mount, STACK_LABEL, ServiceSpec, local_name};
-use rswarm_control::volumes::matches_volume_pattern;
+use rswarm_control::reconcile::volumes::matches_volume_pattern;
 use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::time::{Duration, Instant};

@@ -2,7 +2,7 @@
 
 use crate::output::units::humanize_duration;
 use crate::output::{Struct, Value};
-use rswarm_control::problems::Kind;
+use rswarm_control::report::problems::Kind;
 use rswarm_proto::v1 as pb;
 use std::fmt::Write as _;
 use std::time::Duration;

@@ -4,8 +4,8 @@ use crate::output::units::{format_duration, format_time_ago, now_ms};
 use crate::output::{ListFormat, ListOptions, Struct, Value, filter, inspect};
 use crate::{Client, Context, IntoMessage, pb};
 use anyhow::Result;
+use rswarm_control::leader::sync::synced_stack_of;
 use rswarm_control::model::{GitSync, Service, SyncState, SyncedStack, local_name, short_commit};
-use rswarm_control::sync::synced_stack_of;
 use std::time::Duration;
 
 /// List the stacks of all syncs
@@ -67,7 +67,7 @@ async fn note_missing_tasks(client: &mut Client, syncs: &mut [GitSync]) -> Resul
     let listed = client.control.list_services(request).await.into_message()?;
     let services =
         listed.services.into_iter().map(Service::try_from).collect::<std::result::Result<Vec<_>, _>>()?;
-    let servers = rswarm_control::sync::long_running(&services);
+    let servers = rswarm_control::leader::sync::long_running(&services);
     for (service, counts) in services.into_iter().zip(listed.statuses) {
         if !servers.contains(&service.id) || counts.running >= counts.desired {
             continue;

@@ -4,10 +4,10 @@ use crate::service::wait::{WaitOptions, WaitTarget, wait_for_all};
 use crate::waiting::{RetryTimer, Waiting};
 use crate::{Client, Context, ExitStatus, Failure, pb};
 use anyhow::Result;
-use rswarm_control::model::{GitSync, Service, SyncState, local_name, short_commit};
-use rswarm_control::sync::{
+use rswarm_control::leader::sync::{
     RollbackProgress, has_succeeded, is_busy, is_rolled_back, rollback_progress, synced_stack_of,
 };
+use rswarm_control::model::{GitSync, Service, SyncState, local_name, short_commit};
 use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::time::Duration;

@@ -6,7 +6,7 @@ use crate::output::{ListFormat, ListOptions, Struct};
 use crate::{Client, Context, pb};
 use anyhow::Result;
 use futures_util::future::join_all;
-use rswarm_control::problems::Kind;
+use rswarm_control::report::problems::Kind;
 use rswarm_proto::v1::task_action_request::What;
 use std::collections::BTreeMap;
 use std::io::Write as _;

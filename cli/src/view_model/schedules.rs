@@ -4,7 +4,7 @@ use super::DisplayStatus;
 use crate::backup::text;
 use crate::output::units::format_schedule;
 use rswarm_client::BackupPolicies;
-use rswarm_control::cron::next_start;
+use rswarm_control::leader::cron::next_start;
 use rswarm_control::model::{self, CronRunState};
 use serde::Serialize;
 

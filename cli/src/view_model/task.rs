@@ -2,8 +2,8 @@
 
 use super::DisplayStatus;
 use crate::output::units::format_memory;
-use rswarm_control::health::health_text;
 use rswarm_control::model::{self, Desired, Health, Observed, Slot, TaskReason};
+use rswarm_control::rules::health::health_text;
 use rswarm_control::{ServiceId, Timestamp};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};

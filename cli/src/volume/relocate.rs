@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result};
 use pb::change_volume_request::{self as request, Action, Plain};
 use rswarm_client::decode_all;
 use rswarm_control::model::Service;
-use rswarm_control::volumes::is_awaited_after_move;
+use rswarm_control::reconcile::volumes::is_awaited_after_move;
 use rswarm_formats::short;
 use std::collections::BTreeSet;
 use std::io::Write as _;

@@ -6,7 +6,7 @@ use crate::{Client, Context, IntoMessage, failure_from_status, pb};
 use anyhow::{Context as _, Result};
 use pb::restore_volume_event::What;
 use rswarm_control::WallTime;
-use rswarm_control::backups::restore::LATEST;
+use rswarm_control::reconcile::backups::restore::LATEST;
 use rswarm_control::schedule::format_utc;
 use std::io::Write as _;
 use tonic::Status;

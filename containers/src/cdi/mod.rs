@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, Result, bail, ensure};
-use rswarm_control::assignment::AssignedTask;
+use rswarm_control::dispatch::assignment::AssignedTask;
 use rswarm_control::model::{ContainerSpec, Device, GenericResource, GenericResources, parse_cdi_name};
 
 use crate::executor::{ContainerRequest, Mount};

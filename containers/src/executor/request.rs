@@ -96,7 +96,7 @@ impl ContainerRequest {
             args,
             limits: Limits { pids: Some(1024), ..Limits::default() },
             stop_signal: nix::libc::SIGTERM,
-            stop_grace: rswarm_control::shutdown::DEFAULT_GRACE_PERIOD,
+            stop_grace: rswarm_control::dispatch::shutdown::DEFAULT_GRACE_PERIOD,
             ..Self::default()
         }
     }

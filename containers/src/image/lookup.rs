@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
-use rswarm_control::images::{FailureKind, LookupFailure};
 use rswarm_control::model;
+use rswarm_control::rules::images::{FailureKind, LookupFailure};
 use tokio::time::timeout;
 
 use super::backoff::Backoff;

@@ -8,7 +8,7 @@ use super::{
 use crate::disk::write_atomically;
 use crate::host_path::MountTable;
 use rswarm_control::model::{CopyLocation, Labels, MoveStage, VolumeCopy, file_name_of};
-use rswarm_control::volume_copies::CopyStep;
+use rswarm_control::rules::volume_copies::CopyStep;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;

@@ -9,7 +9,7 @@ use crate::image_kit::{Fixture, pull_with, two_layers};
 use crate::quirks::{settings, small};
 use crate::registry::block_on;
 use rswarm_containers::image::{Digest, RegistrySettings};
-use rswarm_control::images::{FailureKind, LookupFailure};
+use rswarm_control::rules::images::{FailureKind, LookupFailure};
 
 /// A registry with the image `shop/web:1`, and a node that has logged in to it.
 struct Setup {

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use crate::image_kit::registry::{Auth, Fault, Registry};
 use crate::image_kit::{Fixture, Layer, docker_archive, gzip, oci_archive, pull, pull_with, two_layers};
 use rswarm_containers::image::{Digest, Error, PushResult, Reference, RegistrySettings};
-use rswarm_control::images::FailureKind;
+use rswarm_control::rules::images::FailureKind;
 use serde_json::json;
 
 fn small() -> [Vec<u8>; 1] {

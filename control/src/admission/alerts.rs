@@ -2,12 +2,12 @@
 
 use super::validate::{self, invalid};
 use super::{AdmissionResult, Rejection, RequestResult, objects_by_owner, require_feature_level};
-use crate::access::{Action, Caller};
 use crate::level;
-use crate::lookup::name_hint;
 use crate::model::problem_kind::Kind;
 use crate::model::{ALL_NAMESPACES, AlertOutbox, AlertReceiver, AlertSilence, ReceiverSpec, namespace_of};
-use crate::namespaces::find_namespace;
+use crate::reconcile::namespaces::find_namespace;
+use crate::rules::access::{Action, Caller};
+use crate::rules::lookup::name_hint;
 use crate::state::{Change, State};
 use crate::time::Timestamp;
 use std::sync::Arc;

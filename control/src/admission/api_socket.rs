@@ -7,8 +7,8 @@ use crate::model::{
     ALL_NAMESPACES, API_LABEL, API_NAMESPACES_LABEL, ApiSocket, ContainerSpec, DEFAULT_NAMESPACE, Mount,
     ServiceSpec, is_namespace_name, namespace_of,
 };
-use crate::spelling::sanitize_for_display;
 use crate::state::State;
+use crate::util::spelling::sanitize_for_display;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

@@ -3,18 +3,18 @@
 mod objects;
 
 use super::ProjectAction;
-use crate::access::Caller;
 use crate::admission::{BackupAction, CronAction, NodeUpdate, Request, VolumeAction};
-use crate::autolock::AutolockAction;
-use crate::lookup::{find_content, find_network, find_node, find_service};
 use crate::model::{
     AuditRecord, ContentKind, DEFAULT_NAMESPACE, IdentityKind, ServiceSpec, Settings, namespace_of, qualify,
 };
+use crate::rules::access::Caller;
+use crate::rules::autolock::AutolockAction;
+use crate::rules::lookup::{find_content, find_network, find_node, find_service};
 use crate::state::{Change, State};
 
 /// Returns the changes that add a request to the audit log. `changes` are the request's admitted changes.
 pub fn record_write(state: &State, caller: &Caller, request: &Request, changes: &[Change]) -> Vec<Change> {
-    if changes.is_empty() || state.feature_level() < crate::audit::LEVEL {
+    if changes.is_empty() || state.feature_level() < crate::rules::audit::LEVEL {
         return Vec::new();
     }
     let builder = AuditRecordBuilder { state, caller, changes };

@@ -1,7 +1,7 @@
 //! The authors of revisions and releases. The name of an authenticated client has a suffix that no client can claim.
 
-use crate::access::Caller;
 use crate::model::IdentityKind;
+use crate::rules::access::Caller;
 use crate::state::Change;
 
 /// Maximum length of a claimed name, in characters.

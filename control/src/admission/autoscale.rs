@@ -1,12 +1,12 @@
 //! Requests that set an autoscaling policy, and the effect of other requests on autoscaled services.
 
 use super::{AdmissionResult, Rejection, RequestResult, find_service, pending, service, validate};
-use crate::autoscale::{check_policy, replica_conflict, route_conflict};
 use crate::model::{AutoscalePolicy, DeclaredSet, Service, ServiceSpec};
-use crate::spelling::sanitize_for_display;
+use crate::reconcile::autoscale::{check_policy, replica_conflict, route_conflict};
+use crate::rules::support;
 use crate::state::{Change, State, Transaction};
-use crate::support;
 use crate::time::Timestamp;
+use crate::util::spelling::sanitize_for_display;
 use std::collections::BTreeSet;
 
 /// Sets a service's autoscaling policy, or removes it and copies the current replica count into the spec.

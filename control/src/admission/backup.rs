@@ -1,18 +1,20 @@
 //! Requests about backup policies and their runs. The empty volume name stands for the cluster.
 
 use super::{AdmissionResult, Rejection, RequestResult};
-use crate::backups::{self, Credentials, Destination, ParseError, replicas, repositories, runs, source};
-use crate::lookup::name_hint;
 use crate::model::{
     BackupPolicy, BackupResult, BackupSpec, BackupVerification, Consistency, Declaration, QualifiedName,
     Retention, Schedule, Slot, is_volume_name,
 };
-use crate::spelling::sanitize_for_display;
+use crate::reconcile::backups::{
+    self, Credentials, Destination, ParseError, replicas, repositories, runs, source,
+};
+use crate::rules::lookup::name_hint;
+use crate::rules::template::Placeholders;
+use crate::rules::volume_use::VolumeIndex;
 use crate::state::State;
-use crate::template::Placeholders;
 use crate::time::WallTime;
-use crate::volume_use::VolumeIndex;
-use crate::{level, schedule, support};
+use crate::util::spelling::sanitize_for_display;
+use crate::{level, rules::support, schedule};
 use std::time::Duration;
 
 /// Maximum number of destinations of a policy.

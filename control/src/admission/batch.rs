@@ -4,9 +4,9 @@
 mod merge;
 
 use super::{AdmissionResult, Rejection, Request, RequestResult, admit_as, audit};
-use crate::access::Caller;
-use crate::allocator::cluster_ips;
 use crate::model::{AccessRole, Grant};
+use crate::reconcile::allocator::cluster_ips;
+use crate::rules::access::Caller;
 use crate::state::{Change, RequestId, State, Transaction};
 use crate::time::Timestamp;
 

@@ -11,8 +11,8 @@
 //! What the cluster does by itself continues a client's request, and so is exempt from 1, 6 and 7.
 
 use super::{DataPolicy, Rejection, Request, autoscale, data_guard, strategy, sync};
-use crate::history::judge;
-use crate::namespaces;
+use crate::reconcile::history::judge;
+use crate::reconcile::namespaces;
 use crate::state::{Change, State};
 use crate::time::Timestamp;
 

@@ -5,13 +5,13 @@ use super::{
     AdmissionResult, NetworkSpec, Rejection, RequestResult, network, no_cluster_error, out_of_sequence,
     validate,
 };
-use crate::address_pools::{self, DEFAULT_NETWORK, OccupiedRanges};
-use crate::allocator;
-use crate::certificates;
 use crate::ids::{ClusterId, NetworkId, NodeId};
 use crate::level;
 use crate::model::{Availability, Cluster, Description, GatewaySettings, JoinTokens, Meta, Role};
 use crate::model::{SecretString, Settings, Subnet};
+use crate::reconcile::address_pools::{self, DEFAULT_NETWORK, OccupiedRanges};
+use crate::reconcile::allocator;
+use crate::rules::certificates;
 use crate::state::{Change, State};
 use crate::time::Timestamp;
 use std::time::Duration;
@@ -160,7 +160,7 @@ pub(super) fn update_settings(
         return Err(out_of_sequence("cluster", &cluster.name));
     }
     check_settings(settings)?;
-    crate::namespaces::validate_policy(&settings.policy)?;
+    crate::reconcile::namespaces::validate_policy(&settings.policy)?;
     if settings.rebalance_since.is_some() && state.feature_level() < level::REBALANCE {
         return Err(Rejection::FailedPrecondition(
             "rebalancing requires all managers to run this version; upgrade the others first".into(),

@@ -4,16 +4,16 @@ use super::{
     AdmissionResult, Rejection, RequestResult, http, out_of_sequence, pending, references, service, validate,
 };
 use crate::ids::{ContentId, PayloadId};
-use crate::lookup::find_content;
 use crate::model::{
     Content, ContentFile, ContentKind, ContentSpec, ContentVersion, HttpReference, Labels, Meta, Payload,
     RedactedBytes, Service, ServiceSpec, local_name, namespace_of,
 };
-use crate::orchestrator::one_shot;
-use crate::spelling::sanitize_for_display;
+use crate::reconcile::orchestrator::one_shot;
+use crate::rules::lookup::find_content;
 use crate::state::{Change, State, UNREFERENCED_PAYLOAD_TTL};
 use crate::time::Timestamp;
-use crate::{history, support};
+use crate::util::spelling::sanitize_for_display;
+use crate::{reconcile::history, rules::support};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

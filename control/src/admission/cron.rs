@@ -5,11 +5,11 @@ use super::{
     AdmissionResult, Rejection, RequestResult, dependencies, names, out_of_sequence, require_feature_level,
     service,
 };
-use crate::lookup::find_cron_job;
 use crate::model::{
     CronJob, CronRun, CronRunState, CronSpec, Declaration, EndpointMode, Mode, Mount, Overlap, QualifiedName,
     RestartCondition, ServiceSpec, local_name,
 };
+use crate::rules::lookup::find_cron_job;
 use crate::state::{Change, State};
 use crate::time::WallTime;
 use crate::{level, schedule};

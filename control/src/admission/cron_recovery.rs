@@ -2,10 +2,10 @@
 //! jobs have run since.
 
 use crate::model::{CronJob, CronRun, CronRunState};
+use crate::rules::volume_use::has_run;
 use crate::schedule::format_in_zone;
 use crate::state::{Change, State};
 use crate::time::WallTime;
-use crate::volume_use::has_run;
 use std::sync::Arc;
 
 /// Fails the cron runs that were active when the backup was taken, so that they do not execute again, and records the

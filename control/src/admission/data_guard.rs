@@ -4,10 +4,12 @@ use super::Rejection;
 use crate::ids::{NodeId, ServiceId};
 use crate::level;
 use crate::model::{CronJob, Mount, NodeStatus, Service, Volume, VolumeKind, VolumeOrigin, VolumeScope};
+use crate::reconcile::volumes::{has_work, moves, volumes_needed_on};
+use crate::rules::volume_use::{
+    VolumeIndex, VolumeSlot, VolumeUse, colocation_conflict, is_standalone, list,
+};
 use crate::state::{Change, State, Transaction};
 use crate::time::Timestamp;
-use crate::volume_use::{VolumeIndex, VolumeSlot, VolumeUse, colocation_conflict, is_standalone, list};
-use crate::volumes::{has_work, moves, volumes_needed_on};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What happens when a request would separate services from their data.
@@ -81,7 +83,7 @@ fn check_node_removal(state: &State, id: NodeId, policy: DataPolicy) -> Result<V
         )));
     }
     if policy == DataPolicy::Protect {
-        crate::backups::protection::check_node_removal(state, id)?;
+        crate::reconcile::backups::protection::check_node_removal(state, id)?;
     }
     let index = VolumeIndex::new(state);
     let node_volumes = state.cluster_volumes().filter(|volume| volume.single_scope_home_node() == Some(id));
@@ -224,7 +226,7 @@ fn find_stranded_volume<'a>(
         VolumeScope::Single => {
             volume.home.filter(|_| volume.kind.is_managed() || volume.origin == VolumeOrigin::Stored)
         }
-        _ => previous?.tasks.iter().rev().find(|task| crate::volume_use::has_run(task))?.node,
+        _ => previous?.tasks.iter().rev().find(|task| crate::rules::volume_use::has_run(task))?.node,
     };
     let home = state.node(home?)?;
     let is_new = previous.is_none_or(|previous| previous.allows_node(home));

@@ -1,13 +1,13 @@
 //! Stops one task on request, so that its service replaces it.
 
 use super::{VolumeAction, manifests, volume};
-use crate::disruption::remaining_budget;
 use crate::ids::TaskId;
-use crate::lookup::find_service;
 use crate::model::{Desired, Manifest, Observed, Task, local_name, namespace_of};
 use crate::rejection::Rejection;
+use crate::rules::disruption::remaining_budget;
+use crate::rules::lookup::find_service;
+use crate::rules::template;
 use crate::state::{Change, State};
-use crate::template;
 use crate::time::Timestamp;
 use std::collections::BTreeSet;
 

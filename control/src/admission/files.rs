@@ -3,7 +3,7 @@
 use super::Rejection;
 use super::validate::{invalid, is_path};
 use crate::model::{ContainerSpec, ContentFile, ContentKind, OnChange, signal_number};
-use crate::spelling::sanitize_for_display;
+use crate::util::spelling::sanitize_for_display;
 use std::collections::BTreeSet;
 
 /// Maximum number of files of one kind in a container.

@@ -2,12 +2,12 @@
 
 use super::set::pruning;
 use super::{addresses, http, names};
-use crate::allocator;
 use crate::model::{Mount, PortMode, Service, ServiceSpec};
-use crate::orchestrator::one_shot;
+use crate::reconcile::allocator;
+use crate::reconcile::orchestrator::one_shot;
+use crate::rules::writers::may_share_volume;
 use crate::state::{Change, State};
 use crate::time::Timestamp;
-use crate::writers::may_share_volume;
 
 /// The changes to other services of its stack that a pending spec needs.
 pub(super) fn for_activation(

@@ -3,13 +3,13 @@
 
 use super::Rejection;
 use super::validate::invalid;
-use crate::http::{exclusive_routes, webhooks};
 use crate::ids::PayloadId;
 use crate::model::{
     ContentKind, DEFAULT_NAMESPACE, HttpReference, ServiceSpec, Settings, describe_for, namespace_of,
 };
+use crate::rules::http::{exclusive_routes, webhooks};
 use crate::state::State;
-use crate::{http, support};
+use crate::{rules::http, rules::support};
 use rswarm_routes::labels;
 use rswarm_routes::{LabelSettings, htpasswd};
 use std::collections::BTreeSet;
@@ -33,7 +33,7 @@ pub(super) fn check_service_routes(
         validate_routes(state, spec)?;
     }
     let Some(settings) = state.cluster().map(|cluster| &cluster.settings) else { return Ok(()) };
-    crate::http::ui::check_service(state, spec, before)?;
+    crate::rules::http::ui::check_service(state, spec, before)?;
     let mut claimed_routes = exclusive_routes(settings, spec);
     let existing = before
         .filter(|_| !claimed_routes.is_empty())

@@ -1,10 +1,10 @@
 //! Stores Kubernetes objects, and keeps them in step with the releases of their stacks.
 
 use super::{AdmissionResult, Rejection, RequestResult, require_feature_level, validate};
-use crate::access::{Action, Caller};
 use crate::model::{ALL_NAMESPACES, DeclaredSet, Manifest, TemplateRevision, namespace_of};
+use crate::rules::access::{Action, Caller};
 use crate::state::{Change, State};
-use crate::{level, namespaces};
+use crate::{level, reconcile::namespaces};
 
 const OBJECTS_MAX: usize = 5_000;
 const NAMESPACE_BYTES_MAX: usize = 128 << 20;

@@ -25,7 +25,9 @@ mod dependencies;
 mod eviction;
 mod files;
 mod handover;
+pub mod host_access;
 mod http;
+pub mod image_access;
 mod manifests;
 mod names;
 mod namespace;
@@ -52,16 +54,16 @@ mod validate;
 mod volume;
 mod workloads;
 
-pub use crate::address_pools::DEFAULT_NETWORK;
-pub use crate::lookup::{
+pub use crate::model::{ContentSpec, DeclaredService, DeclaredSet, Joined, NetworkSpec};
+pub use crate::reconcile::address_pools::DEFAULT_NETWORK;
+pub use crate::rejection::Rejection;
+pub(crate) use crate::rejection::no_cluster_error;
+pub use crate::rules::lookup::{
     TaskSelection, find_any, find_content, find_cron_job, find_network, find_node, find_running_task,
     find_service, find_started_task, find_task, no_such_service_or_task,
 };
-pub use crate::model::{ContentSpec, DeclaredService, DeclaredSet, Joined, NetworkSpec};
-pub use crate::rejection::Rejection;
-pub(crate) use crate::rejection::no_cluster_error;
+pub use crate::rules::support::require_feature_level;
 pub use crate::state::RequestResult;
-pub use crate::support::require_feature_level;
 pub use alerts::{AlertAction, find_receiver};
 pub use attachment::NetworkRef;
 pub use audit::record_write;
@@ -105,8 +107,8 @@ pub use set::{
 use crate::ids::{NodeId, PayloadId, RaftId};
 use crate::level;
 use crate::model::{ContentKind, Labels, RedactedBytes, Role, SecretString, ServiceSpec, Settings, Subnet};
-use crate::rebalance;
-use crate::root_ca::{self, NextRoot};
+use crate::reconcile::rebalance;
+use crate::reconcile::root_ca::{self, NextRoot};
 use crate::state::{Change, RequestId, State};
 use crate::time::{Timestamp, WallTime};
 use std::time::Duration;
@@ -151,7 +153,7 @@ pub enum Request {
     /// Lift the holds of a restored cluster.
     ResumeCluster { now: WallTime },
     /// Manage a namespace.
-    ChangeNamespace { name: String, action: crate::namespaces::NamespaceAction },
+    ChangeNamespace { name: String, action: crate::reconcile::namespaces::NamespaceAction },
     /// Manage the receivers and silences of alerts.
     ChangeAlerts(AlertAction),
     /// Manage a GitOps sync.
@@ -193,7 +195,7 @@ pub enum Request {
     /// Offer a network to another namespace, accept the offer, or end the sharing.
     ShareNetwork { network: String, namespace: String, action: ShareAction },
     /// Manage users, grants and API tokens.
-    ChangeAccounts(crate::accounts::AccountAction),
+    ChangeAccounts(crate::rules::accounts::AccountAction),
     /// Upload data that a secret, config or credential can then reference as its payload.
     AddPayload(RedactedBytes),
     /// Create a secret, config or credential.
@@ -216,7 +218,7 @@ pub enum Request {
     /// Replace the join token for a role. The secret is random.
     RotateToken { role: Role, secret: SecretString },
     /// Turn autolock on or off, or replace the unlock key.
-    ChangeAutolock(crate::autolock::AutolockAction),
+    ChangeAutolock(crate::rules::autolock::AutolockAction),
     /// Replace the root certificate.
     RotateRoot(NextRoot),
     /// Finish a root CA rotation without waiting for nodes that have not switched to the new CA.
@@ -239,7 +241,7 @@ pub enum Request {
 /// retries.
 pub fn admit(state: &State, request: &Request, now: Timestamp) -> AdmissionResult {
     if let Request::Batch(steps) = request {
-        return batch::admit(state, &crate::access::Caller::root(), None, steps, now);
+        return batch::admit(state, &crate::rules::access::Caller::root(), None, steps, now);
     }
     let Some(at_once) = request.pruning_at_once() else { return admit_single(state, request, now) };
     // The final state has to be valid. Until then, the old objects stay if there is room for them.
@@ -269,7 +271,7 @@ impl Request {
         }
     }
 
-    /// Whether the request demotes or removes a node, and so must pass [the quorum rule](crate::membership::Departure).
+    /// Whether the request demotes or removes a node, and so must pass [the quorum rule](crate::rules::membership::Departure).
     pub fn may_remove_voter(&self) -> bool {
         match self {
             Self::By { request, .. } | Self::WithOptions { request, .. } => request.may_remove_voter(),
@@ -364,7 +366,7 @@ fn dispatch_request(
         Request::ShareNetwork { network, namespace, action } => {
             network_sharing::apply_action(state, network, namespace, *action)
         }
-        Request::ChangeAccounts(action) => crate::accounts::admit(state, action),
+        Request::ChangeAccounts(action) => crate::rules::accounts::admit(state, action),
         Request::AddPayload(bytes) => content::add_payload(state, bytes, now),
         Request::CreateContent(spec) => content::create(state, spec, now),
         Request::UpdateContent { kind, content, version, labels, payload } => {
@@ -377,10 +379,13 @@ fn dispatch_request(
         Request::UpdateNode(update) => node::update(state, update),
         Request::RemoveNode { node, force } => node::remove(state, node, *force),
         Request::RotateToken { role, secret } => cluster::rotate_token(state, *role, secret),
-        Request::ChangeAutolock(action) => Ok((crate::autolock::admit(state, action)?, RequestResult::Done)),
+        Request::ChangeAutolock(action) => {
+            Ok((crate::rules::autolock::admit(state, action)?, RequestResult::Done))
+        }
         Request::RotateRoot(next) => root_ca::rotate(state, next, now),
         Request::RenewCertificates { hosts } => {
-            let changes = hosts.iter().map(|host| crate::certificates::request_renewal(state, host, now));
+            let changes =
+                hosts.iter().map(|host| crate::rules::certificates::request_renewal(state, host, now));
             Ok((changes.collect::<Result<_, _>>()?, RequestResult::Done))
         }
         Request::EndRotation => root_ca::force_complete_rotation(state),

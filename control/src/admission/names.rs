@@ -8,8 +8,8 @@ use super::validate::invalid;
 use crate::ids::{NetworkId, NodeId};
 use crate::level;
 use crate::model::{EndpointKind, ServiceSpec, local_name, same_namespace};
-use crate::spelling::sanitize_for_display;
 use crate::state::State;
+use crate::util::spelling::sanitize_for_display;
 
 /// Maximum length of a DNS label, in bytes (RFC 1035, 2.3.4).
 const LABEL_MAX: usize = 63;

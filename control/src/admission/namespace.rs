@@ -5,16 +5,16 @@ use super::{
     AdmissionResult, Rejection, RequestResult, create_default_network, out_of_sequence,
     remove_namespace_networks, require_feature_level,
 };
-use crate::host_access::HostAccess;
+use crate::admission::host_access::HostAccess;
 use crate::model::{
     ContainerSpec, DEFAULT_NAMESPACE, NAMESPACE_BYTES_MAX, Namespace, QuotaResource, Resources, Schedule,
     ServiceSpec, is_namespace_name, namespace_of,
 };
-use crate::namespaces::{self, NamespaceAction, find_namespace};
-use crate::spelling::sanitize_for_display;
+use crate::reconcile::namespaces::{self, NamespaceAction, find_namespace};
 use crate::state::{Change, State};
 use crate::time::{Timestamp, WallTime};
-use crate::{accounts, level, schedule};
+use crate::util::spelling::sanitize_for_display;
+use crate::{level, rules::accounts, schedule};
 use rswarm_routes::Rule;
 use std::collections::BTreeSet;
 

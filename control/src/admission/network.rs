@@ -4,13 +4,13 @@ use super::{
     AdmissionResult, NetworkSpec, Rejection, RequestResult, find_network, no_cluster_error, references,
     validate,
 };
-use crate::address_pools::{self, OccupiedRanges};
 use crate::ids::NetworkId;
 use crate::model::{Description, Meta, Network, NodeStatus, Settings, Subnet, local_name, same_namespace};
+use crate::reconcile::address_pools::{self, OccupiedRanges};
+use crate::rules::support;
 use crate::state::{Change, State};
-use crate::support;
 use crate::time::Timestamp;
-use crate::{allocator, conditions, level};
+use crate::{level, reconcile::allocator, reconcile::conditions};
 
 /// A network's MTU in bytes if the user sets none and no node reports one.
 const DEFAULT_MTU: u32 = 1_400;
@@ -38,7 +38,7 @@ pub(super) fn allocate(state: &State, spec: &NetworkSpec, now: Timestamp) -> Adm
         let (name, id) = (&spec.name, other.id);
         return Err(Rejection::AlreadyExists(format!("a network named {name} already exists ({id})")));
     }
-    crate::host_network::check_not_shadowed(state, &spec.name)?;
+    crate::rules::host_network::check_not_shadowed(state, &spec.name)?;
     let subnet = match spec.subnet {
         Some(subnet) => check_subnet(state, subnet, &spec.name)?,
         None => address_pools::free_subnet(state, &cluster.settings, spec.prefix).ok_or_else(|| {

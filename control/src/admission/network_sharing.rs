@@ -8,12 +8,12 @@ use super::{
     AdmissionResult, DEFAULT_NETWORK, NetworkSpec, Rejection, RequestResult, find_network, network,
     no_cluster_error,
 };
-use crate::access::{Action, Caller};
-use crate::address_pools::OccupiedRanges;
-use crate::lookup::find_network_id;
 use crate::model::{Network, namespace_of, qualify};
+use crate::reconcile::address_pools::OccupiedRanges;
+use crate::rules::access::{Action, Caller};
+use crate::rules::lookup::find_network_id;
+use crate::rules::support;
 use crate::state::{Change, State};
-use crate::support;
 use crate::time::Timestamp;
 
 named_enum! {

@@ -8,11 +8,11 @@ use crate::ids::{NetworkId, NodeId, RaftId};
 use crate::model::{
     Availability, Description, Labels, Meta, Node, NodeStatus, Role, SecretString, Taint, Toleration,
 };
-use crate::root_ca;
+use crate::reconcile::root_ca;
+use crate::rules::support;
 use crate::state::{Change, RequestId, State};
-use crate::support;
 use crate::time::Timestamp;
-use crate::{address_pools, allocator, conditions};
+use crate::{reconcile::address_pools, reconcile::allocator, reconcile::conditions};
 use std::net::SocketAddr;
 
 /// An update to a node. Fields that are `None` are left unchanged.

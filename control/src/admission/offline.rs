@@ -1,13 +1,13 @@
 //! Validates an apply set without a cluster, by admitting it to an empty one.
 
 use super::{ClusterInit, Rejection, Request, RequestOptions, RequestResult, admit, init, set};
-use crate::backups::Destination;
 use crate::ids::PayloadId;
 use crate::level;
 use crate::model::{
     Availability, ContentKind, ContentSpec, DeclaredSet, Description, JoinTokens, local_name,
 };
 use crate::model::{NetworkSpec, RedactedBytes, SecretString, Settings};
+use crate::reconcile::backups::Destination;
 use crate::state::{Change, Proposal, State};
 use crate::time::Timestamp;
 

@@ -3,9 +3,9 @@
 //! reference only their own uploads.
 
 use super::{AdmissionResult, Rejection, Request, content};
-use crate::access::Caller;
 use crate::ids::PayloadId;
 use crate::model::RedactedBytes;
+use crate::rules::access::Caller;
 use crate::state::State;
 use crate::time::Timestamp;
 

@@ -5,7 +5,7 @@ use super::checks::{self, Actor};
 use super::handover;
 use super::{DataPolicy, Rejection, RequestOptions, RequestResult, addresses, data_guard, service};
 use crate::model::{PendingSpec, Reversal, Service, ServiceSpec, dependency_order};
-use crate::orchestrator::{one_shot, was_rolled_back};
+use crate::reconcile::orchestrator::{one_shot, was_rolled_back};
 use crate::state::{Change, State};
 use crate::time::Timestamp;
 use std::collections::BTreeSet;

@@ -3,7 +3,7 @@
 use super::Rejection;
 use super::validate::{PROBE_DURATION_RANGE, invalid, is_path, probe};
 use crate::model::{ContainerSpec, LifecycleHook, OnChange, Probe, ScratchMount, TaskSpec, is_subpath};
-use crate::spelling::sanitize_for_display;
+use crate::util::spelling::sanitize_for_display;
 use std::collections::{BTreeMap, BTreeSet};
 
 const ENTRIES_MAX: usize = 256;

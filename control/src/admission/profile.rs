@@ -6,7 +6,7 @@ use crate::model::{
     Bounds, Device, LOG_DRIVERS, LogDriver, RuntimeOptions, Seccomp, Ulimit, Userns, is_namespaced,
     parse_cdi_name,
 };
-use crate::spelling::{sanitize_for_display, typo_hint};
+use crate::util::spelling::{sanitize_for_display, typo_hint};
 
 /// Maximum number of entries in each list of container options.
 const ENTRIES_MAX: usize = 256;

@@ -6,8 +6,8 @@ use crate::ids::{ContentId, PayloadId};
 use crate::model::{
     BackupSpec, DEFAULT_NAMESPACE, DeclaredSet, Mount, QualifiedName, ServiceSpec, local_name, namespace_of,
 };
-use crate::spelling::sanitize_for_display;
 use crate::state::State;
+use crate::util::spelling::sanitize_for_display;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::sync::Arc;

@@ -3,12 +3,12 @@
 use super::cron_recovery::after_restore as end_cron_runs;
 use super::node::{self, JoinRequest};
 use super::{Rejection, no_cluster_error};
-use crate::backups::runs::suspend_after_restore as suspend_backups;
 use crate::ids::{NodeId, RaftId};
 use crate::level;
-use crate::membership;
 use crate::model::Activity::{self, Alerts, Backups, Certificates, CronJobs, Deletions, OneShots, Syncs};
 use crate::model::{Availability, Cluster, Description, NodeStatus, Role};
+use crate::reconcile::backups::runs::suspend_after_restore as suspend_backups;
+use crate::rules::membership;
 use crate::state::{Change, Proposal, Replacement, State};
 use crate::time::{Timestamp, WallTime};
 use Policy::{Hold, Keep, Reset};
@@ -176,7 +176,7 @@ fn apply(state: &mut State, proposal: &Proposal) -> Result<(), Rejection> {
 mod tests {
     use super::*;
     use crate::admission::{Request, SessionRequest, admit};
-    use crate::endpoints;
+    use crate::dispatch::endpoints;
     use crate::model::PortMode;
     use crate::testing::{Testbed, port, spec};
     use crate::time::Timestamp;

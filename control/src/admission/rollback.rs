@@ -4,12 +4,12 @@ use super::{
     AdmissionResult, Rejection, RequestOptions, RequestResult, author, checks, find_service, out_of_sequence,
     pending, service,
 };
-use crate::history::{self, Selector, Standing, Target};
 use crate::model::{Reversal, Revision, Service, ServiceSpec};
-use crate::orchestrator::{AUTO_ROLLBACK_AUTHOR, one_shot};
+use crate::reconcile::history::{self, Selector, Standing, Target};
+use crate::reconcile::orchestrator::{AUTO_ROLLBACK_AUTHOR, one_shot};
+use crate::reconcile::volumes;
 use crate::state::{Change, Rollback, State};
 use crate::time::Timestamp;
-use crate::volumes;
 use std::sync::Arc;
 
 /// Rolls a service back. If its latest change is still pending, a rollback without a target only cancels that.

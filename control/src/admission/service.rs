@@ -5,15 +5,15 @@ use super::{
     no_cluster_error, out_of_sequence,
 };
 use super::{addresses, attachment, cron, references, stop, validate};
-use crate::allocator;
-use crate::hidden;
 use crate::ids::ServiceId;
 use crate::model::{
     Endpoint, Meta, QualifiedName, Rollout, Service, ServiceSpec, Spelling, TaskSpec, UpdateState,
     UpdateStatus, sibling,
 };
+use crate::reconcile::allocator;
+use crate::rules::hidden;
+use crate::rules::support;
 use crate::state::{Change, State};
-use crate::support;
 use crate::time::Timestamp;
 use std::sync::Arc;
 
@@ -202,7 +202,7 @@ pub(super) fn complete_spec(
     addresses.retain(|network, _| networks.contains(network));
     content::resolve_files(state, &mut spec)?;
     api_socket::assign_api_sockets(state, &mut spec, before)?;
-    crate::namespaces::apply_defaults(state, &mut spec, before);
+    crate::reconcile::namespaces::apply_defaults(state, &mut spec, before);
     super::strategy::validate_with_defaults(state, &mut spec, before)?;
     validate::check_service(&spec)?;
     addresses::validate(&spec)?;

@@ -2,17 +2,17 @@
 
 use super::validate::invalid;
 use super::{AdmissionResult, Rejection, RequestResult, VolumeAction, find_service, volume};
-use crate::http::HttpSource;
 use crate::model::{
     CanaryConfig, CanaryPhase, DeclaredSet, EndpointMode, Mode, PortMode, Reversal, RolloutStrategy, Service,
     ServiceSpec, Slot, SlotOrdering, UpdateOptions, UpdateOrder,
 };
-use crate::orchestrator::canary::{phase_change, promotion};
-use crate::orchestrator::desired_task_count;
+use crate::reconcile::orchestrator::canary::{phase_change, promotion};
+use crate::reconcile::orchestrator::desired_task_count;
+use crate::rules::http::HttpSource;
+use crate::rules::volume_use::{self, VolumeIndex};
 use crate::state::{Change, State, Transaction};
 use crate::time::Timestamp;
-use crate::volume_use::{self, VolumeIndex};
-use crate::{level, support, writers};
+use crate::{level, rules::support, rules::writers};
 use std::sync::Arc;
 use std::time::Duration;
 

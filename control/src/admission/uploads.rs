@@ -4,8 +4,8 @@
 use super::{Request, find_release, find_service};
 use crate::level;
 use crate::model::{DeclaredSet, Mount, Node, OnConflict, ServiceSpec, Upload};
+use crate::rules::uploads::{mounted_uploads, newest_upload, nodes_with_copy, spec_uploads};
 use crate::state::State;
-use crate::uploads::{mounted_uploads, newest_upload, nodes_with_copy, spec_uploads};
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
@@ -152,8 +152,8 @@ fn new_uploads_in_set(state: &State, set: &DeclaredSet) -> Vec<(String, Upload)>
 mod tests {
     use super::*;
     use crate::model::DeclaredService;
+    use crate::rules::uploads::{is_assigned, retained_digests, superseded_volumes};
     use crate::testing::{Testbed, spec, with_task};
-    use crate::uploads::{is_assigned, retained_digests, superseded_volumes};
 
     fn mounting(name: &str, digit: &str) -> ServiceSpec {
         let mut mount = Mount::anonymous("/code");

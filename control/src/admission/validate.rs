@@ -1,7 +1,6 @@
 //! Checks the values of a service's spec.
 
 use super::{Rejection, files, profile};
-use crate::host_network;
 use crate::model::{
     AffinityRule, FailureAction, PlacementPreference, RestartCondition, UpdateConfig, UpdateOrder, Upload,
     WEIGHT_MAX, is_volume_name, local_name,
@@ -11,8 +10,9 @@ use crate::model::{
     Resources, ServiceSpec, Slot, TaskSpec,
 };
 use crate::model::{HealthSpec, HealthTest, HttpProbe, Probe, VolumeScope, signal_number};
-use crate::spelling::sanitize_for_display;
-use crate::template::Placeholders;
+use crate::rules::host_network;
+use crate::rules::template::Placeholders;
+use crate::util::spelling::sanitize_for_display;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;

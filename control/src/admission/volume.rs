@@ -7,11 +7,11 @@ use crate::model::{
     CopyLocation, QualifiedName, StaleCopy, Volume, VolumeCopy, VolumeKind, VolumeOrigin, VolumeScope,
     VolumeState,
 };
+use crate::reconcile::volumes::{VolumeListing, deletion, find, moves};
+use crate::rules::support;
+use crate::rules::volume_use::{VolumeIndex, colocation_conflict, list};
 use crate::state::{Change, State, Transaction};
-use crate::support;
 use crate::time::Timestamp;
-use crate::volume_use::{VolumeIndex, colocation_conflict, list};
-use crate::volumes::{VolumeListing, deletion, find, moves};
 use std::time::Duration;
 
 /// An operation on a volume.

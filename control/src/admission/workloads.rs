@@ -3,10 +3,10 @@
 use super::{
     AdmissionResult, OwnedObjects, Rejection, attachment, copy_field, find_service, pending, service,
 };
-use crate::history::{self, Selector, Standing};
 use crate::model::{
     DeclaredService, Reversal, RevisionCause, RevisionRecord, Service, ServiceSpec, TaskSpec,
 };
+use crate::reconcile::history::{self, Selector, Standing};
 use crate::state::State;
 
 /// The spec that would be stored for a declared service, with its references resolved.

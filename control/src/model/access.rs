@@ -1,7 +1,7 @@
 //! Allow lists: which services may open connections to the tasks of a service.
 
 use super::{Protocol, QualifiedName, local_name, sibling};
-use crate::spelling::sanitize_for_display;
+use crate::util::spelling::sanitize_for_display;
 use std::fmt;
 use std::str::FromStr;
 

@@ -49,7 +49,7 @@ declare! {
         pub order: Option<CertificateOrder>,
         /// The last failure, if no certificate has been issued since.
         pub failure: Option<OrderFailure>,
-        /// The [CA](crate::certificates::Issuer::id) of the certificate; empty if that is not known.
+        /// The [CA](crate::rules::certificates::Issuer::id) of the certificate; empty if that is not known.
         pub issuer: String [level 7],
         /// Whether an administrator has requested a new certificate.
         pub is_requested: bool [level 7],

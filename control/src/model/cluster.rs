@@ -38,9 +38,9 @@ declare! {
         pub epoch: u64,
         /// The feature level that all managers support. See [`crate::level`].
         pub level: u32,
-        /// The root certificate rotation in progress, if any. See [`crate::root_ca`].
+        /// The root certificate rotation in progress, if any. See [`crate::reconcile::root_ca`].
         pub rotation: Option<Box<Rotation>> [level 5],
-        /// The key that managers need after a restart; `None` if [autolock](crate::autolock) is off.
+        /// The key that managers need after a restart; `None` if [autolock](crate::rules::autolock) is off.
         pub unlock_key: Option<SecretString> [level 7],
         /// The public fingerprint of the unlock key; empty if autolock is off.
         pub unlock_key_id: String [level 7],
@@ -106,7 +106,7 @@ declare! {
         /// `None` if automatic rebalancing is off. Otherwise, a node that comes back after this time triggers a
         /// rebalance; nodes that came back earlier have already been handled.
         pub rebalance_since: Option<Timestamp> [level 3] [wire rebalance_since_ms],
-        /// Whether Traefik labels on services define [routes](crate::http).
+        /// Whether Traefik labels on services define [routes](crate::rules::http).
         pub http_labels: bool [level 6],
         /// The ACME CA that issues certificates for the hosts of routes; `None` if ACME is off.
         pub acme: Option<Acme> [level 6],

@@ -1,7 +1,7 @@
 //! Native HTTP routes, and the cluster's settings for all routes.
 
 use super::{ContentKind, ServiceSpec, sibling};
-use crate::csv;
+use crate::util::csv;
 use rswarm_routes::{
     ForwardAuth, LabelSettings, Middleware, Protocol, Route, Rule, address, labels, options,
 };
@@ -207,7 +207,7 @@ fn is_option_list(text: &str) -> bool {
     let is_name = !name.is_empty() && name.bytes().all(|c| c.is_ascii_alphabetic() || b"-_".contains(&c));
     let is_known = options::OPTION_NAMES
         .iter()
-        .any(|known| name.len() > 3 && crate::spelling::edit_distance(known, name) <= 2);
+        .any(|known| name.len() > 3 && crate::util::spelling::edit_distance(known, name) <= 2);
     is_name && (is_known || !value.is_empty() && !is_number(value))
 }
 

@@ -2,7 +2,7 @@
 
 use super::Protocol;
 use super::access::parse_port;
-use crate::spelling::sanitize_for_display;
+use crate::util::spelling::sanitize_for_display;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::Ipv4Addr;

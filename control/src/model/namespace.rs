@@ -42,7 +42,7 @@ declare! {
         /// When the namespace was created; zero for `default`. Anything older belongs to a deleted namespace of the
         /// same name.
         pub created_at: Timestamp [wire created_at_ms],
-        /// The [limits](crate::namespaces::Limits) that ResourceQuotas and LimitRanges declare. The fields above hold
+        /// The [limits](crate::reconcile::namespaces::Limits) that ResourceQuotas and LimitRanges declare. The fields above hold
         /// their combination with the native ones.
         pub declared_limits: BTreeMap<String, u64> [level 8],
         /// The native values of those limits that are also declared.

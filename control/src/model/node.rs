@@ -44,10 +44,10 @@ declare! {
 }
 
 declare! {
-    /// A problem that a node has found on its own machine. See [`crate::conditions`].
+    /// A problem that a node has found on its own machine. See [`crate::reconcile::conditions`].
     #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
     pub struct NodeCondition [level 7] [wire NodeCondition] {
-        /// The name of a [`Kind`](crate::problems::Kind). It is text, so that later versions can add kinds.
+        /// The name of a [`Kind`](crate::report::problems::Kind). It is text, so that later versions can add kinds.
         pub kind: String,
         /// The problem. Every change is written to the log, so the text has no counters or durations.
         pub message: String,
@@ -159,7 +159,7 @@ declare! {
         /// level, because nodes of every version must be able to join. Without it, new networks get the default
         /// MTU.
         pub packet_max: u32 [level 0],
-        /// Whether the machine is shutting down, or was when its last session ended. See [`crate::shutdown`].
+        /// Whether the machine is shutting down, or was when its last session ended. See [`crate::dispatch::shutdown`].
         pub shutting_down: bool [level 7],
         /// Whether the daemon has announced that it is stopping but leaving its containers running, as for an upgrade.
         pub restarting: bool [level 7],

@@ -2,7 +2,7 @@
 //! slot, can have other endpoints and another allow list than the rest of their service.
 
 use super::{Allow, EndpointSpec, NamedEndpoint, Slot, TaskSpec};
-use crate::spelling::sanitize_for_display;
+use crate::util::spelling::sanitize_for_display;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;

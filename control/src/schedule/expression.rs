@@ -1,6 +1,6 @@
 //! Parses one expression of a schedule.
 
-use crate::spelling::sanitize_for_display;
+use crate::util::spelling::sanitize_for_display;
 use croner::parser::CronParser;
 use croner::{CronPattern, Weekday};
 use jiff::SignedDuration;

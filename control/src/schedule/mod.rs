@@ -8,8 +8,8 @@ mod tests;
 pub(crate) mod window;
 
 use crate::model::Schedule;
-use crate::spelling::{sanitize_for_display, typo_hint};
 use crate::time::WallTime;
+use crate::util::spelling::{sanitize_for_display, typo_hint};
 use calendar::Calendar;
 use expression::Expression;
 use jiff::tz::{TimeZone, TimeZoneDatabase};

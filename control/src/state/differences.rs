@@ -1,8 +1,8 @@
 //! What differs between two states. If one was derived from the other, the cost depends only on the number of changes.
 
 use super::State;
-use crate::diff::before_and_after;
 use crate::model::{Manifest, Task};
+use crate::util::diff::before_and_after;
 use std::sync::Arc;
 
 impl State {

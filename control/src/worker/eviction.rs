@@ -1,9 +1,9 @@
-//! The node side of a [graceful shutdown](crate::shutdown).
+//! The node side of a [graceful shutdown](crate::dispatch::shutdown).
 
 use super::{Action, ActionQueue, LocalTask, PendingRequest, SequencedAction, Worker};
+use crate::dispatch::shutdown::StopPlan;
 use crate::ids::{NodeId, TaskId};
 use crate::model::Observed;
-use crate::shutdown::StopPlan;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -67,7 +67,7 @@ impl Shutdown {
 mod tests {
     use super::super::tests::{NODE, assigned, check, code, started, task};
     use super::*;
-    use crate::assignment::{AssignedTask, Assignment};
+    use crate::dispatch::assignment::{AssignedTask, Assignment};
     use crate::model::Desired;
     use crate::worker::Observation;
     use expect_test::expect;

@@ -2,10 +2,10 @@
 //! managers may have orphaned a task that is still running here, or may run a version without this check.
 
 use super::{ActionQueue, Lease, LocalTask, PendingRequest, advance_task};
-use crate::assignment::AssignedTask;
+use crate::dispatch::assignment::AssignedTask;
 use crate::ids::{NodeId, TaskId};
 use crate::model::{Mount, Observed, Slot};
-use crate::template::Placeholders;
+use crate::rules::template::Placeholders;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A task's slot and writable storage. A service that is removed and recreated keeps the same slots.

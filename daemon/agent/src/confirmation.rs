@@ -73,7 +73,7 @@ mod tests {
     use super::*;
     use futures_util::FutureExt as _;
     use rswarm_base::gateway::{RouteReceiver, Routes, channel};
-    use rswarm_control::endpoints::EndpointTable;
+    use rswarm_control::dispatch::endpoints::EndpointTable;
     use rswarm_control::ids::NodeId;
     use rswarm_control::model::ChallengeResponse;
     use rswarm_netoverlay::{Error, table as overlay};

@@ -8,12 +8,12 @@ use anyhow::{Context, Result, bail};
 use rswarm_base::registry_credentials;
 use rswarm_containers::executor::MemoryFile;
 use rswarm_containers::image::{Reference, RegistrySettings};
-use rswarm_control::assignment::AssignedTask;
+use rswarm_control::dispatch::assignment::AssignedTask;
 use rswarm_control::ids::PayloadId;
 use rswarm_control::model::{
     ContainerSpec, ContentFile, ContentKind, OnChange, RedactedBytes, signal_number,
 };
-use rswarm_control::template::Placeholders;
+use rswarm_control::rules::template::Placeholders;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! This node's replica of the cluster's endpoint directory: the leader sends a full copy at the start of each session,
 //! followed by deltas.
 
-use rswarm_control::endpoints::{DirectoryPart, EndpointDirectory, EndpointTable};
+use rswarm_control::dispatch::endpoints::{DirectoryPart, EndpointDirectory, EndpointTable};
 use rswarm_control::{NetworkId, NodeId};
 use rswarm_proto::convert::{self, Invalid};
 use rswarm_proto::v1 as pb;
@@ -60,7 +60,7 @@ impl DirectoryReplica {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rswarm_control::endpoints::{NodeEntry, NodesDelta, PartDelta, SectionDelta, TrafficState};
+    use rswarm_control::dispatch::endpoints::{NodeEntry, NodesDelta, PartDelta, SectionDelta, TrafficState};
     use rswarm_control::model::NodeStatus;
 
     fn nodes(number: u64, whole: bool) -> PartDelta {

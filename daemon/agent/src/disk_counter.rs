@@ -3,7 +3,7 @@
 
 use rswarm_base::background::spawn_blocking;
 use rswarm_containers::disk::write_atomically;
-use rswarm_control::assignment::Assignment;
+use rswarm_control::dispatch::assignment::Assignment;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

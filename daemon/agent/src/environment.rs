@@ -3,9 +3,9 @@
 use super::task_runner::TaskRunner;
 use anyhow::{Context as _, Result, ensure};
 use rswarm_containers::executor::{ContainerRequest, ProcessOverrides};
-use rswarm_control::assignment::AssignedTask;
+use rswarm_control::dispatch::assignment::AssignedTask;
 use rswarm_control::model::{ContainerSpec, TaskField, namespace_of};
-use rswarm_control::template::{Placeholders, expand_variables};
+use rswarm_control::rules::template::{Placeholders, expand_variables};
 use std::collections::BTreeMap;
 
 /// Linux allows 128 KiB for an argument, or for a variable with its name.

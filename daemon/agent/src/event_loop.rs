@@ -8,9 +8,9 @@ use super::{
 };
 use rswarm_base::supervisor::Supervised;
 use rswarm_containers::executor::{self};
-use rswarm_control::assignment::{AssignedTask, Assignment, AssignmentDelta};
+use rswarm_control::dispatch::assignment::{AssignedTask, Assignment, AssignmentDelta};
 use rswarm_control::ids::{ContainerId, TaskId};
-use rswarm_control::liveness::LEASE_GRACE;
+use rswarm_control::reconcile::liveness::LEASE_GRACE;
 use rswarm_control::time::Timestamp;
 use rswarm_control::worker::{Action, Observation, SequencedAction};
 use rswarm_netoverlay::table::NetworkId;

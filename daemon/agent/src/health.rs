@@ -12,9 +12,9 @@ use rswarm_containers::executor::{self, Executor, RunningRecord};
 use rswarm_containers::image::ImageConfig;
 use rswarm_containers::wall_clock;
 use rswarm_control::Timestamp;
-use rswarm_control::health::{HealthMonitor, ReadinessMonitor, Status};
 use rswarm_control::ids::ContainerId;
 use rswarm_control::model::{ContainerSpec, HealthCheck, HealthSpec, HealthTest, Probe, Readiness};
+use rswarm_control::rules::health::{HealthMonitor, ReadinessMonitor, Status};
 use rswarm_control::worker::Observation;
 use rswarm_proto::v1 as pb;
 use std::collections::BTreeMap;
@@ -77,7 +77,8 @@ fn resolve_probe(mut probe: Probe, spec: &ContainerSpec, config: &ImageConfig) -
         let env = spec.env.iter().map(|it| (it.name.clone(), it.value.clone())).collect();
         let mut remaining = COMMAND_BYTES_MAX;
         for argument in args {
-            let Some(expanded) = rswarm_control::template::expand_variables(argument, &env, remaining) else {
+            let Some(expanded) = rswarm_control::rules::template::expand_variables(argument, &env, remaining)
+            else {
                 break;
             };
             remaining -= expanded.len();

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result};
 use rswarm_containers::executor::{self, ContainerRequest, IoLimit, Limits, LogOptions, device_numbers};
 use rswarm_control::admission::{LOG_BYTES_MIN, LOG_FILES_MAX, parse_log_size};
-use rswarm_control::assignment::AssignedTask;
+use rswarm_control::dispatch::assignment::AssignedTask;
 use rswarm_control::model::{
     ContainerSpec, DnsConfig, HOST_GATEWAY_ADDR, LogDriver, RuntimeOptions, Seccomp, Swap, TaskResources,
 };

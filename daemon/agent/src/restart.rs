@@ -2,7 +2,7 @@
 //! the leader resend the full assignment. Containers are left untouched in the meantime.
 
 use super::{AgentLoop, EventReceivers, observe_tasks};
-use rswarm_control::assignment::Assignment;
+use rswarm_control::dispatch::assignment::Assignment;
 use rswarm_control::worker::Worker;
 
 impl AgentLoop {

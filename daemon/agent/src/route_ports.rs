@@ -5,7 +5,7 @@ use super::session::Outbox;
 use super::task_runner::{TaskRunner, container_id, image_lease_holder};
 use rswarm_base::timer::sleep_coalesced;
 use rswarm_containers::executor::{Executor, State};
-use rswarm_control::assignment::Assignment;
+use rswarm_control::dispatch::assignment::Assignment;
 use rswarm_control::ids::{ServiceId, TaskId};
 use rswarm_control::state::Report;
 use std::collections::{BTreeMap, BTreeSet};

@@ -12,7 +12,7 @@ use rswarm_base::identity::ca::ANY_NODE;
 use rswarm_base::rpc::dial::{Dialer, Purpose};
 use rswarm_base::supervisor::Supervised;
 use rswarm_control::ids::TaskId;
-use rswarm_control::liveness::HEARTBEAT_INTERVAL;
+use rswarm_control::reconcile::liveness::HEARTBEAT_INTERVAL;
 use rswarm_control::time::Timestamp;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::dispatcher_client::DispatcherClient;

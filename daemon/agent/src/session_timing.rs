@@ -1,7 +1,7 @@
 //! The timeouts of a node's session. In a large cluster they adapt to a slow leader: if thousands of nodes gave up on
 //! it and reconnected at once, that alone would keep it slow.
 
-use rswarm_control::liveness::{HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL_MAX};
+use rswarm_control::reconcile::liveness::{HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL_MAX};
 use std::ops::Range;
 use std::time::Duration;
 

@@ -4,8 +4,8 @@ use super::volume_reports;
 use rswarm_containers::executor::Executor;
 use rswarm_containers::volume::{Error, VolumeStore};
 use rswarm_control::model::{CopyLocation, same_namespace, sibling};
-use rswarm_control::volume_copies::CopyStep;
-use rswarm_control::volumes::matches_volume_pattern;
+use rswarm_control::reconcile::volumes::matches_volume_pattern;
+use rswarm_control::rules::volume_copies::CopyStep;
 use rswarm_proto::v1 as pb;
 
 /// The volume label that holds the name of the owning apply set.

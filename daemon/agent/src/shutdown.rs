@@ -1,4 +1,4 @@
-//! Carries out a [graceful shutdown](rswarm_control::shutdown) on this node: with the agent, or from the stop plan in
+//! Carries out a [graceful shutdown](rswarm_control::dispatch::shutdown) on this node: with the agent, or from the stop plan in
 //! the run directory if there is no agent.
 
 use super::{Agent, AgentLoop, task_runner};
@@ -6,9 +6,9 @@ use anyhow::{Result, ensure};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use rswarm_containers::executor::{self, Executor};
-use rswarm_control::assignment::Assignment;
+use rswarm_control::dispatch::assignment::Assignment;
+use rswarm_control::dispatch::shutdown::{DRAIN_TIMEOUT, StopPlan, StopSettings};
 use rswarm_control::ids::TaskId;
-use rswarm_control::shutdown::{DRAIN_TIMEOUT, StopPlan, StopSettings};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,12 +1,12 @@
 //! Translates the leader's endpoint table into the overlay network's own types.
 
 use super::route_ports::TargetPorts;
-use rswarm_control::endpoints as cluster_table;
+use rswarm_control::dispatch::endpoints as cluster_table;
 use rswarm_control::ids::{NetworkId, NodeId, ServiceId};
 use rswarm_control::model::{
     Allow, EndpointKind, NamedEndpoint, Protocol, TaskSelector, TrafficSplit, local_name, same_namespace,
 };
-use rswarm_control::policy;
+use rswarm_control::rules::policy;
 use rswarm_netoverlay::table as overlay;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};

@@ -5,7 +5,7 @@
 use anyhow::Result;
 use prost::Message;
 use rswarm_containers::disk::write_without_sync;
-use rswarm_control::endpoints::EndpointTable;
+use rswarm_control::dispatch::endpoints::EndpointTable;
 use rswarm_proto::v1 as pb;
 use std::path::PathBuf;
 use std::time::Duration;

@@ -8,7 +8,7 @@ use super::session::Outbox;
 use super::table;
 use super::table_cache::TableCache;
 use rswarm_base::gateway::{RouteSender, Routes};
-use rswarm_control::endpoints::EndpointTable;
+use rswarm_control::dispatch::endpoints::EndpointTable;
 use rswarm_control::ids::{NodeId, ServiceId};
 use rswarm_control::model::PublishedPort;
 use rswarm_netoverlay::{Error, Overlay, table as overlay};
@@ -190,7 +190,7 @@ impl TableManager {
 }
 
 fn published_ports(table: &EndpointTable) -> PublishedPorts {
-    let port = |port: &rswarm_control::endpoints::PublishedPort| PublishedPort {
+    let port = |port: &rswarm_control::dispatch::endpoints::PublishedPort| PublishedPort {
         published: port.published_port,
         target: port.target,
         protocol: port.protocol,
@@ -232,7 +232,7 @@ mod tests {
     async fn clients_get_the_ports_of_the_applied_table() {
         let dir = tempfile::tempdir().expect("a directory");
         let (mut tables, _, overlay) = tables(&dir);
-        let port = rswarm_control::endpoints::PublishedPort {
+        let port = rswarm_control::dispatch::endpoints::PublishedPort {
             published_port: 8080,
             protocol: Protocol::Tcp,
             target: 80,

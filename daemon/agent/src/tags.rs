@@ -3,9 +3,9 @@
 use super::group_store::task_layout;
 use super::task_runner::TaskRunner;
 use rswarm_containers::image::Reference;
-use rswarm_control::assignment::AssignedTask;
-use rswarm_control::images::image_namespace;
+use rswarm_control::dispatch::assignment::AssignedTask;
 use rswarm_control::model::ContainerSpec;
+use rswarm_control::rules::images::image_namespace;
 use rswarm_control::state::Report;
 
 /// The label of a container that runs another image than its spec's. Its value is `NAME=DIGEST`.

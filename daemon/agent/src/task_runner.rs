@@ -12,15 +12,15 @@ use rswarm_containers::cdi::DeviceRegistry;
 use rswarm_containers::executor::{self, ContainerRequest, Executor};
 use rswarm_containers::image::{self, ImageConfig, Reference, RegistrySettings, Store};
 use rswarm_containers::volume::{self, VolumePin, VolumeStore};
-use rswarm_control::assignment::AssignedTask;
+use rswarm_control::dispatch::assignment::AssignedTask;
 use rswarm_control::ids::{ContainerId, TaskId};
-use rswarm_control::liveness::LEASE_GRACE;
 use rswarm_control::model::{
     CONTAINERS_MAX, ContainerRole, ContainerSpec, Mount, Propagation, STACK_LABEL, local_name, namespace_of,
     signal_number,
 };
-use rswarm_control::template::Placeholders;
-use rswarm_control::volume_copies::MoveImage;
+use rswarm_control::reconcile::liveness::LEASE_GRACE;
+use rswarm_control::rules::template::Placeholders;
+use rswarm_control::rules::volume_copies::MoveImage;
 use rswarm_control::worker::Observation;
 use rswarm_netoverlay::table::NetworkId;
 use rswarm_netoverlay::{AttachRequest, Overlay};
@@ -371,7 +371,7 @@ impl TaskRunner {
             Some(digest) => reference.pinned_to(digest.parse().map_err(|error| anyhow!("{error}"))?),
             None => reference,
         };
-        let namespace = rswarm_control::images::image_namespace(user, *uses_private_images);
+        let namespace = rswarm_control::rules::images::image_namespace(user, *uses_private_images);
         let images = self.images.in_namespace(namespace);
         let (store, name) = (images.clone(), reference.to_string());
         let may_be_private = *uses_private_images || reference.digest().is_some();
@@ -547,7 +547,7 @@ impl TaskRunner {
                 let (volumes, name) = (self.volumes.clone(), name.clone());
                 let found = rswarm_base::background::spawn_blocking(move || volumes.get(&name));
                 let found = found.await.context("the volume store panicked")??;
-                rswarm_control::host_access::check_mounted_volume(
+                rswarm_control::admission::host_access::check_mounted_volume(
                     &found.name,
                     &declared,
                     !found.spec.options.is_empty(),

@@ -4,9 +4,9 @@ use super::host_paths::ProgressCallback;
 use super::task_runner::TaskRunner;
 use anyhow::{Context as _, Result, ensure};
 use rswarm_base::background::spawn_blocking;
-use rswarm_control::assignment::AssignedTask;
+use rswarm_control::dispatch::assignment::AssignedTask;
 use rswarm_control::model::Upload;
-use rswarm_control::uploads;
+use rswarm_control::rules::uploads;
 use std::path::PathBuf;
 use std::time::Duration;
 

@@ -2,8 +2,8 @@
 
 use crate::clock;
 use rswarm_control::WallTime;
-use rswarm_control::audit::Queue;
 use rswarm_control::model::AuditRecord;
+use rswarm_control::rules::audit::Queue;
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;

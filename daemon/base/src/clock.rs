@@ -2,9 +2,9 @@
 
 use rswarm_containers::wall_clock;
 use rswarm_control::level;
-use rswarm_control::monotonic::{self, ClockStatus};
 use rswarm_control::state::State;
 use rswarm_control::time::{Timestamp, WallTime};
+use rswarm_control::util::monotonic::{self, ClockStatus};
 use rustix::time::{ClockId, clock_gettime};
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Mutex, PoisonError};

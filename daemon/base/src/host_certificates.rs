@@ -4,9 +4,9 @@ use crate::clock;
 use crate::identity::ca;
 use anyhow::{Context as _, Result, ensure};
 use rswarm_control::admission::Rejection;
-use rswarm_control::certificates;
 use rswarm_control::model::ACME_LABEL;
-use rswarm_control::route_status::ParsedCertificate;
+use rswarm_control::report::route_status::ParsedCertificate;
+use rswarm_control::rules::certificates;
 use rswarm_control::state::{Change, State};
 
 /// How far a CA's clock may be ahead.
@@ -47,7 +47,7 @@ pub fn check(state: &State, changes: &[Change]) -> Result<(), Rejection> {
         })?;
     }
     let names = |bytes: &[u8]| parse("", bytes, false, false).into_iter().flat_map(|it| it.hosts).collect();
-    rswarm_control::namespaces::check_certificates(state, changes, &names)
+    rswarm_control::reconcile::namespaces::check_certificates(state, changes, &names)
 }
 
 fn parse(secret: &str, bytes: &[u8], is_renewed: bool, checks_key: bool) -> Result<ParsedCertificate> {

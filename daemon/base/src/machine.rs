@@ -2,9 +2,9 @@
 
 use crate::host::HostServices;
 use rswarm_containers::cdi::DeviceRegistry;
-use rswarm_control::huge_pages::kind;
 use rswarm_control::level;
 use rswarm_control::model::{Description, GenericResource, GenericResources, Resources};
+use rswarm_control::util::huge_pages::kind;
 use rswarm_netoverlay::peer::Underlay;
 use rswarm_shim::huge_pages;
 use std::time::Duration;

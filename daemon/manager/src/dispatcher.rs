@@ -19,8 +19,8 @@ use rswarm_base::clock;
 use rswarm_base::rpc::{self, Reply, access, stream_from_channel};
 use rswarm_control::admission::{self, RequestResult};
 use rswarm_control::ids::{NodeId, RaftId};
-use rswarm_control::membership;
 use rswarm_control::model::Role;
+use rswarm_control::rules::membership;
 use rswarm_control::state::{Change, Report, State};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::to_node::What as Down;
@@ -254,13 +254,12 @@ impl pb::dispatcher_server::Dispatcher for Dispatcher {
         let state = manager.cluster().read_linearizable().await?;
         let is_manager =
             state.node(node).is_none_or(|node| node.role == rswarm_control::model::Role::Manager);
-        let images =
-            rswarm_control::images::required_images(&state, is_manager).into_iter().map(|(name, digest)| {
-                pb::list_needed_images_response::Image {
-                    name: name.into(),
-                    digest: digest.unwrap_or_default().into(),
-                }
-            });
+        let images = rswarm_control::rules::images::required_images(&state, is_manager).into_iter().map(
+            |(name, digest)| pb::list_needed_images_response::Image {
+                name: name.into(),
+                digest: digest.unwrap_or_default().into(),
+            },
+        );
         Ok(Response::new(pb::ListNeededImagesResponse { images: images.collect() }))
     }
 
@@ -274,7 +273,8 @@ impl pb::dispatcher_server::Dispatcher for Dispatcher {
         };
         let (before, request) = (manager.cluster().state(), admission::Request::Leave { node, force: false });
         manager.cluster().admit(&request.with_data_policy(policy)).await?;
-        let warnings = rswarm_control::volumes::data_loss_warnings(&before, &manager.cluster().state(), node);
+        let warnings =
+            rswarm_control::reconcile::volumes::data_loss_warnings(&before, &manager.cluster().state(), node);
         Ok(Response::new(pb::GoodbyeResponse { warnings }))
     }
 }
@@ -368,7 +368,7 @@ async fn replace_lost_member(manager: &Manager, node: NodeId, hello: &pb::Hello)
 
 async fn hold_reverted_volumes(manager: &Manager, node: NodeId) -> Result<(), WriteError> {
     let state = manager.cluster().state();
-    let changes = rswarm_control::volumes::hold_reverted_volumes(&state, node);
+    let changes = rswarm_control::reconcile::volumes::hold_reverted_volumes(&state, node);
     tracing::warn!(%node, volumes = changes.len(), "the node's disk was reverted to an earlier state");
     if !changes.is_empty() {
         let now = clock::cluster_time_after(state.cluster_time());

@@ -4,7 +4,7 @@ use super::cluster::Cluster;
 use rswarm_base::clock;
 use rswarm_control::ids::NodeId;
 use rswarm_control::model::{NodeCondition, Subnet};
-use rswarm_control::{autolock, conditions, level};
+use rswarm_control::{level, reconcile::conditions, rules::autolock};
 use rswarm_proto::v1 as pb;
 use std::time::Duration;
 use tokio::sync::watch;

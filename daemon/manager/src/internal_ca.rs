@@ -10,8 +10,8 @@ use rcgen::{
 use rswarm_base::clock;
 use rswarm_base::identity::ca;
 use rswarm_control::admission::{ContentSpec, Request, RequestResult};
-use rswarm_control::certificates::{self, INTERNAL_CA_SECRET, PRIVATE_DOMAINS};
 use rswarm_control::model::{ContentKind, RedactedBytes};
+use rswarm_control::rules::certificates::{self, INTERNAL_CA_SECRET, PRIVATE_DOMAINS};
 use std::time::{Duration, UNIX_EPOCH};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 

@@ -6,8 +6,8 @@ use instant_acme::AccountCredentials;
 use rswarm_base::host_certificates;
 use rswarm_containers::image::Credentials;
 use rswarm_control::admission::Rejection;
-use rswarm_control::interpreted_secrets::{self, Format};
-use rswarm_control::problems::Problem;
+use rswarm_control::report::interpreted_secrets::{self, Format};
+use rswarm_control::report::problems::Problem;
 use rswarm_control::state::{Change, State};
 use rswarm_control::time::Timestamp;
 

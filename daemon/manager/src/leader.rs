@@ -12,8 +12,8 @@ use super::leader_hint;
 use super::threads;
 use rswarm_base::clock;
 use rswarm_control::ids::NodeId;
-use rswarm_control::liveness::{Heartbeats, SUSPECT_AFTER};
 use rswarm_control::model::DiskCounter;
+use rswarm_control::reconcile::liveness::{Heartbeats, SUSPECT_AFTER};
 use rswarm_control::state::State;
 use rswarm_control::time::Timestamp;
 use rswarm_control::{ControlLoop, Plan};
@@ -106,7 +106,7 @@ impl HeartbeatMonitor {
     /// Whether heartbeats kept arriving from `since` until `now`. In a cluster that is large enough for a longer heartbeat
     /// interval, this is never assumed: some nodes may have been waiting while others were served.
     fn was_receiving(&self, since: Timestamp, now: Timestamp) -> bool {
-        self.interval() == rswarm_control::liveness::HEARTBEAT_INTERVAL
+        self.interval() == rswarm_control::reconcile::liveness::HEARTBEAT_INTERVAL
             && self.reception.lock().unwrap_or_else(PoisonError::into_inner).is_unbroken(since, now)
     }
 

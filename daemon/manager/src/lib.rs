@@ -344,11 +344,12 @@ async fn start_new_epoch(cluster: &Cluster) -> Result<(), cluster::WriteError> {
     let Some(local_member) = status.member(status.id) else { return Ok(()) };
     let Ok(node) = local_member.node.parse() else { return Ok(()) };
     let state = cluster.state();
-    let change = rswarm_control::membership::begin_epoch(&state, status.epoch.0, node, &local_member.addr);
+    let change =
+        rswarm_control::rules::membership::begin_epoch(&state, status.epoch.0, node, &local_member.addr);
     if let Some(change) = change {
         tracing::warn!(epoch = %status.epoch, "re-creating the cluster from this manager's state");
         let mut changes = vec![change];
-        changes.extend(rswarm_control::cron::after_quorum_loss(
+        changes.extend(rswarm_control::leader::cron::after_quorum_loss(
             &state,
             rswarm_control::WallTime(clock::now().0),
         ));

@@ -4,10 +4,10 @@
 use super::cluster::Cluster;
 use super::leader::{HeartbeatMonitor, wait_for_change};
 use rswarm_base::clock;
-use rswarm_control::autoscale::Autoscaler;
-use rswarm_control::canary;
 use rswarm_control::ids::{NodeId, ServiceId};
-use rswarm_control::load::{LoadReport, LoadReports};
+use rswarm_control::reconcile::autoscale::Autoscaler;
+use rswarm_control::reconcile::canary;
+use rswarm_control::rules::load::{LoadReport, LoadReports};
 use rswarm_control::state::{Change, State};
 use rswarm_control::time::{Timestamp, WallTime};
 use std::collections::BTreeMap;

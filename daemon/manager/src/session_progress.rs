@@ -1,7 +1,7 @@
 //! Tracks node sessions: which sessions must recheck the state, and which table each node has applied.
 //! A task is told to stop only once no node routes new connections to it.
 
-use rswarm_control::affected_nodes::AffectedNodes;
+use rswarm_control::dispatch::affected_nodes::AffectedNodes;
 use rswarm_control::ids::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -2,8 +2,8 @@
 
 use super::deltas::{LatestState, TableDelta};
 use super::manager_list::ManagerList;
-use rswarm_control::assignment::{AssignedTask, Assignment, AssignmentDelta};
-use rswarm_control::endpoints::{self, DirectoryPart};
+use rswarm_control::dispatch::assignment::{AssignedTask, Assignment, AssignmentDelta};
+use rswarm_control::dispatch::endpoints::{self, DirectoryPart};
 use rswarm_control::ids::{NodeId, TaskId};
 use rswarm_control::model::Node;
 use rswarm_control::state::State;

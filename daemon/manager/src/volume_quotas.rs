@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use rswarm_base::clock;
 use rswarm_base::rpc::dial::{Dialer, Purpose};
 use rswarm_control::model::{Node, QuotaResource};
-use rswarm_control::namespaces::record_volume_bytes;
+use rswarm_control::reconcile::namespaces::record_volume_bytes;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::agent_client::AgentClient;
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 use super::cluster::Cluster;
 use rswarm_base::clock;
 use rswarm_control::ids::NodeId;
-use rswarm_control::{level, volumes};
+use rswarm_control::{level, reconcile::volumes};
 use rswarm_proto::v1 as pb;
 use std::time::Duration;
 use tokio::sync::watch;

@@ -8,7 +8,7 @@ use rswarm_base::rpc::Reply;
 use rswarm_base::rpc::forward::{FindLeader, Leader};
 use rswarm_base::{audit_queue, clock};
 use rswarm_control::model::AuditRecord;
-use rswarm_control::{Change, audit};
+use rswarm_control::{Change, rules::audit};
 use rswarm_formats::docker::audit::json_line;
 use rswarm_manager::cluster::Cluster;
 use rswarm_proto::v1 as pb;

@@ -12,7 +12,7 @@ use rswarm_base::identity::{Identity, ManagerAddr, ca};
 use rswarm_base::rpc::{Sink, Stream, listen, stream_from_channel};
 use rswarm_control::admission::{BootstrapNode, RestoreMode, RestoredCluster, restore};
 use rswarm_control::state::State;
-use rswarm_control::{WallTime, cron};
+use rswarm_control::{WallTime, leader::cron};
 use rswarm_manager::{self as manager, cluster};
 use rswarm_netoverlay::peer::Underlay;
 use rswarm_proto::backup::{self, key::BackupKey};

@@ -2,10 +2,10 @@
 
 use super::control::{Control, rejected, request_id};
 use rswarm_base::clock;
-use rswarm_control::access::View;
 use rswarm_control::admission::Request as AdmissionRequest;
-use rswarm_control::certificates;
 use rswarm_control::model::{Acme, HostCertificate};
+use rswarm_control::rules::access::View;
+use rswarm_control::rules::certificates;
 use rswarm_manager::{certificates::covered_names, internal_ca::InternalRootCa};
 use rswarm_proto::v1 as pb;
 use tonic::{Request, Status};

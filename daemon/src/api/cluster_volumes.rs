@@ -6,11 +6,11 @@ use pb::change_volume_request::{Action, Adopt, Move};
 use pb::list_cluster_volumes_response::{Copy, Listed};
 use rswarm_base::rpc::Stream;
 use rswarm_base::rpc::dial::Purpose;
-use rswarm_control::access::Action::WriteVolume;
-use rswarm_control::access::View;
 use rswarm_control::admission::{self, VolumeAction, find_node, require_feature_level};
 use rswarm_control::model::CopyLocation;
-use rswarm_control::{host_access, level, volumes};
+use rswarm_control::rules::access::Action::WriteVolume;
+use rswarm_control::rules::access::View;
+use rswarm_control::{admission::host_access, level, reconcile::volumes};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::agent_client::AgentClient;
 use std::time::Duration;
@@ -81,7 +81,7 @@ impl Control {
             volumes::moving_group_volumes(&state, &name).into_iter().map(|volume| volume.as_ref().into());
         Ok(pb::ChangeVolumeResponse {
             moving: moving_volumes.collect(),
-            warnings: rswarm_control::backups::move_warnings(&state, &name),
+            warnings: rswarm_control::reconcile::backups::move_warnings(&state, &name),
         })
     }
 

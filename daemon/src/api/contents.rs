@@ -1,9 +1,9 @@
 //! Handles requests about secrets, configs and registry credentials.
 
 use super::control::{Control, is_already_applied, rejected, request_id};
-use rswarm_control::access::View;
 use rswarm_control::admission::{ContentSpec, Request as AdmissionRequest, RequestResult, find_content};
 use rswarm_control::model::{Content, ContentKind, RedactedBytes};
+use rswarm_control::rules::access::View;
 use rswarm_control::state::State;
 use rswarm_control::{ContentId, canary_only_warning};
 use rswarm_proto::v1 as pb;

@@ -26,7 +26,6 @@ use rswarm_base::rpc::access::{ConfirmedState, calling_node};
 use rswarm_base::rpc::dial::Dialer;
 use rswarm_base::rpc::stale::{self, ReadView};
 use rswarm_base::rpc::{Reply, Stream, stream_from_channel};
-use rswarm_control::access::{self, Action, Caller, View};
 use rswarm_control::admission::{
     DataPolicy, NetworkSpec, NodeUpdate, Rejection, Request as AdmissionRequest, RequestResult, find_network,
     find_node, find_running_task, find_service, no_such_service_or_task,
@@ -34,8 +33,9 @@ use rswarm_control::admission::{
 use rswarm_control::model::{
     Availability, NodeStatus, PlacementStrategy, Role, SecretString, Service, ServiceSpec, local_name,
 };
+use rswarm_control::rules::access::{self, Action, Caller, View};
 use rswarm_control::state::{ParseRequestIdError, RequestId, State};
-use rswarm_control::{address_pools, drain, volumes};
+use rswarm_control::{reconcile::address_pools, reconcile::volumes, report::drain};
 use rswarm_manager::Manager;
 use rswarm_manager::cluster::{CallerCluster, rejection_status};
 use rswarm_proto::Problem;
@@ -436,7 +436,7 @@ impl pb::control_server::Control for Control {
             with_keep_volumes(keep_volumes, AdmissionRequest::RemoveNode { node: id.to_string(), force });
         let (_, after) = self.admit(request_id, operation).await?;
         let mut warnings = volumes::data_loss_warnings(&state, &after, id);
-        warnings.extend(rswarm_control::backups::removal_warning(&state, id));
+        warnings.extend(rswarm_control::reconcile::backups::removal_warning(&state, id));
         Ok(Response::new(pb::RemoveNodeResponse { id: id.to_string(), warnings }))
     }
 

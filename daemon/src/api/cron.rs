@@ -3,11 +3,11 @@
 use super::control::{Control, is_already_applied, parse_spec, rejected, request_id};
 use super::image_digests::OnDenial;
 use rswarm_base::rpc::Reply;
-use rswarm_control::access::{Action, View};
 use rswarm_control::admission::{CronAction, Request as AdmissionRequest, find_cron_job};
 use rswarm_control::model::{CronJob, CronSpec};
+use rswarm_control::rules::access::{Action, View};
 use rswarm_control::state::RequestId;
-use rswarm_control::{WallTime, cron, cron_job_warnings, volumes};
+use rswarm_control::{WallTime, cron_job_warnings, leader::cron, reconcile::volumes};
 use rswarm_proto::v1 as pb;
 use tonic::{Request, Response, Status};
 

@@ -5,15 +5,15 @@ use super::control::{Control, rejected};
 use super::requests::{Purpose, runnable};
 use super::upload_checks;
 use rswarm_containers::image::{Reference, is_builtin};
-use rswarm_control::access::Action;
 use rswarm_control::admission::Request;
-use rswarm_control::image_access::{
+use rswarm_control::admission::image_access::{
     find_privileged_private_image_users, has_same_image, mark_private_images, submitted_specs,
 };
-use rswarm_control::images::retained_images;
 use rswarm_control::model::{ContainerSpec, DEFAULT_NAMESPACE, namespace_of};
+use rswarm_control::rules::access::Action;
+use rswarm_control::rules::images::retained_images;
 use rswarm_control::state::State;
-use rswarm_control::{namespaces, uploads};
+use rswarm_control::{reconcile::namespaces, rules::uploads};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tonic::Status;

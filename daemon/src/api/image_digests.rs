@@ -7,13 +7,15 @@ use super::image_sources::ImageLookup;
 use futures_util::future::join_all;
 use rswarm_base::rpc::access::{self, Peer};
 use rswarm_containers::image::{Digest, Reference, is_builtin};
-use rswarm_control::access::Action;
-use rswarm_control::images::{FailureKind, ImageChoice, LookupFailure, RegistryResponse, resolve_image};
 use rswarm_control::model::{
     ContainerSpec, DEFAULT_NAMESPACE, Node, NodeStatus, Platform, Role, ServiceSpec, namespace_of,
 };
+use rswarm_control::rules::access::Action;
+use rswarm_control::rules::images::{
+    FailureKind, ImageChoice, LookupFailure, RegistryResponse, resolve_image,
+};
 use rswarm_control::state::State;
-use rswarm_control::{image_access, namespaces};
+use rswarm_control::{admission::image_access, reconcile::namespaces};
 use rswarm_proto::v1 as pb;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -77,7 +79,7 @@ impl Control {
         let (state, caller) = (self.cluster()?.unrestricted().state(), self.caller());
         let name = before.map_or(&spec.name, |before| &before.name).clone();
         let includes_private = image_access::allows_private_images(&state, caller, spec);
-        let namespace = rswarm_control::images::image_namespace(&name, includes_private);
+        let namespace = rswarm_control::rules::images::image_namespace(&name, includes_private);
         let lookup = ImageLookup { origin_node, namespace, includes_private };
         let has_chosen_platforms = spec.has_chosen_platforms();
         let task = Arc::make_mut(&mut spec.task);
@@ -145,7 +147,7 @@ impl Control {
             };
             match choice {
                 Ok(ImageChoice { image, source, warnings }) => {
-                    let digest = rswarm_control::images::short_digest(&image.digest);
+                    let digest = rswarm_control::rules::images::short_digest(&image.digest);
                     resolution.images.push(format!("{} is {digest}, {source}", container.image));
                     resolution.warnings.extend(warnings);
                     container.image_digest = Some(image.digest);

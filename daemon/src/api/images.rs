@@ -8,7 +8,7 @@ use rswarm_containers::image::{
     Store, is_builtin,
 };
 use rswarm_containers::rfc3339::parse_nanos;
-use rswarm_control::image_access::listed_namespaces;
+use rswarm_control::admission::image_access::listed_namespaces;
 use rswarm_proto::v1 as pb;
 use std::collections::BTreeMap;
 use std::sync::Mutex;

@@ -5,8 +5,8 @@ use super::control::{Control, rejected, request_id};
 use rswarm_base::clock;
 use rswarm_base::rpc::Reply;
 use rswarm_control::admission::{find_any, find_cron_job};
-use rswarm_control::explain::{ObjectRef, explain_cron_job, explain_in_view, route_facts};
-use rswarm_control::liveness::Heartbeats;
+use rswarm_control::reconcile::liveness::Heartbeats;
+use rswarm_control::report::explain::{ObjectRef, explain_cron_job, explain_in_view, route_facts};
 use rswarm_control::state::State;
 use rswarm_control::time::Timestamp;
 use rswarm_proto::v1 as pb;
@@ -37,7 +37,7 @@ impl pb::insight_server::Insight for Control {
     async fn why(&self, request: Request<pb::WhyRequest>) -> Reply<pb::Explanation> {
         let pb::WhyRequest { of, r#type } = request.into_inner();
         let DecisionInputs { state, heartbeats, now } = self.decision_inputs().await?;
-        let view = rswarm_control::access::view(&state, self.caller());
+        let view = rswarm_control::rules::access::view(&state, self.caller());
         let failed = |error| Status::internal(format!("cannot compute the explanation: {error}"));
         let removed = || Status::not_found(format!("`{of}` has just been removed"));
         if r#type == "cron" || r#type.is_empty() && view.cron_job(&of).is_some() {
@@ -52,7 +52,7 @@ impl pb::insight_server::Insight for Control {
             || r#type.is_empty() && view.sync(&of).is_some() && find_any(&view, &of, "").is_err()
         {
             let sync = rswarm_control::admission::find_sync(&view, &of).map_err(rejected)?;
-            let explanation = rswarm_control::explain::explain_sync(&view, &sync, now);
+            let explanation = rswarm_control::report::explain::explain_sync(&view, &sync, now);
             return Ok(Response::new(pb::Explanation { r#type: "sync".into(), ..explanation.into() }));
         }
         let object = find_any(&view, &of, &r#type).map_err(rejected)?;
@@ -60,11 +60,9 @@ impl pb::insight_server::Insight for Control {
         if let ObjectRef::Service(id) = object
             && let Some(service) = state.service(id)
         {
-            canary_facts = self
-                .manager()?
-                .cluster()
-                .load()
-                .inspect(|reports, _| rswarm_control::canary::describe(&state, reports, service, now));
+            canary_facts = self.manager()?.cluster().load().inspect(|reports, _| {
+                rswarm_control::reconcile::canary::describe(&state, reports, service, now)
+            });
         }
         // Use a blocking thread, because in a large cluster the explanation takes milliseconds and would delay other
         // calls.
@@ -115,7 +113,7 @@ impl pb::insight_server::Insight for Control {
         request: Request<pb::StackSourceRequest>,
     ) -> Reply<pb::StackSourceResponse> {
         let owner = rswarm_control::model::QualifiedName::normalize(&request.get_ref().owner);
-        self.authorize_object(rswarm_control::access::Action::WriteStack, owner)?;
+        self.authorize_object(rswarm_control::rules::access::Action::WriteStack, owner)?;
         let state = self.read_linearizable().await?;
         let last = state.releases_of(owner).pop().map(|release| {
             let pb::DeclaredSet { source, compose, .. } = (&release.set).into();

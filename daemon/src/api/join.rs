@@ -77,7 +77,7 @@ impl pb::join_server::Join for Join {
             manager.cluster().admit(&request.with_data_policy(admission::DataPolicy::Keep)).await?;
 
             let identity = Identity::new(IdentityKind::Node, &node.hostname);
-            let record = rswarm_control::audit::record(&identity, "node.remove", "", &node.hostname);
+            let record = rswarm_control::rules::audit::record(&identity, "node.remove", "", &node.hostname);
             rswarm_base::audit_queue::push(AuditRecord { detail: "its join failed".into(), ..record });
         }
         Ok(Response::new(pb::CancelJoinResponse {}))
@@ -140,7 +140,7 @@ fn audit_join(hostname: &str, address: Option<IpAddr>, error: Option<&Status>) {
         Some(_) => return,
     };
     let address = address.map(|address| address.to_string()).unwrap_or_default();
-    let record = rswarm_control::audit::record(
+    let record = rswarm_control::rules::audit::record(
         &Identity { address, ..Identity::new(kind, name) },
         "node.join",
         "",

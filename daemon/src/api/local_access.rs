@@ -11,14 +11,14 @@ use rswarm_base::rpc::access;
 use rswarm_base::{audit_queue, registry_credentials};
 use rswarm_containers::executor::NAME_LABEL;
 use rswarm_containers::image::{Credentials, Reference, RegistrySettings, Store, is_builtin};
-use rswarm_control::access::{Action, Caller};
-use rswarm_control::host_access::{self, HostAccess};
+use rswarm_control::admission::host_access::{self, HostAccess};
 use rswarm_control::ids::ContainerId;
 use rswarm_control::model::{
     ALL_NAMESPACES, ContainerSpec, DEFAULT_NAMESPACE, QualifiedName, ServiceSpec, namespace_of,
 };
+use rswarm_control::rules::access::{Action, Caller};
 use rswarm_control::state::State;
-use rswarm_control::{audit, image_access, namespaces};
+use rswarm_control::{admission::image_access, reconcile::namespaces, rules::audit};
 use std::sync::Arc;
 use tonic::{Request, Status};
 

@@ -3,9 +3,9 @@
 use crate::member::Member;
 use rswarm_containers::executor::NAME_LABEL;
 use rswarm_containers::executor::State as ContainerState;
-use rswarm_control::access::Caller;
 use rswarm_control::model::Desired;
 use rswarm_control::model::Observed;
+use rswarm_control::rules::access::Caller;
 use rswarm_control::state::{Change, Proposal, Report, State};
 use rswarm_proto::convert;
 use rswarm_proto::v1 as pb;

@@ -7,9 +7,9 @@ use anyhow::Result;
 use hyper_util::rt::TokioIo;
 use rswarm_base::background::spawn_blocking;
 use rswarm_containers::image::normalize_host;
-use rswarm_control::access::Action;
-use rswarm_control::images::registry_host;
 use rswarm_control::model::{DEFAULT_NAMESPACE, Identity, qualify};
+use rswarm_control::rules::access::Action;
+use rswarm_control::rules::images::registry_host;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::control_client::ControlClient;
 use std::collections::BTreeSet;
@@ -28,7 +28,7 @@ pub(super) async fn login(call: &LocalCall, request: pb::LoginRequest) -> Result
     };
     let registry = normalize_host(&registry)?;
     if let Some(state) = call.state_for_check("log in to registries")? {
-        rswarm_control::image_access::check_registry_login_allowed(&state, namespace, &registry)
+        rswarm_control::admission::image_access::check_registry_login_allowed(&state, namespace, &registry)
             .map_err(super::control::rejected)?;
     }
     registries.verify_login(&registry, &username, &password).await?;

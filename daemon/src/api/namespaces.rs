@@ -8,8 +8,8 @@ use rswarm_control::admission::Request as AdmissionRequest;
 use rswarm_control::model::{
     ALL_NAMESPACES, AdmissionPolicy, DEFAULT_NAMESPACE, Namespace, NodeStatus, QuotaResource, Settings,
 };
-use rswarm_control::namespaces::{NamespaceAction, demand, find_namespace};
-use rswarm_control::problems::rule_warnings;
+use rswarm_control::reconcile::namespaces::{NamespaceAction, demand, find_namespace};
+use rswarm_control::report::problems::rule_warnings;
 use rswarm_control::state::State;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::change_namespace_request::Action;
@@ -30,7 +30,9 @@ impl pb::namespaces_server::Namespaces for Control {
         let view = self.read_state(&request).await?;
         let mut names: BTreeSet<&str> = request.get_ref().namespaces.iter().map(String::as_str).collect();
         for name in &names {
-            self.caller().require(rswarm_control::access::Action::ReadObjects, name).map_err(rejected)?;
+            self.caller()
+                .require(rswarm_control::rules::access::Action::ReadObjects, name)
+                .map_err(rejected)?;
         }
         // Ignore the call's namespace scope, because the list shows all namespaces that the caller can select.
         let state = self.cluster()?.unrestricted().state();

@@ -3,9 +3,9 @@
 use rswarm_base::identity::{ca, token};
 use rswarm_base::rpc::Sink;
 use rswarm_containers::wall_clock;
-use rswarm_control::access::View;
 use rswarm_control::model::{Cluster as Model, JoinTokens, SecretString};
-use rswarm_control::root_ca::{self, NextRoot};
+use rswarm_control::reconcile::root_ca::{self, NextRoot};
+use rswarm_control::rules::access::View;
 use rswarm_control::state::State;
 use rswarm_manager::cluster::CallerCluster;
 use rswarm_proto::secret::random_bytes;

@@ -2,13 +2,13 @@
 
 use super::certificates;
 use rswarm_base::{clock, host_certificates};
-use rswarm_control::access::{Action, Caller};
-use rswarm_control::certificates::Issuer;
-use rswarm_control::http;
 use rswarm_control::model::{Service, Settings};
-use rswarm_control::route_status::{
+use rswarm_control::report::route_status::{
     CertificateStatus, RouteInspector, RouteProblem, cluster_warnings, settings_warnings,
 };
+use rswarm_control::rules::access::{Action, Caller};
+use rswarm_control::rules::certificates::Issuer;
+use rswarm_control::rules::http;
 use rswarm_control::state::State;
 use rswarm_proto::convert::Invalid;
 use rswarm_proto::v1 as pb;

@@ -4,13 +4,13 @@ use super::control::Control;
 use super::requests::{Committed, Prepared};
 use prost::Message;
 use rswarm_control::SetReport;
-use rswarm_control::access::View;
 use rswarm_control::admission::{
     DeclaredSet, OwnedObjects, Request as AdmissionRequest, find_release, objects_by_owner,
     rollback_warnings, stack_warnings,
 };
+use rswarm_control::leader::rollout::RequestCommit;
 use rswarm_control::model::{ContentKind, CronJob, DeclaredService, Release};
-use rswarm_control::rollout::RequestCommit;
+use rswarm_control::rules::access::View;
 use rswarm_control::state::State;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::planned_request::What;
@@ -44,7 +44,7 @@ impl Control {
             if let AdmissionRequest::ChangeProject(change) = request.inner() {
                 // The warnings about specs concern deployments.
                 response.warnings = change.warnings(&full_state);
-                response.warnings.extend(rswarm_control::sync::pause_notice(&full_state, &set.owner));
+                response.warnings.extend(rswarm_control::leader::sync::pause_notice(&full_state, &set.owner));
             }
             response
         })
@@ -183,7 +183,7 @@ fn encode_release(state: &View, release: &Release, rollback_target: Option<u64>)
         reason: reason.clone(),
         changes: changes.clone(),
         is_rollback_target: rollback_target == Some(*number),
-        withdrawn: rswarm_control::history::is_withdrawn(state, release),
+        withdrawn: rswarm_control::reconcile::history::is_withdrawn(state, release),
     }
 }
 

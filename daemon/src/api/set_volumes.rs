@@ -3,8 +3,8 @@
 use super::control::Control;
 use super::fan_out;
 use pb::remove_set_volumes_response::{Kept, Removed};
-use rswarm_control::access::Action;
 use rswarm_control::model::{Node, NodeStatus};
+use rswarm_control::rules::access::Action;
 use rswarm_proto::v1 as pb;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ impl Control {
             state.nodes().filter(|node| node.status != NodeStatus::Left).cloned().collect();
         let (down, nodes): (Vec<_>, Vec<_>) =
             nodes.into_iter().partition(|node| node.status == NodeStatus::Down);
-        let needed = rswarm_control::volumes::used_by_other_owners(&state, &owner);
+        let needed = rswarm_control::reconcile::volumes::used_by_other_owners(&state, &owner);
         let node_request =
             pb::RemoveVolumesRequest { owner: owner.clone(), needed, external: external.clone(), only };
         let dialer = self.dialer()?;

@@ -7,13 +7,13 @@ use crate::membership::{Daemon, Membership};
 use rswarm_base::clock;
 use rswarm_base::doctor::cgroups;
 use rswarm_containers::wall_clock;
-use rswarm_control::access::{Caller, View};
-use rswarm_control::membership::{RaftMember, vote_problems};
 use rswarm_control::model::{Availability, NodeStatus, Role};
-use rswarm_control::problems::Kind;
+use rswarm_control::report::problems::Kind;
+use rswarm_control::rules::access::{Caller, View};
+use rswarm_control::rules::membership::{RaftMember, vote_problems};
 use rswarm_control::state::State;
 use rswarm_control::time::Timestamp;
-use rswarm_control::{convergence, drain, headroom, liveness};
+use rswarm_control::{reconcile::convergence, reconcile::liveness, report::drain, report::headroom};
 use rswarm_manager::Manager;
 use rswarm_manager::cluster::FREE_DISK_HINT;
 use rswarm_manager::{leader_hint, log_identity};
@@ -274,7 +274,7 @@ fn fill_manager_status(
     response.quorum = leader_hint(&raft).is_some();
     response.nodes = state.nodes().map(|node| (&**node).into()).collect();
     response.services = state.services().filter(|service| service.run_of.is_none()).count() as u32;
-    response.tasks_running = rswarm_control::problems::running_task_count(state);
+    response.tasks_running = rswarm_control::report::problems::running_task_count(state);
     response.tasks_wanted = convergence::cluster_desired_count(state);
 
     let uptime = started_at.elapsed().unwrap_or_default();

@@ -13,9 +13,9 @@ use rswarm_base::rpc::{Reply, Stream, stream_from_channel};
 use rswarm_base::uploads::{MESSAGE_MAX, blocking, error_status, receive};
 use rswarm_containers::host_path;
 use rswarm_containers::upload::{Manifest, PathSample, Store};
-use rswarm_control::access::Action;
-use rswarm_control::host_access;
+use rswarm_control::admission::host_access;
 use rswarm_control::model::{DEFAULT_NAMESPACE, namespace_of, qualify};
+use rswarm_control::rules::access::Action;
 use rswarm_control::state::State;
 use rswarm_proto::rpc::Service;
 use rswarm_proto::upload::Batcher;
@@ -132,7 +132,7 @@ impl UploadTransfer for Uploads {
         let (node, store) = (access::calling_node(&request)?, self.store()?);
         let request = request.into_inner();
         if !self.0()?.is_manager(node)
-            && !rswarm_control::uploads::is_assigned(&*self.state().await?, node, &request.digest)
+            && !rswarm_control::rules::uploads::is_assigned(&*self.state().await?, node, &request.digest)
         {
             return Err(Status::permission_denied("no task of this node mounts these files"));
         }

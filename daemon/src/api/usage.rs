@@ -2,8 +2,8 @@
 
 use super::control::Control;
 use super::fan_out;
-use rswarm_control::access::View;
 use rswarm_control::model::{Node, NodeStatus};
+use rswarm_control::rules::access::View;
 use rswarm_proto::v1 as pb;
 use std::sync::Arc;
 use tonic::Status;

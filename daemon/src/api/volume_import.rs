@@ -9,7 +9,7 @@ use rswarm_containers::host_path;
 use rswarm_containers::volume::sync::{
     Change, Scanner, Writer, archive, find_file_open_for_writing, measure_tree,
 };
-use rswarm_control::host_access::HostAccess;
+use rswarm_control::admission::host_access::HostAccess;
 use rswarm_control::model::{VolumeSpec, namespace_of};
 use rswarm_proto::v1 as pb;
 use std::collections::BTreeSet;

@@ -2,12 +2,12 @@
 
 use rswarm_base::clock;
 use rswarm_base::rpc::Sink;
-use rswarm_control::access::{Action, Caller, mask_probe_output};
 use rswarm_control::ids::ServiceId;
+use rswarm_control::leader::rollout::{self, AwaitedChange, Stage};
 use rswarm_control::model::{Desired, Task, namespace_of};
-use rswarm_control::rollout::{self, AwaitedChange, Stage};
+use rswarm_control::rules::access::{Action, Caller, mask_probe_output};
 use rswarm_control::state::State;
-use rswarm_control::{Timestamp, convergence, health, route_status};
+use rswarm_control::{Timestamp, reconcile::convergence, report::route_status, rules::health};
 use rswarm_manager::cluster::Cluster;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::service_progress::State as Reported;

@@ -9,7 +9,7 @@ use rswarm_base::blobs::parse_reference;
 use rswarm_base::host::HostServices;
 use rswarm_base::registry_credentials;
 use rswarm_containers::image::{Digest, Error, Platform, Reference, Store};
-use rswarm_control::images::{RetainedImage, retained_images};
+use rswarm_control::rules::images::{RetainedImage, retained_images};
 use rswarm_control::state::State;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};

@@ -14,7 +14,7 @@ use rswarm_base::timer::sleep_coalesced;
 use rswarm_containers::executor::State;
 use rswarm_containers::image::{EvictableImage, Reference, Store};
 use rswarm_control::model::NodeCondition;
-use rswarm_control::problems::Kind;
+use rswarm_control::report::problems::Kind;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::dispatcher_client::DispatcherClient;
 use std::sync::Arc;

@@ -8,7 +8,7 @@ use rswarm_base::clock;
 use rswarm_base::failpoint;
 use rswarm_base::identity::{Identity, ManagerAddr, ca};
 use rswarm_base::rpc::dial::Purpose;
-use rswarm_control::root_ca;
+use rswarm_control::reconcile::root_ca;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::join_client::JoinClient;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
 //! Deployment from git, on the leader. This module polls and reads repositories, and commits what
-//! [`rswarm_control::sync`] decides.
+//! [`rswarm_control::leader::sync`] decides.
 
 mod planned;
 mod poller;
@@ -11,9 +11,9 @@ pub(crate) use reader::{ApplySetChecks, Reader};
 
 use crate::leader_runner::{Controller, Due, Term};
 use rswarm_base::clock;
+use rswarm_control::leader::sync::{ComposeOnly, Context};
 use rswarm_control::model::{GitSync, namespace_of};
 use rswarm_control::state::{Change, State};
-use rswarm_control::sync::{ComposeOnly, Context};
 use rswarm_control::time::Timestamp;
 use rswarm_manager::Leadership;
 use rswarm_manager::cluster::{Cluster, WriteError};
@@ -63,7 +63,8 @@ async fn run_sync(reader: &Reader, leadership: &Leadership, sync: Arc<GitSync>) 
 async fn evaluate(reader: &Reader, name: &str) {
     loop {
         wait_while(&reader.cluster, name, |sync| !sync.is_active()).await;
-        match propose(reader, name, |state, cx| rswarm_control::sync::evaluate(state, name, cx)).await {
+        match propose(reader, name, |state, cx| rswarm_control::leader::sync::evaluate(state, name, cx)).await
+        {
             Ok(true) => continue,
             Ok(false) => {}
             Err(error) => tracing::warn!(%error, sync = name, "cannot record the progress of a sync"),

@@ -7,10 +7,10 @@ use crate::member::Member;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use rswarm_base::rpc::Connector;
-use rswarm_control::model::{DeclaredSet, GitSync, local_name, namespace_of, sibling};
-use rswarm_control::sync::{
+use rswarm_control::leader::sync::{
     Blocker, Commit, STACKS_MAX, SourceObject, StackSource, conflicting_claim, stack_needs_deploy,
 };
+use rswarm_control::model::{DeclaredSet, GitSync, local_name, namespace_of, sibling};
 use rswarm_kubernetes::sync::Planner;
 use rswarm_manager::cluster::Cluster;
 use rswarm_proto::v1 as pb;

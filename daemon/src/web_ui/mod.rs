@@ -59,5 +59,5 @@ impl pb::web_ui_server::WebUi for WebUi {
 fn serves_ui(member: &Member) -> bool {
     member
         .manager()
-        .is_some_and(|manager| rswarm_control::http::ui::host(&manager.cluster().state()).is_some())
+        .is_some_and(|manager| rswarm_control::rules::http::ui::host(&manager.cluster().state()).is_some())
 }

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use rswarm_base::authentication::UI_FRONT_END;
 use rswarm_base::rpc::access::Peer;
 use rswarm_control::model::{Identity, IdentityKind, NodeCondition};
-use rswarm_control::problems::Kind;
+use rswarm_control::report::problems::Kind;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
 use std::process::Stdio;
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 use crate::{Client, Warning, pb};
 use pb::compare_response::{Activity, Paths};
 use rswarm_control::model::{Mount, TaskSpec, Upload};
-use rswarm_control::uploads::spec_uploads;
+use rswarm_control::rules::uploads::spec_uploads;
 use rswarm_formats::files::Declared;
 use rswarm_system::paths::PathSample;
 use std::collections::BTreeMap;

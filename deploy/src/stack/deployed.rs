@@ -5,7 +5,7 @@ use super::former_projects::former_project;
 use crate::{Client, Failure, IntoMessage, Warning, pb};
 use anyhow::Result;
 use rswarm_control::model::{Content, ContentFile, ContentKind, Mount, ServiceSpec, Upload};
-use rswarm_control::uploads;
+use rswarm_control::rules::uploads;
 use rswarm_formats::files::{Declared, ExistingObjects, MOUNTED_FILE_LABEL, MountedPath};
 use rswarm_system::paths::PathSample;
 use std::collections::BTreeMap;

@@ -6,7 +6,7 @@ use crate::{Client, Failure};
 use anyhow::Result;
 use rswarm_client::lists;
 use rswarm_control::model::{Condition, RestartCondition, ServiceSpec};
-use rswarm_control::uploads::spec_uploads;
+use rswarm_control::rules::uploads::spec_uploads;
 use rswarm_formats::draft::{ContentDraft, ServiceDraft};
 use rswarm_formats::files::Declared;
 use rswarm_formats::files::set::PullPolicy;

@@ -2,7 +2,7 @@
 
 use crate::Failure;
 use rswarm_control::model::QualifiedName;
-use rswarm_control::spelling::{sanitize_for_display, typo_hint};
+use rswarm_control::util::spelling::{sanitize_for_display, typo_hint};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 

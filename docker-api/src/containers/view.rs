@@ -5,7 +5,7 @@ use super::ports::Ports;
 use super::{Container, Containers, Image};
 use crate::timestamp::now_ms;
 use rswarm_control::model::{ContainerSpec, Mount, Propagation};
-use rswarm_control::template::Placeholders;
+use rswarm_control::rules::template::Placeholders;
 use rswarm_formats::short::humanize_duration;
 use rswarm_proto::v1::Health;
 use rswarm_proto::v1::container::State;
@@ -229,7 +229,7 @@ impl ContainerView for Container {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rswarm_control::assignment::AssignedTask;
+    use rswarm_control::dispatch::assignment::AssignedTask;
     use rswarm_control::model::{Desired, Meta, Network, Slot, Subnet, TaskSpec};
     use rswarm_control::{NetworkId, ServiceId, TaskId};
     use rswarm_formats::docker::container_id::container_id;

@@ -5,10 +5,10 @@ use super::value::{Struct, Value};
 use crate::short::host_address_text;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use rswarm_control::huge_pages;
 use rswarm_control::model::{
     ContentFile, OnChange, RuntimeOptions, Seccomp, Swap, TaskField, TaskResources, Ulimit, Userns,
 };
+use rswarm_control::util::huge_pages;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 

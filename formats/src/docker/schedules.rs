@@ -1,7 +1,7 @@
 //! Renders cron jobs and backup policies. Docker has neither, so their keys only follow its style.
 
 use super::value::{Struct, Value};
-use rswarm_control::cron::next_start;
+use rswarm_control::leader::cron::next_start;
 use rswarm_control::model::{
     BackupPolicy, BackupResult, BackupSpec, CronJob, CronRun, Declaration, Schedule,
 };

@@ -4,7 +4,7 @@ use super::{Diagnostic, Outcome};
 use rswarm_control::model::{
     Condition, Dependencies, RedactedBytes, Ulimit, dependency_order, find_cycle_through,
 };
-use rswarm_control::spelling::sanitize_for_display;
+use rswarm_control::util::spelling::sanitize_for_display;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 

@@ -27,7 +27,7 @@ pub use mounts::{mount, parse_tmpfs, parse_volume};
 pub use pod_options::{parse_hook, parse_probe, parse_scratch};
 pub(crate) use ports::{parse_host_ip, parse_protocol, port_pairs};
 pub use ports::{port, port_range};
-pub use rswarm_control::csv::split_fields;
+pub use rswarm_control::util::csv::split_fields;
 pub use sizes::{format_memory, size};
 pub use splitting::split;
 pub use timestamps::{format_go_time, format_rfc3339, parse_time_ms, parse_time_ms_in};

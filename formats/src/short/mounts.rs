@@ -2,7 +2,7 @@
 
 use super::{parse_bytes, parse_permission_bits, split_fields};
 use rswarm_control::model::{Mount, Propagation, VolumeScope, VolumeSpec, local_name};
-use rswarm_control::spelling::sanitize_for_display;
+use rswarm_control::util::spelling::sanitize_for_display;
 
 const KEYS: &str = "type, source, target, readonly, scope, bind-propagation, tmpfs-size, tmpfs-mode, tmpfs-exec, \
                     volume-driver, volume-label, volume-nocopy and volume-opt";

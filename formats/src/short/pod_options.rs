@@ -2,7 +2,7 @@
 
 use super::{parse_bytes, parse_duration, split_fields};
 use rswarm_control::model::{GrpcProbe, HttpProbe, LifecycleHook, Probe, ScratchMount};
-use rswarm_control::spelling::sanitize_for_display;
+use rswarm_control::util::spelling::sanitize_for_display;
 
 /// A mount of a scratch volume: `name=cache,target=/cache[,memory][,size=64m][,readonly]`.
 pub fn parse_scratch(text: &str) -> Result<ScratchMount, String> {

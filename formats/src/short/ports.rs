@@ -1,7 +1,7 @@
 //! Published ports.
 
 use rswarm_control::model::{PortMode, PortSpec, Protocol};
-use rswarm_control::spelling::sanitize_for_display;
+use rswarm_control::util::spelling::sanitize_for_display;
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 

@@ -9,7 +9,7 @@ use crate::error::{ApiError, Result};
 use crate::response::Response;
 use futures_util::future::join_all;
 use rswarm_client::Client;
-use rswarm_control::access::Action;
+use rswarm_control::rules::access::Action;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::enter_input::What as Input;
 use rswarm_proto::v1::enter_open::StreamKind;

@@ -6,7 +6,7 @@ use crate::error::{ApiError, Result};
 use crate::response::{self, Response};
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Method, StatusCode};
-use rswarm_control::access::Action;
+use rswarm_control::rules::access::Action;
 use rswarm_kubernetes::json::Json as _;
 use rswarm_kubernetes::status;
 use rswarm_proto::v1 as pb;

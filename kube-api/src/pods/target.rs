@@ -2,8 +2,8 @@
 
 use crate::call::Call;
 use crate::error::{ApiError, Result};
-use rswarm_control::access::View;
 use rswarm_control::model::Task;
+use rswarm_control::rules::access::View;
 use rswarm_kubernetes::object::Object;
 use rswarm_kubernetes::resource::Resource;
 use rswarm_kubernetes::status;

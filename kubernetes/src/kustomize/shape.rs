@@ -2,7 +2,7 @@
 
 use crate::object::Field;
 use Shape::{Any, Count, Flag, List, Map, OneOf, Struct, Text, Unsupported};
-use rswarm_control::spelling::typo_hint;
+use rswarm_control::util::spelling::typo_hint;
 
 pub(super) const USE_KUSTOMIZE: &str = "run `kustomize build DIRECTORY | rswarm apply -f - --stack NAME`";
 

@@ -6,7 +6,7 @@ use crate::object::{Object, ObjectKey, join_path};
 use crate::quantity;
 use base64::Engine as _;
 use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
-use rswarm_control::spelling::typo_hint;
+use rswarm_control::util::spelling::typo_hint;
 use serde_json::{Map, Value};
 use std::collections::VecDeque;
 

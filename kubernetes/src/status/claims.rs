@@ -6,8 +6,8 @@ use crate::claims::{CLAIM, VOLUME, is_bound, local_volume_name, reference, templ
 use crate::json::Json;
 use crate::object::Object;
 use rswarm_control::model::{local_name, namespace_of, qualify};
+use rswarm_control::reconcile::volumes::list_volumes;
 use rswarm_control::state::State;
-use rswarm_control::volumes::list_volumes;
 use serde_json::json;
 use std::collections::BTreeSet;
 

@@ -3,7 +3,7 @@
 use super::meta::{self, byte_quantity, condition, cpu_quantity, non_empty};
 use crate::object::Object;
 use rswarm_control::model::{Availability, DEFAULT_NAMESPACE, Effect, Node, NodeStatus, Role};
-use rswarm_control::problems::Kind;
+use rswarm_control::report::problems::Kind;
 use rswarm_control::state::State;
 use serde_json::json;
 use std::net::SocketAddr;

@@ -6,7 +6,7 @@ use crate::json::Json;
 use crate::object::Object;
 use crate::stored::REVISION_ANNOTATION;
 use crate::translate::labels;
-use rswarm_control::convergence;
+use rswarm_control::reconcile::convergence;
 use serde_json::{Value, json};
 
 pub(super) fn with_status(workload: &Workload<'_>) -> Object {

@@ -5,7 +5,7 @@ use crate::object::Object;
 use crate::translate::network::{protocol, selects, target_port};
 use rswarm_control::cluster_ip_holder;
 use rswarm_control::model::{Namespace, Node, NodeStatus, namespace_of};
-use rswarm_control::namespaces::is_reserved_port;
+use rswarm_control::reconcile::namespaces::is_reserved_port;
 use rswarm_control::state::State;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

@@ -10,7 +10,7 @@ use crate::quota::{Inventory, QuotaMetric, native_resource};
 use crate::{selector, translate};
 use rswarm_control::model::{CronJob, qualify};
 use rswarm_control::state::State;
-use rswarm_control::{Timestamp, convergence, namespaces};
+use rswarm_control::{Timestamp, reconcile::convergence, reconcile::namespaces};
 use serde_json::{Value, json};
 use std::sync::Arc;
 

@@ -7,7 +7,7 @@ use crate::object::Object;
 use crate::translate::{self};
 use rswarm_control::model::{Manifest, Observed, Service, Slot, Task, local_name, namespace_of, qualify};
 use rswarm_control::state::State;
-use rswarm_control::{Timestamp, convergence};
+use rswarm_control::{Timestamp, reconcile::convergence};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Plans the writes of a git sync. [`rswarm_control::sync`] decides what to deploy and when; each of its decisions about
+//! Plans the writes of a git sync. [`rswarm_control::leader::sync`] decides what to deploy and when; each of its decisions about
 //! manifests becomes an ordinary [write](crate::write).
 
 mod objects;
@@ -11,14 +11,14 @@ use crate::object::{Object, ObjectKey};
 use crate::stored;
 use crate::translate::{Context, translate};
 use crate::write::{self, Plan, SyncWrite, Write, drifted_objects};
-use rswarm_control::access::Caller;
 use rswarm_control::admission::{BatchStep, OwnedObjects, Rejection, Request, preview_batch};
 use rswarm_control::ids::ContentId;
+use rswarm_control::leader::sync::{Deployment, ManifestPlanner, Manifests};
 use rswarm_control::model::{
     DeclaredService, Manifest, RedactedBytes, Release, local_name, namespace_of, qualify,
 };
+use rswarm_control::rules::access::Caller;
 use rswarm_control::state::State;
-use rswarm_control::sync::{Deployment, ManifestPlanner, Manifests};
 use rswarm_control::time::{Timestamp, WallTime};
 use std::collections::BTreeSet;
 

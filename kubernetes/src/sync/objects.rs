@@ -6,9 +6,9 @@ use crate::object::Object;
 use crate::resource::Resource;
 use crate::stored;
 use rswarm_control::admission::Rejection;
+use rswarm_control::leader::sync::{Manifests, SourceObject};
 use rswarm_control::model::namespace_of;
 use rswarm_control::state::State;
-use rswarm_control::sync::{Manifests, SourceObject};
 use rswarm_formats::terminal::escape;
 
 const SYNC_OPTIONS: &str = "argocd.argoproj.io/sync-options";

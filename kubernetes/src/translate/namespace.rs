@@ -57,7 +57,7 @@ impl Settings {
     }
 
     /// The quotas and container limits.
-    pub(crate) fn limits(&self) -> rswarm_control::namespaces::Limits {
+    pub(crate) fn limits(&self) -> rswarm_control::reconcile::namespaces::Limits {
         let mut namespace = Namespace::default();
         self.update(&Self::default(), &mut namespace);
         namespace.limits()

@@ -5,9 +5,9 @@ use super::{Planner, stored};
 use crate::claims::{self, CLAIM, VOLUME, is_bound, is_reserved_for, volume_name};
 use crate::json::{Json, object_mut};
 use crate::object::{Object, ObjectKey};
-use rswarm_control::access::Action;
 use rswarm_control::model::{local_name, namespace_of, qualify};
-use rswarm_control::volumes::{active_users, list_volumes};
+use rswarm_control::reconcile::volumes::{active_users, list_volumes};
+use rswarm_control::rules::access::Action;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

@@ -15,7 +15,7 @@ use rswarm_control::model::{
     ContentKind, ContentSpec, CronJob, Declaration, DeclaredSet, Manifest, Service, ServiceSpec, local_name,
     namespace_of, qualify,
 };
-use rswarm_control::volumes::has_work;
+use rswarm_control::reconcile::volumes::has_work;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

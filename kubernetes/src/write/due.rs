@@ -7,7 +7,7 @@ use super::{Write, expiry, key_of};
 use crate::status;
 use rswarm_control::admission::Request;
 use rswarm_control::model::Manifest;
-use rswarm_control::namespaces::{NamespaceAction, remaining_objects};
+use rswarm_control::reconcile::namespaces::{NamespaceAction, remaining_objects};
 use rswarm_control::state::State;
 use rswarm_control::time::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};

@@ -14,7 +14,7 @@ use crate::status;
 use crate::translate::{namespace::granted_roles, service_name};
 use rswarm_control::admission::{Done, Rejection};
 use rswarm_control::model::{DEFAULT_NAMESPACE, Manifest, local_name, qualify};
-use rswarm_control::spelling::sanitize_for_display;
+use rswarm_control::util::spelling::sanitize_for_display;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

@@ -41,7 +41,6 @@ use crate::ownership::{Conflict, FieldManager};
 use crate::resource::Resource;
 use crate::stored::{self, key_of};
 use rswarm_control::PayloadId;
-use rswarm_control::access::{Action, Caller};
 use rswarm_control::admission::{
     Authority, BatchStep, DataPolicy, Done, Rejection, Request, RequestResult, SyncAction, admit_as,
     find_release, preview_batch,
@@ -49,6 +48,7 @@ use rswarm_control::admission::{
 use rswarm_control::model::{
     ALL_NAMESPACES, AccessRole, Grant, Manifest, QualifiedName, RedactedBytes, namespace_of,
 };
+use rswarm_control::rules::access::{Action, Caller};
 use rswarm_control::state::State;
 use rswarm_control::time::{Timestamp, WallTime};
 use std::collections::{BTreeMap, BTreeSet};

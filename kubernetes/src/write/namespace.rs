@@ -8,7 +8,7 @@ use crate::translate::network::NetworkPlan;
 use crate::translate::{Context, Workload, translate};
 use rswarm_control::admission::{BatchStep, Rejection, Request, preview_batch};
 use rswarm_control::model::{Manifest, namespace_of, qualify};
-use rswarm_control::namespaces::find_namespace;
+use rswarm_control::reconcile::namespaces::find_namespace;
 use rswarm_control::state::State;
 use rswarm_formats::terminal::escape;
 use std::collections::{BTreeMap, BTreeSet};

@@ -7,7 +7,7 @@ use crate::object::Object;
 use crate::translate::network::protocol;
 use rswarm_control::free_port;
 use rswarm_control::model::Protocol;
-use rswarm_control::namespaces::is_reserved_port;
+use rswarm_control::reconcile::namespaces::is_reserved_port;
 use serde_json::Value;
 use std::collections::BTreeSet;
 

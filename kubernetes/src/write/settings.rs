@@ -4,10 +4,10 @@ use super::{Planner, stored};
 use crate::diagnostic::Diagnostics;
 use crate::translate::Context;
 use crate::translate::namespace::Settings;
-use rswarm_control::accounts::{AccountAction, AccountOperation};
 use rswarm_control::admission::{Authority, BatchStep, Request};
 use rswarm_control::model::{AccountKind, Grant, Namespace};
-use rswarm_control::namespaces::NamespaceAction;
+use rswarm_control::reconcile::namespaces::NamespaceAction;
+use rswarm_control::rules::accounts::{AccountAction, AccountOperation};
 use rswarm_control::state::State;
 use std::collections::BTreeSet;
 

@@ -1,7 +1,7 @@
 //! Target labels, with the names and values that Prometheus derives from Docker's API.
 
 use rswarm_control::model::{self, Network, Node, PortMode, Protocol, Service, Slot, Task};
-use rswarm_control::scrape;
+use rswarm_control::rules::scrape;
 use rswarm_formats::docker::container_id::container_id;
 use rswarm_formats::docker::node::state as node_state;
 use rswarm_formats::docker::node::{Manager, host_part};

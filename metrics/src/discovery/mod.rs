@@ -13,7 +13,7 @@ use rswarm_client::Error;
 use rswarm_client::decode_all;
 use rswarm_client::lists::{self, manager_status};
 use rswarm_control::model::{Network, Node, Service, Task};
-use rswarm_control::{NetworkId, NodeId, ServiceId, scrape};
+use rswarm_control::{NetworkId, NodeId, ServiceId, rules::scrape};
 use rswarm_formats::docker::value::{Struct, Value};
 use rswarm_proto::v1 as pb;
 use std::collections::BTreeMap;

@@ -3,7 +3,7 @@
 use super::messages::{Attribute, Gauge, Metric, Metrics, Point, Resource, Sum, attributes};
 use crate::MetricsSnapshot;
 use crate::cluster::Cluster;
-use rswarm_control::problems::Kind as Problem;
+use rswarm_control::report::problems::Kind as Problem;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::NodeStatus;
 

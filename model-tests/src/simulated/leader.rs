@@ -3,15 +3,15 @@
 use super::Simulated;
 use crate::image::Behavior;
 use crate::observation::Event;
-use rswarm_control::access::Caller;
 use rswarm_control::admission::{BackupAction, Request};
-use rswarm_control::autoscale::Autoscaler;
-use rswarm_control::backups::{check_backup_is_off_node, destination_node};
-use rswarm_control::load::{
+use rswarm_control::model::{BackupResult, Service, StoredSnapshot};
+use rswarm_control::reconcile::autoscale::Autoscaler;
+use rswarm_control::reconcile::backups::{check_backup_is_off_node, destination_node};
+use rswarm_control::rules::access::Caller;
+use rswarm_control::rules::load::{
     CanaryTraffic, Comparison, LoadReport, LoadReports, REPORT_INTERVAL, RequestLoad,
 };
-use rswarm_control::model::{BackupResult, Service, StoredSnapshot};
-use rswarm_control::{Timestamp, canary};
+use rswarm_control::{Timestamp, reconcile::canary};
 use rswarm_kubernetes::write::{FollowUp, due_follow_ups, has_follow_ups};
 use std::time::Duration;
 

@@ -8,7 +8,7 @@ use crate::world::{BOOTSTRAP_NODE, World, capacity};
 use rswarm_control::admission::{DataPolicy, NodeUpdate, Rejection, Request, RestoreMode};
 use rswarm_control::level;
 use rswarm_control::model::{Availability, Namespace, QuotaResource, Role, SecretString};
-use rswarm_control::namespaces::NamespaceAction;
+use rswarm_control::reconcile::namespaces::NamespaceAction;
 use std::time::Duration;
 
 pub(super) fn new_world() -> World {

@@ -10,11 +10,11 @@ use rswarm_control::admission::{
     BackupAction, CronAction, Rejection, Request, ShareAction, VolumeAction, apply_cron_defaults,
     find_cron_job,
 };
-use rswarm_control::backups;
 use rswarm_control::model::{
     BackupSpec, ContainerSpec, ContentKind, ContentSpec, CronSpec, DEFAULT_NAMESPACE, NetworkSpec,
     RedactedBytes, Schedule, ServiceSpec, qualify,
 };
+use rswarm_control::reconcile::backups;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -6,14 +6,14 @@ use crate::files::{COMPOSE_FILE, manifests, project};
 use crate::history::{Key, Step};
 use crate::image::Image;
 use crate::verb::Verb;
-use rswarm_control::access::Caller;
 use rswarm_control::admission::{
     Done, ProjectAction, ProjectChange, Rejection, Request, find_release, find_service, rollback_warnings,
     stack_warnings,
 };
+use rswarm_control::leader::rollout::{AwaitedChange, RequestCommit};
 use rswarm_control::model::{DeclaredSet, qualify};
-use rswarm_control::one_off;
-use rswarm_control::rollout::{AwaitedChange, RequestCommit};
+use rswarm_control::rules::access::Caller;
+use rswarm_control::rules::one_off;
 use rswarm_control::{SetReport, State};
 use rswarm_formats::compose;
 use rswarm_formats::files::set::{DeployMode, to_declared_set};

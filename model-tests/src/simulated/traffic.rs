@@ -6,11 +6,11 @@ use crate::files::{FRONT, GUARDED, host};
 use crate::image::Image;
 use crate::observation::{Front, Snapshot};
 use crate::world::BOOTSTRAP_NODE;
-use rswarm_control::endpoints::{
+use rswarm_control::dispatch::endpoints::{
     Backend, EndpointTable, RoutedService, compile_routes, remove_standby, table_for_node,
 };
 use rswarm_control::model::{Task, TrafficSplit, namespace_of, qualify};
-use rswarm_control::policy::denies_by_default;
+use rswarm_control::rules::policy::denies_by_default;
 use rswarm_kubernetes::json::Json as _;
 use rswarm_routes::{Request, Route, Router};
 use std::collections::BTreeSet;

@@ -4,9 +4,11 @@ use super::Simulated;
 use super::kubectl::{get_workload, rollout_status};
 use crate::history::TIMEOUT;
 use crate::observation::{Event, Exit, Reply};
+use rswarm_control::leader::rollout::{self, AwaitedChange, Stage};
 use rswarm_control::model::{ReleaseOutcome, Service, qualify};
-use rswarm_control::rollout::{self, AwaitedChange, Stage};
-use rswarm_control::{NodeId, ServiceId, State, Timestamp, convergence, sync, volumes};
+use rswarm_control::{
+    NodeId, ServiceId, State, Timestamp, leader::sync, reconcile::convergence, reconcile::volumes,
+};
 use rswarm_kubernetes::object::ObjectKey;
 
 #[derive(Clone)]

@@ -1,6 +1,6 @@
 //! Checks that the deltas of the endpoint directory add up to each node's whole table.
 
-use rswarm_control::{NodeId, State, assignment, endpoints};
+use rswarm_control::{NodeId, State, dispatch::assignment, dispatch::endpoints};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The nodes' copies of the directory, updated once every N changes.

@@ -2,7 +2,9 @@
 //! all the data that was written before it.
 
 use rswarm_control::model::{CopyLocation, MoveStage, VolumeCopy};
-use rswarm_control::volume_copies::{self, AssignedMove, AssignedVolume, CopyStep, MountAccess, VolumeRole};
+use rswarm_control::rules::volume_copies::{
+    self, AssignedMove, AssignedVolume, CopyStep, MountAccess, VolumeRole,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub type Rows = BTreeSet<u64>;

@@ -3,7 +3,7 @@
 use super::volumes::Mounted;
 use super::{Machine, World};
 use rswarm_control::model::{Mount, Task};
-use rswarm_control::volume_copies::MountAccess;
+use rswarm_control::rules::volume_copies::MountAccess;
 use rswarm_control::worker::{self, Action, Observation};
 use rswarm_control::{NodeId, TaskId};
 use std::collections::BTreeMap;

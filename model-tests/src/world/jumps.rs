@@ -1,7 +1,7 @@
 //! Lets time jump from one event to the next, which makes idle minutes free.
 
 use super::{BOOTSTRAP_NODE, STEP, World};
-use rswarm_control::liveness::LeaderClock;
+use rswarm_control::reconcile::liveness::LeaderClock;
 use rswarm_control::{Timestamp, WallTime};
 
 /// Connected nodes have their heartbeats recorded in advance, so that the leader need not wake up to check on them.

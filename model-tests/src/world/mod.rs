@@ -19,6 +19,7 @@ use programs::{Environment, Process};
 use rswarm_control::admission::{
     self, ClusterInit, JoinRequest, Rejection, Request, RequestResult, SessionRequest,
 };
+use rswarm_control::dispatch::{affected_nodes, assignment};
 use rswarm_control::model::*;
 use rswarm_control::worker::{Observation, Worker};
 use rswarm_control::*;

@@ -4,7 +4,7 @@ use super::World;
 use super::executor::{STOPPED, exited};
 use crate::image::{Behavior, CONFIG_PREFIX, Image, PRIVATE_VALUE, Program, SECRET_PREFIX, value_number};
 use crate::observation::{Container, End, Event};
-use rswarm_control::assignment::AssignedTask;
+use rswarm_control::dispatch::assignment::AssignedTask;
 use rswarm_control::model::{HealthTest, TaskSpec};
 use rswarm_control::worker::Observation;
 use rswarm_control::{NodeId, TaskId, Timestamp};

@@ -2,9 +2,9 @@
 
 use super::World;
 use rswarm_control::PayloadId;
-use rswarm_control::access::Caller;
 use rswarm_control::admission::{Rejection, Request, RequestResult, admit_as, record_write};
 use rswarm_control::model::{ContentSpec, RedactedBytes};
+use rswarm_control::rules::access::Caller;
 use rswarm_formats::draft::ContentDraft;
 use rswarm_kubernetes::write::{Plan, Write, plan};
 

@@ -3,8 +3,8 @@
 use super::World;
 use rswarm_control::Change;
 use rswarm_control::admission::Rejection;
+use rswarm_control::leader::sync::{self, Commit, Context, SourceObject, StackSource};
 use rswarm_control::model::GitSync;
-use rswarm_control::sync::{self, Commit, Context, SourceObject, StackSource};
 use rswarm_kubernetes::sync::{Planner, declare};
 use serde_json::Value;
 

@@ -5,9 +5,12 @@ use super::disk::Rows;
 use super::{Machine, World};
 use crate::observation::Event;
 use rswarm_control::model::{Mount, Slot};
-use rswarm_control::volume_copies::MountAccess;
+use rswarm_control::rules::volume_copies::MountAccess;
 use rswarm_control::worker::Observation;
-use rswarm_control::{Change, NodeId, State, TaskId, assignment::AssignedTask, level, problems, volumes};
+use rswarm_control::{
+    Change, NodeId, State, TaskId, dispatch::assignment::AssignedTask, level, reconcile::volumes,
+    report::problems,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Default)]

@@ -2,14 +2,14 @@
 
 mod browser;
 
-use rswarm_control::access::{Action, Caller};
-use rswarm_control::accounts::{
-    self, AccessUpdate, AccountAction, AccountOperation as Op, Login, LoginCredential,
-};
 use rswarm_control::admission::{Request, admit_as};
 use rswarm_control::model::AccessRole::{Admin, Editor, Viewer};
 use rswarm_control::model::AccountKind::{Group, User};
 use rswarm_control::model::*;
+use rswarm_control::rules::access::{Action, Caller};
+use rswarm_control::rules::accounts::{
+    self, AccessUpdate, AccountAction, AccountOperation as Op, Login, LoginCredential,
+};
 use rswarm_control::{Change, WallTime};
 use rswarm_model_tests::world::World;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! The syntax of autoscaling schedules. The algorithm's tests are in `src/autoscale/tests/`.
 
-use rswarm_control::autoscale::check_policy;
 use rswarm_control::model::AutoscalePolicy;
+use rswarm_control::reconcile::autoscale::check_policy;
 
 #[test]
 fn an_invalid_schedule_is_rejected_with_its_cause() {

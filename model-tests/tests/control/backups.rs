@@ -7,7 +7,7 @@ mod replicas;
 use crate::scenarios::described;
 use rswarm_control::admission::{self, BackupAction, BootstrapNode, Request, RequestResult, VolumeAction};
 use rswarm_control::model::*;
-use rswarm_control::{WallTime, backups, problems};
+use rswarm_control::{WallTime, reconcile::backups, report::problems};
 use rswarm_model_tests::world::{World, capacity, spec};
 use std::time::Duration;
 
@@ -365,7 +365,10 @@ fn a_volume_joins_its_backups_only_on_request_and_never_silently() {
             world.submit(&Request::ChangeVolume { name: "data".into(), action }).unwrap();
             assert_eq!(backups::move_warnings(&world.state, "data").len(), usize::from(home == destination));
             world.run(Duration::from_secs(10));
-            assert_eq!(rswarm_control::volumes::node_with_copy(&world.state, "data").unwrap().hostname, home);
+            assert_eq!(
+                rswarm_control::reconcile::volumes::node_with_copy(&world.state, "data").unwrap().hostname,
+                home
+            );
             assert_eq!(status(&world).contains("would not leave the node"), home == destination);
         }
     }

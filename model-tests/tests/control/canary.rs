@@ -2,11 +2,11 @@
 
 use crate::scenarios::described;
 use rswarm_control::admission::Request;
-use rswarm_control::history::{Selector, revision_target};
-use rswarm_control::load::{CanaryTraffic, Comparison, LoadReport, LoadReports};
+use rswarm_control::leader::rollout::{self, AwaitedChange, Stage};
 use rswarm_control::model::*;
-use rswarm_control::rollout::{self, AwaitedChange, Stage};
-use rswarm_control::{Change, TaskId, canary, convergence, problems};
+use rswarm_control::reconcile::history::{Selector, revision_target};
+use rswarm_control::rules::load::{CanaryTraffic, Comparison, LoadReport, LoadReports};
+use rswarm_control::{Change, TaskId, reconcile::canary, reconcile::convergence, report::problems};
 use rswarm_model_tests::world::{World, capacity, spec};
 use std::sync::Arc;
 use std::time::Duration;
@@ -347,7 +347,7 @@ fn the_time_of_a_plan_leaves_out_the_standby_of_another_service() {
     web.start("image=v2", BLUE_GREEN);
     web.promote().unwrap();
     let create = Request::CreateService { spec: spec("other", 1, "v1"), networks: Vec::new() };
-    let (plan, _) = rswarm_control::dry_run::simulate(&web.0.state, &create, web.0.now).unwrap();
+    let (plan, _) = rswarm_control::report::dry_run::simulate(&web.0.state, &create, web.0.now).unwrap();
     assert_eq!((plan.min_duration, plan.converges), (Duration::ZERO, true));
 }
 
@@ -400,7 +400,7 @@ fn a_canary_that_cannot_work_is_rejected() {
 
 #[test]
 fn plans_during_a_canary_tell_its_tasks_from_the_stable_ones() {
-    use rswarm_control::dry_run::{SlotChange, request_warnings, simulate};
+    use rswarm_control::report::dry_run::{SlotChange, request_warnings, simulate};
     let mut web = Web::routed();
     web.start("image=v2", TENTH);
     let (state, now, service) = (&web.0.state, web.0.now, || "web".to_owned());

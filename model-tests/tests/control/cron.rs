@@ -5,8 +5,8 @@ mod schedules;
 
 use rswarm_control::admission::{CronAction, Request, apply_cron_defaults};
 use rswarm_control::model::*;
-use rswarm_control::problems::collect_problems;
-use rswarm_control::{Timestamp, WallTime, access, explain};
+use rswarm_control::report::problems::collect_problems;
+use rswarm_control::{Timestamp, WallTime, report::explain, rules::access};
 use rswarm_model_tests::world::{World, capacity, spec};
 use std::sync::Arc;
 use std::time::Duration;

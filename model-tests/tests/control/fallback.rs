@@ -2,8 +2,8 @@
 
 use crate::canary::Web;
 use rswarm_control::admission::{NodeUpdate, Request};
+use rswarm_control::leader::rollout::Stage;
 use rswarm_control::model::*;
-use rswarm_control::rollout::Stage;
 use rswarm_model_tests::world::spec;
 use std::sync::Arc;
 

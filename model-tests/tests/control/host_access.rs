@@ -5,12 +5,12 @@ mod fields;
 mod indirect;
 mod roles;
 
-use rswarm_control::access::Caller;
 use rswarm_control::admission::{
     BackupAction, CronAction, Rejection, Request, RequestResult, admit_as, field_names,
 };
 use rswarm_control::model::*;
-use rswarm_control::namespaces::NamespaceAction;
+use rswarm_control::reconcile::namespaces::NamespaceAction;
+use rswarm_control::rules::access::Caller;
 use rswarm_control::{PayloadId, WallTime};
 use rswarm_model_tests::world::{World, capacity, spec};
 use std::sync::Arc;
@@ -194,7 +194,7 @@ fn a_backup_directory_needs_the_permission_for_bind_mounts() {
     let request = Request::ApplySet(DeclaredSet { owner: "shop/app".into(), backups, ..Default::default() });
     assert_denied(&world, &editor(), &request, "the backup directory `/mnt/nas`");
 
-    let kind = rswarm_control::host_access::HostAccess::BindMount.to_string();
+    let kind = rswarm_control::admission::host_access::HostAccess::BindMount.to_string();
     change_shop(&mut world, |shop| shop.host_access = [kind].into());
     submit(&mut world, &editor(), &request).unwrap();
 }

@@ -17,9 +17,9 @@ mod stacks;
 mod through;
 mod workloads;
 
-use rswarm_control::access::Caller;
 use rswarm_control::admission::{self, Request, admit_as};
 use rswarm_control::model::{AccessRole, Availability, Service};
+use rswarm_control::rules::access::Caller;
 use rswarm_control::{Change, Heartbeats, State, Timestamp, WallTime, level};
 use rswarm_kubernetes::manifest::Reader;
 use rswarm_kubernetes::object::{Object, ObjectKey};
@@ -194,7 +194,7 @@ impl Cluster {
     }
 
     fn read(&self, caller: &Caller, kind: &str, name: &str) -> Object {
-        let view = rswarm_control::access::view(&Arc::new(self.state.clone()), caller);
+        let view = rswarm_control::rules::access::view(&Arc::new(self.state.clone()), caller);
         stored_object(&view, view.manifest("default", kind, name).unwrap())
     }
 

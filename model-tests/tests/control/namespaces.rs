@@ -1,13 +1,13 @@
 //! Names and references stay within their namespace, except on shared networks.
 
 use rswarm_control::PayloadId;
-use rswarm_control::access::Caller;
 use rswarm_control::admission::{
     self, Rejection, Request, RequestResult, ShareAction, find_service, objects_by_owner,
 };
 use rswarm_control::model::*;
+use rswarm_control::rules::access::Caller;
 use rswarm_control::state::Change;
-use rswarm_control::{assignment, http};
+use rswarm_control::{dispatch::assignment, rules::http};
 use rswarm_model_tests::world::{World, capacity, spec};
 use rswarm_routes::{LabelSettings, Middleware};
 use std::sync::Arc;
@@ -261,6 +261,6 @@ fn a_viewer_sees_the_data_of_a_config_that_another_namespace_has_too() {
     world.submit(&Request::CreateContent(copy)).expect("a new name");
     let viewer =
         Caller::new(Identity::new(IdentityKind::User, "ann"), vec![Grant::new(AccessRole::Viewer, "shop")]);
-    let view = rswarm_control::access::unmasked_view(&world.state, &viewer);
+    let view = rswarm_control::rules::access::unmasked_view(&world.state, &viewer);
     assert_eq!([payload, private].map(|it| view.payload(it).is_some()), [true, false]);
 }

@@ -2,8 +2,8 @@
 
 use crate::canary::Web;
 use crate::scenarios::described;
+use rswarm_control::leader::rollout::Stage;
 use rswarm_control::model::*;
-use rswarm_control::rollout::Stage;
 use rswarm_model_tests::world::{STEP, spec};
 
 fn create(image: &str, ordering: SlotOrdering) -> Web {

@@ -3,8 +3,8 @@
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use rswarm_control::admission::{NodeUpdate, Request, admit};
-use rswarm_control::dry_run::{DryRunOutcome, SlotChange, simulate};
 use rswarm_control::model::*;
+use rswarm_control::report::dry_run::{DryRunOutcome, SlotChange, simulate};
 use rswarm_model_tests::world::{GIB, World, capacity, spec};
 use std::collections::BTreeMap;
 use std::sync::Arc;

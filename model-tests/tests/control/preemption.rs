@@ -1,8 +1,11 @@
 //! Priorities, preemption and disruption budgets.
 
 use rswarm_control::admission::Request;
-use rswarm_control::explain::{ObjectRef, explain};
 use rswarm_control::model::*;
+use rswarm_control::reconcile::namespaces;
+use rswarm_control::report::explain::{ObjectRef, explain};
+use rswarm_control::report::{drain, dry_run};
+use rswarm_control::rules::access;
 use rswarm_control::*;
 use rswarm_model_tests::world::{GIB, STEP, World, capacity, spec};
 use std::sync::Arc;

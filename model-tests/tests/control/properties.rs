@@ -4,7 +4,9 @@
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use rswarm_control::admission::{self, NodeUpdate, Request};
+use rswarm_control::dispatch::endpoints;
 use rswarm_control::model::*;
+use rswarm_control::reconcile::convergence;
 use rswarm_control::*;
 use rswarm_model_tests::world::{BOOTSTRAP_NODE, GIB, World, capacity, spec};
 use std::collections::{BTreeMap, BTreeSet};

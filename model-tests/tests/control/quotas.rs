@@ -6,8 +6,8 @@ mod recreation;
 
 use rswarm_control::admission::{CronAction, Request, admit};
 use rswarm_control::model::*;
-use rswarm_control::namespaces::{self, NamespaceAction};
-use rswarm_control::problems::collect_problems;
+use rswarm_control::reconcile::namespaces::{self, NamespaceAction};
+use rswarm_control::report::problems::collect_problems;
 use rswarm_control::{WallTime, service_warnings};
 use rswarm_model_tests::world::{World, capacity, spec};
 use std::sync::Arc;

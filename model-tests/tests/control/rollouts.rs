@@ -7,8 +7,8 @@ mod pruning;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use rswarm_control::admission::{Request, RequestOptions, RequestResult, find_release, stack_warnings};
+use rswarm_control::leader::rollout::{self, AwaitedChange, RequestCommit, Stage};
 use rswarm_control::model::*;
-use rswarm_control::rollout::{self, AwaitedChange, RequestCommit, Stage};
 use rswarm_control::worker::Observation;
 use rswarm_control::{NodeId, ServiceId};
 use rswarm_model_tests::world::{World, capacity, spec};
@@ -389,7 +389,7 @@ fn a_rotated_secret_outlasts_deployments_until_its_file_changes() {
     shop.deploy(with(3, edited));
     assert_eq!(current(&shop), Some(edited));
     let (state, rollback) = (&shop.world.state, Request::RollbackSet { owner: "shop".into(), to: Some(2) });
-    let warnings = rswarm_control::dry_run::request_warnings(state, &rollback, state.cluster_time());
+    let warnings = rswarm_control::report::dry_run::request_warnings(state, &rollback, state.cluster_time());
     assert!(warnings.concat().contains("secret key uses the value"), "{warnings:?}");
     shop.world.submit(&rollback).expect("it is in the history");
     assert_eq!(current(&shop), Some(rotated), "release 2 ran with it");

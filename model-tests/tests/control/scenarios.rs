@@ -6,7 +6,7 @@ use rswarm_control::admission::{NodeUpdate, Request};
 use rswarm_control::ids::TaskId;
 use rswarm_control::model::*;
 use rswarm_control::worker::Observation;
-use rswarm_control::{convergence, level};
+use rswarm_control::{level, reconcile::convergence};
 use rswarm_model_tests::world::{GIB, World, capacity, spec};
 use std::fmt::Write;
 use std::path::Path;
@@ -166,7 +166,7 @@ pub fn command(world: &mut World, words: &[&str], out: &mut String) -> Result<()
         "wait" => world.run(duration(name)),
         "tasks" => tasks(world, out),
         "drains" => {
-            for left in rswarm_control::drain::remaining_tasks(&world.state, world.node_named(name)) {
+            for left in rswarm_control::report::drain::remaining_tasks(&world.state, world.node_named(name)) {
                 say!(out, "  {}: {}", left.name, left.message);
             }
         }
@@ -174,7 +174,7 @@ pub fn command(world: &mut World, words: &[&str], out: &mut String) -> Result<()
         "problems" => crate::why::problems(world, out),
         "brake" => {
             if let Some(rescheduling_pause) =
-                rswarm_control::liveness::rescheduling_pause_from_state(&world.state, world.now)
+                rswarm_control::reconcile::liveness::rescheduling_pause_from_state(&world.state, world.now)
             {
                 say!(
                     out,
@@ -194,7 +194,7 @@ pub fn command(world: &mut World, words: &[&str], out: &mut String) -> Result<()
 
 /// Prints the tasks that would be unschedulable after the loss of each node.
 fn spare(world: &World, out: &mut String) {
-    let spare = rswarm_control::headroom::compute_headroom(&world.state, world.now);
+    let spare = rswarm_control::report::headroom::compute_headroom(&world.state, world.now);
     let (examined, of) = (spare.examined_nodes, spare.candidate_nodes);
     if spare.intolerable_losses.is_empty() {
         say!(out, "  any of {of} nodes may be lost");
@@ -436,7 +436,7 @@ fn running(world: &World, out: &mut String) {
 fn routes(world: &World, name: &str, out: &mut String) {
     let service = world.state.service_by_name(name).expect("a service");
     let from = world.node_named(rswarm_model_tests::world::BOOTSTRAP_NODE);
-    let routable = rswarm_control::endpoints::routable_tasks(&world.state, service, from);
+    let routable = rswarm_control::dispatch::endpoints::routable_tasks(&world.state, service, from);
     let home =
         |task: &Task| task.node.and_then(|node| world.state.node(node)).map(|node| node.hostname.clone());
     let mut names: Vec<_> = routable

@@ -5,9 +5,9 @@ use rswarm_control::admission::{
     BackupAction, CronAction, Done, EmptyCluster, Request, RequestResult, apply_cron_defaults,
     check_older_client, object_outcomes, stack_warnings,
 };
-use rswarm_control::dry_run::simulate;
 use rswarm_control::model::*;
-use rswarm_control::volumes::used_by_other_owners;
+use rswarm_control::reconcile::volumes::used_by_other_owners;
+use rswarm_control::report::dry_run::simulate;
 use rswarm_model_tests::world::{World, capacity, spec};
 use std::sync::Arc;
 use std::time::Duration;

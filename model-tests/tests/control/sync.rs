@@ -9,8 +9,8 @@ mod manual;
 mod moves;
 
 use rswarm_control::admission::{Request, SyncAction};
+use rswarm_control::leader::sync::{self, Commit, StackSource};
 use rswarm_control::model::*;
-use rswarm_control::sync::{self, Commit, StackSource};
 use rswarm_model_tests::world::{World, capacity, spec};
 use std::time::Duration;
 

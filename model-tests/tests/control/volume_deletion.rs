@@ -5,7 +5,7 @@ use crate::volume_scripts::stack;
 use rswarm_control::admission::{Request, VolumeAction};
 use rswarm_control::level;
 use rswarm_control::model::{DeclaredSet, Manifest, Role};
-use rswarm_control::volumes::list_volumes;
+use rswarm_control::reconcile::volumes::list_volumes;
 use rswarm_model_tests::world::{World, capacity};
 use std::time::Duration;
 

@@ -3,7 +3,7 @@
 use crate::scenarios::{described, option, submit};
 use rswarm_control::admission::{DataPolicy, Request, VolumeAction, field_names};
 use rswarm_control::model::*;
-use rswarm_control::{level, service_warnings, volumes};
+use rswarm_control::{level, reconcile::volumes, service_warnings};
 use rswarm_model_tests::world::{World, capacity, spec};
 use std::fmt::Write;
 use std::time::Duration;

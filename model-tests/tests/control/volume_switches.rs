@@ -1,8 +1,8 @@
 //! The warning that a service gets another volume in place of the one with its data.
 
 use rswarm_control::admission::{Request, admit};
-use rswarm_control::dry_run::request_warnings;
 use rswarm_control::model::{ComposeProject, DeclaredService, DeclaredSet, Mount, Role};
+use rswarm_control::report::dry_run::request_warnings;
 use rswarm_model_tests::world::{World, capacity, spec};
 use std::sync::Arc;
 

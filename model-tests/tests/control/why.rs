@@ -2,8 +2,8 @@
 
 use rswarm_control::Timestamp;
 use rswarm_control::admission::find_any;
-use rswarm_control::explain::{Explanation, explain};
-use rswarm_control::problems::{self, Problems};
+use rswarm_control::report::explain::{Explanation, explain};
+use rswarm_control::report::problems::{self, Problems};
 use rswarm_model_tests::world::World;
 use std::fmt::Write;
 

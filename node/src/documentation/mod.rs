@@ -8,7 +8,7 @@ mod help;
 mod keys;
 mod links;
 
-use rswarm_control::spelling::edit_distance;
+use rswarm_control::util::spelling::edit_distance;
 
 /// The known word with the smallest edit distance.
 fn nearest<'a>(word: &str, known: impl IntoIterator<Item = &'a String>) -> &'a str {

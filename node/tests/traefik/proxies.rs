@@ -8,8 +8,8 @@ use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
-use rswarm_control::http::{HttpSource, RouteCandidate, compile_routes};
 use rswarm_control::model::{HttpSettings, LabelSettings, Labels};
+use rswarm_control::rules::http::{HttpSource, RouteCandidate, compile_routes};
 use rswarm_gateway::table::{Certificate, Service, Table, Task};
 use rswarm_gateway::{ClientTimeouts, Connector, Gateway};
 use rswarm_routes::Route;
@@ -151,7 +151,7 @@ impl Proxies {
         let mut tasks = JoinSet::new();
         let routes = routes(&apps, entry_points);
         let all = apps.iter().zip(&routes).map(|(app, routes)| (app.name.as_str(), &routes[..]));
-        let ports = rswarm_control::http::target_ports(all);
+        let ports = rswarm_control::rules::http::target_ports(all);
         for (at, app) in apps.iter().enumerate() {
             let named =
                 app.labels.iter().filter(|it| it.0.ends_with(".port")).filter_map(|it| it.1.parse().ok());

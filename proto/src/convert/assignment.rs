@@ -3,9 +3,11 @@
 
 use super::{Invalid, OnWire, choices, decode_map, field, messages};
 use crate::v1 as pb;
-use rswarm_control::assignment::{AssignedTask, Assignment, AssignmentDelta, RouteFiles, TaskStorage};
+use rswarm_control::dispatch::assignment::{
+    AssignedTask, Assignment, AssignmentDelta, RouteFiles, TaskStorage,
+};
 use rswarm_control::model::{GatewaySettings, Network};
-use rswarm_control::volume_copies::{AssignedMove, AssignedVolume, MoveImage, VolumeRole};
+use rswarm_control::rules::volume_copies::{AssignedMove, AssignedVolume, MoveImage, VolumeRole};
 use std::sync::Arc;
 
 messages! {

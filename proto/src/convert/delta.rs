@@ -5,7 +5,7 @@ use super::{Invalid, OnWire, Problem, choices, field, messages, pair, required};
 use crate::v1 as pb;
 use bytes::Bytes;
 use prost::Message;
-use rswarm_control::endpoints::{
+use rswarm_control::dispatch::endpoints::{
     DirectoryPart, DiscoverySettings, NetworkAddress, NodeEntry, NodesDelta, PartDelta, SectionDelta,
     ServiceAccess, TaskEntry, TrafficState,
 };

@@ -2,13 +2,13 @@
 
 use super::{Invalid, OnWire, Problem, choices, field, messages, nested, pair};
 use crate::v1 as pb;
-use rswarm_control::dry_run::changes::{ChangeKind as ChangeAction, ObjectChange, ValueChange};
-use rswarm_control::dry_run::difference::Difference;
-use rswarm_control::dry_run::{DryRunOutcome, PeakReservation, SlotChange, SlotPlacement};
 use rswarm_control::events::{Action, Event, Subject};
-use rswarm_control::explain::{Explanation, HistoryEntry, PlacementRank, Wait};
-use rswarm_control::headroom::{Headroom, NodeLoss, Shortfall};
 use rswarm_control::model::ContentKind;
+use rswarm_control::report::dry_run::changes::{ChangeKind as ChangeAction, ObjectChange, ValueChange};
+use rswarm_control::report::dry_run::difference::Difference;
+use rswarm_control::report::dry_run::{DryRunOutcome, PeakReservation, SlotChange, SlotPlacement};
+use rswarm_control::report::explain::{Explanation, HistoryEntry, PlacementRank, Wait};
+use rswarm_control::report::headroom::{Headroom, NodeLoss, Shortfall};
 use std::time::Duration;
 
 choices! { SlotChange = pb::rehearsal::Fate { Stays, Starts, Replaced, Stops, Updated } }

@@ -2,7 +2,7 @@
 
 use super::{Invalid, OnWire, Problem, messages};
 use crate::v1::{self as pb, load_report as wire};
-use rswarm_control::load::{
+use rswarm_control::rules::load::{
     CanaryTraffic, Comparison, CpuSample, Histogram, LoadReport, Outcomes, RequestLoad,
 };
 use std::net::IpAddr;

@@ -2,8 +2,8 @@
 
 use super::{Invalid, OnWire, field, pair};
 use crate::v1 as pb;
-use rswarm_control::convergence::TaskCounts;
 use rswarm_control::model::{Condition, Protocol};
+use rswarm_control::reconcile::convergence::TaskCounts;
 use rswarm_control::{NetworkId, TaskId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;

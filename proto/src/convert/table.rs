@@ -3,12 +3,12 @@
 
 use super::{Invalid, OnWire, decode_map, field, messages, nested, pair};
 use crate::v1 as pb;
-use rswarm_control::endpoints::{
+use rswarm_control::dispatch::endpoints::{
     Backend, EndpointTable, NamedEntry, NetworkTable, PortOverride, PublishedPort, Route, RoutedService,
     Selection, ServiceEntry,
 };
-use rswarm_control::http::HttpSource;
 use rswarm_control::model::{LabelSettings, TrafficSplit};
+use rswarm_control::rules::http::HttpSource;
 use rswarm_control::{NetworkId, TaskId};
 use std::net::Ipv4Addr;
 

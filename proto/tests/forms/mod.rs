@@ -9,8 +9,10 @@ use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 use prost::Message;
-use rswarm_control::assignment::{Assignment, AssignmentDelta};
-use rswarm_control::endpoints::{DirectoryPart, EndpointTable, NodesDelta, PartDelta, SectionDelta};
+use rswarm_control::dispatch::assignment::{Assignment, AssignmentDelta};
+use rswarm_control::dispatch::endpoints::{
+    DirectoryPart, EndpointTable, NodesDelta, PartDelta, SectionDelta,
+};
 use rswarm_control::model::Node;
 use rswarm_control::{
     Change, NetworkId, NodeId, PayloadId, Proposal, Report, Snapshot, State, TaskId, Timestamp,

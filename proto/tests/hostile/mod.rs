@@ -4,8 +4,8 @@
 
 use prost::Message;
 use rswarm_control::NodeId;
-use rswarm_control::assignment::{Assignment, AssignmentDelta};
-use rswarm_control::endpoints::EndpointTable;
+use rswarm_control::dispatch::assignment::{Assignment, AssignmentDelta};
+use rswarm_control::dispatch::endpoints::EndpointTable;
 use rswarm_proto::store::{decode_proposal, encode_proposal, read_snapshot, write_snapshot};
 use rswarm_proto::v1 as pb;
 

@@ -3,11 +3,11 @@
 use super::model::claims;
 use super::sample::{Sample, keyed, wrapped};
 use proptest::prelude::*;
-use rswarm_control::assignment::{AssignedTask, Assignment, AssignmentDelta, TaskStorage};
+use rswarm_control::dispatch::assignment::{AssignedTask, Assignment, AssignmentDelta, TaskStorage};
 use rswarm_control::events::{Action, Event, Subject};
 use rswarm_control::model::Network;
+use rswarm_control::rules::volume_copies::{AssignedMove, AssignedVolume, MoveImage, VolumeRole};
 use rswarm_control::state::Object;
-use rswarm_control::volume_copies::{AssignedMove, AssignedVolume, MoveImage, VolumeRole};
 use rswarm_control::{Proposal, RequestId};
 use std::sync::Arc;
 
@@ -47,5 +47,5 @@ samples! {
     ];
 }
 
-use rswarm_control::assignment::RouteFiles;
+use rswarm_control::dispatch::assignment::RouteFiles;
 structs! { RouteFiles { password_files, maintenance_pages, own_certificates, webhooks, ui_host } }

@@ -3,13 +3,13 @@
 use super::sample::{Sample, keyed, wrapped, written};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
-use rswarm_control::endpoints::{
+use rswarm_control::dispatch::endpoints::{
     Backend, DirectoryPart, DiscoverySettings, EndpointTable, NamedEntry, NetworkTable, NodeEntry,
     NodesDelta, PartDelta, PortOverride, PublishedPort, Route, RoutedService, SectionDelta, Selection,
     ServiceAccess, ServiceEntry, TaskEntry, TrafficState,
 };
-use rswarm_control::http::HttpSource;
 use rswarm_control::model::{NamedEndpoint, Slot, TaskSelector, TrafficSplit};
+use rswarm_control::rules::http::HttpSource;
 
 choices! { TrafficState { Routed, Serving, Draining } }
 

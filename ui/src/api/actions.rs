@@ -2,7 +2,7 @@
 
 use super::Permission;
 use super::document::{Choice, Detail};
-use rswarm_control::access::Caller;
+use rswarm_control::rules::access::Caller;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

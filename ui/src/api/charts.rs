@@ -10,7 +10,7 @@ use axum::response::Response;
 use rswarm_cli::output::units::now_ms;
 use rswarm_cli::usage::fetch_node_usage;
 use rswarm_cli::view_model::Snapshot;
-use rswarm_control::load::LATENCY_BOUNDS_MS;
+use rswarm_control::rules::load::LATENCY_BOUNDS_MS;
 use rswarm_proto::v1 as pb;
 use serde::Deserialize;
 use serde_json::{Value, json};

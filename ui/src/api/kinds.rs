@@ -1,7 +1,7 @@
 //! The kinds of objects that have a list and a detail screen.
 
 use super::Permission;
-use rswarm_control::access::Caller;
+use rswarm_control::rules::access::Caller;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,8 +9,8 @@ use super::{Permission, Result, find_service, find_stack};
 use crate::error::HttpError;
 use rswarm_cli::view_model::{DisplayStatus, Task};
 use rswarm_client::decode_one;
-use rswarm_control::history::{self, Selector};
 use rswarm_control::model::{self, ALL_NAMESPACES, Service, ServiceSpec, namespace_of};
+use rswarm_control::reconcile::history::{self, Selector};
 use rswarm_proto::v1 as pb;
 use std::time::Duration;
 

@@ -3,7 +3,7 @@
 use anyhow::Result;
 use rswarm_cli::context::Context;
 use rswarm_cli::failure::failure_from_status;
-use rswarm_control::accounts::LINK_LIFETIME;
+use rswarm_control::rules::accounts::LINK_LIFETIME;
 use rswarm_formats::short::parse_duration;
 use rswarm_proto::access_token::{BrowserToken, generate_secret, hash_secret};
 use rswarm_proto::v1 as pb;

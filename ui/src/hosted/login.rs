@@ -13,7 +13,7 @@ use axum::response::{AppendHeaders, IntoResponse as _, Response};
 use axum::routing::{get, post};
 use http::header::{CONTENT_TYPE, SET_COOKIE};
 use http::{HeaderMap, StatusCode};
-use rswarm_control::http::ui::CALLBACK_PATH;
+use rswarm_control::rules::http::ui::CALLBACK_PATH;
 use rswarm_proto::access_token::{BrowserToken, generate_secret, hash_secret};
 use rswarm_proto::v1 as pb;
 use serde::Deserialize;

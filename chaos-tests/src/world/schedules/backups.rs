@@ -10,7 +10,7 @@ use rswarm_control::model::{
     BackupResult, BackupSpec, Consistency, Constraint, ContainerSpec, CopyLocation, Mount, ServiceSpec,
     StoredSnapshot, VolumeCopy,
 };
-use rswarm_control::{NodeId, Proposal, State, WallTime, level, volumes};
+use rswarm_control::{NodeId, Proposal, State, WallTime, level, reconcile::volumes};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rswarm_control::images::FailureKind;
+use rswarm_control::rules::images::FailureKind;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 

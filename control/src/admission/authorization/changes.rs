@@ -2,12 +2,12 @@
 
 use super::request::service_name;
 use super::specs;
-use crate::access::Action;
+use crate::admission::host_access::{Guard, check_volume_use};
 use crate::admission::manifests;
-use crate::host_access::{Guard, check_volume_use};
 use crate::ids::{ContentId, NetworkId, ServiceId};
 use crate::model::{ALL_NAMESPACES, ServiceSpec, namespace_of};
 use crate::rejection::Rejection;
+use crate::rules::access::Action;
 use crate::state::{Change, Object, State, Transaction};
 use crate::time::Timestamp;
 
@@ -205,8 +205,8 @@ fn check_backup_policies(guard: &Guard<'_>, changes: &[Change], now: Timestamp) 
     }
     let after = &transaction.state;
     for policy in after.backup_policies() {
-        let [old, new] =
-            [before, after].map(|it| crate::backups::credentials_file(it, &policy.spec.credentials).ok());
+        let [old, new] = [before, after]
+            .map(|it| crate::reconcile::backups::credentials_file(it, &policy.spec.credentials).ok());
         if old != new || before.backup_policy(&policy.volume).is_none_or(|it| it.spec != policy.spec) {
             guard.check_backup_policy(after, policy)?;
         }

@@ -1,11 +1,11 @@
 //! Keeps the objects of other namespaces out of error messages.
 
-use crate::access::{Caller, unmasked_view};
 use crate::admission::{Rejection, Request, admit};
 use crate::model::{ALL_NAMESPACES, NetworkSpec, ServiceSpec, namespace_of};
-use crate::spelling::sanitize_for_display;
+use crate::rules::access::{Caller, unmasked_view};
 use crate::state::State;
 use crate::time::Timestamp;
+use crate::util::spelling::sanitize_for_display;
 
 /// Replaces an error with the one that the request would get if only the caller's namespaces existed.
 pub(super) fn redact_for_caller(

@@ -7,9 +7,9 @@ mod request;
 mod specs;
 
 use super::{AdmissionResult, Rejection, Request, RequestResult, admit_once, author, payload_owners};
-use crate::access::{Action, Caller};
-use crate::host_access::Guard;
+use crate::admission::host_access::Guard;
 use crate::model::namespace_of;
+use crate::rules::access::{Action, Caller};
 use crate::state::{Change, RequestId, State};
 use crate::time::Timestamp;
 
@@ -59,7 +59,7 @@ pub fn admit_as(
         request.inner(),
         Request::RollbackSet { .. } | Request::ChangeSync { action: super::SyncAction::Rollback { .. }, .. }
     ) {
-        crate::allocator::cluster_ips::preserve_in_changes(state, &mut changes, now)?;
+        crate::reconcile::allocator::cluster_ips::preserve_in_changes(state, &mut changes, now)?;
     }
     if let Some(name) = verified {
         author::set_author(&mut changes, &name);

@@ -1,14 +1,14 @@
 //! The role that each request needs.
 
 use super::errors::visible_state;
-use crate::access::{Action, Caller};
 use crate::admission::{
     BackupAction, CronAction, DataPolicy, ProjectAction, Rejection, Request, find_content, find_network,
     find_service,
 };
 use crate::model::{ALL_NAMESPACES, namespace_of};
+use crate::rules::access::{Action, Caller};
 use crate::state::State;
-use crate::{accounts, host_access};
+use crate::{admission::host_access, rules::accounts};
 
 type AuthorizationResult = Result<Option<Action>, Rejection>;
 

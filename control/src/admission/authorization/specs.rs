@@ -1,16 +1,16 @@
 //! Authorizes a new spec of a service or cron job by comparing it with the one that it replaces.
 
-use crate::access::Action;
 use crate::admission::api_socket::assign_api_sockets;
 use crate::admission::attachment::attach_declared;
-use crate::history;
-use crate::host_access::Guard;
+use crate::admission::host_access::Guard;
 use crate::model::{
     CLUSTER_NETWORK, DeclaredSet, FailureAction, PRIORITY_CRITICAL, PRIORITY_DEFAULT, PortMode, Service,
     ServiceSpec, namespace_of, qualify,
 };
-use crate::orchestrator::one_shot;
+use crate::reconcile::history;
+use crate::reconcile::orchestrator::one_shot;
 use crate::rejection::Rejection;
+use crate::rules::access::Action;
 use std::sync::Arc;
 
 /// Restricts a submitted service spec to the caller's permissions, then authorizes it.

@@ -1,9 +1,9 @@
 use super::*;
 use crate::admission::{DeclaredService, DeclaredSet, Request, admit};
-use crate::dry_run::{SlotChange, simulate};
 use crate::ids::{ServiceId, TaskId};
 use crate::level;
 use crate::model::{EnvVar, Mode, Observed, OnChange, RestartCondition, TaskSpec};
+use crate::report::dry_run::{SlotChange, simulate};
 use crate::testing::{Testbed, spec, testbed, with_task};
 use std::time::Duration;
 

@@ -5,11 +5,11 @@ use crate::model::{
     Condition, Declaration, DeclaredSet, Mount, Observed, RestartCondition, Service, ServiceSpec, Task,
     VolumeOrigin,
 };
-use crate::orchestrator::{has_finished, open_slots, will_not_restart};
-use crate::stability::STABILITY_PERIOD;
+use crate::reconcile::orchestrator::{has_finished, open_slots, will_not_restart};
+use crate::rules::stability::STABILITY_PERIOD;
 use crate::state::{Change, Object, State};
 use crate::time::Timestamp;
-use crate::{support, uploads};
+use crate::{rules::support, rules::uploads};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

@@ -2,9 +2,9 @@
 
 use super::super::{Rejection, data_guard, handover, pending};
 use super::draft::{Draft, Entry, ServiceIntent};
-use crate::allocator;
 use crate::ids::ServiceId;
 use crate::model::{Declaration, Endpoint, PendingSpec, PublishedPort, Service, ServiceSpec};
+use crate::reconcile::allocator;
 use crate::state::{Change, Object, State, Transaction};
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -38,12 +38,12 @@ pub(super) use scheduled::restore_dependent_cron_jobs;
 pub use warnings::{rollback_warnings, stack_warnings};
 
 use super::{AdmissionResult, Rejection, RequestOptions, RequestResult, manifests, validate};
-use crate::history::{Standing, Target};
 use crate::model::{Declaration, DeclaredService, DeclaredSet, QualifiedName, Release, Source, local_name};
-use crate::spelling::sanitize_for_display;
+use crate::reconcile::history::{Standing, Target};
 use crate::state::{Change, State};
 use crate::time::Timestamp;
-use crate::{level, support};
+use crate::util::spelling::sanitize_for_display;
+use crate::{level, rules::support};
 use draft::{DependencyGating, Draft};
 use emit::Pruning;
 use std::collections::BTreeSet;

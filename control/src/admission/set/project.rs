@@ -8,10 +8,10 @@ use crate::model::{
     CronJob, DeclaredService, DeclaredSet, Desired, ONE_OFF_SERVICE_LABEL, QualifiedName, Service,
     dependency_order, sibling,
 };
-use crate::orchestrator::{one_shot, open_slots, will_not_restart};
+use crate::reconcile::orchestrator::{one_shot, open_slots, will_not_restart};
 use crate::state::{Change, State};
 use crate::time::Timestamp;
-use crate::{level, support};
+use crate::{level, rules::support};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -1,16 +1,16 @@
 //! Releases: each apply set that changes something is recorded, so that the cluster can roll back to it.
 
 use super::{DeclaredSet, Done, OwnedObjects, find_release, object_outcomes};
-use crate::history;
 use crate::ids::{ContentId, PayloadId};
 use crate::model::{
     ContentKind, DeclaredService, ObjectKind, ObjectRef, Release, ReleaseOutcome, Service, ServiceSpec,
     Source, same_namespace,
 };
-use crate::orchestrator::one_shot;
+use crate::reconcile::history;
+use crate::reconcile::orchestrator::one_shot;
 use crate::state::State;
 use crate::time::Timestamp;
-use crate::{hidden, level};
+use crate::{level, rules::hidden};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -1,11 +1,11 @@
 //! Removes the objects that an apply set no longer declares. Those that a running task still needs are marked as
-//! abandoned, and the [reaper](crate::reaper) removes them later.
+//! abandoned, and the [reaper](crate::reconcile::reaper) removes them later.
 
 use super::super::{Rejection, RequestOptions, content, service};
 use crate::ids::{ContentId, NetworkId, ServiceId};
-use crate::lookup::find_cron_job;
 use crate::model::{Declaration, DeclaredSet, Service, Source};
-use crate::orchestrator::one_shot;
+use crate::reconcile::orchestrator::one_shot;
+use crate::rules::lookup::find_cron_job;
 use crate::state::{Change, Object, State};
 use std::sync::Arc;
 

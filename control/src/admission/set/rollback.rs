@@ -3,10 +3,10 @@
 use super::super::{AdmissionResult, Rejection, RequestOptions, uploads};
 use super::draft::{Draft, Entry};
 use super::{OwnedObjects, plan_release, release};
-use crate::history::{self, CanaryReversion, Selector, Standing, Target};
 use crate::ids::PayloadId;
 use crate::model::{DeclaredSet, QualifiedName, Release, ReleaseOutcome, Reversal, Service};
-use crate::orchestrator::one_shot;
+use crate::reconcile::history::{self, CanaryReversion, Selector, Standing, Target};
+use crate::reconcile::orchestrator::one_shot;
 use crate::state::{Change, State};
 use crate::time::Timestamp;
 use std::collections::BTreeSet;

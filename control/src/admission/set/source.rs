@@ -4,7 +4,7 @@
 use crate::admission::Rejection;
 use crate::model::DeclaredSet;
 use crate::state::State;
-use crate::{level, support};
+use crate::{level, rules::support};
 
 /// Rejects a stack edit that is based on an outdated release. Drops the source files if older managers cannot store
 /// them.
@@ -36,9 +36,9 @@ pub(super) fn is_edited(state: &State, set: &DeclaredSet) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use crate::access::{Caller, view};
     use crate::admission::Request;
     use crate::model::{AccessRole, DeclaredService, DeclaredSet, RedactedBytes};
+    use crate::rules::access::{Caller, view};
     use crate::state::State;
     use crate::testing::{spec, testbed};
     use std::sync::Arc;

@@ -14,10 +14,10 @@ use super::{OwnedObjects, compose, removal, scheduled};
 use crate::ids::{ContentId, NetworkId, ServiceId};
 use crate::model::{BackupSpec, CronSpec, Endpoint, Service, ServiceSpec, dependency_order};
 use crate::model::{ContentSpec, Declaration, DeclaredService, DeclaredSet, Network, NetworkSpec};
-use crate::orchestrator::one_shot;
+use crate::reconcile::orchestrator::one_shot;
 use crate::state::{Change, Object, State};
 use crate::time::Timestamp;
-use crate::{allocator, history};
+use crate::{reconcile::allocator, reconcile::history};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -2,8 +2,8 @@
 
 use super::super::{AdmissionResult, Rejection, RequestOptions, autoscale, manifests, references};
 use super::{Done, Draft, OwnedObjects, Pruning, object_outcomes, plan_release, release};
-use crate::history::{self, Selector};
 use crate::model::{ContentSpec, DeclaredSet, Release, Service, ServiceSpec};
+use crate::reconcile::history::{self, Selector};
 use crate::state::{Change, State};
 use crate::time::Timestamp;
 use std::collections::BTreeSet;

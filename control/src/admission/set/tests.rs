@@ -1,7 +1,7 @@
 use super::*;
 use crate::admission::Request;
-use crate::dry_run::simulate;
 use crate::model::{EnvVar, Joined, Mode, NetworkSpec, PortMode, ServiceSpec};
+use crate::report::dry_run::simulate;
 use crate::testing::{Testbed, port, spec, testbed, with_task};
 use std::sync::Arc;
 

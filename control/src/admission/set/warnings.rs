@@ -1,8 +1,8 @@
 //! Warnings about a stack deployment or rollback as a whole.
 
 use super::{Done, OwnedObjects};
-use crate::history::{self, Selector};
 use crate::model::{ContentKind, DeclaredSet, ObjectKind};
+use crate::reconcile::history::{self, Selector};
 use crate::state::State;
 
 /// The [`stack_warnings`] of a rollback, plus one for each secret that returns to the value in that release's
@@ -65,8 +65,11 @@ pub fn stack_warnings(state: &State, set: &DeclaredSet) -> Vec<String> {
             )
         })
         .collect();
-    warnings
-        .extend(set.backups.iter().flat_map(|(volume, spec)| crate::backups::warnings(state, volume, spec)));
+    warnings.extend(
+        set.backups
+            .iter()
+            .flat_map(|(volume, spec)| crate::reconcile::backups::warnings(state, volume, spec)),
+    );
     warnings.extend(early_prune_warning(state, set));
     warnings.extend(set.services.iter().filter(|_| set.compose.is_some()).filter_map(|declared| {
         state

@@ -1,4 +1,4 @@
-//! Admits the commands that manage GitOps syncs. Commits are deployed by [`crate::sync`].
+//! Admits the commands that manage GitOps syncs. Commits are deployed by [`crate::leader::sync`].
 
 pub(crate) mod holds;
 mod manual;
@@ -9,13 +9,13 @@ pub(super) use manual::record_manual_changes;
 pub use rollback::sync_rollback_targets;
 
 use super::{AdmissionResult, Rejection, RequestOptions, RequestResult, set};
-use crate::access::{Action, Caller};
-use crate::host_access::{HostAccess, check_kind};
-use crate::lookup::name_hint;
+use crate::admission::host_access::{HostAccess, check_kind};
 use crate::model::{GitSync, QualifiedName, SyncSecrets, SyncSpec, SyncState, namespace_of};
-use crate::spelling::sanitize_for_display;
+use crate::rules::access::{Action, Caller};
+use crate::rules::lookup::name_hint;
 use crate::state::{Change, State, Transaction};
 use crate::time::Timestamp;
+use crate::util::spelling::sanitize_for_display;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;

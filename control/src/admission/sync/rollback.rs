@@ -2,11 +2,11 @@
 
 use super::admit_each;
 use crate::admission::{Rejection, RequestOptions, set};
-use crate::history;
 use crate::model::{GitSync, Release, ReleaseOutcome, SyncState, SyncedStack, short_commit};
-use crate::spelling::sanitize_for_display;
+use crate::reconcile::history;
 use crate::state::{Change, State};
 use crate::time::Timestamp;
+use crate::util::spelling::sanitize_for_display;
 
 /// Returns the releases that rolling a sync back to commit `to` would restore. Skips paused stacks and stacks that did
 /// not exist at that commit.

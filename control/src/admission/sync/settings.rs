@@ -67,7 +67,7 @@ pub(super) fn configure(
     let has_webhook = !spec.webhook_host.is_empty();
     sync.secrets.webhook = secrets.webhook.clone().or(sync.secrets.webhook.take()).filter(|_| has_webhook);
     if has_webhook && spec.webhook_host != sync.spec.webhook_host {
-        crate::http::webhooks::check_host(state, &sync.name, &spec.webhook_host)?;
+        crate::rules::http::webhooks::check_host(state, &sync.name, &spec.webhook_host)?;
     }
     if spec != sync.spec {
         // Re-evaluate the current commit, because the new settings may produce different stacks. Unchanged stacks are

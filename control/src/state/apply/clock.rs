@@ -30,9 +30,9 @@ fn rewind_timestamps(mut snapshot: Snapshot, now: Timestamp) -> Snapshot {
 
 #[cfg(test)]
 mod tests {
-    use crate::certificates::OrderError;
     use crate::ids::{ContentId, PayloadId};
     use crate::model::{Desired, HostCertificate, Observed};
+    use crate::rules::certificates::OrderError;
     use crate::state::Change;
     use crate::testing::{Testbed, spec};
     use crate::time::Timestamp;

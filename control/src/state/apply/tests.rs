@@ -253,11 +253,11 @@ fn forcing_a_new_cluster_leaves_one_manager_and_rejoining_ones_get_new_raft_ids(
     let raft_id = node(&testbed, bootstrap_node).raft;
 
     let addr = "192.0.2.99:2377";
-    let anew =
-        crate::membership::begin_epoch(&testbed.state, 1 << 32, bootstrap_node, addr).expect("it is news");
+    let anew = crate::rules::membership::begin_epoch(&testbed.state, 1 << 32, bootstrap_node, addr)
+        .expect("it is news");
     testbed.commit(vec![anew.clone()]).expect("a later incarnation");
     testbed.commit(vec![anew]).expect_err("it is so already");
-    assert!(crate::membership::begin_epoch(&testbed.state, 1 << 32, bootstrap_node, addr).is_none());
+    assert!(crate::rules::membership::begin_epoch(&testbed.state, 1 << 32, bootstrap_node, addr).is_none());
     assert_eq!(
         (node(&testbed, bootstrap_node).raft, node(&testbed, bootstrap_node).addr.as_str()),
         (raft_id, addr)

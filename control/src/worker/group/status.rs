@@ -151,7 +151,7 @@ pub(super) fn describe_exit(exit: &Observation) -> (Option<i32>, String) {
     let (code, text) = match exit {
         Observation::Ended { exit_code, error } => (*exit_code, error.as_str()),
         Observation::OutOfMemory(code) => (Some(*code), TaskReason::OutOfMemory.message_prefix()),
-        Observation::Interrupted(code) => (*code, crate::shutdown::NODE_SHUTDOWN_ERROR),
+        Observation::Interrupted(code) => (*code, crate::dispatch::shutdown::NODE_SHUTDOWN_ERROR),
         Observation::Lost(error) => (None, error.as_str()),
         _ => (None, ""),
     };

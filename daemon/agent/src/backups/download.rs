@@ -8,7 +8,7 @@ use rswarm_base::backups::Repository;
 use rswarm_base::rpc::Sink;
 use rswarm_containers::volume::staging::check_free_space;
 use rswarm_control::model::CopyLocation;
-use rswarm_control::volume_copies::CopyStep;
+use rswarm_control::rules::volume_copies::CopyStep;
 use rswarm_proto::v1 as pb;
 use std::sync::Arc;
 use tokio::sync::watch;

@@ -6,9 +6,9 @@ use super::BackupHost;
 use super::record::{OwedHook, RunRecord};
 use anyhow::{Context as _, Result, anyhow};
 use rswarm_containers::executor::State;
-use rswarm_control::assignment::AssignedTask;
+use rswarm_control::dispatch::assignment::AssignedTask;
 use rswarm_control::model::Desired;
-use rswarm_control::volumes::matches_volume_pattern;
+use rswarm_control::reconcile::volumes::matches_volume_pattern;
 use rswarm_proto::v1 as pb;
 use std::time::Duration;
 

@@ -15,7 +15,7 @@ use rswarm_base::backups::Access;
 use rswarm_base::rpc::{Reply, Stream, stream_from_channel};
 use rswarm_containers::executor::Executor;
 use rswarm_containers::volume::VolumeStore;
-use rswarm_control::assignment::Assignment;
+use rswarm_control::dispatch::assignment::Assignment;
 use rswarm_control::model::{BackupSpec, is_volume_name};
 use rswarm_proto::v1 as pb;
 use run::BackupRun;

@@ -2,7 +2,7 @@
 //! each hold a canary's totals, so either can restart without losing them.
 
 use rswarm_control::ids::ServiceId;
-use rswarm_control::load::{CanaryTraffic, Comparison, LoadReport, Outcomes, RequestLoad};
+use rswarm_control::rules::load::{CanaryTraffic, Comparison, LoadReport, Outcomes, RequestLoad};
 use rswarm_gateway::{CanaryCounts, DemandCounts, LoadCounts};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -110,8 +110,8 @@ mod tests {
 
     #[test]
     fn reports_stay_correct_across_restarts_of_the_daemon_and_the_gateway() {
-        assert_eq!(rswarm_gateway::LATENCIES_MS, rswarm_control::load::LATENCY_BOUNDS_MS);
-        assert_eq!(rswarm_gateway::SILENCES_MS, rswarm_control::load::SILENCE_BOUNDS_MS);
+        assert_eq!(rswarm_gateway::LATENCIES_MS, rswarm_control::rules::load::LATENCY_BOUNDS_MS);
+        assert_eq!(rswarm_gateway::SILENCES_MS, rswarm_control::rules::load::SILENCE_BOUNDS_MS);
         let (mut history, start) = (TrafficHistory::default(), Instant::now());
         for (case, second, (series, version, age, count), expected) in [
             ("a new daemon finds an old gateway", 0, (1, 2, 600, 100), (None, 100, 0)),

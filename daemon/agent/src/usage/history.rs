@@ -11,7 +11,7 @@ use prost::Message as _;
 use rings::{Measurement, MeasurementsByTask, RingBuffers};
 use rswarm_base::{machine, machine_load};
 use rswarm_containers::executor::{Executor, UsageSample};
-use rswarm_control::assignment::Assignment;
+use rswarm_control::dispatch::assignment::Assignment;
 use rswarm_control::model::namespace_of;
 use rswarm_control::time::Timestamp;
 use rswarm_netoverlay::Sockets;

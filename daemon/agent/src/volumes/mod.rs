@@ -1,5 +1,5 @@
 //! Reconciles this node's volume copies with its assignment, reports them, and lets tasks mount only current copies.
-//! `rswarm_control::volume_copies` makes the decisions.
+//! `rswarm_control::rules::volume_copies` makes the decisions.
 
 mod export;
 mod pull;
@@ -17,10 +17,10 @@ use rswarm_base::rpc::dial::Dialer;
 use rswarm_base::volume_wire as wire;
 use rswarm_containers::executor::{Executor, State};
 use rswarm_containers::volume::{self, VolumePin, VolumeStore};
-use rswarm_control::assignment::Assignment;
+use rswarm_control::dispatch::assignment::Assignment;
 use rswarm_control::model::{CopyLocation, MoveStage, VolumeCopy};
-use rswarm_control::volume_copies::{self, AssignedVolume, MountAccess, VolumeRole};
-use rswarm_control::volumes::{COPIES_MAX, VOLUMES_MAX};
+use rswarm_control::reconcile::volumes::{COPIES_MAX, VOLUMES_MAX};
+use rswarm_control::rules::volume_copies::{self, AssignedVolume, MountAccess, VolumeRole};
 use rswarm_proto::v1 as pb;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -9,7 +9,7 @@ use prost::Message as _;
 use rswarm_base::rpc::dial::{Dialer, Purpose};
 use rswarm_containers::volume::sync::{Change, Scanner, Writer, measure_tree};
 use rswarm_control::model::{CopyLocation, MoveStage};
-use rswarm_control::volume_copies::AssignedMove;
+use rswarm_control::rules::volume_copies::AssignedMove;
 use rswarm_proto::v1 as pb;
 use std::path::Path;
 use std::sync::Arc;

@@ -6,7 +6,7 @@ use prost::Message as _;
 use rswarm_base::rpc::{Reply, Sink, Stream, access, stream_from_channel};
 use rswarm_containers::volume::sync::{Scanner, measure_tree};
 use rswarm_control::ids::NodeId;
-use rswarm_control::volume_copies::{VolumeRole, active_copy};
+use rswarm_control::rules::volume_copies::{VolumeRole, active_copy};
 use rswarm_proto::v1 as pb;
 use std::io;
 use std::time::Duration;
@@ -105,7 +105,7 @@ impl TransferSource {
     /// The generation of this node's copy, if the managers are moving the volume to the calling node.
     fn source_generation(
         &self,
-        volume: Option<&rswarm_control::volume_copies::AssignedVolume>,
+        volume: Option<&rswarm_control::rules::volume_copies::AssignedVolume>,
     ) -> Option<u64> {
         let volume = volume.filter(|volume| volume.role == VolumeRole::Home)?;
         let transfer = volume.active_move.as_ref()?;
@@ -130,7 +130,7 @@ impl TransferSource {
             }
             let assigned = self.volumes.assigned_volume(&self.open.name);
             if copy.is_none()
-                && rswarm_control::volume_copies::next_step(assigned.as_ref(), &copies).is_none()
+                && rswarm_control::rules::volume_copies::next_step(assigned.as_ref(), &copies).is_none()
             {
                 return Err(Status::failed_precondition(
                     "the source node does not have the volume's current copy",

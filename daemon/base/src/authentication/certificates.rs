@@ -102,7 +102,7 @@ fn base_params(common_name: &str, usage: ExtendedKeyUsagePurpose, expires_at: Wa
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rswarm_control::accounts::oidc_user_name;
+    use rswarm_control::rules::accounts::oidc_user_name;
 
     #[test]
     fn users_nodes_and_the_api_server_cannot_pass_as_each_other() {

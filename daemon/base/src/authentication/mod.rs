@@ -8,7 +8,7 @@ pub mod token_uses;
 use crate::{audit_queue, clock};
 use rate_limit::RateLimiter;
 use rswarm_control::model::{AccountKind, AuditRecord, Identity};
-use rswarm_control::{State, WallTime, accounts, audit};
+use rswarm_control::{State, WallTime, rules::accounts, rules::audit};
 use rswarm_proto::access_token::{AccessToken, BrowserToken, TokenKind, hash_secret};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;

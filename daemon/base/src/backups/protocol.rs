@@ -4,7 +4,7 @@
 //! [`Outcome`]. Closing it cancels the job. The socket on its standard output carries its storage requests.
 
 use prost::Message;
-use rswarm_control::backups::SnapshotInfo;
+use rswarm_control::reconcile::backups::SnapshotInfo;
 use rswarm_control::time::WallTime;
 use rswarm_proto::v1 as pb;
 use serde::de::DeserializeOwned;

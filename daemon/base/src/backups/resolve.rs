@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use rswarm_control::State;
 use rswarm_control::admission::Rejection;
-use rswarm_control::backups::{self, Destination};
+use rswarm_control::reconcile::backups::{self, Destination};
 use rswarm_proto::v1 as pb;
 use tonic::Status;
 

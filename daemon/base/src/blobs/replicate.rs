@@ -7,7 +7,7 @@ use crate::timer::sleep_coalesced;
 use rswarm_containers::image::{
     Error, Image, Platform, PullProgress, Reference, RegistrySettings, ServiceImage, Store, is_builtin,
 };
-use rswarm_control::images::{RetainedImage, retained_images};
+use rswarm_control::rules::images::{RetainedImage, retained_images};
 use rswarm_control::state::State;
 use std::collections::BTreeMap;
 use std::sync::Arc;

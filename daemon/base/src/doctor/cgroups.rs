@@ -3,7 +3,7 @@
 use super::{Check, failed_check, passed_check};
 use rswarm_containers::executor::Executor;
 use rswarm_control::model::NodeCondition;
-use rswarm_control::problems::Kind;
+use rswarm_control::report::problems::Kind;
 use rswarm_shim::cgroup::MissingController;
 use std::path::Path;
 

@@ -3,9 +3,9 @@
 use super::{Check, failed_check, passed_check};
 use crate::clock;
 use rswarm_containers::wall_clock;
-use rswarm_control::conditions::clock_skew_condition;
 use rswarm_control::model::NodeCondition;
-use rswarm_control::problems::Kind;
+use rswarm_control::reconcile::conditions::clock_skew_condition;
+use rswarm_control::report::problems::Kind;
 
 const CHECK_NAME: &str = "clock";
 /// The start of 2025, in Unix milliseconds. A clock that shows an earlier time was never set.

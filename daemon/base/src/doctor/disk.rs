@@ -2,9 +2,9 @@
 
 use super::{Check, failed_check, passed_check, skipped_check};
 use crate::config::Config;
-use rswarm_control::disk::{DiskPressure, DiskUsage, Thresholds};
 use rswarm_control::model::NodeCondition;
-use rswarm_control::problems::Kind;
+use rswarm_control::report::problems::Kind;
+use rswarm_control::rules::disk::{DiskPressure, DiskUsage, Thresholds};
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};

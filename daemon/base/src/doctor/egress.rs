@@ -5,7 +5,7 @@ use super::{Check, missing_privileges, passed_check, skipped_check, warning_chec
 use crate::config::EgressTarget;
 use anyhow::{Context as _, Result};
 use rswarm_control::model::NodeCondition;
-use rswarm_control::problems::Kind;
+use rswarm_control::report::problems::Kind;
 use rswarm_netoverlay::host::{self, Egress};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;

@@ -2,7 +2,7 @@
 
 use super::{Check, failed_check, missing_privileges, passed_check, skipped_check, warning_check};
 use rswarm_control::model::NodeCondition;
-use rswarm_control::problems::Kind;
+use rswarm_control::report::problems::Kind;
 use rswarm_netoverlay::host;
 use rswarm_shim::kernel::{self, MissingFeature};
 

@@ -17,7 +17,7 @@ use futures_util::future::LocalBoxFuture;
 use pb::machine_check::Outcome;
 use rswarm_containers::executor::Executor;
 use rswarm_control::model::{Network, NodeCondition};
-use rswarm_control::problems::Kind;
+use rswarm_control::report::problems::Kind;
 use rswarm_proto::v1 as pb;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;

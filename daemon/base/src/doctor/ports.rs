@@ -4,7 +4,7 @@ use super::{Check, NodeFacts, failed_check, missing_privileges, passed_check, sk
 use crate::gateway::PortStatus;
 use crate::sockets;
 use rswarm_control::model::NodeCondition;
-use rswarm_control::problems::Kind;
+use rswarm_control::report::problems::Kind;
 use rswarm_netoverlay::host::Firewall;
 use rswarm_netoverlay::table::Protocol;
 use std::net::{IpAddr, SocketAddr, UdpSocket};

@@ -2,8 +2,8 @@
 
 use super::{Check, NodeFacts, failed_check, passed_check, skipped_check, warning_check};
 use rswarm_control::model::{NodeCondition, Subnet};
-use rswarm_control::problems::Kind;
-use rswarm_control::{address_pools, conditions};
+use rswarm_control::report::problems::Kind;
+use rswarm_control::{reconcile::address_pools, reconcile::conditions};
 use rswarm_netoverlay::host;
 
 /// The name under which `doctor` shows this check.

@@ -2,7 +2,7 @@
 //! for a routing table update.
 
 use super::{frames, socket_directory};
-use rswarm_control::load::failures::RequestTally;
+use rswarm_control::rules::load::failures::RequestTally;
 use rswarm_gateway::{Gateway, LATENCIES_MS, LoadCounts, RequestCounts};
 use rswarm_proto::v1 as pb;
 use serde::Serialize;

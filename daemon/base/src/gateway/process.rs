@@ -5,7 +5,7 @@ use crate::handover;
 use anyhow::{Context as _, Result};
 use nix::sys::resource::{Resource, setrlimit};
 use nix::unistd::{Gid, Uid, setgid, setgroups, setuid};
-use rswarm_control::http::TLS_PORT;
+use rswarm_control::rules::http::TLS_PORT;
 use rswarm_gateway::table::Table;
 use rswarm_gateway::{ClientTimeouts, Connector, DaemonClient, Gateway, Workers};
 use serde::{Deserialize, Serialize};

@@ -1,7 +1,7 @@
 //! Adds basic auth passwords and maintenance pages to the gateway's routing table. They arrive with the node's
 //! assignment rather than with the overlay's endpoint table, because that table is cached on the node's disk.
 
-use rswarm_control::assignment::RouteFiles;
+use rswarm_control::dispatch::assignment::RouteFiles;
 use rswarm_control::ids::PayloadId;
 use rswarm_gateway::table::Service;
 use rswarm_routes::{Middleware, htpasswd};

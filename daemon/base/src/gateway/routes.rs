@@ -1,11 +1,11 @@
 //! Extracts the routes that the HTTP gateway needs from the node's endpoint table.
 
-use rswarm_control::endpoints::{
+use rswarm_control::dispatch::endpoints::{
     EndpointTable, GATEWAY_SERVICE_ID, NetworkTable, Route, RoutedService, compile_routes,
 };
-use rswarm_control::http::{self, GATEWAY_PORTS};
 use rswarm_control::ids::{NodeId, ServiceId};
 use rswarm_control::model::{ChallengeResponse, Protocol};
+use rswarm_control::rules::http::{self, GATEWAY_PORTS};
 use rswarm_gateway::table::{Autoscale, Service, Split, Task};
 use rswarm_netoverlay::decide::balance;
 use rswarm_netoverlay::table as overlay;
@@ -117,8 +117,8 @@ fn gateway_task(network: u32, address: Ipv4Addr) -> Task {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rswarm_control::endpoints::Backend;
-    use rswarm_control::endpoints::PublishedPort;
+    use rswarm_control::dispatch::endpoints::Backend;
+    use rswarm_control::dispatch::endpoints::PublishedPort;
     use rswarm_control::model::{PortMode, Slot};
 
     fn routed(name: &str, http: &[&str]) -> RoutedService {

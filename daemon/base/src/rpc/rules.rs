@@ -3,7 +3,7 @@
 //! The action listed here is the minimum permission that a call needs in its namespace. Handlers and admission also
 //! check access to the individual objects.
 
-use rswarm_control::access::Action;
+use rswarm_control::rules::access::Action;
 
 /// The clients that may make a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! Stale reads, which need no quorum: a manager responds from its locally applied state, and reports the state's age.
 
 use crate::rpc::Reply;
-use rswarm_control::access::View;
+use rswarm_control::rules::access::View;
 use rswarm_control::state::State;
 use rswarm_proto::headers::Age;
 use rswarm_raft::Status as LogStatus;

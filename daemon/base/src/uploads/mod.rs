@@ -1,5 +1,5 @@
 //! Moves the files of relative bind mounts from clients to managers, and from managers to the nodes that mount them.
-//! `rswarm_control::uploads` decides which node needs which upload.
+//! `rswarm_control::rules::uploads` decides which node needs which upload.
 
 mod fetch;
 

@@ -6,8 +6,8 @@ use anyhow::{Context as _, Result};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use instant_acme::{Account, AccountCredentials, ExternalAccountKey, NewAccount};
-use rswarm_control::interpreted_secrets::ACME_ACCOUNT_LABEL;
 use rswarm_control::model::{Acme, Content, ContentKind, Labels};
+use rswarm_control::report::interpreted_secrets::ACME_ACCOUNT_LABEL;
 use rswarm_control::state::State;
 use std::sync::Arc;
 

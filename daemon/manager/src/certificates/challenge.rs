@@ -4,8 +4,8 @@ use super::dns::{ChallengeRecords, RECORD_CHANGE_TIMEOUT};
 use super::{ORDER_TIMEOUT, OrderManager};
 use anyhow::{Context as _, Result, anyhow, bail};
 use instant_acme::{AuthorizationStatus, ChallengeStatus, ChallengeType, Order, OrderStatus, RetryPolicy};
-use rswarm_control::certificates::{self, ChallengeMethod};
 use rswarm_control::model::ChallengeResponse;
+use rswarm_control::rules::certificates::{self, ChallengeMethod};
 use std::time::Duration;
 use tokio::time::timeout;
 

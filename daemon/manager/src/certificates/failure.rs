@@ -4,7 +4,7 @@ use super::account::RegistrationFailed;
 use super::challenge::Rejection;
 use crate::cluster::WriteError;
 use instant_acme::{Error, Problem};
-use rswarm_control::certificates::OrderError;
+use rswarm_control::rules::certificates::OrderError;
 use std::time::Duration;
 
 /// Substrings that identify account-wide rate limits in Let's Encrypt's messages. RFC 8555 has no field for the scope.

@@ -23,11 +23,11 @@ use rswarm_base::clock;
 use rswarm_base::identity::ca;
 use rswarm_base::rpc::dial::Dialer;
 use rswarm_control::admission::{ContentSpec, Request, RequestResult};
-use rswarm_control::certificates::{self, Issuer, OrderError};
 use rswarm_control::ids::PayloadId;
 use rswarm_control::model::{
     ACME_LABEL, CERTIFICATE_LABEL, Content, ContentKind, HostCertificate, Labels, NodeStatus, RedactedBytes,
 };
+use rswarm_control::rules::certificates::{self, Issuer, OrderError};
 use rswarm_control::state::{Change, State};
 use rswarm_control::time::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};

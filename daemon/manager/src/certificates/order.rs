@@ -8,8 +8,8 @@ use anyhow::{Context as _, Result};
 use instant_acme::{Account, CertificateIdentifier, Identifier, NewOrder, Order, OrderStatus};
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use rswarm_base::identity::ca;
-use rswarm_control::certificates::{self, OrderError};
 use rswarm_control::model::{Acme, HostCertificate};
+use rswarm_control::rules::certificates::{self, OrderError};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 

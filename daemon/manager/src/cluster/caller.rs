@@ -1,8 +1,8 @@
 //! The replicated state on behalf of one client.
 
 use super::{Cluster, WriteError};
-use rswarm_control::access::{Caller, View};
 use rswarm_control::admission::{Request, RequestResult};
+use rswarm_control::rules::access::{Caller, View};
 use rswarm_control::state::RequestId;
 use std::sync::Arc;
 use tokio::sync::watch;

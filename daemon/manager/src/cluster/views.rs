@@ -1,7 +1,7 @@
 //! Caches the per-caller [views](access::view) of the latest state, because computing one takes time proportional to
 //! the cluster's size.
 
-use rswarm_control::access::{self, Caller, View, ViewKey};
+use rswarm_control::rules::access::{self, Caller, View, ViewKey};
 use rswarm_control::state::State;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError, Weak};

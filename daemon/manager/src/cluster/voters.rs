@@ -4,7 +4,7 @@ use super::{Cluster, WriteError};
 use rswarm_base::clock;
 use rswarm_control::admission::{Request, RequestResult};
 use rswarm_control::ids::{NodeId, RaftId};
-use rswarm_control::membership::{Departure, RaftMember, Voters};
+use rswarm_control::rules::membership::{Departure, RaftMember, Voters};
 use rswarm_control::state::RequestId;
 use rswarm_raft::{ProposeError, Role};
 use std::collections::BTreeSet;

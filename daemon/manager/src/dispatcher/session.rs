@@ -13,7 +13,7 @@ use futures_util::FutureExt as _;
 use futures_util::stream::FuturesUnordered;
 use rswarm_base::clock;
 use rswarm_control::model::{DiskCounter, Node, NodeStatus, Payload, Role};
-use rswarm_control::root_ca;
+use rswarm_control::reconcile::root_ca;
 use rswarm_control::state::Report;
 use rswarm_control::time::WallTime;
 use rswarm_proto::convert;

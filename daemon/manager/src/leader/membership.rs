@@ -2,7 +2,7 @@
 
 use crate::cluster::Cluster;
 use rswarm_control::ids::RaftId;
-use rswarm_control::membership::{MembershipChange, membership_changes, raft_membership};
+use rswarm_control::rules::membership::{MembershipChange, membership_changes, raft_membership};
 use rswarm_raft::{ChangeError, Member, MemberRole};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;

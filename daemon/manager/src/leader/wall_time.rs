@@ -6,7 +6,7 @@ use super::super::cluster::Cluster;
 use super::HeartbeatMonitor;
 use rswarm_base::clock;
 use rswarm_control::ids::NodeId;
-use rswarm_control::liveness::{Heartbeats, LeaderClock};
+use rswarm_control::reconcile::liveness::{Heartbeats, LeaderClock};
 use rswarm_control::time::{Timestamp, WallTime};
 use std::sync::{MutexGuard, PoisonError};
 use std::time::{Duration, Instant};

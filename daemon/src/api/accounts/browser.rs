@@ -4,15 +4,15 @@ use super::super::control::{Control, rejected};
 use super::changes::submit_action;
 use rswarm_base::authentication::{self, bind_to_root, certificates, now};
 use rswarm_base::{audit_queue, clock, host_certificates};
-use rswarm_control::accounts::{
-    self, AccountAction, AccountOperation, BrowserCredential, BrowserLogin, LoginCredential, NewSession,
-};
-use rswarm_control::certificates::select_issuer;
-use rswarm_control::http::ui;
 use rswarm_control::model::AccountKind::{Token, User};
 use rswarm_control::model::AuditRecord;
-use rswarm_control::route_status::{RouteInspector, RouteProblem};
-use rswarm_control::{State, audit};
+use rswarm_control::report::route_status::{RouteInspector, RouteProblem};
+use rswarm_control::rules::accounts::{
+    self, AccountAction, AccountOperation, BrowserCredential, BrowserLogin, LoginCredential, NewSession,
+};
+use rswarm_control::rules::certificates::select_issuer;
+use rswarm_control::rules::http::ui;
+use rswarm_control::{State, rules::audit};
 use rswarm_proto::access_token::{AccessToken, BrowserToken, TokenKind, hash_secret};
 use rswarm_proto::secret::random_bytes;
 use rswarm_proto::v1 as pb;

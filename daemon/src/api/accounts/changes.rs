@@ -3,11 +3,11 @@
 use super::super::control::Control;
 use rswarm_base::authentication::{certificates, now};
 use rswarm_base::rpc::Reply;
-use rswarm_control::access::{Action, Caller};
-use rswarm_control::accounts::{self, AccountAction, AccountOperation as Op};
 use rswarm_control::admission::Request;
 use rswarm_control::model::AccountKind::{Group, Token, User};
 use rswarm_control::model::{AccessRole, HashedToken, OIDC_USER_PREFIX};
+use rswarm_control::rules::access::{Action, Caller};
+use rswarm_control::rules::accounts::{self, AccountAction, AccountOperation as Op};
 use rswarm_control::state::{RequestId, State};
 use rswarm_manager::cluster::Cluster;
 use rswarm_proto::access_token::{AccessToken, TokenKind};
@@ -98,7 +98,7 @@ impl Control {
         let addresses = self.api_addresses(&state).await?;
         let warnings = [
             (
-                addresses.is_empty() && rswarm_control::http::ui::host(&state).is_none(),
+                addresses.is_empty() && rswarm_control::rules::http::ui::host(&state).is_none(),
                 "no manager serves remote clients yet; run `rswarm update --api-addr :2378`",
             ),
             (stored.expires_at != expires_at, "the token expires together with the token that created it"),

@@ -2,11 +2,11 @@
 
 use super::listeners::ManagerReport;
 use rswarm_base::authentication::{certificates, now};
-use rswarm_control::access::{Action, Caller};
 use rswarm_control::model::AccountKind::{Group, Token, User};
 use rswarm_control::model::{Account, Grant};
-use rswarm_control::spelling::sanitize_for_display;
-use rswarm_control::{State, WallTime, accounts};
+use rswarm_control::rules::access::{Action, Caller};
+use rswarm_control::util::spelling::sanitize_for_display;
+use rswarm_control::{State, WallTime, rules::accounts};
 use rswarm_proto::v1 as pb;
 use tonic::Status;
 

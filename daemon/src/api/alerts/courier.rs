@@ -3,8 +3,8 @@
 
 use super::{EVALUATION_INTERVAL, payload, webhook};
 use rswarm_base::clock;
-use rswarm_control::alerts::{DeliveryError, Heartbeat, Notifier, Observation};
 use rswarm_control::model::{AlertEvent, AlertReceiver};
+use rswarm_control::report::alerts::{DeliveryError, Heartbeat, Notifier, Observation};
 use rswarm_control::{State, Timestamp};
 use std::collections::BTreeMap;
 use tokio::task::JoinSet;

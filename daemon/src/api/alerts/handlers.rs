@@ -5,12 +5,12 @@ use super::{payload, webhook};
 use crate::api::control::{Control, rejected, request_id};
 use futures_util::future::OptionFuture;
 use rswarm_base::rpc::Reply;
-use rswarm_control::access::Action;
 use rswarm_control::admission::{AlertAction, Request as AdmissionRequest, find_receiver};
 use rswarm_control::model::{
     AlertEvent, AlertReceiver, AlertSilence, DEFAULT_NAMESPACE, ReceiverSpec, SecretString, Severity,
     WebhookFormat, namespace_of, qualify,
 };
+use rswarm_control::rules::access::Action;
 use rswarm_proto::secret::{encode_base36, random_bytes};
 use rswarm_proto::v1 as pb;
 use std::collections::BTreeMap;

@@ -4,10 +4,10 @@
 use super::courier::{AlertSender, cluster_now};
 use crate::api::{problems, status};
 use crate::member::Member;
-use rswarm_control::access::Caller;
-use rswarm_control::alerts::{Observation, leader_seed};
 use rswarm_control::model::AlertReceiver;
-use rswarm_control::problems::Subject;
+use rswarm_control::report::alerts::{Observation, leader_seed};
+use rswarm_control::report::problems::Subject;
+use rswarm_control::rules::access::Caller;
 use rswarm_manager::{Manager, leader_hint};
 use std::sync::Arc;
 use std::time::{Duration, Instant};

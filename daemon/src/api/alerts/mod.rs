@@ -1,4 +1,4 @@
-//! Sends the alerts that [`rswarm_control::alerts`] decides on, and serves the `Alerts` service.
+//! Sends the alerts that [`rswarm_control::report::alerts`] decides on, and serves the `Alerts` service.
 
 mod courier;
 mod handlers;

@@ -1,8 +1,8 @@
 //! Renders alerts for each webhook format. Messages are sent as plain text, because they can quote a container's
 //! output.
 
-use rswarm_control::alerts::truncate;
 use rswarm_control::model::{AlertEvent, AlertReceiver, Severity, WebhookFormat};
+use rswarm_control::report::alerts::truncate;
 use rswarm_control::schedule::format_utc;
 use rswarm_control::{State, Timestamp, WallTime};
 use serde_json::{Value, json};

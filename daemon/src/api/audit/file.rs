@@ -5,7 +5,7 @@ use super::RETRY_DELAY;
 use crate::member::Member;
 use rswarm_base::background;
 use rswarm_control::model::NodeCondition;
-use rswarm_control::problems::Kind;
+use rswarm_control::report::problems::Kind;
 use rswarm_formats::docker::audit::json_line;
 use std::fs::OpenOptions;
 use std::io::{self, Write as _};

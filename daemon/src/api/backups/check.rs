@@ -1,4 +1,4 @@
-//! Tests the access to a policy's destinations, and records what [checks](rswarm_control::backups::checks) find.
+//! Tests the access to a policy's destinations, and records what [checks](rswarm_control::reconcile::backups::checks) find.
 
 use super::policies::CHECK_TIMEOUT;
 use crate::leader_runner::Term;
@@ -6,8 +6,8 @@ use anyhow::{Result, anyhow};
 use rswarm_base::backups::{Access, Repository, resolve};
 use rswarm_control::State;
 use rswarm_control::admission::{BackupAction, Request};
-use rswarm_control::backups::checks::{self, Finding};
 use rswarm_control::model::BackupPolicy;
+use rswarm_control::reconcile::backups::checks::{self, Finding};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};

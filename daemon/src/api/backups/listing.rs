@@ -2,8 +2,8 @@
 
 use super::check::{record, repository, test_access, wait_while};
 use crate::leader_runner::{Controller, Due, Term};
-use rswarm_control::backups::checks::{self, Finding};
 use rswarm_control::model::BackupPolicy;
+use rswarm_control::reconcile::backups::checks::{self, Finding};
 use rswarm_control::{State, Timestamp};
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -13,10 +13,10 @@ mod volume_run;
 use super::control::{Control, rejected};
 use rswarm_base::backups::Access;
 use rswarm_base::rpc::{Reply, Stream};
-use rswarm_control::access::Action;
 use rswarm_control::admission::require_feature_level;
 use rswarm_control::model::namespace_of;
-use rswarm_control::{audit, backups, host_access, level};
+use rswarm_control::rules::access::Action;
+use rswarm_control::{admission::host_access, level, reconcile::backups, rules::audit};
 use rswarm_proto::v1 as pb;
 use tonic::{Request, Response, Status};
 

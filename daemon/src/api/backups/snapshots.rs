@@ -4,14 +4,16 @@ use super::restore::download::record_repository_problem;
 use crate::api::control::{Control, rejected};
 use futures_util::future::join_all;
 use rswarm_base::backups::{Access, Repository, resolve};
-use rswarm_control::access::{Action, Caller, View};
 use rswarm_control::admission::{BackupAction, require_feature_level};
-use rswarm_control::backups::SnapshotInfo;
-use rswarm_control::backups::checks::Finding;
-use rswarm_control::backups::restore::{Catalog, check_name, known_destinations, search_destinations};
 use rswarm_control::model::{BackupPolicy, DEFAULT_NAMESPACE, namespace_of};
+use rswarm_control::reconcile::backups::SnapshotInfo;
+use rswarm_control::reconcile::backups::checks::Finding;
+use rswarm_control::reconcile::backups::restore::{
+    Catalog, check_name, known_destinations, search_destinations,
+};
+use rswarm_control::rules::access::{Action, Caller, View};
 use rswarm_control::state::State;
-use rswarm_control::{WallTime, host_access, level};
+use rswarm_control::{WallTime, admission::host_access, level};
 use rswarm_proto::v1 as pb;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -67,7 +69,7 @@ impl SnapshotSource {
         let access = control.backup_access()?;
         let (unrestricted, caller) = (control.cluster()?.unrestricted().state(), control.caller().clone());
         let mut requested = source.unwrap_or_default();
-        rswarm_control::backups::complete_destination(&unrestricted, &mut requested.destination);
+        rswarm_control::reconcile::backups::complete_destination(&unrestricted, &mut requested.destination);
         Ok(Self { state, unrestricted, caller, requested, access })
     }
 

@@ -1,11 +1,11 @@
-//! Asks nodes from time to time whether they have [room](rswarm_control::backups::space) for the copies that backups
+//! Asks nodes from time to time whether they have [room](rswarm_control::reconcile::backups::space) for the copies that backups
 //! make.
 
 use super::check::{record, wait_while};
 use super::volume_run::connect_agent;
 use crate::leader_runner::{Controller, Due, Term};
-use rswarm_control::backups::checks::Finding;
-use rswarm_control::backups::space::{Measurement, volumes_to_measure};
+use rswarm_control::reconcile::backups::checks::Finding;
+use rswarm_control::reconcile::backups::space::{Measurement, volumes_to_measure};
 use rswarm_control::{NodeId, State, Timestamp};
 use rswarm_proto::v1 as pb;
 use std::time::{Duration, Instant};

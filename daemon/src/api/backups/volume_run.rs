@@ -8,7 +8,7 @@ use rswarm_base::backups::store;
 use rswarm_base::rpc::dial::Purpose;
 use rswarm_control::admission::BackupAction;
 use rswarm_control::model::{BackupResult, Consistency, namespace_of};
-use rswarm_control::{NodeId, backups};
+use rswarm_control::{NodeId, reconcile::backups};
 use rswarm_manager::Manager;
 use rswarm_proto::v1 as pb;
 use std::time::{Duration, Instant};

@@ -1,9 +1,9 @@
 //! Helpers with which request handlers identify, authorize and audit their caller.
 
 use super::{Control, rejected};
-use rswarm_control::access::{Action, Caller, View};
-use rswarm_control::audit;
 use rswarm_control::model::{AuditRecord, IdentityKind, namespace_of};
+use rswarm_control::rules::access::{Action, Caller, View};
+use rswarm_control::rules::audit;
 use rswarm_control::state::State;
 use std::sync::Arc;
 use tonic::Status;

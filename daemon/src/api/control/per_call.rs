@@ -1,7 +1,7 @@
 //! Binds [`Control`] anew for each call, so that every handler acts for its caller.
 
 use super::Control;
-use rswarm_control::access::Caller;
+use rswarm_control::rules::access::Caller;
 use rswarm_proto::rpc::{Call, ResponseFuture, Service};
 use rswarm_proto::v1 as pb;
 use std::sync::Arc;

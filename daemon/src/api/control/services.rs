@@ -5,13 +5,13 @@ use super::super::requests::Committed;
 use super::{Control, is_already_applied, rejected, request_id, update_service_response, with_author};
 use rswarm_base::background::{INLINE_OBJECTS_MAX, build_list};
 use rswarm_base::rpc::Reply;
-use rswarm_control::access::View;
 use rswarm_control::admission::{
     Rejection, Request as AdmissionRequest, RequestResult, TaskSelection, find_service,
     service_rollback_warnings,
 };
 use rswarm_control::model::{Service, Task};
-use rswarm_control::{NodeId, ServiceId, convergence, service_warnings};
+use rswarm_control::rules::access::View;
+use rswarm_control::{NodeId, ServiceId, reconcile::convergence, service_warnings};
 use rswarm_proto::convert::{brief_service, brief_tasks};
 use rswarm_proto::v1::planned_request::What;
 use rswarm_proto::{shared_view, v1 as pb};
@@ -140,8 +140,10 @@ impl Control {
             _ => find_service(&state, &name).map_err(rejected)?.id,
         };
         let declaration = state.service(id).and_then(|it| it.declaration.as_ref());
-        let warnings =
-            Vec::from_iter(rswarm_control::sync::drift_warning(&*self.unrestricted_state()?, declaration));
+        let warnings = Vec::from_iter(rswarm_control::leader::sync::drift_warning(
+            &*self.unrestricted_state()?,
+            declaration,
+        ));
         Ok(Response::new(pb::RemoveServiceResponse { id: id.to_string(), name, warnings }))
     }
 

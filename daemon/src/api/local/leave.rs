@@ -11,7 +11,7 @@ use rswarm_base::gateway;
 use rswarm_base::identity::ManagerAddr;
 use rswarm_base::rpc::dial::Purpose;
 use rswarm_base::rpc::forward::{FindLeader, Leader};
-use rswarm_control::liveness;
+use rswarm_control::reconcile::liveness;
 use rswarm_manager::Manager;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::control_server::Control as _;

@@ -17,7 +17,7 @@ use rswarm_containers::wall_clock;
 use rswarm_control::ids::RaftId;
 use rswarm_control::model::{Availability, JoinTokens, SecretString, Settings};
 use rswarm_control::state::{Change, State};
-use rswarm_control::{address_pools, admission, autolock};
+use rswarm_control::{admission, reconcile::address_pools, rules::autolock};
 use rswarm_manager::{self as manager, Manager};
 use rswarm_netoverlay::peer::Underlay;
 use rswarm_proto::secret::random_bytes;

@@ -2,9 +2,9 @@
 
 use super::LocalCall;
 use rswarm_base::activity::NAMESPACE_ATTRIBUTE;
-use rswarm_control::assignment::has_strict_env;
-use rswarm_control::hidden::{Masking, REDACTED, VISIBLE_LABEL, contains_secret};
+use rswarm_control::dispatch::assignment::has_strict_env;
 use rswarm_control::model::{DEFAULT_NAMESPACE, TaskSpec, namespace_of};
+use rswarm_control::rules::hidden::{Masking, REDACTED, VISIBLE_LABEL, contains_secret};
 use rswarm_proto::v1 as pb;
 use serde_json::Value as Json;
 use std::collections::BTreeSet;

@@ -2,9 +2,9 @@
 
 use crate::api::fan_out;
 use rswarm_base::rpc::dial::Dialer;
-use rswarm_control::access::Caller;
 use rswarm_control::ids::ContainerId;
 use rswarm_control::model::{Node, NodeStatus, QualifiedName};
+use rswarm_control::rules::access::Caller;
 use rswarm_control::state::State;
 use rswarm_control::time::Timestamp;
 use rswarm_proto::v1 as pb;

@@ -2,10 +2,10 @@
 
 use super::removed::RemovedLogs;
 use super::{LogTarget, log_sources};
-use rswarm_control::access::View;
 use rswarm_control::admission::{Rejection, find_running_task, find_service, no_such_service_or_task};
 use rswarm_control::ids::ContainerId;
 use rswarm_control::model::{Labels, Node, QualifiedName, STACK_LABEL, Service, Task, local_name, sibling};
+use rswarm_control::rules::access::View;
 use rswarm_control::state::State;
 use rswarm_manager::cluster::rejection_status;
 use rswarm_proto::v1 as pb;

@@ -9,10 +9,10 @@ use super::control::{Control, NamespaceLocks, is_already_applied, rejected, requ
 use super::image_digests::ResolvedImages;
 use rswarm_base::background::DRY_RUNS;
 use rswarm_base::clock;
-use rswarm_control::access::View;
 use rswarm_control::admission::{self, Request, RequestResult};
-use rswarm_control::dry_run::{DryRunOutcome, simulate_as};
-use rswarm_control::rollout::RequestCommit;
+use rswarm_control::leader::rollout::RequestCommit;
+use rswarm_control::report::dry_run::{DryRunOutcome, simulate_as};
+use rswarm_control::rules::access::View;
 use rswarm_control::state::{RequestId, State};
 use rswarm_proto::v1::declared_set::ResolveImage;
 use rswarm_proto::v1::planned_request::What;

@@ -5,13 +5,13 @@ use crate::api::control::{Control, rejected};
 use crate::api::image_digests::{OnDenial, ResolvedImages};
 use crate::api::set_images::keep_existing_digests;
 use futures_util::future::try_join_all;
-use rswarm_control::access::{Action, View};
 use rswarm_control::admission::{
     OwnedObjects, Request, RequestOptions, check_older_client, find_content, find_release, find_service,
 };
 use rswarm_control::model::{DeclaredSet, ServiceSpec, namespace_of, qualify};
+use rswarm_control::reconcile::volumes;
+use rswarm_control::rules::access::{Action, View};
 use rswarm_control::state::State;
-use rswarm_control::volumes;
 use tonic::Status;
 
 impl Control {

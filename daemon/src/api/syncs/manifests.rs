@@ -6,8 +6,10 @@ use crate::api::requests::Purpose;
 use crate::sync::ApplySetChecks as _;
 use rswarm_base::{background, clock};
 use rswarm_control::admission::{BatchStep, Rejection, Request, preview_batch};
+use rswarm_control::leader::sync::{
+    Blocker, Context, SourceObject, StackSource, plan_deployment, translated_set,
+};
 use rswarm_control::model::GitSync;
-use rswarm_control::sync::{Blocker, Context, SourceObject, StackSource, plan_deployment, translated_set};
 use rswarm_kubernetes::sync::{Planner, declare};
 use rswarm_proto::v1 as pb;
 

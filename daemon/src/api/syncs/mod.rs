@@ -7,12 +7,12 @@ use super::control::{Control, is_already_applied, rejected, request_id};
 use super::set::apply_set_response;
 use crate::sync::source::check_allowed_signers;
 use rswarm_base::rpc::Reply;
-use rswarm_control::access::{Action, View};
 use rswarm_control::admission::{
     Request as AdmissionRequest, SyncAction, admit_as, find_sync, sync_rollback_targets,
 };
-use rswarm_control::http::webhooks;
 use rswarm_control::model::{DeclaredSet, GitSync, QualifiedName, SyncSecrets, SyncSpec};
+use rswarm_control::rules::access::{Action, View};
+use rswarm_control::rules::http::webhooks;
 use rswarm_control::state::RequestId;
 use rswarm_manager::Leadership;
 use rswarm_proto::v1 as pb;

@@ -8,12 +8,12 @@ use crate::sync::source::SourceError;
 use crate::sync::{ApplySetChecks, Reader};
 use rswarm_containers::image::{Reference, is_builtin};
 use rswarm_control::admission::{OwnedObjects, Request, qualified_set};
-use rswarm_control::model::{ContainerSpec, ContentKind, DeclaredSet, GitSync, namespace_of};
-use rswarm_control::namespaces::check_image;
-use rswarm_control::state::State;
-use rswarm_control::sync::{
+use rswarm_control::leader::sync::{
     Blocker, SourceObject, StackSource, caller, confirmation, pause_notice, removed_stacks,
 };
+use rswarm_control::model::{ContainerSpec, ContentKind, DeclaredSet, GitSync, namespace_of};
+use rswarm_control::reconcile::namespaces::check_image;
+use rswarm_control::state::State;
 use rswarm_kubernetes::sync::Planner;
 use rswarm_kubernetes::write::Write;
 use rswarm_proto::v1 as pb;

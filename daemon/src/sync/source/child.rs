@@ -139,7 +139,7 @@ fn confined_client(remote: Remote) -> Result<(Client, Runtime)> {
 
 fn reject_host_address(address: IpAddr) -> Result<()> {
     ensure!(
-        !rswarm_control::image_access::is_host_address(address),
+        !rswarm_control::admission::image_access::is_host_address(address),
         "{address} is a loopback or link-local address, so a cluster admin must add this sync"
     );
     Ok(())

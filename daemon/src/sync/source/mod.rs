@@ -20,7 +20,7 @@ use bytes::Bytes;
 use process::{run_child, sanitize};
 use prost::Message as _;
 use protocol::{Job, Reading};
-use rswarm_control::sync::SourceObject;
+use rswarm_control::leader::sync::SourceObject;
 use rswarm_formats::files::repository::LocatedObject;
 use rswarm_git::{AllowedSigners, Paths, is_object_id};
 use rswarm_proto::v1 as pb;

@@ -5,7 +5,7 @@ use crate::stack::Frontend;
 use crate::stack::source::ProjectSource;
 use crate::{Client, IntoMessage as _, Reporter, pb};
 use anyhow::Result;
-use rswarm_control::spelling::sanitize_for_display;
+use rswarm_control::util::spelling::sanitize_for_display;
 use rswarm_dockerfile::GitUrl;
 use rswarm_formats::files::Outcome;
 use rswarm_formats::files::build::{AdditionalContext, Build, BuildOrder, BuildSpec, Context, Secret};

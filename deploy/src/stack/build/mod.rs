@@ -10,7 +10,7 @@ use crate::failure::ExitStatus;
 use crate::{Client, Failure, IntoMessage as _, Progress, Reporter, Warning, pb};
 use anyhow::Result;
 use images::{BuiltImage, DeployedImages, image_name};
-use rswarm_control::spelling::sanitize_for_display;
+use rswarm_control::util::spelling::sanitize_for_display;
 use rswarm_formats::files::build::{Build, BuildOrder};
 use rswarm_formats::files::set::PullPolicy;
 use rswarm_formats::files::{Declared, Outcome};

@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result};
 use rswarm_client::{decode_all, lists};
 use rswarm_control::admission::{Joined, NetworkRef};
 use rswarm_control::model::{ContainerSpec, Mount, STACK_LABEL, Service, ServiceSpec, sibling};
-use rswarm_control::uploads::spec_uploads;
+use rswarm_control::rules::uploads::spec_uploads;
 use rswarm_control::{ServiceId, level};
 use rswarm_formats::draft::{ContentDraft, ServiceDraft};
 use rswarm_formats::files::Declared;
@@ -127,7 +127,7 @@ impl OneOff {
 
     fn new(service: &ServiceSpec, service_id: Option<ServiceId>, stack: Option<&str>) -> Self {
         let random = RandomState::new().hash_one(std::process::id()) as u32;
-        let spec = rswarm_control::one_off::derive(service, service_id, stack, random);
+        let spec = rswarm_control::rules::one_off::derive(service, service_id, stack, random);
         let unique_name = spec.name.clone();
         Self { spec, service_name: service.name.clone(), service_id, unique_name, withheld: Vec::new() }
     }

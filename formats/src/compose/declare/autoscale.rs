@@ -2,8 +2,8 @@
 
 use super::deploy::ServiceKind;
 use super::{Applied, Cursor, Draft, Key, handled_elsewhere, parse_object};
-use rswarm_control::autoscale::{check_policy, parse_cpu_target};
 use rswarm_control::model::AutoscalePolicy;
+use rswarm_control::reconcile::autoscale::{check_policy, parse_cpu_target};
 
 pub(super) const KEYS: &[Key<Draft>] =
     &[("x-autoscale", Applied(handled_elsewhere), "an [autoscaling](autoscaling.md) policy")];

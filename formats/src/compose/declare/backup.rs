@@ -4,9 +4,9 @@ use super::objects::{Objects, find};
 use super::schedule::parse_schedule;
 use super::{Applied, Cursor, Key, handled_elsewhere, parse_object, sanitize_for_display};
 use crate::files::Declared;
-use rswarm_control::backups::Destination;
 use rswarm_control::model::{BackupSpec, Consistency, Retention};
-use rswarm_control::spelling::typo_hint;
+use rswarm_control::reconcile::backups::Destination;
+use rswarm_control::util::spelling::typo_hint;
 use std::time::Duration;
 
 pub(super) const BACKUP_KEYS: &[Key<BackupSpec>] = &[

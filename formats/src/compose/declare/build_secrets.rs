@@ -6,7 +6,7 @@ use super::objects::name_and_external;
 use super::{Applied, Cursor, Key, Noted, handled_elsewhere, parse_object, sanitize_for_display};
 use crate::compose::tree::Node;
 use crate::files::build::{BuildSpec, Secret};
-use rswarm_control::spelling::typo_hint;
+use rswarm_control::util::spelling::typo_hint;
 use std::collections::BTreeSet;
 
 const SET_IN_DOCKERFILE: &str = "ignored: set it in the Dockerfile's `RUN --mount=type=secret`";

@@ -2,7 +2,7 @@
 
 use super::{Applied, Cursor, Draft, Key, Noted, Rejected, parse_object, sanitize_for_display};
 use rswarm_control::model::Condition;
-use rswarm_control::spelling::typo_hint;
+use rswarm_control::util::spelling::typo_hint;
 
 pub(super) const KEYS: &[Key<Draft>] = &[
     (

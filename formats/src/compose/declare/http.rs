@@ -2,8 +2,8 @@
 
 use super::objects::find;
 use super::{Cursor, Draft};
-use rswarm_control::csv;
 use rswarm_control::model::{ContentKind, EXPOSE_LABEL, HttpRoute};
+use rswarm_control::util::csv;
 use std::rc::Rc;
 
 /// Parses `x-http`: a route such as `example.com/api=8080`, a mapping with `route` and its options, or a list of these.
@@ -40,7 +40,7 @@ fn parse_long_form(from: &Cursor<'_>) -> Option<HttpRoute> {
         if !rswarm_routes::options::OPTION_NAMES.contains(&key) {
             value.reject(format!(
                 "unknown option{}",
-                rswarm_control::spelling::typo_hint(key, rswarm_routes::options::OPTION_NAMES)
+                rswarm_control::util::spelling::typo_hint(key, rswarm_routes::options::OPTION_NAMES)
             ));
             return None;
         }

@@ -1,6 +1,6 @@
 //! Converts Compose names to cluster object names, and validates them.
 
-pub(super) use rswarm_control::spelling::sanitize_for_display;
+pub(super) use rswarm_control::util::spelling::sanitize_for_display;
 
 /// The longest DNS label, in bytes.
 const LABEL_MAX: usize = 63;

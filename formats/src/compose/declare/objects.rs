@@ -7,7 +7,7 @@ use super::{build_secrets, contents};
 use crate::draft::ContentDraft;
 use rswarm_control::admission::NetworkSpec;
 use rswarm_control::model::{ContentKind, HOST_NETWORK, Labels, STACK_LABEL, VolumeScope, VolumeSpec};
-use rswarm_control::spelling::typo_hint;
+use rswarm_control::util::spelling::typo_hint;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The network for services that do not specify one.

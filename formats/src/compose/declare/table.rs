@@ -3,7 +3,7 @@
 
 use super::Cursor;
 use crate::files::Outcome;
-use rswarm_control::spelling::{edit_distance, typo_hint};
+use rswarm_control::util::spelling::{edit_distance, typo_hint};
 
 /// A key, how it is handled, and a note that tells users why the key is ignored or rejected.
 pub(super) type Key<T> = (&'static str, KeyHandling<T>, &'static str);

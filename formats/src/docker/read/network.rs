@@ -3,7 +3,7 @@
 use crate::docker::fields::Fields;
 use rswarm_control::admission::NetworkSpec;
 use rswarm_control::model::Subnet;
-use rswarm_control::spelling::sanitize_for_display;
+use rswarm_control::util::spelling::sanitize_for_display;
 use std::net::Ipv4Addr;
 
 const MTU_OPTION: &str = "com.docker.network.driver.mtu";

@@ -9,7 +9,7 @@ use rswarm_control::admission::{DEFAULT_NETWORK, Request, ShareAction};
 use rswarm_control::model::{
     CLUSTER_NETWORK, HOST_NETWORK, Joined, Namespace, NetworkSpec, QualifiedName, namespace_of, qualify,
 };
-use rswarm_control::namespaces::NamespaceAction;
+use rswarm_control::reconcile::namespaces::NamespaceAction;
 use rswarm_control::state::State;
 use std::collections::BTreeSet;
 

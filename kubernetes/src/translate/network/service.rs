@@ -13,7 +13,7 @@ use rswarm_control::model::{
     ContainerSpec, DeclaredService, EndpointKind, InvalidEndpoint, NamedEndpoint, PortMode, PortSpec,
     Protocol, ServiceSpec, namespace_of,
 };
-use rswarm_control::namespaces::is_reserved_port;
+use rswarm_control::reconcile::namespaces::is_reserved_port;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 

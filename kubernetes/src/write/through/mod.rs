@@ -19,13 +19,13 @@ use crate::names::{PLACEHOLDER_LABEL, template_hash_of};
 use crate::object::{Object, ObjectKey};
 use crate::translate::Context;
 use rswarm_control::Timestamp;
-use rswarm_control::access::Caller;
-use rswarm_control::accounts::AccountOperation;
 use rswarm_control::admission::{
     Authority, BatchStep, CronAction, Rejection, Request, find_content, find_network, find_service,
     preview_batch,
 };
 use rswarm_control::model::{Manifest, QualifiedName, ServiceSpec, namespace_of};
+use rswarm_control::rules::access::Caller;
+use rswarm_control::rules::accounts::AccountOperation;
 use rswarm_control::state::State;
 use std::collections::BTreeMap;
 use workload_settings::set_template_hash;

@@ -5,10 +5,10 @@ use crate::json::{object_mut, remove};
 use crate::object::Object;
 use crate::translate::namespace::granted_roles;
 use crate::translate::pod::content_name;
-use rswarm_control::accounts::AccountOperation;
 use rswarm_control::admission::Rejection;
 use rswarm_control::admission::Request;
 use rswarm_control::model::{ContentKind, Manifest, qualify};
+use rswarm_control::rules::accounts::AccountOperation;
 use rswarm_control::state::State;
 
 impl Reflector<'_> {

@@ -1,7 +1,7 @@
 //! Browser sessions and login links.
 
 use super::*;
-use rswarm_control::accounts::{BrowserCredential, BrowserLogin, LINK_LIFETIME, NewSession};
+use rswarm_control::rules::accounts::{BrowserCredential, BrowserLogin, LINK_LIFETIME, NewSession};
 
 impl Team {
     fn with_ui() -> Self {
@@ -114,7 +114,7 @@ fn a_link_keeps_the_groups_and_the_expiry_of_an_oidc_login() {
 fn providers_redirect_only_to_the_web_ui() {
     let team = Team::with_ui();
     let is_allowed = |origin| {
-        rswarm_control::http::ui::is_callback(&team.world.state, &format!("{origin}/login/callback"))
+        rswarm_control::rules::http::ui::is_callback(&team.world.state, &format!("{origin}/login/callback"))
     };
     assert!(["https://ui.test", "https://ui.test:8443"].into_iter().all(is_allowed));
     assert!(

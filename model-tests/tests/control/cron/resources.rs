@@ -4,7 +4,7 @@ use super::*;
 use crate::contents;
 use crate::scenarios::described;
 use rswarm_control::admission::BackupAction;
-use rswarm_control::{backups, images, volumes};
+use rswarm_control::{reconcile::backups, reconcile::volumes, rules::images};
 
 #[test]
 fn the_next_run_gets_a_new_version_and_no_finished_run_executes_again() {

@@ -2,7 +2,7 @@
 
 use super::*;
 use rswarm_control::admission::{BootstrapNode, restore};
-use rswarm_control::{Change, Heartbeats, Proposal, State, cron, level, tick};
+use rswarm_control::{Change, Heartbeats, Proposal, State, leader::cron, level, tick};
 
 /// Stores the times that an earlier leader has computed.
 fn set_times(world: &mut World, name: &str, anchor: u64, next: u64) {

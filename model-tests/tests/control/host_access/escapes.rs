@@ -1,7 +1,7 @@
 //! Known ways from a spec to its node, including those in section 5 of the CIS Docker Benchmark.
 
 use super::*;
-use rswarm_control::host_access::HostAccess::{self, *};
+use rswarm_control::admission::host_access::HostAccess::{self, *};
 
 const HOST_PATHS: &str = "/ // /. /boot /dev /dev/shm /etc /etc/cron.d /etc/ld.so.preload /etc/shadow /etc/sudoers.d \
     /etc/systemd/system /etc/localtime/x /home /lib /lib/modules /proc /proc/1/root /proc/sys/kernel/core_pattern \

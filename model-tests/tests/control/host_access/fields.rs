@@ -18,7 +18,7 @@ fn every_struct_in_a_spec_is_classified() {
             .collect();
         declared.insert(words[2], words);
     }
-    let table = include_str!("../../../../control/src/host_access/fields.rs");
+    let table = include_str!("../../../../control/src/admission/host_access/fields.rs");
     let (mut seen, mut queue) = (BTreeSet::new(), vec!["DeclaredSet"]);
     while let Some(name) = queue.pop() {
         // `Node`, `Stop` and `Volume` appear in specs only as the names of variants.

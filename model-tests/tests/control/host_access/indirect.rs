@@ -2,7 +2,7 @@
 
 use super::*;
 use rswarm_control::Change;
-use rswarm_control::host_access::{check_exec_access, check_mounted_volume, check_volume_use};
+use rswarm_control::admission::host_access::{check_exec_access, check_mounted_volume, check_volume_use};
 use std::time::Duration;
 
 const SOCKET: &str = "bind=/var/run/docker.sock";

@@ -3,7 +3,7 @@
 use super::*;
 use AccessRole::{Admin, Editor, Operator, Viewer};
 use rswarm_control::RequestId;
-use rswarm_control::access::Action;
+use rswarm_control::rules::access::Action;
 
 #[test]
 fn each_role_has_exactly_its_actions() {

@@ -91,7 +91,7 @@ fn viewers_do_not_read_the_headers_of_probes_and_hooks() {
         &format!("containers: [{{name: app, image: app, {probes}, lifecycle: {{{hooks}}}}}]"),
     )));
     let [mut masked, stored] = [AccessRole::Viewer, AccessRole::Operator].map(|role| {
-        let view = rswarm_control::access::view(&Arc::new(cluster.state.clone()), &user(role));
+        let view = rswarm_control::rules::access::view(&Arc::new(cluster.state.clone()), &user(role));
         view.service_by_name("web").unwrap().spec.clone()
     });
     assert_eq!([&masked, &stored].map(|it| format!("{it:?}").matches("hunter2").count()), [0, 5]);

@@ -2,7 +2,7 @@
 
 use super::*;
 use rswarm_control::model::{Mount, VolumeCopy};
-use rswarm_control::volumes::{list_volumes, record_reported_copies};
+use rswarm_control::reconcile::volumes::{list_volumes, record_reported_copies};
 
 const CLAIM: &str = "PersistentVolumeClaim";
 const VOLUME: &str = "PersistentVolume";
@@ -98,7 +98,7 @@ fn a_pending_deletion_is_visible_and_ends_with_a_write_or_a_timeout() {
         let mut cluster = Cluster::with_data(api(&(claim("") + &database())), &["data"]);
         cluster.write(deletion(CLAIM, "data"));
         assert_ne!(cluster.column(CLAIM, "metadata.deletionTimestamp"), "null");
-        let problems = rswarm_control::problems::collect_problems(&cluster.state, NOW);
+        let problems = rswarm_control::report::problems::collect_problems(&cluster.state, NOW);
         assert!(problems.iter().any(|it| it.message.contains("is deleted as soon as")));
         if rewrites {
             cluster.write(api(&claim("")));

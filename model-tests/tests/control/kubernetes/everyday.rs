@@ -33,7 +33,7 @@ fn an_annotation_that_may_keep_an_ingress_private_is_rejected() {
 #[test]
 fn a_route_without_a_backend_is_reported_under_its_ingress() {
     let running = Running::new(&ingress(""));
-    let problems = rswarm_control::problems::route_problems(&running.cluster.state, &[], NOW);
+    let problems = rswarm_control::report::problems::route_problems(&running.cluster.state, &[], NOW);
     let messages: Vec<_> = problems.iter().map(|problem| problem.message.as_str()).collect();
     assert!(messages.concat().contains("the Service behind web is missing"), "{messages:?}");
 }

@@ -3,8 +3,8 @@
 use super::selectors::{PORT, ingress, service};
 use super::workloads::Running;
 use super::*;
-use rswarm_control::endpoints::{Backend, PortOverride, table_for_node};
-use rswarm_control::problems::route_problems;
+use rswarm_control::dispatch::endpoints::{Backend, PortOverride, table_for_node};
+use rswarm_control::report::problems::route_problems;
 
 const PORTS: &str = "ports: [{port: 80, targetPort: http}]";
 

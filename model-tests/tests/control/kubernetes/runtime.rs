@@ -2,7 +2,7 @@
 
 use super::workloads::Running;
 use super::*;
-use rswarm_control::assignment::{self, AssignedTask};
+use rswarm_control::dispatch::assignment::{self, AssignedTask};
 use rswarm_control::ids::TaskId;
 
 const LINKED: &str =

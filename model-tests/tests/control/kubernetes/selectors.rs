@@ -2,7 +2,7 @@
 
 use super::workloads::Running;
 use super::*;
-use rswarm_control::endpoints::table_for_node;
+use rswarm_control::dispatch::endpoints::table_for_node;
 use rswarm_control::model::Observed;
 
 pub(super) const PORT: &str =

@@ -1,9 +1,9 @@
 //! Kubernetes objects add to a namespace's native limits and roles, and never replace them.
 
 use super::*;
-use rswarm_control::accounts::{AccountAction, AccountOperation};
 use rswarm_control::model::{AccountKind, Grant, Namespace, QuotaResource};
-use rswarm_control::namespaces::NamespaceAction;
+use rswarm_control::reconcile::namespaces::NamespaceAction;
+use rswarm_control::rules::accounts::{AccountAction, AccountOperation};
 
 fn pod_quota(pods: u32) -> String {
     object("v1", "ResourceQuota", "limits", &format!("spec: {{hard: {{pods: '{pods}'}}}}"))

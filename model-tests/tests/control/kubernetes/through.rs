@@ -167,7 +167,7 @@ fn an_inexpressible_value_is_reported_and_lasts_until_the_manifest_is_applied() 
     cluster.set_web_image("app:2");
     let web = cluster.service("web");
     assert_eq!(web.spec.task.containers[0].user.as_deref(), Some("postgres"));
-    let problems = rswarm_control::problems::collect_problems(&cluster.state, cluster.now);
+    let problems = rswarm_control::report::problems::collect_problems(&cluster.state, cluster.now);
     assert!(problems.iter().any(|problem| problem.message.contains("does not show (user)")), "{problems:?}");
 
     cluster.write(api(&yaml));

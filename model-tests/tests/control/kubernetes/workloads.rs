@@ -149,7 +149,7 @@ fn a_failed_pod_uses_no_quota() {
     let mut pod =
         Running::new(&object("v1", "Pod", "once", &format!("spec: {{restartPolicy: Never, {PLAIN}}}")));
     let used = |pod: &Running| {
-        rswarm_control::namespaces::demand(&pod.cluster.state, "default")
+        rswarm_control::reconcile::namespaces::demand(&pod.cluster.state, "default")
             [rswarm_control::model::QuotaResource::Tasks]
     };
     assert_eq!(used(&pod), 1);
@@ -299,7 +299,7 @@ fn a_missing_config_map_is_a_problem_only_until_its_job_completes() {
     let spec = format!("spec: {{template: {{spec: {{restartPolicy: Never, {CONSUMER}}}}}}}");
     let mut job = Running::new(&(config_map("one") + &object("batch/v1", "Job", "job", &spec)));
     let is_reported = |cluster: &Cluster| {
-        let problems = rswarm_control::problems::collect_problems(&cluster.state, cluster.now);
+        let problems = rswarm_control::report::problems::collect_problems(&cluster.state, cluster.now);
         problems
             .iter()
             .any(|problem| problem.message.contains("Job/job in namespace default is not in effect"))

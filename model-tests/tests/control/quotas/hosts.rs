@@ -113,13 +113,13 @@ fn no_namespace_takes_over_the_host_of_another() -> Outcome {
 
 #[test]
 fn the_web_ui_keeps_its_host_ports_and_certificate() {
-    use rswarm_control::accounts::{AccessUpdate, AccountAction, AccountOperation};
+    use rswarm_control::rules::accounts::{AccessUpdate, AccountAction, AccountOperation};
     let serve = |world: &mut World, host: &str| {
         let update = AccountOperation::UpdateSettings(AccessUpdate {
             ui_host: Some(host.into()),
             ..Default::default()
         });
-        let root = rswarm_control::access::Caller::root().identity;
+        let root = rswarm_control::rules::access::Caller::root().identity;
         world.submit(&Request::ChangeAccounts(AccountAction::new(update, &root, rswarm_control::WallTime(1))))
     };
     let mut world = World::new();

@@ -1,10 +1,10 @@
 //! A namespace with the name of a removed one.
 
 use super::{act, cluster, configure};
-use rswarm_control::access::{Caller, unmasked_view};
-use rswarm_control::host_access::snapshots_visible_since;
+use rswarm_control::admission::host_access::snapshots_visible_since;
 use rswarm_control::model::AccessRole;
-use rswarm_control::namespaces::NamespaceAction;
+use rswarm_control::reconcile::namespaces::NamespaceAction;
+use rswarm_control::rules::access::{Caller, unmasked_view};
 
 #[test]
 fn a_namespace_does_not_inherit_events_or_node_backups() {

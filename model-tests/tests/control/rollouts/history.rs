@@ -2,7 +2,7 @@
 
 use super::*;
 use rswarm_control::admission::{Rejection, rollback_warnings};
-use rswarm_control::history::{Selector, revision_target};
+use rswarm_control::reconcile::history::{Selector, revision_target};
 
 /// A project whose releases 1 to `last` have all succeeded.
 fn released(last: u32) -> Shop {
@@ -51,7 +51,9 @@ fn a_withdrawn_version_has_to_pass_the_canary_again() {
             assert_eq!(shop.running("web"), [1, 1]);
 
             let mut after = shop.world.clone();
-            after.submit_as(&rswarm_control::access::Caller::root(), &stack_rollback(Some(2))).unwrap();
+            after
+                .submit_as(&rswarm_control::rules::access::Caller::root(), &stack_rollback(Some(2)))
+                .unwrap();
             let warnings = rollback_warnings(&shop.world.state, &after.state, "shop", Some(2));
             assert_eq!(
                 warnings,

@@ -27,7 +27,7 @@ fn a_deployment_waits_for_the_run_and_says_so() {
     let waits = shop.deploy(project(3, "work", "app"));
     shop.pass(2);
     assert_eq!(shop.status(waits[0]).reason, "waits for the current run of migrate to finish");
-    let problems = rswarm_control::problems::collect_problems(&shop.world.state, shop.world.now);
+    let problems = rswarm_control::report::problems::collect_problems(&shop.world.state, shop.world.now);
     assert!(problems.iter().any(|problem| problem.message.contains("--interrupt")), "{problems:?}");
 
     shop.world.new_leader();

@@ -1,9 +1,9 @@
 //! Who may manage a sync, and what its commits may do.
 
 use super::*;
-use rswarm_control::access::{Caller, view};
 use rswarm_control::admission::admit_as;
-use rswarm_control::namespaces::NamespaceAction;
+use rswarm_control::reconcile::namespaces::NamespaceAction;
+use rswarm_control::rules::access::{Caller, view};
 use std::sync::Arc;
 
 #[test]

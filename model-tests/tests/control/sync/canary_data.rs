@@ -3,7 +3,7 @@
 use super::*;
 use rswarm_control::PayloadId;
 use rswarm_control::admission::{RequestResult, admit_as};
-use rswarm_control::problems::collect_problems;
+use rswarm_control::report::problems::collect_problems;
 use std::sync::Arc;
 
 const SECRET: ContentKind = ContentKind::Secret;

@@ -1,8 +1,8 @@
 //! Commits that succeed, fail, wait or remove objects.
 
 use super::*;
-use rswarm_control::problems::{Kind, collect_problems};
-use rswarm_control::sync::Blocker;
+use rswarm_control::leader::sync::Blocker;
+use rswarm_control::report::problems::{Kind, collect_problems};
 
 #[test]
 fn each_stack_gets_one_release_and_an_idle_hour_writes_nothing() {
@@ -264,7 +264,8 @@ fn renaming_a_volume_warns_and_needs_confirmation() {
 
     let renamed = shop("v3", "shop_files");
     let manual = Request::ApplySet(renamed[0].set.clone().unwrap());
-    let warnings = rswarm_control::dry_run::request_warnings(&ops.world.state, &manual, ops.world.now);
+    let warnings =
+        rswarm_control::report::dry_run::request_warnings(&ops.world.state, &manual, ops.world.now);
     assert!(warnings.concat().contains("remain in volume shop_data"), "{warnings:?}");
     ops.push(&renamed).run(5).assert("waiting", "v2", "confirmation");
     assert!(ops.sync().confirmation.contains("`name: shop_data`"), "{}", ops.sync().confirmation);

@@ -2,7 +2,7 @@
 
 use super::commits::names;
 use super::*;
-use rswarm_control::access::Caller;
+use rswarm_control::rules::access::Caller;
 use rswarm_kubernetes::object::{Object, ObjectKey};
 use rswarm_kubernetes::write::{Write, stored_object};
 use rswarm_model_tests::observation::Event;
@@ -428,7 +428,7 @@ fn a_commit_fails_if_its_config_map_breaks_a_workload_of_another_stack() {
 #[test]
 fn a_claim_in_another_namespace_is_not_taken_for_a_new_one() {
     let mut world = Repository::empty().ops.world;
-    let action = rswarm_control::namespaces::NamespaceAction::Create(Default::default());
+    let action = rswarm_control::reconcile::namespaces::NamespaceAction::Create(Default::default());
     world.submit(&Request::ChangeNamespace { name: "team".into(), action }).unwrap();
     let sync = GitSync { name: "team/ops".into(), ..GitSync::default() };
     let source = world.read_manifests(&sync, "1", "team/shop", &with_claim("data"));
@@ -557,7 +557,8 @@ fn a_service_has_pods_throughout_a_commit_that_renames_its_workload_behind_a_hoo
     };
     let backends = |repository: &Repository| {
         let state = &repository.ops.world.state;
-        let table = rswarm_control::endpoints::table_for_node(state, state.nodes().next().unwrap().id);
+        let table =
+            rswarm_control::dispatch::endpoints::table_for_node(state, state.nodes().next().unwrap().id);
         let addresses: Vec<_> =
             table.ports.iter().flat_map(|port| &port.backends).map(|backend| backend.address).collect();
         let tasks = state.tasks().filter(|task| task.is_live() && addresses.contains(&task.addresses[0].1));

@@ -2,8 +2,8 @@
 
 use super::commits::{names, with_volume};
 use super::*;
-use rswarm_control::problems::collect_problems;
-use rswarm_control::sync::Blocker;
+use rswarm_control::leader::sync::Blocker;
+use rswarm_control::report::problems::collect_problems;
 
 fn unreadable(path: &str) -> StackSource {
     let blocker = Some(Blocker::Invalid("bad YAML".into()));

@@ -1,9 +1,9 @@
 //! A simulated cluster that acts on the reports of a gateway.
 
 use rswarm_control::admission::Request;
-use rswarm_control::load::{CanaryTraffic, LoadReport, LoadReports};
 use rswarm_control::model::{CanaryConfig, NodeCondition, Role, ServiceSpec};
-use rswarm_control::{Change, NodeId, canary, problems};
+use rswarm_control::rules::load::{CanaryTraffic, LoadReport, LoadReports};
+use rswarm_control::{Change, NodeId, reconcile::canary, report::problems};
 use rswarm_model_tests::world::{World, capacity, spec};
 use std::time::Duration;
 

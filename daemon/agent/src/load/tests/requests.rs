@@ -3,9 +3,9 @@
 use super::cluster::Cluster;
 use super::site::{CANARY_VERSION, REQUESTS, Reply, Site, UPGRADED};
 use rswarm_base::gateway::request_tallies;
-use rswarm_control::canary::analysis::{Evidence, Verdict};
-use rswarm_control::load::failures::FailureWatch;
-use rswarm_control::load::{CanaryTraffic, Outcomes};
+use rswarm_control::reconcile::canary::analysis::{Evidence, Verdict};
+use rswarm_control::rules::load::failures::FailureWatch;
+use rswarm_control::rules::load::{CanaryTraffic, Outcomes};
 use std::time::Duration;
 use tokio::time::timeout;
 

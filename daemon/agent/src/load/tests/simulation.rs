@@ -2,8 +2,8 @@
 //! revisions otherwise behave the same, and reject a third of their requests.
 
 use crate::load::traffic::TrafficHistory;
-use rswarm_control::canary::analysis::{Evidence, Verdict};
-use rswarm_control::load::LoadReport;
+use rswarm_control::reconcile::canary::analysis::{Evidence, Verdict};
+use rswarm_control::rules::load::LoadReport;
 use rswarm_gateway::table::Task;
 use rswarm_gateway::{AttemptId, CanaryLedger, LoadCounts, Outcome, Phase, Quality};
 use std::collections::BTreeMap;

@@ -2,7 +2,7 @@
 
 use crate::load::traffic::TrafficHistory;
 use futures_util::future::join_all;
-use rswarm_control::load::{CanaryTraffic, LoadReport};
+use rswarm_control::rules::load::{CanaryTraffic, LoadReport};
 use rswarm_gateway::table::{Service, Split, Table, Task};
 use rswarm_gateway::{ClientTimeouts, Connector, Gateway};
 use rswarm_routes::Route;

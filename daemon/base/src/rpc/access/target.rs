@@ -2,8 +2,8 @@
 
 use prost::Message as _;
 use rswarm_control::ServiceId;
-use rswarm_control::access::{Action, Caller};
 use rswarm_control::model::{DEFAULT_NAMESPACE, is_namespace_name, qualify};
+use rswarm_control::rules::access::{Action, Caller};
 use rswarm_proto::names::{Field, Layout, METHODS, first_name};
 use rswarm_proto::v1::enter_open::StreamKind;
 use rswarm_proto::v1::{EnterInput, enter_input};

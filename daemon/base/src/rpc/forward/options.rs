@@ -2,9 +2,9 @@
 //! leader cannot decode the options and would silently ignore them.
 
 use super::{FindLeader, RetryableRequest};
-use rswarm_control::access::Caller;
 use rswarm_control::level::{self, Requirement};
 use rswarm_control::model::{DEFAULT_NAMESPACE, IdentityKind};
+use rswarm_control::rules::access::Caller;
 use rswarm_proto::request_level;
 use std::sync::Arc;
 use tonic::Status;

@@ -4,7 +4,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, USER_AGENT};
 use http::{Method, Request, StatusCode};
-use rswarm_control::certificates;
+use rswarm_control::rules::certificates;
 use rswarm_https::HttpsClient;
 use serde::Deserialize;
 use serde_json::{Value, json};

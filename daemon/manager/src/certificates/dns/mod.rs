@@ -10,8 +10,8 @@ use super::OrderManager;
 use anyhow::{Context as _, Result, bail, ensure};
 use cloudflare::Cloudflare;
 use command::Action;
-use rswarm_control::certificates::dns::DnsSolver;
 use rswarm_control::ids::PayloadId;
+use rswarm_control::rules::certificates::dns::DnsSolver;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 

@@ -1,9 +1,9 @@
 //! Converts Kubernetes write requests and their results to and from protobuf messages.
 
 use prost::Message as _;
-use rswarm_control::access::{Caller, View};
-use rswarm_control::dry_run::DryRunOutcome;
 use rswarm_control::model::DEFAULT_NAMESPACE;
+use rswarm_control::report::dry_run::DryRunOutcome;
+use rswarm_control::rules::access::{Caller, View};
 use rswarm_kubernetes::FieldValidation;
 use rswarm_kubernetes::diagnostic::Severity;
 use rswarm_kubernetes::object::{Object, ObjectKey};

@@ -1,0 +1,92 @@
+//! What a rollback keeps: it reverts code and configuration, but not what was rotated since.
+
+use crate::ids::ContentId;
+use crate::model::{Content, ContentFile, ContentVersion, Revision, Service, ServiceSpec, TaskSpec};
+use crate::reconcile::orchestrator::one_shot;
+use crate::state::State;
+use std::sync::Arc;
+
+/// Gives `spec`, which restores `target`, the secrets and configs that were rotated since that was replaced.
+pub(crate) fn keep_rotated_data(state: &State, service: &Service, target: &Revision, spec: &mut ServiceSpec) {
+    // A one-shot service gets no revision for a rotation, so it may have missed any.
+    let is_one_shot = one_shot::is_one_shot(state, service);
+    for file in spec.content_files_mut() {
+        let Some(content) = state.content(file.content) else { continue };
+        let in_use = service.desired_spec().task.matching_content_file(file).map(|used| used.version);
+        let rotation = content.versions.iter().rfind(|(number, version)| {
+            let was_undone =
+                version.created_at < target.replaced_at || in_use.is_some_and(|in_use| in_use < **number);
+            !version.rejected && (is_one_shot || !was_undone) && is_rotation(state, service, content, version)
+        });
+        if let Some((number, version)) = rotation
+            && *number > file.version
+            && !state.has_same_data(version.payload, file.payload)
+        {
+            file.version = *number;
+            file.payload = version.payload;
+        }
+    }
+}
+
+/// What a stack's rollback does with a service whose canary it undoes.
+pub(crate) enum CanaryReversion {
+    /// The stable tasks stay, even if the release has older secrets and configs.
+    Stable(Arc<TaskSpec>),
+    /// They lack a later rotation, which needs its own canary.
+    Rotated,
+}
+
+/// Returns `None` unless `task` is the service's stable one, apart from data that the rollback has not `restored`.
+pub(crate) fn revert_canary(
+    state: &State,
+    service: &Service,
+    task: &TaskSpec,
+    restored: &[ContentId],
+) -> Option<CanaryReversion> {
+    let stable = match service.active_canary().and(service.stable_revision()) {
+        _ if *service.spec.task == *task => return None,
+        Some(stable) => &stable.spec.task,
+        None if service.has_undone_canary() => &service.spec.task,
+        None => return None,
+    };
+
+    // A restart during the canary has replaced only the canary's tasks.
+    let mut task = TaskSpec { force: stable.force, ..task.clone() };
+    let mut is_rotated = false;
+    for (_, file) in task.containers.iter_mut().flat_map(|container| container.options.content_files_mut()) {
+        if let Some(running) =
+            stable.matching_content_file(file).filter(|running| !restored.contains(&running.content))
+        {
+            is_rotated |= state.is_current_data(file) && !state.is_current_data(running);
+            file.version = running.version;
+            file.payload = running.payload;
+        }
+    }
+    (task == **stable)
+        .then(|| if is_rotated { CanaryReversion::Rotated } else { CanaryReversion::Stable(stable.clone()) })
+}
+
+/// Whether a file's data comes from anything but a deployment of the service's own stack.
+pub(crate) fn is_rotated(state: &State, service: &Service, file: &ContentFile) -> bool {
+    let Some(content) = state.content(file.content) else { return false };
+    content.versions.get(&file.version).is_some_and(|version| is_rotation(state, service, content, version))
+}
+
+/// Returns `spec` with the current data of the secrets and configs that it has in common with `old`.
+pub(crate) fn with_current_data(state: &State, old: &ServiceSpec, mut spec: ServiceSpec) -> ServiceSpec {
+    for file in spec.content_files_mut().filter(|file| old.task.matching_content_file(file) == Some(file)) {
+        if let Some((number, current)) = state.content(file.content).map(|content| content.current_version())
+        {
+            file.version = number;
+            file.payload = current.payload;
+        }
+    }
+    spec
+}
+
+fn is_rotation(state: &State, service: &Service, content: &Content, version: &ContentVersion) -> bool {
+    let owners = service.declaration.as_ref().zip(content.declaration.as_ref());
+    let Some((stack, _)) = owners.filter(|(one, other)| one.owner == other.owner) else { return true };
+
+    super::contents::is_rotation(state, &stack.owner, version)
+}
