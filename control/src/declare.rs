@@ -5,10 +5,10 @@
 //! |---|---|
 //! | the [feature level](crate::level) that a value needs, and its timestamps | `field.rs` |
 //! | conversions to and from its protobuf message | `proto/src/convert/declared.rs` |
-//! | its keys in `inspect` | `formats/src/docker/declared.rs` |
+//! | its keys in `inspect` | `formats/docker/src/docker/declared.rs` |
 //! | values for property tests | `proto/tests/strategies/declared.rs` |
 //! | the test that a new field has a new level | `proto/tests/levels/` |
-//! | the manual's table of keys | `formats/tests/suite/manual_keys.rs` |
+//! | the manual's table of keys | `formats/docker/tests/suite/manual_keys.rs` |
 //!
 //! ```text
 //! declare! {

@@ -204,9 +204,10 @@ proptest! {
     }
 }
 
-/// Runs `each` on the fuzzer's corpus for a target, see `fuzz/README.md`.
+/// Runs `each` on the fuzzer's corpus for a target, see `chaos-tests/fuzz/README.md`.
 fn replay(target: &str, each: impl Fn(&[u8])) {
-    let corpus = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus").join(target);
+    let corpus =
+        std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../chaos-tests/fuzz/corpus").join(target);
     let mut count = 0;
     for file in std::fs::read_dir(&corpus).expect("the corpus is there") {
         let path = file.expect("a readable directory").path();

@@ -71,7 +71,7 @@ mod tests {
 
     /// Runs `each` on every file of a target's corpus.
     fn replay(target: &str, each: impl Fn(&Path, &[u8])) {
-        let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus").join(target);
+        let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("../chaos-tests/fuzz/corpus").join(target);
         let dir = tempfile::tempdir().unwrap();
         let mut count = 0;
         for file in std::fs::read_dir(&corpus).unwrap() {

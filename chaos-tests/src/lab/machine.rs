@@ -58,7 +58,7 @@ pub(super) const DOCKER_SOCKET: &str = "/run/rswarm/docker.sock";
 /// this path, because it would otherwise read the host's file.
 const CONFIG_PATH: &str = "/run/lab/rswarm.toml";
 
-/// A file that tells `rswarm init` and similar commands not to start a daemon for this node; see `client/src/lab.rs`.
+/// A file that tells `rswarm init` and similar commands not to start a daemon for this node; see `libs/client/src/lab.rs`.
 const MANAGED_DAEMON_MARKER: &str = "/run/lab/manages-daemon";
 
 /// The control socket of a node's init process, inside the node.

@@ -10,12 +10,12 @@ use std::fs;
 use std::path::Path;
 
 const SOURCES: [&str; 11] = [
-    "containers/src",
-    "docker-api/src",
-    "gateway/src",
-    "kube-api/src",
-    "metrics/src",
-    "system/src",
+    "runtime/containers/src",
+    "frontends/docker-api/src",
+    "runtime/gateway/src",
+    "frontends/kube-api/src",
+    "frontends/metrics/src",
+    "libs/system/src",
     "daemon/src",
     "daemon/agent/src",
     "daemon/base/src",
@@ -37,9 +37,9 @@ const ALLOWED: &[(&str, &[(&str, &str)])] = &[
     (
         "the kernel's own files, and /etc/resolv.conf",
         &[
-            ("containers/src/executor/probe.rs", "output_pipe"),
-            ("containers/src/host_path/mount_table.rs", "network_mounts"),
-            ("docker-api/src/machine.rs", "cgroup_version process_status"),
+            ("runtime/containers/src/executor/probe.rs", "output_pipe"),
+            ("runtime/containers/src/host_path/mount_table.rs", "network_mounts"),
+            ("frontends/docker-api/src/machine.rs", "cgroup_version process_status"),
             ("daemon/agent/src/enter.rs", "create_stdio_pipes"),
             ("daemon/base/src/doctor/cgroups.rs", "missing_controllers_at"),
             ("daemon/base/src/doctor/kernel.rs", "is_initial_user_namespace"),
@@ -51,11 +51,11 @@ const ALLOWED: &[(&str, &[(&str, &str)])] = &[
     (
         "the run directory, which is in memory",
         &[
-            ("containers/src/executor/entry.rs", "wait_for_shim_exit"),
-            ("containers/src/executor/memory_files.rs", "commit_update"),
-            ("containers/src/executor/shim.rs", "connect try_lock"),
-            ("system/src/wall_clock.rs", "now"),
-            ("docker-api/src/socket.rs", "file_identity listen"),
+            ("runtime/containers/src/executor/entry.rs", "wait_for_shim_exit"),
+            ("runtime/containers/src/executor/memory_files.rs", "commit_update"),
+            ("runtime/containers/src/executor/shim.rs", "connect try_lock"),
+            ("libs/system/src/wall_clock.rs", "now"),
+            ("frontends/docker-api/src/socket.rs", "file_identity listen"),
             ("daemon/agent/src/payloads.rs", "read_gateway_file"),
             ("daemon/agent/src/shutdown.rs", "save_plan"),
             ("daemon/base/src/gateway/mod.rs", "stop_gateways run start"),
@@ -66,10 +66,10 @@ const ALLOWED: &[(&str, &[(&str, &str)])] = &[
     (
         "small files in the state directory, without which the node cannot work anyway",
         &[
-            ("containers/src/executor/leftovers.rs", "open"),
-            ("containers/src/executor/lifecycle.rs", "open_and_adopt adopt_containers recover_state"),
-            ("containers/src/image/login_file.rs", "read_logins store_logins"),
-            ("containers/src/image/incoming.rs", "incoming_blob"),
+            ("runtime/containers/src/executor/leftovers.rs", "open"),
+            ("runtime/containers/src/executor/lifecycle.rs", "open_and_adopt adopt_containers recover_state"),
+            ("runtime/containers/src/image/login_file.rs", "read_logins store_logins"),
+            ("runtime/containers/src/image/incoming.rs", "incoming_blob"),
             ("daemon/agent/src/route_ports.rs", "add_exposed_port"),
             ("daemon/src/api/local/membership.rs", "remove_membership_files"),
             ("daemon/base/src/blobs/replicate.rs", "has_disk_space"),

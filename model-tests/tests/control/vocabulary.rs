@@ -3,8 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-const FOLDERS: &str = "backup bench builder chaos-tests cli client containers control daemon deploy docker-api formats fuzz gateway git \
-    kube-api kubernetes metrics model-tests netoverlay node packages proto raft routes system testing ui";
+const FOLDERS: &str = "chaos-tests control daemon formats frontends libs model-tests netoverlay node packages proto raft runtime";
 
 /// Private terms that have no ordinary meaning here, each with its replacement.
 const TERMS: &[(&str, &str)] = &[

@@ -1,4 +1,4 @@
-//! Table-driven and property tests for routing, and a replay of the inputs in `fuzz/corpus`.
+//! Table-driven and property tests for routing, and a replay of the inputs in `chaos-tests/fuzz/corpus`.
 
 use crate::hostile;
 use std::{net::Ipv4Addr, time::Instant};
@@ -221,9 +221,10 @@ proptest! {
     }
 }
 
-/// Calls `each` with the inputs that the fuzzer has kept for a target; see `fuzz/README.md`.
+/// Calls `each` with the inputs that the fuzzer has kept for a target; see `chaos-tests/fuzz/README.md`.
 fn replay(target: &str, each: impl Fn(&[u8])) {
-    let corpus = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus").join(target);
+    let corpus =
+        std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../chaos-tests/fuzz/corpus").join(target);
     let mut count = 0;
     for file in std::fs::read_dir(&corpus).expect("the corpus is there") {
         let path = file.expect("a readable directory").path();

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::fs;
 
 /// The source directories that are searched for output keys.
-const SOURCES: [&str; 3] = ["cli/src", "control/src", "formats/src"];
+const SOURCES: [&str; 3] = ["frontends/cli/src", "control/src", "formats/docker/src"];
 /// A Markdown table lists output keys if its second column has one of these headings.
 const KEY_COLUMN_HEADINGS: [&str; 2] = ["columns", "keys"];
 /// Ordinary words that may appear between the output keys in a table cell, and are ignored.

@@ -33,7 +33,7 @@ mod host_addresses;
 mod host_network;
 mod http;
 mod hung_mount;
-#[path = "../../../containers/tests/image_kit/mod.rs"]
+#[path = "../../../runtime/containers/tests/image_kit/mod.rs"]
 mod image_kit;
 mod isolation;
 mod kubectl;

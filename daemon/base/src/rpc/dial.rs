@@ -249,7 +249,7 @@ fn connector(
 }
 
 #[cfg(test)]
-#[path = "../../../../client/tests/unread/mod.rs"]
+#[path = "../../../../libs/client/tests/unread/mod.rs"]
 mod unread;
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ fn cases() -> impl Iterator<Item = [&'static str; 5]> {
 
 /// The patterns of the router's `match`, in order and without alternatives: the method, then the path's segments.
 fn routes() -> Vec<Vec<&'static str>> {
-    let arms = include_str!("../../../../docker-api/src/routes.rs")
+    let arms = include_str!("../../../../frontends/docker-api/src/routes.rs")
         .lines()
         .filter_map(|line| line.split_once(" =>"));
     let patterns = arms.map(|(pattern, _)| pattern.trim()).filter(|pattern| *pattern != "_");

@@ -1,0 +1,8 @@
+//! A container's packet, as the kernel delivers it.
+#![no_main]
+
+#[path = "../../../netoverlay/tests/hostile/mod.rs"]
+#[allow(dead_code, reason = "each target uses one function")]
+mod hostile;
+
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| hostile::packet(bytes));

@@ -1,0 +1,8 @@
+//! Loss, reordering and damage of packets that are sealed without QUIC.
+#![no_main]
+
+#[path = "../../../netoverlay/tests/hostile/mod.rs"]
+#[allow(dead_code, reason = "each target uses one function")]
+mod hostile;
+
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| hostile::sealed(bytes));

@@ -1,8 +1,0 @@
-//! A container's query to its DNS server.
-#![no_main]
-
-#[path = "../../netoverlay/tests/hostile/mod.rs"]
-#[allow(dead_code, reason = "each target uses one function")]
-mod hostile;
-
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| hostile::question(bytes));
