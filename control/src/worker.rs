@@ -458,9 +458,10 @@ fn advance_task(
         }
         (Some(task), _) if this.stopping_unhealthy && !is_terminal => {
             // Wait, up to a timeout, for the managers to take the task out of load balancing.
-            let (pending, delay) = match task.is_unhealthy {
-                true => (PendingRequest::Stop, Duration::ZERO),
-                false => (PendingRequest::StopAfterDrain, UNROUTE_TIMEOUT),
+            let (pending, delay) = if task.is_unhealthy {
+                (PendingRequest::Stop, Duration::ZERO)
+            } else {
+                (PendingRequest::StopAfterDrain, UNROUTE_TIMEOUT)
             };
             if this.pending_request != pending && this.pending_request != PendingRequest::Stop {
                 (this.pending_request, this.grace_period) = (pending, grace_period(Some(task)));
@@ -733,13 +734,14 @@ impl LocalTask {
     /// Marks a task as stopped by a node shutdown. If the managers did not request the stop, it is reported as
     /// `Orphaned`, the only state that restart policies do not count.
     fn record_node_shutdown(&mut self, exit_code: Option<i32>, unwanted: bool) {
-        match unwanted {
-            true => self.set_terminal_state(Observed::Shutdown, exit_code, StatusMessage::default()),
-            false => self.set_terminal_state(
+        if unwanted {
+            self.set_terminal_state(Observed::Shutdown, exit_code, StatusMessage::default())
+        } else {
+            self.set_terminal_state(
                 Observed::Orphaned,
                 exit_code,
                 StatusMessage::without_reason(NODE_SHUTDOWN_ERROR),
-            ),
+            )
         }
     }
 

@@ -219,9 +219,10 @@ impl DnsServer {
 
     /// Forwards a query to the container's own servers, or the host's; responds with SERVFAIL if none replies.
     async fn forward(&self, query: &[u8], resolution: &Resolution, transport: Transport) -> Option<Vec<u8>> {
-        let servers = match self.upstreams.is_empty() {
-            true => self.resolver.upstreams.borrow().clone(),
-            false => self.upstreams.clone(),
+        let servers = if self.upstreams.is_empty() {
+            self.resolver.upstreams.borrow().clone()
+        } else {
+            self.upstreams.clone()
         };
         let reply = match resolution {
             Resolution::FollowCname(chain) => {

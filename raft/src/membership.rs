@@ -107,9 +107,10 @@ impl Core {
                 return Err(ChangeError::Stopped(reason));
             }
             let Some(leader) = status.leader else { continue };
-            let result = match leader.id == self.config.id {
-                true => self.apply_change(&change, deadline).await,
-                false => self.forward_change(&change, &leader, deadline).await,
+            let result = if leader.id == self.config.id {
+                self.apply_change(&change, deadline).await
+            } else {
+                self.forward_change(&change, &leader, deadline).await
             };
             match result {
                 Err(ChangeError::NotLeader { leader }) => error = ChangeError::NotLeader { leader },

@@ -90,15 +90,16 @@ impl Core {
                 return Err(ReadError::Stopped(reason));
             }
             let Some(leader) = status.leader else { continue };
-            let outcome = match leader.id == self.config.id {
-                true => self.leader_read_index().await,
-                false => tokio::select! {
+            let outcome = if leader.id == self.config.id {
+                self.leader_read_index().await
+            } else {
+                tokio::select! {
                     outcome = self.request_read_index(&leader) => outcome,
                     // Stop waiting when the leader changes, because a leader whose machine has crashed never responds.
                     _ = self.wait(self.config.request_timeout, |now| now.leader.as_ref() != Some(&leader)) => {
                         Err(ReadError::NoLeader)
                     }
-                },
+                }
             };
             match outcome {
                 Ok(index) => return Ok(index),

@@ -359,9 +359,10 @@ impl Up {
             }
         };
         let mut lab = Lab::up_with(&options, &mut progress, &INTERRUPTED).map_err(explain_interrupt)?;
-        let url = match self.demo {
-            true => Some(lab.demo(&mut progress, &INTERRUPTED).map_err(explain_interrupt)?),
-            false => None,
+        let url = if self.demo {
+            Some(lab.demo(&mut progress, &INTERRUPTED).map_err(explain_interrupt)?)
+        } else {
+            None
         };
 
         if self.no_cluster {

@@ -311,8 +311,9 @@ impl Drop for S3Server {
 }
 
 fn tree_bytes(path: &Path) -> Result<u64> {
-    match path.is_dir() {
-        true => fs::read_dir(path)?.map(|entry| tree_bytes(&entry?.path())).sum(),
-        false => Ok(path.metadata()?.len()),
+    if path.is_dir() {
+        fs::read_dir(path)?.map(|entry| tree_bytes(&entry?.path())).sum()
+    } else {
+        Ok(path.metadata()?.len())
     }
 }

@@ -90,12 +90,11 @@ impl Lab {
 
     /// Connects this machine to a switch, unless the lab is detached.
     pub(super) fn connect_switch(&self, record: &mut Record, switch: Process) -> Result<()> {
-        let subnet = match record.detached {
-            true => {
-                switch::create_detached_host_port(switch)?;
-                record.subnet.context("the lab has no network yet")?
-            }
-            false => switch::connect_host(switch, record.subnet)?,
+        let subnet = if record.detached {
+            switch::create_detached_host_port(switch)?;
+            record.subnet.context("the lab has no network yet")?
+        } else {
+            switch::connect_host(switch, record.subnet)?
         };
         record.subnet = Some(subnet);
         switch::set_up_host_port(switch, subnet)
@@ -227,11 +226,13 @@ impl Lab {
             let lab = Self { name: self.name.clone(), directory: self.directory.clone(), owned: false };
             // This thread is not joined: it exits when the VM does.
             thread::spawn(move || {
-                let booted =
-                    send_command_within(init, "booted", timeout).and_then(|booted| match is_debian {
-                        true => Ok(format!("{booted}; systemd is {}", vm::debian::finish_boot(&lab, &name)?)),
-                        false => Ok(booted),
-                    });
+                let booted = send_command_within(init, "booted", timeout).and_then(|booted| {
+                    if is_debian {
+                        Ok(format!("{booted}; systemd is {}", vm::debian::finish_boot(&lab, &name)?))
+                    } else {
+                        Ok(booted)
+                    }
+                });
                 let _ = sender.send((name, booted));
             });
         }

@@ -159,10 +159,11 @@ impl Lab {
     }
 
     fn run(&self, node: &str, args: &[&str]) -> Result<String> {
-        let result = match self.backend()?.is_debian() {
+        let result = if self.backend()?.is_debian() {
             // `init` and `join` install and start the daemon, so they have to run in the node.
-            true => self.node(node).rswarm_within(args, vm::debian::TIMEOUT),
-            false => self.node(node).call(args, COMMAND_TIMEOUT),
+            self.node(node).rswarm_within(args, vm::debian::TIMEOUT)
+        } else {
+            self.node(node).call(args, COMMAND_TIMEOUT)
         };
         result.and_then(CommandOutput::ok).with_context(|| self.log_tail(node))
     }
@@ -176,9 +177,12 @@ impl Lab {
         let socket = format!("/proc/{}/root{SOCKET}", init.pid);
         let is_vm = self.record()?.backend.is_vm();
         // A VM's socket exists before its daemon listens.
-        let is_listening = || match is_vm {
-            true => send_command(init, "listens").is_ok_and(|response| response == "yes"),
-            false => UnixStream::connect(&socket).is_ok(),
+        let is_listening = || {
+            if is_vm {
+                send_command(init, "listens").is_ok_and(|response| response == "yes")
+            } else {
+                UnixStream::connect(&socket).is_ok()
+            }
         };
         let timeout = if is_vm { vm::DAEMON_TIMEOUT } else { OPERATION_TIMEOUT };
         let deadline = Instant::now() + timeout;
@@ -199,9 +203,10 @@ impl Lab {
 
     /// The end of a daemon's log, for an error: the log itself is removed with the lab.
     fn log_tail(&self, node: &str) -> String {
-        let log = match self.backend().is_ok_and(Backend::is_debian) {
-            true => self.node(node).journal(15).unwrap_or_else(|error| format!("{error:#}")),
-            false => tail(&self.node(node).log(), 15),
+        let log = if self.backend().is_ok_and(Backend::is_debian) {
+            self.node(node).journal(15).unwrap_or_else(|error| format!("{error:#}"))
+        } else {
+            tail(&self.node(node).log(), 15)
         };
         if log.is_empty() {
             format!("{node}'s log is empty")

@@ -359,10 +359,13 @@ impl NodeInit {
                 Ok(()) => self.daemon_status(),
                 Err(error) => format!("error: {error:#}"),
             },
-            "upgraded" => match program::has_gateway(Path::new(&self.command[0])) {
-                true => "yes".to_string(),
-                false => "no".to_string(),
-            },
+            "upgraded" => {
+                if program::has_gateway(Path::new(&self.command[0])) {
+                    "yes".to_string()
+                } else {
+                    "no".to_string()
+                }
+            }
             "status" => self.daemon_status(),
             "listens" => match UnixStream::connect(SOCKET) {
                 Ok(_) => "yes".to_string(),

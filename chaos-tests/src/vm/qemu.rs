@@ -123,9 +123,10 @@ fn boot(
     console: &mut String,
     watch: &mut dyn FnMut(&str) -> ControlFlow<()>,
 ) -> Result<Outcome> {
-    let command = match uml::is_uml(&machine.kernel) {
-        true => uml::command(machine, image),
-        false => qemu_command(machine, image, accelerated),
+    let command = if uml::is_uml(&machine.kernel) {
+        uml::command(machine, image)
+    } else {
+        qemu_command(machine, image, accelerated)
     };
     let (child, lines) = start(command)?;
     let _child = KillOnDrop(child);

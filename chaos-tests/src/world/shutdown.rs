@@ -32,9 +32,10 @@ impl World {
         if machine.boot != boot {
             return;
         }
-        match machine.agent.worker.has_shut_down() {
-            true => self.power_cycle(m),
-            false => self.schedule(POLL_INTERVAL, Event::ShutDown { m, boot }),
+        if machine.agent.worker.has_shut_down() {
+            self.power_cycle(m)
+        } else {
+            self.schedule(POLL_INTERVAL, Event::ShutDown { m, boot })
         }
     }
 

@@ -63,10 +63,7 @@ pub fn survives(point: &str) -> Result<(), String> {
         begin().map_err(|error| error.to_string())?;
         runtime.block_on(start_and_write(root.path(), 0)).map(drop)
     };
-    match triggered.get() {
-        true => output,
-        false => Err(format!("{point}: the failpoint was never reached")),
-    }
+    if triggered.get() { output } else { Err(format!("{point}: the failpoint was never reached")) }
 }
 
 /// The state of registers that were never written.

@@ -94,10 +94,7 @@ impl World {
         let mut rng = Rng::new(plan.seed, 1);
         let record = Record::new();
         let memory = std::path::Path::new("/dev/shm");
-        let root = match memory.is_dir() {
-            true => tempfile::tempdir_in(memory),
-            false => tempfile::tempdir(),
-        };
+        let root = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() };
         let speeds = [1, 1, 4, 15, 40];
         let sync_times =
             (1..=plan.managers).map(|id| (id, Duration::from_millis(speeds[rng.below(5) as usize])));
@@ -175,9 +172,10 @@ impl World {
         let Some(manager) = self.managers.lock().unwrap().remove(&id) else { return };
         self.record.note(format_args!("crash {id} {power}"));
         self.network.unregister(id);
-        match power {
-            true => manager.disk.cut_power(|| self.rng.below(3) as u8).expect("the disk's files exist"),
-            false => manager.disk.stop_writes(),
+        if power {
+            manager.disk.cut_power(|| self.rng.below(3) as u8).expect("the disk's files exist")
+        } else {
+            manager.disk.stop_writes()
         }
         manager.log.kill().await;
     }

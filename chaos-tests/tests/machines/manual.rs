@@ -121,9 +121,10 @@ fn run_page(cluster: &Cluster, page: &str) -> Result<()> {
                     }
                     Ok(true)
                 };
-                let result = match line.split_whitespace().any(|word| READ_ONLY_COMMANDS.contains(&word)) {
-                    true => eventually("it prints what the page shows", 10, attempt).map(drop),
-                    false => attempt().map(drop),
+                let result = if line.split_whitespace().any(|word| READ_ONLY_COMMANDS.contains(&word)) {
+                    eventually("it prints what the page shows", 10, attempt).map(drop)
+                } else {
+                    attempt().map(drop)
                 };
                 result.with_context(|| format!("docs/{page}: {line}"))?;
             }

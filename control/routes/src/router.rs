@@ -156,9 +156,10 @@ impl Entry {
     }
 
     fn matches(&self, request: &Request<'_>) -> bool {
-        let matches_path = match self.ignores_case {
-            true => self.path.matches(&request.path.to_lowercase()),
-            false => self.path.matches(request.path),
+        let matches_path = if self.ignores_case {
+            self.path.matches(&request.path.to_lowercase())
+        } else {
+            self.path.matches(request.path)
         };
         matches_path
             && self.entry_points.accept(request.is_tls)

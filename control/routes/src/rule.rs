@@ -162,9 +162,10 @@ pub(crate) fn parse_hostname(text: &str) -> Result<String, &'static str> {
         return Err("write the host in Punycode, as in xn--bcher-kva.example");
     }
     let name = text.strip_suffix('.').unwrap_or(text);
-    match name.len() <= 253 && name.split('.').all(is_label) {
-        true => Ok(name.to_ascii_lowercase()),
-        false => Err("the host is not a valid name"),
+    if name.len() <= 253 && name.split('.').all(is_label) {
+        Ok(name.to_ascii_lowercase())
+    } else {
+        Err("the host is not a valid name")
     }
 }
 

@@ -41,9 +41,10 @@ pub fn after_quorum_loss(state: &State, now: WallTime) -> Vec<Change> {
 pub fn missed_since_backup(backup: &State, now: WallTime) -> Vec<String> {
     let describe = |job: &Arc<CronJob>| {
         let (due, first) = (job.due(now)?, job.next?);
-        let action = match should_catch_up(job, due.latest, now) {
-            true => "it runs now, because the latest time is within its catch-up window",
-            false => "it waits for its next time",
+        let action = if should_catch_up(job, due.latest, now) {
+            "it runs now, because the latest time is within its catch-up window"
+        } else {
+            "it waits for its next time"
         };
         Some(format!("cron job {} {}; {action}", job.name, describe_missed_runs(job, due.earlier + 1, first)))
     };

@@ -245,10 +245,10 @@ fn find_stranded_volume<'a>(
     let is_abandoned = policy == DataPolicy::Abandon && home.status.is_lost();
     let why = moves::immovable_reason(state, volume).or_else(|| is_abandoned.then(String::new))?;
     let name = &unit.service.spec.name;
-    let flag = match previous.is_some() && unit.service.run_of.is_none() || unit.service.declaration.is_some()
-    {
-        true => "--abandon-data".to_owned(),
-        false => format!("`rswarm volume reset {}`", volume.name),
+    let flag = if previous.is_some() && unit.service.run_of.is_none() || unit.service.declaration.is_some() {
+        "--abandon-data".to_owned()
+    } else {
+        format!("`rswarm volume reset {}`", volume.name)
     };
     let message = format!(
         "the constraints of {name} exclude {}, which has its data: {why}\nhelp: {flag} lets it start elsewhere without \

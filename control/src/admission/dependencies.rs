@@ -26,9 +26,12 @@ pub(super) fn check_added(
             return Err(missing_dependency_error(name, &spec.name));
         }
     }
-    let dependencies_of = |name: &str| match name == spec.name {
-        true => Some(&spec.depends_on),
-        false => state.service_by_name(name).map(|service| &service.spec.depends_on),
+    let dependencies_of = |name: &str| {
+        if name == spec.name {
+            Some(&spec.depends_on)
+        } else {
+            state.service_by_name(name).map(|service| &service.spec.depends_on)
+        }
     };
     // A new service can be part of a cycle only if an existing service already depends on its name.
     let has_dependents = || state.services().any(|other| other.spec.depends_on.contains_key(&spec.name));

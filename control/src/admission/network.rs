@@ -173,11 +173,10 @@ pub(super) fn replace_default(
     }
     let replacement = replacement_network(state, &network, subnet, now)?;
     let response = RequestResult::Network(replacement.id);
-    let changes = match network.id == cluster.default_network {
-        true => vec![Change::ReplaceDefaultNetwork(Box::new(replacement))],
-        false => {
-            vec![Change::RemoveNetwork { network: network.id }, Change::CreateNetwork(Box::new(replacement))]
-        }
+    let changes = if network.id == cluster.default_network {
+        vec![Change::ReplaceDefaultNetwork(Box::new(replacement))]
+    } else {
+        vec![Change::RemoveNetwork { network: network.id }, Change::CreateNetwork(Box::new(replacement))]
     };
     Ok((changes, response))
 }
@@ -230,9 +229,10 @@ fn free_default_subnet(
 ) -> Result<Subnet, Rejection> {
     occupied.taken.retain(|used| *used != current.subnet);
     let is_routed = |subnet: &Subnet| occupied.routes.iter().any(|route| route.overlaps(*subnet));
-    let subnet = match current.name == address_pools::DEFAULT_NETWORK {
-        true => occupied.subnet_for_default_network(settings),
-        false => occupied.subnet_for_namespace(settings),
+    let subnet = if current.name == address_pools::DEFAULT_NETWORK {
+        occupied.subnet_for_default_network(settings)
+    } else {
+        occupied.subnet_for_namespace(settings)
     };
     subnet.filter(|subnet| !is_routed(subnet)).ok_or_else(|| {
         Rejection::FailedPrecondition(

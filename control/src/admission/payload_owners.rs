@@ -32,11 +32,12 @@ pub(super) fn check_uploaded_by_caller(
         Request::ApplySet(set) => set.contents.iter().all(|spec| is_own(spec.payload)),
         _ => true,
     };
-    match owns_all_payloads || caller.is_cluster_admin() {
-        true => Ok(()),
-        false => Err(Rejection::Conflict(
+    if owns_all_payloads || caller.is_cluster_admin() {
+        Ok(())
+    } else {
+        Err(Rejection::Conflict(
             "the uploaded data has expired, or belongs to another client; upload it again".into(),
-        )),
+        ))
     }
 }
 

@@ -131,9 +131,10 @@ pub(super) fn qualify_set(state: &State, set: &DeclaredSet) -> Result<DeclaredSe
 /// Resolves a reference, relative to `namespace`, to the name under which the object is stored. An empty reference
 /// stays empty.
 fn resolve(namespace: &str, reference: &str) -> String {
-    match reference.is_empty() || namespace == DEFAULT_NAMESPACE {
-        true => QualifiedName::normalize(reference).to_owned(),
-        false => QualifiedName::normalize(&with_namespace_prefix(namespace, reference)).to_owned(),
+    if reference.is_empty() || namespace == DEFAULT_NAMESPACE {
+        QualifiedName::normalize(reference).to_owned()
+    } else {
+        QualifiedName::normalize(&with_namespace_prefix(namespace, reference)).to_owned()
     }
 }
 

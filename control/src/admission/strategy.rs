@@ -98,9 +98,10 @@ pub(super) fn check_updates(
 
 /// Rejects `--no-canary` while a canary runs. The new spec builds on the canary's, which would get all traffic untested.
 pub(super) fn check_no_canary(service: &Service, spec: &ServiceSpec) -> Result<(), Rejection> {
-    match service.active_canary().is_some() && spec.strategy.is_some_and(|it| it.once.skips_canary) {
-        true => reject_during_canary(service),
-        false => Ok(()),
+    if service.active_canary().is_some() && spec.strategy.is_some_and(|it| it.once.skips_canary) {
+        reject_during_canary(service)
+    } else {
+        Ok(())
     }
 }
 

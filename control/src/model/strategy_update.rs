@@ -44,9 +44,10 @@ impl Service {
             state => state == UpdateState::Paused,
         });
         let has_returned = feature_level >= RETURN_TO_STABLE_LEVEL && self.returns_to_stable();
-        let previous_stable = match is_unproven && !has_returned {
-            true => self.stable().or_else(|| self.last_good_stable()),
-            false => self.stable().filter(|_| self.spec.is_partitioned()),
+        let previous_stable = if is_unproven && !has_returned {
+            self.stable().or_else(|| self.last_good_stable())
+        } else {
+            self.stable().filter(|_| self.spec.is_partitioned())
         };
         previous_stable.unwrap_or(StableRevision { revision: self.revision, spec_version: self.spec_version })
     }

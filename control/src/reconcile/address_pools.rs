@@ -111,9 +111,10 @@ pub(crate) const REPLACE_DEFAULT_HINT: &str = "move its services to another netw
 
 /// Returns advice on how to change a network's subnet.
 pub(crate) fn subnet_change_hint(network: &Network) -> String {
-    match network.is_default() {
-        true => REPLACE_DEFAULT_HINT.replace(DEFAULT_NETWORK, &network.name),
-        false => "remove the network and create it again, with --subnet or after `rswarm update --default-addr-pool CIDR`".into(),
+    if network.is_default() {
+        REPLACE_DEFAULT_HINT.replace(DEFAULT_NETWORK, &network.name)
+    } else {
+        "remove the network and create it again, with --subnet or after `rswarm update --default-addr-pool CIDR`".into()
     }
 }
 

@@ -95,11 +95,10 @@ pub fn cluster_desired_count(state: &State) -> u32 {
 
 /// A service's total desired number of tasks, or of completions for a job.
 pub fn total_task_count(state: &State, service: &Service) -> u32 {
-    match service.spec.mode.is_job() {
-        true => {
-            service.spec.mode.replicas().unwrap_or_else(|| orchestrator::eligible_node_count(state, service))
-        }
-        false => desired_task_count(state, service),
+    if service.spec.mode.is_job() {
+        service.spec.mode.replicas().unwrap_or_else(|| orchestrator::eligible_node_count(state, service))
+    } else {
+        desired_task_count(state, service)
     }
 }
 
@@ -215,12 +214,11 @@ pub fn service_progress(state: &State, service: ServiceId) -> Option<ServiceProg
     let given_up = failed.first().copied();
     let paused = service.update_status.as_ref().filter(|status| status.state.is_paused());
     let updating = service.update_status.as_ref().is_some_and(|status| status.state.is_in_progress());
-    let reached = match progress.is_job {
-        true => progress.completed >= progress.replicas,
-        false => {
-            progress.up_to_date + progress.completed == progress.replicas
-                && progress.running == progress.up_to_date
-        }
+    let reached = if progress.is_job {
+        progress.completed >= progress.replicas
+    } else {
+        progress.up_to_date + progress.completed == progress.replicas
+            && progress.running == progress.up_to_date
     };
     let expired = service.expired_at.is_some() && !reached;
     // A job continues with its other slots after one slot has exhausted its restart policy.

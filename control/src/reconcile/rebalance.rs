@@ -148,9 +148,10 @@ pub(crate) fn advance_rebalance(builder: &mut PlanBuilder) {
         } else if is_ready_for_moves(builder, &service, &rebalance) {
             ready.push((service, rebalance));
         } else if !rebalance.moving.is_empty() {
-            match is_replacement_failing(builder.state(), &service, &rebalance) {
-                true => changes.push((service.id, rebalance.since, None)),
-                false => moves = true,
+            if is_replacement_failing(builder.state(), &service, &rebalance) {
+                changes.push((service.id, rebalance.since, None))
+            } else {
+                moves = true
             }
         } else if !is_updating(&service) && !rebalance.gentle {
             // Mark the rebalance as idle only if the service is not updating; otherwise it waits for the update to
@@ -176,9 +177,10 @@ pub(crate) fn advance_rebalance(builder: &mut PlanBuilder) {
         let node_set = node_set.get_or_insert_with(|| NodeSet::new(builder.state(), builder.now, None));
         let moving = select_moves(node_set, builder.state(), &service, batch_size as usize);
         if moving.is_empty() {
-            match rebalance.gentle {
-                true => changes.push((service.id, rebalance.since, None)),
-                false => idle.push((service.id, rebalance.since)),
+            if rebalance.gentle {
+                changes.push((service.id, rebalance.since, None))
+            } else {
+                idle.push((service.id, rebalance.since))
             }
             continue;
         }

@@ -154,9 +154,12 @@ fn is_online(node: &Node) -> bool {
 /// old root cross-signs it. But a node without a certificate from the next root could never reconnect once the old
 /// root is dropped.
 fn pending_nodes<'a>(state: &'a State, rotation: &'a Rotation) -> impl Iterator<Item = &'a Node> {
-    member_nodes(state).filter(|node| match rotation.signs {
-        false => is_online(node) && !rotation.trusted_by.contains(&node.id),
-        true => !rotation.moved.contains(&node.id),
+    member_nodes(state).filter(|node| {
+        if rotation.signs {
+            !rotation.moved.contains(&node.id)
+        } else {
+            is_online(node) && !rotation.trusted_by.contains(&node.id)
+        }
     })
 }
 
@@ -173,9 +176,10 @@ pub(crate) fn advance_rotation(builder: &mut PlanBuilder, heartbeats: &Heartbeat
         return builder.wake_at(builder.now.after(VOTER_POLL_INTERVAL));
     }
     let version = cluster.meta.version;
-    builder.propose(match rotation.signs {
-        false => Change::TurnRotation { version },
-        true => Change::EndRotation { version },
+    builder.propose(if rotation.signs {
+        Change::EndRotation { version }
+    } else {
+        Change::TurnRotation { version }
     });
 }
 

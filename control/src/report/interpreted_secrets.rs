@@ -103,9 +103,10 @@ fn find_defect(state: &State, content: &Content, validate: Validator<'_>) -> Opt
     }
     // Suggest `secret rm` for the secrets that the cluster generates, because it recreates them after removal.
     if name == INTERNAL_CA_SECRET {
-        let result = match labels.contains_key(INTERNAL_CA_SECRET) {
-            true => validate(Format::InternalCa, bytes),
-            false => Err(format!("it lacks the label {INTERNAL_CA_SECRET}")),
+        let result = if labels.contains_key(INTERNAL_CA_SECRET) {
+            validate(Format::InternalCa, bytes)
+        } else {
+            Err(format!("it lacks the label {INTERNAL_CA_SECRET}"))
         };
         return defect(Kind::Certificate, "the internal CA", "secret rm", result);
     }
@@ -133,9 +134,10 @@ fn find_defect(state: &State, content: &Content, validate: Validator<'_>) -> Opt
 /// Checks that a DNS provider's API token is printable ASCII, because it is sent in an HTTP header.
 fn check_api_token(bytes: &[u8]) -> Result<(), String> {
     let token = bytes.trim_ascii();
-    match !token.is_empty() && token.iter().all(|it| (b' '..=b'~').contains(it)) {
-        true => Ok(()),
-        false => Err("the token must be one line of ASCII text".into()),
+    if !token.is_empty() && token.iter().all(|it| (b' '..=b'~').contains(it)) {
+        Ok(())
+    } else {
+        Err("the token must be one line of ASCII text".into())
     }
 }
 

@@ -65,12 +65,13 @@ impl Thresholds {
     /// Whether the disk is under pressure. `was_under_pressure` keeps the result from flapping.
     pub fn detect_pressure(self, usage: DiskUsage, was_under_pressure: bool) -> Option<DiskPressure> {
         let threshold = Some(u64::from(self.pressure_percent())).filter(|percent| *percent < 100)?;
-        let (threshold, sufficient_bytes) = match was_under_pressure {
-            true => (
+        let (threshold, sufficient_bytes) = if was_under_pressure {
+            (
                 threshold.saturating_sub(HYSTERESIS_PERCENT).max(1),
                 SUFFICIENT_FREE_BYTES + SUFFICIENT_FREE_BYTES / 10,
-            ),
-            false => (threshold, SUFFICIENT_FREE_BYTES),
+            )
+        } else {
+            (threshold, SUFFICIENT_FREE_BYTES)
         };
         let has_enough_space = self.pressure.is_none() && usage.available_bytes >= sufficient_bytes;
         if usage.space_percent() >= threshold && !has_enough_space {

@@ -64,9 +64,10 @@ fn target_on_node(service: &Service, task: &Task, node: &Node, port: u16) -> Opt
     let is_own = |published: &&PublishedPort| {
         (published.target, published.protocol, published.mode) == (port, Protocol::Tcp, PortMode::Host)
     };
-    let port = match task.spec.uses_host_network() {
-        true => port,
-        false => service.endpoint.ports.iter().find(is_own)?.published,
+    let port = if task.spec.uses_host_network() {
+        port
+    } else {
+        service.endpoint.ports.iter().find(is_own)?.published
     };
     let node: SocketAddr = node.addr.parse().ok()?;
     Some(ScrapeTarget { addr: SocketAddr::new(node.ip(), port), network: None })

@@ -49,9 +49,10 @@ impl Shutdown {
             if task.observed_state.is_terminal() || is_stopping || must_wait {
                 continue;
             }
-            let (pending, delay) = match runs(task) {
-                true => (PendingRequest::StopAfterDrain, self.drain_timeout),
-                false => (PendingRequest::Stop, Duration::ZERO),
+            let (pending, delay) = if runs(task) {
+                (PendingRequest::StopAfterDrain, self.drain_timeout)
+            } else {
+                (PendingRequest::Stop, Duration::ZERO)
             };
             (task.pending_request, task.is_evicted, task.grace_period) =
                 (pending, true, self.plan.grace_period(*id));

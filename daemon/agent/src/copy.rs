@@ -65,9 +65,10 @@ pub async fn serve(
     if !send_output(&sink, Output::Opened(true)).await {
         return;
     }
-    let result = match options.into {
-        false => copy_from_container(root, path, options, &sink).await,
-        true => copy_into_container(root, path, options, input).await,
+    let result = if options.into {
+        copy_into_container(root, path, options, input).await
+    } else {
+        copy_from_container(root, path, options, &sink).await
     };
     let last = match result {
         Ok(()) => Output::ExitCode(0),
@@ -126,9 +127,10 @@ async fn copy_from_container(
     let writer = ClientWriter(sink.clone());
     let work = move || {
         let buffered = io::BufWriter::with_capacity(CHUNK_BYTES, writer);
-        match options.contents {
-            true => files::pack_as(&root, &path, Path::new("."), options.follow, buffered),
-            false => files::pack(&root, &path, options.follow, buffered),
+        if options.contents {
+            files::pack_as(&root, &path, Path::new("."), options.follow, buffered)
+        } else {
+            files::pack(&root, &path, options.follow, buffered)
         }
     };
     rswarm_base::background::spawn_blocking(work).await.map_err(io::Error::other)?

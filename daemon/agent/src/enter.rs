@@ -95,9 +95,10 @@ async fn start_exec(
     let (user, workdir) = (non_empty(options.user), non_empty(options.workdir));
     let exec = ExecOptions { args: options.args, env, user, workdir, tty, ..ExecOptions::default() };
     let mut streams = ProcessStreams { stdin: None, outputs: Vec::new(), terminal: None };
-    let stdio = match tty.is_some() || options.detach {
-        true => Vec::new(),
-        false => create_stdio_pipes(options.stdin, &mut streams).map_err(failed)?,
+    let stdio = if tty.is_some() || options.detach {
+        Vec::new()
+    } else {
+        create_stdio_pipes(options.stdin, &mut streams).map_err(failed)?
     };
     let mut execution = executor.start_exec(id, exec, stdio).await?;
     if let Some(master) = execution.take_terminal() {

@@ -287,10 +287,11 @@ impl AgentLoop {
                         Ok(()) => Observation::Prepared,
                         Err(error) => {
                             tracing::warn!(task = %task.id, error = format!("{error:#}"), "cannot prepare the task");
-                            match error.is::<super::task_runner::PullError>() {
-                                true => Observation::PullFailed(format!("{error:#}")),
-                                false => Observation::Unpreparable(format!("{error:#}")),
-                            }
+                            if error.is::<super::task_runner::PullError>() {
+Observation::PullFailed(format!("{error:#}"))
+} else {
+Observation::Unpreparable(format!("{error:#}"))
+}
                         }
                     })
                 })

@@ -128,9 +128,10 @@ impl AgentLoop {
         }
         for (index, (old, new)) in before.containers.iter().zip(&progress.containers).enumerate() {
             let id = task.container(index);
-            match new.pid.is_some() && progress.result_of.is_none() {
-                true => self.update_health_checks(id),
-                false => self.health_checkers.stop_checks(id),
+            if new.pid.is_some() && progress.result_of.is_none() {
+                self.update_health_checks(id)
+            } else {
+                self.health_checkers.stop_checks(id)
             }
             if new.restarts > old.restarts {
                 tracing::warn!(container = %id, exit_code = new.exit_code, "restarting the container in place");

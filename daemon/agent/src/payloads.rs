@@ -39,9 +39,10 @@ impl PayloadStore {
         let id: PayloadId = chunk.payload.parse()?;
         let new = partial_file_name(id);
         let mut stored_ids = self.lock_stored_ids();
-        let written = match chunk.continued {
-            true => self.directory.append(&new, &chunk.bytes),
-            false => self.directory.write(&new, &chunk.bytes, FileOwnership::ROOT_ONLY),
+        let written = if chunk.continued {
+            self.directory.append(&new, &chunk.bytes)
+        } else {
+            self.directory.write(&new, &chunk.bytes, FileOwnership::ROOT_ONLY)
         };
         written.context("cannot store a payload in memory")?;
         // Track even a partial payload, so that `retain` can remove it.

@@ -414,9 +414,10 @@ impl Session {
     fn record_attempt(&self, node: &str, outcome: &Result<SessionOutcome>) {
         let mut managers = self.lock_managers();
         let (responded, untrusted) = (outcome.is_ok(), outcome.as_ref().is_err_and(is_untrusted));
-        match untrusted {
-            true => managers.untrusted.insert(node.to_owned()),
-            false => managers.untrusted.remove(node),
+        if untrusted {
+            managers.untrusted.insert(node.to_owned())
+        } else {
+            managers.untrusted.remove(node)
         };
         let status = outcome.as_ref().err().and_then(|error| error.downcast_ref::<tonic::Status>());
         if let Some(status) = status.filter(|status| REJECTION_CODES.contains(&status.code())) {

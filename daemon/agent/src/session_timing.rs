@@ -48,9 +48,10 @@ impl SessionTiming {
     pub(super) fn leader_timeout(&self) -> Duration {
         let timeout = (self.interval * 4).clamp(LEADER_TIMEOUT.start, LEADER_TIMEOUT.end);
         let delay = self.longest_gap.saturating_sub(self.interval);
-        match self.interval > HEARTBEAT_INTERVAL {
-            true => (timeout + delay * 4).min(SLOW_LEADER_TIMEOUT_MAX),
-            false => timeout,
+        if self.interval > HEARTBEAT_INTERVAL {
+            (timeout + delay * 4).min(SLOW_LEADER_TIMEOUT_MAX)
+        } else {
+            timeout
         }
     }
 

@@ -118,12 +118,13 @@ pub fn to_overlay_table(
                 client_affinity: service.client_affinity,
                 backends: service.backends.iter().map(|backend| backend.address).collect(),
                 draining: service.draining.clone(),
-                groups: match has_allow_lists {
-                    true => Allow::patterns_matching(&service.name)
+                groups: if has_allow_lists {
+                    Allow::patterns_matching(&service.name)
                         .into_iter()
                         .chain(service.run_of.clone())
-                        .collect(),
-                    false => Vec::new(),
+                        .collect()
+                } else {
+                    Vec::new()
                 },
                 split: to_overlay_split(service.split, &service.backends),
                 named: service.named.iter().filter_map(|it| to_overlay_name(it, service)).collect(),

@@ -165,15 +165,14 @@ impl TaskRunner {
             host_paths::create(Placeholders::new(task, &self.node, &machine).expand(path)).await?;
         }
         let addresses: Vec<_> = attachments.iter().map(|(_, address)| *address).collect();
-        let joined = match spec.options.host_network {
-            true => None,
-            false => {
-                let joined = self
-                    .overlay
-                    .join(build_attach_request(&sandbox, attachments, &spec.options.dns.servers))
-                    .await;
-                Some(joined.context("cannot join the task's networks")?)
-            }
+        let joined = if spec.options.host_network {
+            None
+        } else {
+            let joined = self
+                .overlay
+                .join(build_attach_request(&sandbox, attachments, &spec.options.dns.servers))
+                .await;
+            Some(joined.context("cannot join the task's networks")?)
         };
         if let Some(joined) = joined.as_ref().filter(|_| index == 0 && spec.options.one_address) {
             joined.merge_addresses(addresses).await.context("cannot give the task one address")?;

@@ -67,9 +67,10 @@ impl BusyTime {
     fn pause(self, now: Instant) -> (Self, bool) {
         let busy = self.busy + now.saturating_duration_since(self.resumed_at);
         let elapsed = now.saturating_duration_since(self.since);
-        match elapsed < CHECK_INTERVAL {
-            true => (Self { busy, resumed_at: now, ..self }, false),
-            false => (Self::new(now), busy * BUSY_DIVISOR <= elapsed),
+        if elapsed < CHECK_INTERVAL {
+            (Self { busy, resumed_at: now, ..self }, false)
+        } else {
+            (Self::new(now), busy * BUSY_DIVISOR <= elapsed)
         }
     }
 }

@@ -19,9 +19,10 @@ impl DeferredReports {
     /// full report for later.
     pub(super) fn reduce_to_level(&mut self, report: Report, level: u32) -> Report {
         let reduced = report.clone().downgrade_to_level(level);
-        match reduced == report {
-            true => self.0.remove(&report.task),
-            false => self.0.insert(report.task, report),
+        if reduced == report {
+            self.0.remove(&report.task)
+        } else {
+            self.0.insert(report.task, report)
         };
         reduced
     }

@@ -100,9 +100,10 @@ impl Control {
         let before = before.as_ref().map(|before| &before.job);
         let mut warnings = self.pin_digests(&origin_node, &mut job, before, OnDenial::Reject).await?.warnings;
         warnings.extend(volumes::missing_data_warnings(&state, &job, before));
-        let action = match is_update {
-            true => CronAction::Update { version, spec, job, networks },
-            false => CronAction::Create { spec, job, networks },
+        let action = if is_update {
+            CronAction::Update { version, spec, job, networks }
+        } else {
+            CronAction::Create { spec, job, networks }
         };
         let (state, _) = self.change_cron_job(request_id, &name, action).await?;
         warnings.extend(cron_job_warnings(&*self.unrestricted_state()?, &name));

@@ -388,9 +388,12 @@ pub(super) async fn load(call: LocalCall, chunks: Streaming<pb::LoadImageChunk>)
     }
     Ok(loaded
         .into_iter()
-        .flat_map(|loaded| match loaded.references.is_empty() {
-            true => vec![loaded.image.id.to_string()],
-            false => loaded.references.iter().map(Reference::familiar_string).collect(),
+        .flat_map(|loaded| {
+            if loaded.references.is_empty() {
+                vec![loaded.image.id.to_string()]
+            } else {
+                loaded.references.iter().map(Reference::familiar_string).collect()
+            }
         })
         .collect())
 }

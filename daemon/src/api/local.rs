@@ -77,9 +77,10 @@ impl pb::local_server::Local for Local {
         let request = request.into_inner();
         let local = self.clone();
         run_to_completion(async move {
-            match request.force_new_cluster {
-                true => local.force_new_cluster(request).await,
-                false => local.init_cluster(request).await,
+            if request.force_new_cluster {
+                local.force_new_cluster(request).await
+            } else {
+                local.init_cluster(request).await
             }
         })
         .await

@@ -19,10 +19,11 @@ impl pb::network_shares_server::NetworkShares for Control {
         // Use the unfiltered state, because the caller's view omits networks that are offered to its namespace but not
         // yet accepted.
         let cluster = self.cluster()?.unrestricted();
-        let action = match shared {
-            true => ShareAction::permitted_for(&cluster.state(), self.caller(), &network, &namespace)
-                .map_err(rejected)?,
-            false => ShareAction::Unshare,
+        let action = if shared {
+            ShareAction::permitted_for(&cluster.state(), self.caller(), &network, &namespace)
+                .map_err(rejected)?
+        } else {
+            ShareAction::Unshare
         };
         let request = admission::Request::ShareNetwork {
             network: network.clone(),

@@ -242,12 +242,13 @@ async fn watch_egress(member: &Member) {
     loop {
         sleep_coalesced(SLOW_INTERVAL).await;
         let is_needed = member.agent().assignment().networks.values().any(|network| !network.internal);
-        let failure = match is_needed {
-            true => match egress::probe(target, &member.facts().managers).await {
+        let failure = if is_needed {
+            match egress::probe(target, &member.facts().managers).await {
                 egress::ProbeResult::Failed(condition) => Some(condition),
                 egress::ProbeResult::Reached(_) | egress::ProbeResult::Inconclusive(_) => None,
-            },
-            false => None,
+            }
+        } else {
+            None
         };
         // Report only after two consecutive failures, so that a single lost packet is ignored.
         let had_failed = std::mem::replace(&mut has_failed, failure.is_some());

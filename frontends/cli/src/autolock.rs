@@ -95,9 +95,10 @@ async fn change_autolock(cx: &mut Context, action: Action, quiet: bool) -> Resul
 }
 
 fn print_key(cx: &mut Context, key: &str, quiet: bool) -> Result<()> {
-    match quiet {
-        true => writeln!(cx.out, "{key}")?,
-        false => cx.print(unlock_instructions(key).trim_start())?,
+    if quiet {
+        writeln!(cx.out, "{key}")?
+    } else {
+        cx.print(unlock_instructions(key).trim_start())?
     }
     Ok(cx.out.flush()?)
 }

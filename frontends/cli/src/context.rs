@@ -173,10 +173,7 @@ impl Context {
 
     /// Returns `text` with the first occurrence of `part` colored, if colors are enabled.
     pub fn colorize(&self, color: Color, part: &str, text: &str) -> String {
-        match self.use_colors {
-            true => text.replacen(part, &color.paint(part), 1),
-            false => text.into(),
-        }
+        if self.use_colors { text.replacen(part, &color.paint(part), 1) } else { text.into() }
     }
 
     /// Prints the warnings from a manager's response.

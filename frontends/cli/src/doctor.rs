@@ -73,9 +73,10 @@ impl Doctor {
                 path.display()
             )?;
         }
-        match report.checks.iter().any(|check| check.outcome() == Outcome::Failed) {
-            true => Err(SilentExit(1).into()),
-            false => Ok(()),
+        if report.checks.iter().any(|check| check.outcome() == Outcome::Failed) {
+            Err(SilentExit(1).into())
+        } else {
+            Ok(())
         }
     }
 

@@ -68,9 +68,10 @@ impl Init {
         if response.is_err() {
             started.stop_unused_daemon(&mut client).await;
         }
-        let (error_context, render): (_, fn(&pb::InitResponse) -> String) = match self.force_new_cluster {
-            true => ("cannot force a new cluster", render_recovered),
-            false => ("cannot initialize the cluster", render),
+        let (error_context, render): (_, fn(&pb::InitResponse) -> String) = if self.force_new_cluster {
+            ("cannot force a new cluster", render_recovered)
+        } else {
+            ("cannot initialize the cluster", render)
         };
         let response = response.into_message().context(error_context)?;
         doctor::print_failed_checks(cx, &response.warnings)?;

@@ -77,9 +77,10 @@ pub(crate) async fn logs(
             Ok(pb::LogLine { at_ns, stderr, line, partial, ..origin.clone() })
         }));
     }
-    let lines = match request.follow {
-        true => stream::select_all(streams).boxed(),
-        false => stream::iter(streams).flatten().boxed(),
+    let lines = if request.follow {
+        stream::select_all(streams).boxed()
+    } else {
+        stream::iter(streams).flatten().boxed()
     };
     Ok(Some(stream::iter(note).chain(lines).boxed()))
 }

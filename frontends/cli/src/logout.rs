@@ -26,9 +26,10 @@ impl Logout {
         if self.cluster {
             known |= credential::remove(&mut client, &registry).await.with_context(error_context)?;
         }
-        match known {
-            true => writeln!(cx.out, "Removing login credentials for {registry}")?,
-            false => writeln!(cx.out, "Not logged in to {registry}")?,
+        if known {
+            writeln!(cx.out, "Removing login credentials for {registry}")?
+        } else {
+            writeln!(cx.out, "Not logged in to {registry}")?
         }
         Ok(())
     }

@@ -84,9 +84,10 @@ impl Restore {
             }
             (None, false) => {}
         }
-        let mut input: Box<dyn Read + Send> = match self.file.as_os_str() == "-" {
-            true => Box::new(std::io::stdin()),
-            false => Box::new(File::open(&self.file).with_context(|| format!("cannot read {name}"))?),
+        let mut input: Box<dyn Read + Send> = if self.file.as_os_str() == "-" {
+            Box::new(std::io::stdin())
+        } else {
+            Box::new(File::open(&self.file).with_context(|| format!("cannot read {name}"))?)
         };
         let error_context = || format!("cannot restore from {name}");
         let head = Preamble::read(&mut input).with_context(error_context)?;

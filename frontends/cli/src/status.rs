@@ -78,9 +78,10 @@ impl StatusArgs {
         };
         cx.print(&text)?;
         cx.out.flush()?;
-        match self.check.is_none_or(|min_severity| is_healthy(&status, min_severity)) {
-            true => Ok(()),
-            false => Err(SilentExit(1).into()),
+        if self.check.is_none_or(|min_severity| is_healthy(&status, min_severity)) {
+            Ok(())
+        } else {
+            Err(SilentExit(1).into())
         }
     }
 }

@@ -56,10 +56,8 @@ pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure>
         return Err(Failure::invalid(format!("only the labels and the data of a {kind} can change")));
     }
     let has_data = get_ignoring_case(&json, "Data").as_str().is_some_and(|data| !data.is_empty());
-    let payload = match has_data {
-        true => client.add_payload(draft.bytes.0.to_vec().into()).await?,
-        false => String::new(),
-    };
+    let payload =
+        if has_data { client.add_payload(draft.bytes.0.to_vec().into()).await? } else { String::new() };
     let request = pb::UpdateContentRequest {
         kind: pb::ContentKind::from(kind).into(),
         content: before.id.to_string(),

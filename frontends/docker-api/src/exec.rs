@@ -301,9 +301,10 @@ async fn find_running(api: &Api, name: &str) -> Result<RunningContainer, Failure
     let containers = Containers::fetch(&mut api.client()).await?;
     let container = containers.find(name)?;
     let (id, task) = (container.id.clone(), container.state.task.clone());
-    match container.is_running_or_paused() {
-        true => Ok(RunningContainer { id, task }),
-        false => Err(Failure::new(StatusCode::CONFLICT, format!("container {id} is not running"))),
+    if container.is_running_or_paused() {
+        Ok(RunningContainer { id, task })
+    } else {
+        Err(Failure::new(StatusCode::CONFLICT, format!("container {id} is not running")))
     }
 }
 

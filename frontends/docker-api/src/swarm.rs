@@ -161,9 +161,10 @@ pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure>
 /// Responds with the managers' unlock key, which is empty if autolock is off.
 pub(crate) async fn unlock_key(api: &Api) -> Result<Reply, Failure> {
     let mut client = api.client();
-    let key = match client.control.get_cluster(pb::GetClusterRequest {}).await?.get_ref().autolock {
-        true => client.autolock.get_unlock_key(pb::GetUnlockKeyRequest {}).await?.into_inner().key,
-        false => String::new(),
+    let key = if client.control.get_cluster(pb::GetClusterRequest {}).await?.get_ref().autolock {
+        client.autolock.get_unlock_key(pb::GetUnlockKeyRequest {}).await?.into_inner().key
+    } else {
+        String::new()
     };
     Ok(Reply::json(&json!({ "UnlockKey": key })))
 }

@@ -107,9 +107,10 @@ impl Service<http::Request<Body>> for RetryingChannel {
             );
         }
         Box::pin(async move {
-            let response = match streams {
-                true => send_once(channel, request).await?,
-                false => send_with_retries(channel, request).await?,
+            let response = if streams {
+                send_once(channel, request).await?
+            } else {
+                send_with_retries(channel, request).await?
             };
             if let (Some(ages), Some(age)) = (ages, Age::from_headers(response.headers())) {
                 // Keep the age of the stalest response.
@@ -173,9 +174,10 @@ async fn send_buffered(mut channel: Connection, request: http::Request<Body>) ->
 }
 
 fn disconnected_error(path: &str) -> Status {
-    let message = match is_read(path) {
-        true => String::new(),
-        false => ", so the request may or may not have been applied".to_owned(),
+    let message = if is_read(path) {
+        String::new()
+    } else {
+        ", so the request may or may not have been applied".to_owned()
     };
     Status::unavailable(format!(
         "the daemon disconnected before it responded, and did not come back within {} s{message}\nhelp: check the \

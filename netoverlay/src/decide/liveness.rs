@@ -106,9 +106,10 @@ impl Liveness {
     }
 
     fn suspect_at(&self) -> Instant {
-        match self.has_responded {
-            true => (self.received_at + SUSPECT_AFTER).min(self.acknowledged_at + ACK_TIMEOUT),
-            false => self.acknowledged_at + FIRST_CONTACT_TIMEOUT,
+        if self.has_responded {
+            (self.received_at + SUSPECT_AFTER).min(self.acknowledged_at + ACK_TIMEOUT)
+        } else {
+            self.acknowledged_at + FIRST_CONTACT_TIMEOUT
         }
     }
 }

@@ -287,9 +287,10 @@ impl NameTable {
         in_own(name).or_else(|| on_shared(name)).or_else(|| {
             let qualified = name.strip_suffix(".cluster.local").unwrap_or(name).strip_suffix(".svc")?;
             let (short, namespace) = qualified.rsplit_once('.')?;
-            match client_namespace == Some(namespace) {
-                true => in_own(qualified).or_else(|| in_own(short)),
-                false => on_shared(qualified),
+            if client_namespace == Some(namespace) {
+                in_own(qualified).or_else(|| in_own(short))
+            } else {
+                on_shared(qualified)
             }
         })
     }

@@ -97,10 +97,8 @@ impl Conntrack {
             if !should_delete(&entry) {
                 continue;
             }
-            let confirmed = match entry.has_reply {
-                true => Some(entry),
-                false => self.look_up(&entry)?.filter(&mut should_delete),
-            };
+            let confirmed =
+                if entry.has_reply { Some(entry) } else { self.look_up(&entry)?.filter(&mut should_delete) };
             if let Some(connection) = confirmed {
                 deleted += usize::from(self.forget(&connection)?);
             }

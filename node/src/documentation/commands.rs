@@ -197,9 +197,10 @@ impl CliDefinition {
         words.filter_map(|word| {
             let end = word.find(|c: char| c != '-' && !c.is_ascii_alphanumeric()).unwrap_or(word.len());
             let (option, rest) = word.split_at(end);
-            let is_known = match rest.starts_with('…') {
-                true => self.options.iter().any(|name| name.starts_with(option)),
-                false => self.options.contains(option) || UNSUPPORTED_OPTIONS.contains(&option),
+            let is_known = if rest.starts_with('…') {
+                self.options.iter().any(|name| name.starts_with(option))
+            } else {
+                self.options.contains(option) || UNSUPPORTED_OPTIONS.contains(&option)
             };
             let message =
                 || format!("no command has `{option}`; the nearest is `{}`", nearest(option, &self.options));

@@ -354,9 +354,10 @@ impl Control for FakeDaemon {
         &self,
         request: Request<pb::PauseUpdateRequest>,
     ) -> RpcResult<pb::UpdateServiceResponse> {
-        match request.into_inner().pause {
-            true => Err(Status::failed_precondition("service web is not being updated")),
-            false => ok(pb::UpdateServiceResponse { id: SERVICE.into(), ..Default::default() }),
+        if request.into_inner().pause {
+            Err(Status::failed_precondition("service web is not being updated"))
+        } else {
+            ok(pb::UpdateServiceResponse { id: SERVICE.into(), ..Default::default() })
         }
     }
 
@@ -477,9 +478,10 @@ impl Control for FakeDaemon {
                 pb::ServiceProgress { state: state.into(), has_canary: !has_failed, ..Default::default() };
             return ok(futures_util::stream::iter([Ok(message)]).boxed());
         }
-        let messages = match removal {
-            true => vec![pb::ServiceProgress { state: 6, ..Default::default() }],
-            false => progress(&name),
+        let messages = if removal {
+            vec![pb::ServiceProgress { state: 6, ..Default::default() }]
+        } else {
+            progress(&name)
         };
         ok(futures_util::stream::iter(messages.into_iter().map(Ok)).boxed())
     }

@@ -38,9 +38,10 @@ pub fn brief_service(service: &Service, previous_max: usize, without_tasks: bool
         skips_run,
         stop,
     } = service;
-    let (spec, previous_max): (pb::ServiceSpec, usize) = match without_tasks {
-        true => ((&ServiceSpec { task: Arc::default(), ..spec.clone() }).into(), 0),
-        false => (spec.into(), previous_max),
+    let (spec, previous_max): (pb::ServiceSpec, usize) = if without_tasks {
+        ((&ServiceSpec { task: Arc::default(), ..spec.clone() }).into(), 0)
+    } else {
+        (spec.into(), previous_max)
     };
     let previous = previous.iter().skip(previous.len().saturating_sub(previous_max));
     pb::Service {
@@ -70,13 +71,16 @@ pub fn brief_service(service: &Service, previous_max: usize, without_tasks: bool
         held: *held,
         pins_host_paths: *pins_host_paths,
         rollout: Some(rollout).filter(|it| **it != Default::default()).map(Into::into),
-        pending: pending.as_deref().map(|pending| match without_tasks {
-            true => (&PendingSpec {
-                spec: ServiceSpec { task: Arc::default(), ..pending.spec.clone() },
-                ..pending.clone()
-            })
-                .into(),
-            false => pending.into(),
+        pending: pending.as_deref().map(|pending| {
+            if without_tasks {
+                (&PendingSpec {
+                    spec: ServiceSpec { task: Arc::default(), ..pending.spec.clone() },
+                    ..pending.clone()
+                })
+                    .into()
+            } else {
+                pending.into()
+            }
         }),
     }
 }

@@ -161,11 +161,12 @@ fn decode_rows(group: &pb::TableRows, rows: &mut Vec<(NetworkAddress, TaskEntry)
     let slots = group.slots.iter().copied().chain(steps);
     let mut tasks = group.tasks.iter().copied();
     for (address, (node, slot)) in network_addresses(group).zip(group.nodes.iter().zip(slots)) {
-        let slot = match group.is_global {
-            true => Slot::Node(NodeId(slot)),
-            false => Slot::Replica(u32::try_from(slot).map_err(|_| {
+        let slot = if group.is_global {
+            Slot::Node(NodeId(slot))
+        } else {
+            Slot::Replica(u32::try_from(slot).map_err(|_| {
                 Invalid::new("slots", Problem::TooLarge { value: slot, max: u64::from(u32::MAX) })
-            })?),
+            })?)
         };
         let (service, spec_version) = (ServiceId(group.service), group.spec_version);
         let (fails_startup_probe, task) =

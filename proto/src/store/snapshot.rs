@@ -129,9 +129,10 @@ pub fn read_snapshot(from: &mut dyn Read) -> Result<State, SnapshotError> {
             return Err(damaged("the header must be the first record and appear only once".into()));
         }
         if let What::End(End { records }) = payload {
-            return match records == record {
-                true => Ok(State::restore(snapshot)),
-                false => Err(damaged(format!("expected {records} records, found {record}"))),
+            return if records == record {
+                Ok(State::restore(snapshot))
+            } else {
+                Err(damaged(format!("expected {records} records, found {record}")))
             };
         }
         restore_record(&mut snapshot, &mut specs, payload)

@@ -123,10 +123,7 @@ fn lock(dir: &Path) -> Result<File, OpenError> {
 pub(crate) async fn run_blocking<T: Send + 'static>(
     operation: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
-    match is_simulated() {
-        true => Ok(operation()),
-        false => tokio::task::spawn_blocking(operation).await,
-    }
+    if is_simulated() { Ok(operation()) } else { tokio::task::spawn_blocking(operation).await }
 }
 
 pub(crate) fn is_simulated() -> bool {

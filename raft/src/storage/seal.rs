@@ -139,10 +139,11 @@ pub(super) fn finish_or_revert_rekey(dir: &Path) -> Result<(), OpenError> {
     for file in std::fs::read_dir(dir).and_then(Iterator::collect::<io::Result<Vec<_>>>).map_err(io)? {
         let path = file.path();
         if path.extension().is_some_and(|extension| extension == "rekeyed") {
-            let settled = match is_wrapped(dir)? {
+            let settled = if is_wrapped(dir)? {
                 // The new key must be durable before any old file is replaced.
-                true => sync_dir(dir).and_then(|()| std::fs::rename(&path, path.with_extension(""))),
-                false => std::fs::remove_file(&path),
+                sync_dir(dir).and_then(|()| std::fs::rename(&path, path.with_extension("")))
+            } else {
+                std::fs::remove_file(&path)
             };
             settled.and_then(|()| sync_dir(dir)).map_err(io)?;
         }

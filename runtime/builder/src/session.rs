@@ -188,9 +188,10 @@ async fn route(mut input: BoxStream<'static, pb::BuildInput>, routes: &Mutex<Rou
     while let Some(message) = input.next().await {
         match message.kind {
             Some(Input::Reply(reply)) => {
-                let receiver = match reply.is_last {
-                    true => lock(routes).replies.remove(&reply.id),
-                    false => lock(routes).replies.get(&reply.id).cloned(),
+                let receiver = if reply.is_last {
+                    lock(routes).replies.remove(&reply.id)
+                } else {
+                    lock(routes).replies.get(&reply.id).cloned()
                 };
                 if let Some(receiver) = receiver {
                     let _ = receiver.send(reply).await;

@@ -100,9 +100,10 @@ fn password_matches(password: &str, hash: &str) -> bool {
     if let Some(sha) = hash.strip_prefix("{SHA}") {
         return BASE64_STANDARD.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, password.as_bytes())) == sha;
     }
-    match hash.starts_with(apr1::PREFIX) {
-        true => apr1::password_matches(password, hash),
-        false => bcrypt::verify(password, hash).unwrap_or(false),
+    if hash.starts_with(apr1::PREFIX) {
+        apr1::password_matches(password, hash)
+    } else {
+        bcrypt::verify(password, hash).unwrap_or(false)
     }
 }
 

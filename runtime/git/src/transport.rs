@@ -114,11 +114,10 @@ impl Transport {
             );
             return read_body(response.into_body(), bytes_max).await;
         }
-        let message = match content_type.starts_with("text/plain") {
-            true => self.sanitize_message(
-                &read_body(response.into_body(), ERROR_BYTES_MAX).await.unwrap_or_default(),
-            ),
-            false => String::new(),
+        let message = if content_type.starts_with("text/plain") {
+            self.sanitize_message(&read_body(response.into_body(), ERROR_BYTES_MAX).await.unwrap_or_default())
+        } else {
+            String::new()
         };
         let fix = match status.as_u16() {
             401 | 403 | 404 if self.base.origin() != self.origin => {

@@ -259,10 +259,7 @@ fn start_etcd(implementation: Implementation, program: &Path, dir: &Path) -> Res
         let child = spawn(&mut command, dir, number)?;
         members.push(Process { child, addr: *client, pipes: None });
     }
-    let client = match secure {
-        true => Some(tls::client(paths.read()?, ALPN)?),
-        false => None,
-    };
+    let client = if secure { Some(tls::client(paths.read()?, ALPN)?) } else { None };
     Ok(Cluster { implementation, root: None, members, client })
 }
 

@@ -203,9 +203,10 @@ impl Kv for EtcdApi {
 
     async fn range(&self, request: Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
         let RangeRequest { key, serializable } = request.into_inner();
-        let index = match serializable {
-            true => self.log.status().applied,
-            false => self.log.read_index().await.map_err(|error| Status::unavailable(error.to_string()))?,
+        let index = if serializable {
+            self.log.status().applied
+        } else {
+            self.log.read_index().await.map_err(|error| Status::unavailable(error.to_string()))?
         };
         let pairs: Vec<Pair> = self.view.get(&key).map(|value| Pair { key, value }).into_iter().collect();
         let count = pairs.len() as i64;

@@ -28,21 +28,17 @@ pub fn logs(lab: &Lab, nodes: &[String], lines: usize, out: &mut impl Write) -> 
         bail!("the lab has no node \"{node}\"; it has {}", all.join(", "));
     }
     // The journal of a Debian node is readable only while the node runs, so the default skips the others.
-    let all = match nodes.is_empty() && lab.backend()?.is_debian() {
-        true => lab
-            .status()?
-            .nodes
-            .into_iter()
-            .filter(|node| node.power == Power::On)
-            .map(|node| node.name)
-            .collect(),
-        false => all,
+    let all = if nodes.is_empty() && lab.backend()?.is_debian() {
+        lab.status()?.nodes.into_iter().filter(|node| node.power == Power::On).map(|node| node.name).collect()
+    } else {
+        all
     };
     for node in all.iter().filter(|node| nodes.is_empty() || nodes.contains(node)) {
         let path = lab.node(node).log();
-        let text = match lab.backend()?.is_debian() {
-            true => lab.node(node).journal(lines)?.into_bytes(),
-            false => fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?,
+        let text = if lab.backend()?.is_debian() {
+            lab.node(node).journal(lines)?.into_bytes()
+        } else {
+            fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?
         };
         let tail = String::from_utf8_lossy(&text[text.len().saturating_sub(LOG_BYTES_MAX)..]);
         let log_lines: Vec<&str> = tail.lines().collect();

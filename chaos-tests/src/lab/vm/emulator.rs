@@ -81,9 +81,10 @@ impl EmulatorConfig<'_> {
             // The next machine need not try KVM.
             File::create(&marker).with_context(|| format!("cannot write {}", marker.display()))?;
         }
-        match self.try_boot(false, on_line)? {
-            true => Ok(()),
-            false => bail!("the emulator exited before the kernel started"),
+        if self.try_boot(false, on_line)? {
+            Ok(())
+        } else {
+            bail!("the emulator exited before the kernel started")
         }
     }
 
@@ -129,9 +130,10 @@ impl EmulatorConfig<'_> {
             .args(["-nodefaults", "-no-user-config", "-display", "none", "-serial", "stdio"])
             .args(["-m", &self.memory_mib.to_string(), "-smp", "1"])
             .args(["-qmp", &format!("unix:{MONITOR_SOCKET},server=on,wait=off")]);
-        match self.is_debian {
-            true => self.boot_debian(&mut command, accelerated),
-            false => self.boot_initramfs(&mut command, accelerated)?,
+        if self.is_debian {
+            self.boot_debian(&mut command, accelerated)
+        } else {
+            self.boot_initramfs(&mut command, accelerated)?
         }
         for (index, tap) in self.taps.iter().enumerate() {
             fcntl_setfd(tap, FdFlags::empty()).context("cannot pass the TAP device to QEMU")?;

@@ -130,9 +130,10 @@ impl World {
         if self.now < work.upload_done_at {
             return stop_writers(false).filter(|_| self.now >= work.snapshot_done_at);
         }
-        let result = match !self.faults_stopped && self.schedules.rng.percent(20) {
-            true => BackupResult::failed("the destination is full"),
-            false => BackupResult { stored: vec![StoredSnapshot::default()], ..BackupResult::default() },
+        let result = if !self.faults_stopped && self.schedules.rng.percent(20) {
+            BackupResult::failed("the destination is full")
+        } else {
+            BackupResult { stored: vec![StoredSnapshot::default()], ..BackupResult::default() }
         };
         Some(BackupAction::Finish(BackupResult { run: id, ..result }))
     }

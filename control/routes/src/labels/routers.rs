@@ -176,13 +176,14 @@ fn set_backend_and_middlewares(
 ) -> (Result<bool, String>, bool) {
     let mut names = [settings.default_middlewares.clone(), options.list("middlewares")].concat();
     let service = options.text("service");
-    let backend = match service.eq_ignore_ascii_case(NOOP_SERVICE) {
-        true => Ok(true),
-        false => services::select(service, scope.backends, scope.context).map(|backend| {
+    let backend = if service.eq_ignore_ascii_case(NOOP_SERVICE) {
+        Ok(true)
+    } else {
+        services::select(service, scope.backends, scope.context).map(|backend| {
             names.extend(backend.middlewares);
             (route.target, route.cookie) = (backend.target, backend.cookie);
             backend.uses_new_features
-        }),
+        })
     };
     let resolved = middlewares::resolve(&names, name, scope.middlewares);
     route.middlewares = resolved.middlewares;

@@ -59,9 +59,12 @@ fn build_matcher(function: &str, arguments: &[String]) -> Result<Matcher, String
     };
     match (function.to_ascii_lowercase().as_str(), arguments) {
         ("host" | "hostheader", _) => any(&|text| parse_host(text).map(Matcher::Host)),
-        ("hostregexp", _) => any(&|text| match has_variables(text) {
-            true => template_to_regex(text, "[^.]+", "$").map(Matcher::HostRegexp),
-            false => Pattern::new(text).map(Matcher::HostRegexp),
+        ("hostregexp", _) => any(&|text| {
+            if has_variables(text) {
+                template_to_regex(text, "[^.]+", "$").map(Matcher::HostRegexp)
+            } else {
+                Pattern::new(text).map(Matcher::HostRegexp)
+            }
         }),
         ("path", _) => any(&|text| path(text, PathMatch::Exact)),
         ("pathprefix", _) => any(&|text| path(text, PathMatch::Prefix)),

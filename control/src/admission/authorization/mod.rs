@@ -95,8 +95,9 @@ fn check_response(
         | RequestResult::Node(_)
         | RequestResult::Session { .. } => None,
     };
-    match name.is_none_or(|name| caller.can(action, namespace_of(name))) {
-        true => Ok(()),
-        false => Err(Rejection::Denied("the request ID belongs to another request; use a random one".into())),
+    if name.is_none_or(|name| caller.can(action, namespace_of(name))) {
+        Ok(())
+    } else {
+        Err(Rejection::Denied("the request ID belongs to another request; use a random one".into()))
     }
 }

@@ -40,9 +40,10 @@ impl Guard<'_> {
         }
         let secrets = self.state.contents().filter(|content| self.is_cluster_secret(content));
         let versions = secrets.flat_map(|secret| secret.versions.values().map(|version| version.payload));
-        match versions.chain(self.state.pending_order_keys()).any(|it| payloads.contains(&it)) {
-            true => self.require_cluster_admin("a secret for certificates or cluster backups"),
-            false => Ok(()),
+        if versions.chain(self.state.pending_order_keys()).any(|it| payloads.contains(&it)) {
+            self.require_cluster_admin("a secret for certificates or cluster backups")
+        } else {
+            Ok(())
         }
     }
 
@@ -55,9 +56,10 @@ impl Guard<'_> {
     }
 
     pub(super) fn check_content_use(&self, content: &Content) -> Result<(), Rejection> {
-        match self.is_cluster_secret(content) {
-            true => self.require_cluster_admin(&format!("secret {}", content.name)),
-            false => Ok(()),
+        if self.is_cluster_secret(content) {
+            self.require_cluster_admin(&format!("secret {}", content.name))
+        } else {
+            Ok(())
         }
     }
 

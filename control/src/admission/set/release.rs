@@ -70,9 +70,10 @@ pub(super) fn record(
     versions.retain(|name, _| before.stores_history() && !has_manifest(name));
     let number = last.map_or(0, |last| last.number) + 1;
     let (outcome, changes, unnamed, (adopted, adopted_contents), overwritten_contents) =
-        match before.feature_level() >= level::ROLLOUTS {
-            true => (Some(ReleaseOutcome::InProgress), changes, unnamed, adoption, overwritten),
-            false => Default::default(),
+        if before.feature_level() >= level::ROLLOUTS {
+            (Some(ReleaseOutcome::InProgress), changes, unnamed, adoption, overwritten)
+        } else {
+            Default::default()
         };
     let (author, reason) = (String::new(), String::new());
     Release {
@@ -127,9 +128,12 @@ fn add_omitted_objects(set: &mut DeclaredSet, last: &DeclaredSet, after: &State)
     });
     let services = last.services.iter();
     let is_cron_job = |name: &String| owned.cron_jobs.iter().any(|existing| existing.name == *name);
-    let services = services.filter(|previous| match last.cron_jobs.contains_key(&previous.spec.name) {
-        true => is_cron_job(&previous.spec.name),
-        false => owned.services.iter().any(|existing| existing.spec.name == previous.spec.name),
+    let services = services.filter(|previous| {
+        if last.cron_jobs.contains_key(&previous.spec.name) {
+            is_cron_job(&previous.spec.name)
+        } else {
+            owned.services.iter().any(|existing| existing.spec.name == previous.spec.name)
+        }
     });
     let policies = services.clone().filter_map(|it| last.autoscale.get_key_value(&it.spec.name));
     set.autoscale.extend(policies.map(|(name, policy)| (name.clone(), policy.clone())));

@@ -16,12 +16,13 @@ pub(super) fn outcome(state: &State, service: &Service, now: Timestamp) -> Optio
     let slots = open_slots(state, service.id);
     let unfinished: Vec<&Vec<Arc<Task>>> = slots.values().filter(|tasks| !is_done(tasks)).collect();
     let mut attempts = unfinished.iter().filter_map(|tasks| tasks.last());
-    let is_interrupted = |task: &&Arc<Task>| match task.is_live() && task.is_wanted() {
-        true => {
+    let is_interrupted = |task: &&Arc<Task>| {
+        if task.is_live() && task.is_wanted() {
             state.is_lost(task)
                 || state.node_of_task(task).is_some_and(|it| it.availability == Availability::Drain)
+        } else {
+            was_interrupted(task)
         }
-        false => was_interrupted(task),
     };
     if let Some(task) = attempts.clone().find(is_interrupted).filter(|_| state.runs_at_most_once(service)) {
         return Some(Err(format!(

@@ -196,9 +196,10 @@ pub fn check_backup_is_off_node(state: &State, volume: &str, destination: &Node)
 
 /// Checks that a node can make and store backups.
 pub(super) fn check_version(node: &Node) -> Result<(), String> {
-    match level::reported_by_node(&node.description) < level::VOLUME_OBJECTS {
-        true => Err(format!("{} runs an rswarm version without backups; upgrade it first", node.hostname)),
-        false => Ok(()),
+    if level::reported_by_node(&node.description) < level::VOLUME_OBJECTS {
+        Err(format!("{} runs an rswarm version without backups; upgrade it first", node.hostname))
+    } else {
+        Ok(())
     }
 }
 

@@ -24,9 +24,10 @@ use std::sync::Arc;
 /// # Errors
 /// If the name is invalid or reserved for scratch volumes.
 pub fn check_name(name: &str) -> Result<(), Rejection> {
-    match is_volume_name(name) && scratch_owner(name).is_none() {
-        true => Ok(()),
-        false => Err(Rejection::Invalid(format!("invalid volume name `{}`", sanitize_for_display(name)))),
+    if is_volume_name(name) && scratch_owner(name).is_none() {
+        Ok(())
+    } else {
+        Err(Rejection::Invalid(format!("invalid volume name `{}`", sanitize_for_display(name))))
     }
 }
 

@@ -41,11 +41,10 @@ pub(crate) fn phase_change(
 
 /// The change that promotes a service's canary.
 pub(crate) fn promotion(service: &Service, now: Timestamp) -> Option<Change> {
-    let (phase, next) = match service.active_canary()?.config.blue_green {
-        true => {
-            (CanaryPhase::Standby, format!("the old tasks stand by for {}", format_seconds(STANDBY_TIME)))
-        }
-        false => (CanaryPhase::Promoted, "update in progress".into()),
+    let (phase, next) = if service.active_canary()?.config.blue_green {
+        (CanaryPhase::Standby, format!("the old tasks stand by for {}", format_seconds(STANDBY_TIME)))
+    } else {
+        (CanaryPhase::Promoted, "update in progress".into())
     };
     phase_change(service, phase, format!("canary promoted; {next}"), now)
 }

@@ -300,10 +300,7 @@ fn slot_satisfies(
             .iter()
             .any(|task| task.observed == Observed::Completed && task.spec_version == service.spec_version)
     };
-    let is_over = || match is_job {
-        true => is_done(),
-        false => has_finished(state, service, tasks),
-    };
+    let is_over = || if is_job { is_done() } else { has_finished(state, service, tasks) };
     let is_present = |task: &&Arc<Task>| {
         task.is_wanted()
             && (counted != CountedTasks::Latest || is_current_or_unreplaceable(state, service, task))

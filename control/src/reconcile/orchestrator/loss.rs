@@ -51,9 +51,10 @@ pub(super) fn record_retention_reasons(builder: &mut PlanBuilder, id: ServiceId)
     placed.retain(|task| task.is_live() && task.node.is_some() && needs_note(task));
     placed.sort_by_key(|task| task.id);
     for task in placed {
-        let note = match builder.state().keeps_slot(&task) && task.is_wanted() && task.slot.node().is_none() {
-            true => retention_reason(builder.state(), &task),
-            false => String::new(),
+        let note = if builder.state().keeps_slot(&task) && task.is_wanted() && task.slot.node().is_none() {
+            retention_reason(builder.state(), &task)
+        } else {
+            String::new()
         };
         builder.record_pending_reason(&task, &note, None);
     }

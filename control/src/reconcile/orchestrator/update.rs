@@ -416,10 +416,8 @@ fn replace(
     }
     let collides =
         outdated.tasks.iter().any(|old| data::has_write_conflict(builder.state(), old, &service.spec.task));
-    let occupied = match overlaps && !collides {
-        true => OccupiedSlots::new(),
-        false => builder.state().occupied_slots(service.id),
-    };
+    let occupied =
+        if overlaps && !collides { OccupiedSlots::new() } else { builder.state().occupied_slots(service.id) };
     builder.create_task(service, outdated.slot, start, &occupied);
     let first_try = start.failures == 0;
     for exited_task in tried.iter().filter(|task| !task.is_live() && task.is_wanted()) {

@@ -290,11 +290,12 @@ impl BoundNodes {
 /// Advice on how to start a task on another node with an empty volume, instead of waiting for its data.
 fn fix_hint(task: &Task) -> String {
     let is_standalone = task.spec.containers.iter().any(|container| container.options.standalone);
-    match is_standalone {
-        true => String::new(),
-        false => format!(
+    if is_standalone {
+        String::new()
+    } else {
+        format!(
             "`rswarm service update --on-node-loss replace {}` starts it elsewhere with an empty one",
             task.service_name
-        ),
+        )
     }
 }

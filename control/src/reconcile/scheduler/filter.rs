@@ -182,9 +182,10 @@ fn describe_shortfall(
                 .take(LISTED_DEVICES_MAX)
                 .map(String::as_str)
                 .collect();
-            let text = match other_devices.is_empty() {
-                true => format!("{host} has no {kind}"),
-                false => format!("{host} has {}", other_devices.join(", ")),
+            let text = if other_devices.is_empty() {
+                format!("{host} has no {kind}")
+            } else {
+                format!("{host} has {}", other_devices.join(", "))
             };
             (4, 0, text)
         }

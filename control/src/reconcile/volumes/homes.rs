@@ -243,9 +243,10 @@ impl VolumeContext<'_> {
         }
         if self.should_fail_over(&volume, home) {
             let had_data = at_home.is_some() || volume.origin == VolumeOrigin::Stored;
-            let notice = match volume.kind == VolumeKind::Named && had_data {
-                true => format!("started empty, because its services do not wait for {}", home.hostname),
-                false => volume.notice.clone(),
+            let notice = if volume.kind == VolumeKind::Named && had_data {
+                format!("started empty, because its services do not wait for {}", home.hostname)
+            } else {
+                volume.notice.clone()
             };
             return Some((Volume { notice, ..volume.into_abandoned(self.state) }, true));
         }
@@ -253,9 +254,10 @@ impl VolumeContext<'_> {
             return None;
         }
         let tasks = || self.tasks().filter(|task| task.node == Some(home.id));
-        let is_confirmed = match volume.kind.is_managed() {
-            true => at_home.is_some_and(|copy| copy.generation == volume.generation),
-            false => tasks().any(|task| has_run(task)),
+        let is_confirmed = if volume.kind.is_managed() {
+            at_home.is_some_and(|copy| copy.generation == volume.generation)
+        } else {
+            tasks().any(|task| has_run(task))
         };
         if is_confirmed {
             return Some((Volume { origin: VolumeOrigin::Stored, source_generation: 0, ..volume }, false));

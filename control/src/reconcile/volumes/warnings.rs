@@ -190,9 +190,10 @@ fn unreachable_volumes(state: &State, spec: &ServiceSpec) -> Vec<String> {
             let expanded = sources.iter().map(|(source, claim)| (placeholders.expand(source), *claim));
             for (name, claim) in expanded.filter(|(name, _)| names.contains(name)) {
                 let holders = volumes.entry(name).or_default();
-                match satisfies_constraints(&spec.task.placement, node) {
-                    true => holders.allowed.insert(&node.hostname),
-                    false => holders.excluded.insert(&node.hostname),
+                if satisfies_constraints(&spec.task.placement, node) {
+                    holders.allowed.insert(&node.hostname)
+                } else {
+                    holders.excluded.insert(&node.hostname)
                 };
                 holders.is_available |=
                     holders.allowed.contains(node.hostname.as_str()) && !node.status.is_lost();

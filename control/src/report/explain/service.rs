@@ -100,9 +100,10 @@ impl Explainer<'_> {
         let mut waits = Vec::new();
         let until = rollout::deadline(service).filter(|until| *until > self.now);
         for waiting_for in describe_unmet_dependencies(self.full_state, self.unmasked_service(service)) {
-            let (subject, since) = match service.held {
-                true => (service.spec.name.clone(), Some(service.meta.created_at)),
-                false => ("the update".into(), Some(service.rollout.at)),
+            let (subject, since) = if service.held {
+                (service.spec.name.clone(), Some(service.meta.created_at))
+            } else {
+                ("the update".into(), Some(service.rollout.at))
             };
             waits.push(Wait { subject, condition: waiting_for, since, next: until });
         }

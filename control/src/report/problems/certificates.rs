@@ -35,9 +35,10 @@ pub fn expiry_problem(subject: Subject, valid: &Range<u64>, now: Timestamp) -> O
             ),
             None => (Severity::Outage, valid.end, format!("{description} has expired")),
         };
-    let (text, command) = match is_root {
-        true => (text, "rswarm ca --rotate"),
-        false => (format!("{text} and could not be renewed; check the daemon log"), "journalctl -u rswarm"),
+    let (text, command) = if is_root {
+        (text, "rswarm ca --rotate")
+    } else {
+        (format!("{text} and could not be renewed; check the daemon log"), "journalctl -u rswarm")
     };
     let since = Some(Timestamp(since.saturating_mul(1000)));
     Some(Problem {

@@ -129,21 +129,22 @@ fn rescheduling_pause_problem(state: &State, now: Timestamp) -> Option<Problem> 
     );
     let suspects = || state.nodes().filter(|node| node.status == NodeStatus::Suspect);
     // Use a different message after a cluster restore, since nodes then return only if an administrator rejoins them.
-    let (text, command) = match suspects().any(|node| is_dropped_from_raft(node)) {
-        true => (
+    let (text, command) = if suspects().any(|node| is_dropped_from_raft(node)) {
+        (
             format!(
                 "{silent} of {nodes} nodes have not rejoined since the cluster was re-created: their tasks will be \
                  rescheduled after {pause_secs} s, or as soon as you remove the nodes"
             ),
             "rswarm node ls",
-        ),
-        false => (
+        )
+    } else {
+        (
             format!(
                 "{silent} of {nodes} nodes stopped responding at the same time, which suggests a network failure: \
                  rescheduling is paused for {pause_secs} s"
             ),
             "rswarm network doctor",
-        ),
+        )
     };
     Some(Problem {
         severity: Severity::Degraded,

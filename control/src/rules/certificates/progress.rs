@@ -80,9 +80,10 @@ impl HostCertificate {
         let (since, count) = self.failure.as_ref().map_or((now, 0), |last| (last.since, last.count));
         let count = count.saturating_add(u32::from(!error.is_transient));
         let retry_after = error.pause.unwrap_or_default().min(RETRY_AFTER_MAX);
-        let backoff = match error.is_transient {
-            true => (now.since(since) / 2).clamp(TRANSIENT_BACKOFF.start, TRANSIENT_BACKOFF.end),
-            false => backoff_after(count),
+        let backoff = if error.is_transient {
+            (now.since(since) / 2).clamp(TRANSIENT_BACKOFF.start, TRANSIENT_BACKOFF.end)
+        } else {
+            backoff_after(count)
         };
         let for_all = error.for_all && error.pause.is_some();
         self.failure = Some(OrderFailure {
@@ -151,9 +152,10 @@ fn backoff_after(failures: u32) -> Duration {
 impl OrderFailure {
     /// When the next attempt is made for this host.
     pub fn next_at(&self) -> Timestamp {
-        match self.for_all && self.count > 0 {
-            true => self.retry_at.max(self.at.after(backoff_after(self.count))),
-            false => self.retry_at,
+        if self.for_all && self.count > 0 {
+            self.retry_at.max(self.at.after(backoff_after(self.count)))
+        } else {
+            self.retry_at
         }
     }
 }

@@ -37,9 +37,10 @@ impl VolumeSlot {
     /// Whether the slot has or will have a task. The slot of a service with no replicas, or of a container that has
     /// exited, does not affect where its volumes are placed.
     pub(crate) fn is_active(&self) -> bool {
-        match is_standalone(&self.service) && !self.tasks.is_empty() {
-            true => self.tasks.iter().any(|task| task.is_live() && task.is_wanted()),
-            false => !self.is_idle && self.service.peak_mode().replicas() != Some(0),
+        if is_standalone(&self.service) && !self.tasks.is_empty() {
+            self.tasks.iter().any(|task| task.is_live() && task.is_wanted())
+        } else {
+            !self.is_idle && self.service.peak_mode().replicas() != Some(0)
         }
     }
 

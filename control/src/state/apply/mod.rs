@@ -176,9 +176,10 @@ impl Transaction {
             }
             Change::Once { request, answer: response } => {
                 let at = self.proposed_at;
-                match self.state.requests.record(*request, at, *response) {
-                    true => Ok(()),
-                    false => stale_error(format!("request {request} was already applied")),
+                if self.state.requests.record(*request, at, *response) {
+                    Ok(())
+                } else {
+                    stale_error(format!("request {request} was already applied"))
                 }
             }
             Change::CreateNode(node) => self.create_node(node),

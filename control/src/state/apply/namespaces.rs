@@ -34,9 +34,10 @@ impl Transaction {
             return Ok(());
         };
         let old = self.state.namespace_or_default(name);
-        let (created_index, created_at) = match self.state.has_namespace(name) {
-            true => (old.created_index, old.created_at),
-            false => (self.index, self.proposed_at),
+        let (created_index, created_at) = if self.state.has_namespace(name) {
+            (old.created_index, old.created_at)
+        } else {
+            (self.index, self.proposed_at)
         };
         let namespace = Namespace {
             created_index,

@@ -70,11 +70,10 @@ pub(super) fn desired_state_reason(state: &State, task: &Task, desired: Desired)
 /// Why a task was stopped in favor of a task of `service`.
 pub(super) fn preemption_reason(service: &Service, victim: &Task) -> Box<str> {
     let name = service.workload_name();
-    match namespace_of(name) == namespace_of(&victim.service_name) {
-        true => {
-            truncate_reason(&format!("preempted by {name}, which has priority {}", service.spec.priority()))
-        }
-        false => "preempted by a service in another namespace".into(),
+    if namespace_of(name) == namespace_of(&victim.service_name) {
+        truncate_reason(&format!("preempted by {name}, which has priority {}", service.spec.priority()))
+    } else {
+        "preempted by a service in another namespace".into()
     }
 }
 

@@ -65,8 +65,9 @@ impl Transaction {
 }
 
 fn set_membership(nodes: &mut BTreeSet<NodeId>, node: NodeId, is_member: bool) {
-    match is_member {
-        true => nodes.insert(node),
-        false => nodes.remove(&node),
+    if is_member {
+        nodes.insert(node)
+    } else {
+        nodes.remove(&node)
     };
 }

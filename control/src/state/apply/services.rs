@@ -205,9 +205,10 @@ impl Transaction {
     /// The record of a rollout that starts with the log entry being applied; empty if the cluster's feature level is
     /// too low.
     fn new_rollout(&self) -> Rollout {
-        match self.state.feature_level() >= crate::level::ROLLOUTS {
-            true => Rollout { index: self.index, at: self.proposed_at, continues: 0 },
-            false => Rollout::default(),
+        if self.state.feature_level() >= crate::level::ROLLOUTS {
+            Rollout { index: self.index, at: self.proposed_at, continues: 0 }
+        } else {
+            Rollout::default()
         }
     }
 

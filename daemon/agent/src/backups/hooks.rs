@@ -63,9 +63,12 @@ impl BackupHost {
     }
 
     async fn run_after_hook(&self, hook: &OwedHook, volume: &str) -> Result<()> {
-        let found = poll(|| match self.keeps_running(&hook.container) {
-            true => Some(hook.container.clone()),
-            false => self.ready_container(&hook.service, volume),
+        let found = poll(|| {
+            if self.keeps_running(&hook.container) {
+                Some(hook.container.clone())
+            } else {
+                self.ready_container(&hook.service, volume)
+            }
         });
         let container = found.await.with_context(|| {
             format!("the after hook did not run: its service had no running container for {START_TIMEOUT:?}")

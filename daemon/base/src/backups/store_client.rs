@@ -66,9 +66,10 @@ impl StoreClient {
             let mut bytes = vec![0; protocol::check_length(socket.read_u64().await?)?];
             socket.read_exact(&mut bytes).await?;
             let request = pb::RepositoryRequest::decode(bytes::Bytes::from(bytes))?;
-            let response = match is_permitted(&request, may_write) {
-                true => self.call(pb::RepositoryRequest { volume: volume.clone(), ..request }).await,
-                false => failure_response(&io::ErrorKind::PermissionDenied.into()),
+            let response = if is_permitted(&request, may_write) {
+                self.call(pb::RepositoryRequest { volume: volume.clone(), ..request }).await
+            } else {
+                failure_response(&io::ErrorKind::PermissionDenied.into())
             };
             socket.write_all(&protocol::encode(&response)?).await?;
         }

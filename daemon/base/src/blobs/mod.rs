@@ -110,9 +110,10 @@ impl PeerNodes {
         let closed_error = || tonic::Status::unavailable("the manager closed the stream");
         let pb::BlobPlaces { places: sources, certain, hears_coming } =
             responses.message().await?.ok_or_else(closed_error)?;
-        let sources = match certain {
-            true => sources.into_iter().map(|source| (source.node, source.addr)).collect(),
-            false => self.find_holders(digest, sources).await,
+        let sources = if certain {
+            sources.into_iter().map(|source| (source.node, source.addr)).collect()
+        } else {
+            self.find_holders(digest, sources).await
         };
         let notifier = requests.clone();
         let notify_started = move || {

@@ -117,10 +117,8 @@ impl ImageReplicator {
             changes.borrow_and_update();
             let state = view.state();
             let services = services_version(&state);
-            let checked = match complete == Some(services) {
-                true => Ok(Vec::new()),
-                false => self.missing_images(state).await,
-            };
+            let checked =
+                if complete == Some(services) { Ok(Vec::new()) } else { self.missing_images(state).await };
             let missing = match checked {
                 Ok(missing) => missing,
                 Err(error) => {
@@ -211,9 +209,10 @@ impl ImageReplicator {
             None => registry_credentials::for_namespace(&self.registries, images.namespace()),
         };
         let fetched = async {
-            match wanted.is_current {
-                true => images.pull_for_platform(platform, &reference, &registries, report).await,
-                false => images.pull_from_peers(platform, &reference, &registries, report).await,
+            if wanted.is_current {
+                images.pull_for_platform(platform, &reference, &registries, report).await
+            } else {
+                images.pull_from_peers(platform, &reference, &registries, report).await
             }
         };
         tokio::select! {

@@ -20,9 +20,12 @@ pub(super) async fn run_checks() -> Vec<Check> {
     // Inside a user namespace (a rootless lab, for example), missing features are only warnings, because the node is
     // still useful there.
     let is_strict = is_initial_user_namespace();
-    let check = |(condition, is_required)| match is_required && is_strict {
-        true => failed_check(CHECK_NAME, condition),
-        false => warning_check(CHECK_NAME, condition),
+    let check = |(condition, is_required)| {
+        if is_required && is_strict {
+            failed_check(CHECK_NAME, condition)
+        } else {
+            warning_check(CHECK_NAME, condition)
+        }
     };
     missing.into_iter().map(check).collect()
 }

@@ -114,19 +114,21 @@ impl Dialer {
         }
         let name = ServerName::try_from(ca::server_name(node, &self.cluster))
             .with_context(|| format!("{node} is not a valid node ID"))?;
-        let channel = match purpose.allows_expired_certificates() {
-            true => lazy_channel(addr.to_owned(), name, self.expiry_tolerant_config.clone()),
-            false => {
-                // Do not connect while this node's certificate is expired: the peer would treat it as expired for the
-                // connection's lifetime, even after a renewal.
-                let credentials = self.credentials.clone();
-                let ready = move || match credentials.is_expired() {
-                    true => Err(std::io::Error::other(CERTIFICATE_EXPIRED)),
-                    false => Ok(()),
-                };
-                let connector = connector(addr.to_owned(), name, self.config.clone(), ready);
-                endpoint().connect_with_connector_lazy(connector)
-            }
+        let channel = if purpose.allows_expired_certificates() {
+            lazy_channel(addr.to_owned(), name, self.expiry_tolerant_config.clone())
+        } else {
+            // Do not connect while this node's certificate is expired: the peer would treat it as expired for the
+            // connection's lifetime, even after a renewal.
+            let credentials = self.credentials.clone();
+            let ready = move || {
+                if credentials.is_expired() {
+                    Err(std::io::Error::other(CERTIFICATE_EXPIRED))
+                } else {
+                    Ok(())
+                }
+            };
+            let connector = connector(addr.to_owned(), name, self.config.clone(), ready);
+            endpoint().connect_with_connector_lazy(connector)
         };
         channels.retain(|(node, _, kind), _| node != &key.0 || *kind != purpose);
         channels.insert(key, channel.clone());

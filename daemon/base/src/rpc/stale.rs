@@ -11,10 +11,8 @@ use tonic::Response;
 /// Computes how stale this manager's state may be, from its last contact with a quorum.
 pub fn state_age(state: &State, log: &LogStatus) -> Age {
     let is_sole_voter = log.is_leader() && log.voters.len() < 2;
-    let staleness = match is_sole_voter {
-        true => Some(Duration::ZERO),
-        false => log.quorum_seen_at.map(|at| at.elapsed()),
-    };
+    let staleness =
+        if is_sole_voter { Some(Duration::ZERO) } else { log.quorum_seen_at.map(|at| at.elapsed()) };
     Age { index: state.applied_index(), staleness }
 }
 

@@ -62,9 +62,10 @@ impl Fetcher {
                 Err(error) => reasons.push(format!("{}: {error:#}", manager.addr)),
             }
         }
-        match reasons.is_empty() {
-            true => bail!("no manager has the files"),
-            false => bail!("cannot fetch the files from any manager ({})", reasons.join("; ")),
+        if reasons.is_empty() {
+            bail!("no manager has the files")
+        } else {
+            bail!("cannot fetch the files from any manager ({})", reasons.join("; "))
         }
     }
 

@@ -217,15 +217,14 @@ impl Session {
             });
         let (message, has_stops) =
             if is_touched { session_state.assignment_update(state, self.node) } else { (None, false) };
-        let table = match self.accepts_deltas {
-            true => {
-                let update = session_state.update(&latest, deltas).await;
-                let update = update.inspect_err(
-                    |error| tracing::error!(node = %self.node, %error, "cannot encode the node's table"),
-                );
-                update.map_err(drop)?.map(Down::Update)
-            }
-            false => session_state.changed_table(&latest, self.node).map(Down::Table),
+        let table = if self.accepts_deltas {
+            let update = session_state.update(&latest, deltas).await;
+            let update = update.inspect_err(
+                |error| tracing::error!(node = %self.node, %error, "cannot encode the node's table"),
+            );
+            update.map_err(drop)?.map(Down::Update)
+        } else {
+            session_state.changed_table(&latest, self.node).map(Down::Table)
         };
         // Release the permit early if sending has to wait for task stops, payloads or a large table.
         let mut payloads = message

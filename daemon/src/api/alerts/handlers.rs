@@ -90,9 +90,10 @@ impl pb::alerts_server::Alerts for Control {
                 Some(format!("the {what} did not reach receiver {name}: {}", result?.err()?.message))
             }),
         );
-        match errors.is_empty() {
-            true => Ok(Response::new(receiver_status(&receiver))),
-            false => Err(Status::failed_precondition(errors.join("; "))),
+        if errors.is_empty() {
+            Ok(Response::new(receiver_status(&receiver)))
+        } else {
+            Err(Status::failed_precondition(errors.join("; ")))
         }
     }
 

@@ -100,11 +100,10 @@ impl RestoreJob {
             };
             self.send(name, event).await;
         }
-        match names.is_empty() {
-            true => {
-                Err(Status::not_found("no volume backups were found\nhelp: --from names their destination"))
-            }
-            false => Ok(()),
+        if names.is_empty() {
+            Err(Status::not_found("no volume backups were found\nhelp: --from names their destination"))
+        } else {
+            Ok(())
         }
     }
 

@@ -27,9 +27,10 @@ pub(super) async fn list(
     request: pb::ListBackupSnapshotsRequest,
 ) -> Result<pb::BackupSnapshots, Status> {
     let source = SnapshotSource::open(control, request.source).await?;
-    let volumes = match request.all_volumes {
-        true => source.volumes().await?.into_iter().collect(),
-        false => vec![request.volume],
+    let volumes = if request.all_volumes {
+        source.volumes().await?.into_iter().collect()
+    } else {
+        vec![request.volume]
     };
     let mut response = pb::BackupSnapshots::default();
     for batch in volumes.chunks(CONCURRENCY_MAX) {
@@ -242,9 +243,12 @@ impl SnapshotSource {
         let since = self.visible_since(volume, name);
         let snapshots = snapshots.map(|all| all.into_iter().filter(|it| it.time >= since).collect());
         // Show the storage server's error only to privileged callers, because it may quote an access key.
-        snapshots.map_err(|error| match self.caller.can(Action::ReadEnvironment, namespace_of(volume)) {
-            true => format!("cannot read {name}: {error:#}"),
-            false => format!("cannot read {name}; an operator can see why"),
+        snapshots.map_err(|error| {
+            if self.caller.can(Action::ReadEnvironment, namespace_of(volume)) {
+                format!("cannot read {name}: {error:#}")
+            } else {
+                format!("cannot read {name}; an operator can see why")
+            }
         })
     }
 }

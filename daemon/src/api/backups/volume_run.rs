@@ -79,9 +79,10 @@ fn build_job(
     destinations: Vec<pb::BackupDestination>,
 ) -> Result<pb::VolumeBackupJob, String> {
     let RunDriver { member, manager, policy, run, .. } = driver;
-    let service = match policy.spec.has_hooks() {
-        true => backups::hook_service(&manager.cluster().state(), &policy.volume, &policy.spec)?,
-        false => None,
+    let service = if policy.spec.has_hooks() {
+        backups::hook_service(&manager.cluster().state(), &policy.volume, &policy.spec)?
+    } else {
+        None
     };
     Ok(pb::VolumeBackupJob {
         volume: policy.volume.clone(),

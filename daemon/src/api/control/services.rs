@@ -219,9 +219,6 @@ fn list_tasks(state: &View, requested: &TaskSelection, brief: bool) -> pb::ListT
             .map(|node| (node.id.to_string(), node.hostname.clone()))
             .collect(),
         lost_nodes: state.nodes().filter(|n| n.status.is_lost()).map(|n| n.id.to_string()).collect(),
-        tasks: match brief {
-            true => brief_tasks(tasks),
-            false => tasks.into_iter().map(Into::into).collect(),
-        },
+        tasks: if brief { brief_tasks(tasks) } else { tasks.into_iter().map(Into::into).collect() },
     }
 }

@@ -98,9 +98,10 @@ pub(crate) fn parse_scope(text: &str) -> Result<VolumeScope, String> {
 }
 
 fn require_absolute(path: &str) -> Result<(), String> {
-    match path.starts_with('/') {
-        true => Ok(()),
-        false => Err(format!("`{}` is not an absolute path", sanitize_for_display(path))),
+    if path.starts_with('/') {
+        Ok(())
+    } else {
+        Err(format!("`{}` is not an absolute path", sanitize_for_display(path)))
     }
 }
 

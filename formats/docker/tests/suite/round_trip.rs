@@ -282,9 +282,10 @@ fn container(container: &mut ContainerSpec) {
         *limit = if *limit > i64::MAX.unsigned_abs() { Ulimit::UNLIMITED } else { *limit };
     }
     for device in &mut profile.devices {
-        *device = match device.access.is_empty() {
-            true => Device::from_cdi_name("vendor.com/gpu=0"),
-            false => Device { source: "/dev/a".into(), target: word(&device.target), access: "rw".into() },
+        *device = if device.access.is_empty() {
+            Device::from_cdi_name("vendor.com/gpu=0")
+        } else {
+            Device { source: "/dev/a".into(), target: word(&device.target), access: "rw".into() }
         };
     }
     for (_, file) in profile.content_files_mut() {

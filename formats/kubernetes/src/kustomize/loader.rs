@@ -106,9 +106,10 @@ impl<'a> Loader<'a> {
         entry: &Field<'_>,
         is_inline: bool,
     ) -> Result<Vec<Value>, String> {
-        let (name, bytes) = match is_inline {
-            true => (file.error(entry, "its text"), entry.text().into()),
-            false => self.file(file, entry, entry.text())?,
+        let (name, bytes) = if is_inline {
+            (file.error(entry, "its text"), entry.text().into())
+        } else {
+            self.file(file, entry, entry.text())?
         };
         Ok(self.reader.read_values(&name, &bytes)?.into_iter().map(|(value, _)| value).collect())
     }

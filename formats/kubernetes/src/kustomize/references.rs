@@ -104,8 +104,9 @@ fn find_target(
     if candidates.len() > 1 {
         candidates.retain(|item| item.affixes.is_empty() == own.is_empty());
     }
-    match candidates.iter().all(|item| item.object.name() == candidates[0].object.name()) {
-        true => Ok(candidates.first().map(|item| item.object.key())),
-        false => Err(format!("ambiguous reference: several objects were once named {kind}/{name}")),
+    if candidates.iter().all(|item| item.object.name() == candidates[0].object.name()) {
+        Ok(candidates.first().map(|item| item.object.key()))
+    } else {
+        Err(format!("ambiguous reference: several objects were once named {kind}/{name}"))
     }
 }

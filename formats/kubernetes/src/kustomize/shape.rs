@@ -56,9 +56,8 @@ pub(super) fn check_kustomization(root: &Field<'_>, locate: ErrorFormatter<'_>) 
 }
 
 fn check_field(field: &Field<'_>, shape: &Shape, locate: ErrorFormatter<'_>) -> Result<(), String> {
-    let expect = |is_valid: bool, expected: &str| match is_valid {
-        true => Ok(()),
-        false => Err(locate(field, format!("expected {expected}"))),
+    let expect = |is_valid: bool, expected: &str| {
+        if is_valid { Ok(()) } else { Err(locate(field, format!("expected {expected}"))) }
     };
     match shape {
         _ if field.is_null() => Ok(()),

@@ -13,9 +13,10 @@ pub(super) const DEFAULT_CLASS: &str = "rswarm";
 
 /// A node's name: its hostname, followed by its ID if a newer node has the same hostname.
 pub fn node_name(state: &State, node: &Node) -> String {
-    match state.nodes().any(|it| it.meta.number > node.meta.number && it.hostname == node.hostname) {
-        true => format!("{}-{}", node.hostname, node.id),
-        false => node.hostname.clone(),
+    if state.nodes().any(|it| it.meta.number > node.meta.number && it.hostname == node.hostname) {
+        format!("{}-{}", node.hostname, node.id)
+    } else {
+        node.hostname.clone()
     }
 }
 

@@ -87,9 +87,10 @@ pub(super) fn status(task: &Task, previous: Option<&Task>, name: &str, is_final:
 /// status.
 fn reported_status(task: &Task, index: usize) -> ContainerStatus {
     let mut status = task.status.containers.get(index).cloned().unwrap_or_else(|| ContainerStatus {
-        state: match task.observed >= Observed::Starting && task.observed != Observed::Rejected {
-            true => ContainerState::Running,
-            false => ContainerState::Waiting,
+        state: if task.observed >= Observed::Starting && task.observed != Observed::Rejected {
+            ContainerState::Running
+        } else {
+            ContainerState::Waiting
         },
         health: task.status.health,
         ready: task.is_serving(),

@@ -114,9 +114,10 @@ pub(super) fn is_failed_pod(task: &Task) -> bool {
 /// Counts a Job's failed pods. As in Kubernetes, container restarts do not count, but pods stopped because the Job
 /// failed do.
 fn failed_pod_count(workload: &Workload<'_>, service: &Service, tasks: &[&Task]) -> usize {
-    let failed = match service.spec.task.restart.in_place {
-        true => tasks.iter().filter(|it| is_failed_pod(it)).count(),
-        false => convergence::failed_attempt_count(workload.state, service) as usize,
+    let failed = if service.spec.task.restart.in_place {
+        tasks.iter().filter(|it| is_failed_pod(it)).count()
+    } else {
+        convergence::failed_attempt_count(workload.state, service) as usize
     };
     let was_stopped = |task: &Task| {
         task.desired == Desired::Shutdown

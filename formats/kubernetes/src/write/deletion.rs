@@ -177,9 +177,10 @@ impl Planner<'_> {
         }
         let claimed = BTreeSet::from_iter(claims_of(state, name).iter().map(volume_of));
         for entry in list_volumes(state).into_iter().filter(|it| namespace_of(&it.name) == name) {
-            let needs_step = match entry.is_deleted() {
-                true => entry.volume.iter().flat_map(|it| &it.stale).any(|it| !it.discard),
-                false => claimed.contains(&entry.name) || entry.is_external(),
+            let needs_step = if entry.is_deleted() {
+                entry.volume.iter().flat_map(|it| &it.stale).any(|it| !it.discard)
+            } else {
+                claimed.contains(&entry.name) || entry.is_external()
             };
             if needs_step {
                 self.delete_volume(entry.name, Duration::ZERO);

@@ -73,9 +73,10 @@ impl Planner<'_> {
         }
         for ((owner, is_restricted), mut set) in sets {
             let source = if self.write.origin.is_empty() { "API" } else { &self.write.origin };
-            (set.origin, set.owner) = match owner.is_empty() {
-                true => (Manifest::API_ORIGIN.into(), qualify(namespace, API_OWNER)),
-                false => (format!("{} {source}", Manifest::ORIGIN_PREFIX), owner),
+            (set.origin, set.owner) = if owner.is_empty() {
+                (Manifest::API_ORIGIN.into(), qualify(namespace, API_OWNER))
+            } else {
+                (format!("{} {source}", Manifest::ORIGIN_PREFIX), owner)
             };
             let is_deployment = local_name(&set.owner) == self.write.stack
                 && self.write.sync != Some(SyncWrite::DriftCorrection);

@@ -114,9 +114,10 @@ impl Login {
         let (ca_hash, response) = if self.oidc || self.device || self.ca_hash.is_some() {
             let ca_hash = self.pinned_hash(context)?;
             let flow = oidc::OidcFlow { address: &self.address, ca_hash: &ca_hash, request };
-            let response = match self.device {
-                true => flow.log_in_with_device_code(cx).await?,
-                false => flow.log_in_with_browser(cx, !self.no_open).await?,
+            let response = if self.device {
+                flow.log_in_with_device_code(cx).await?
+            } else {
+                flow.log_in_with_browser(cx, !self.no_open).await?
             };
             (ca_hash, response)
         } else {

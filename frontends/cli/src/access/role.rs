@@ -94,9 +94,10 @@ impl RoleCommand {
             grant: Some((&grant).into()),
         };
         let request = pb::RoleRequest { binding: Some(binding.clone()), force };
-        let (changed, adverb) = match is_grant {
-            true => (client.accounts.grant_role(request).await, "now"),
-            false => (client.accounts.revoke_role(request).await, "no longer"),
+        let (changed, adverb) = if is_grant {
+            (client.accounts.grant_role(request).await, "now")
+        } else {
+            (client.accounts.revoke_role(request).await, "no longer")
         };
         cx.print_warnings(&changed.into_message().context("cannot change the role")?.warnings)?;
         let (kind, name) = subject(&binding);

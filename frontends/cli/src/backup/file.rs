@@ -32,14 +32,13 @@ pub(super) async fn back_up(cx: &mut Context, output: &Path, passphrase_file: Op
     let mut stream =
         cx.client().await?.local.backup(request).await.into_message().context("cannot back up")?;
 
-    let (summary, bytes) = match to_stdout {
-        true => {
-            let mut out = std::mem::replace(cx.out.raw_writer(), Box::new(std::io::sink()));
-            let copied = copy(&mut stream, &mut out, cx).await;
-            *cx.out.raw_writer() = out;
-            copied?
-        }
-        false => write(&mut stream, output, cx).await?,
+    let (summary, bytes) = if to_stdout {
+        let mut out = std::mem::replace(cx.out.raw_writer(), Box::new(std::io::sink()));
+        let copied = copy(&mut stream, &mut out, cx).await;
+        *cx.out.raw_writer() = out;
+        copied?
+    } else {
+        write(&mut stream, output, cx).await?
     };
     let destination = if to_stdout { "standard output".into() } else { output.display().to_string() };
     let text = render(&summary, bytes, &destination, printed.as_deref());

@@ -108,12 +108,10 @@ impl BackupList {
         let listing = if volume.is_some() { SNAPSHOTS } else { ALL_SNAPSHOTS };
         cx.print(&listing.print(&rows, "ID", &self.options)?)?;
         cx.out.flush()?;
-        match response.errors.is_empty() {
-            true => Ok(()),
-            false => {
-                Err(Failure::general(format!("the list is incomplete: {}", response.errors.join("; ")))
-                    .into())
-            }
+        if response.errors.is_empty() {
+            Ok(())
+        } else {
+            Err(Failure::general(format!("the list is incomplete: {}", response.errors.join("; "))).into())
         }
     }
 

@@ -77,9 +77,10 @@ impl Prune {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut request = parse_filters(&self.filters, units::now_ms())?;
         request.keep_bytes = self.keep_storage.unwrap_or(0);
-        let description = match self.filters.is_empty() && request.keep_bytes == 0 {
-            true => "all build cache on this node, including cache mounts.",
-            false => "the matching build cache on this node.",
+        let description = if self.filters.is_empty() && request.keep_bytes == 0 {
+            "all build cache on this node, including cache mounts."
+        } else {
+            "the matching build cache on this node."
         };
         if !self.force && !cx.confirm_removal(description)? {
             return Ok(());

@@ -37,9 +37,10 @@ impl DebugShell for Shell {
         // stays visible.
         let is_captured = self.has_terminal && !io::stdout().is_terminal();
         // Ignore write errors, so that a closed pipe does not hide the build's failure.
-        let _ = match is_captured {
-            true => io::stderr().write_all(bytes),
-            false => io::stdout().write_all(bytes).and_then(|()| io::stdout().flush()),
+        let _ = if is_captured {
+            io::stderr().write_all(bytes)
+        } else {
+            io::stdout().write_all(bytes).and_then(|()| io::stdout().flush())
         };
     }
 }

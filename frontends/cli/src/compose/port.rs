@@ -33,9 +33,10 @@ impl ComposePort {
         else {
             let targets: Vec<String> =
                 ports.iter().map(|port| format!("{}/{}", port.target, port.protocol)).collect();
-            let help = match targets.is_empty() {
-                true => "add it to the service's `ports`".to_owned(),
-                false => format!("it publishes {}", targets.join(", ")),
+            let help = if targets.is_empty() {
+                "add it to the service's `ports`".to_owned()
+            } else {
+                format!("it publishes {}", targets.join(", "))
             };
             let message = format!("`{}` does not publish port {}/{}", self.service, self.port, self.protocol);
             return Err(Failure::general(message).with_help(help).into());

@@ -129,9 +129,10 @@ impl ComposeRun {
             .with_context(|| format!("cannot deploy `{project}`"))?;
 
         let lacks_entrypoint = template.lacks_entrypoint;
-        let ports = match self.service_ports {
-            true => template.service.spec.endpoint.ports.clone(),
-            false => self.publish.into_iter().flat_map(|PublishedPorts(ports)| ports).collect(),
+        let ports = if self.service_ports {
+            template.service.spec.endpoint.ports.clone()
+        } else {
+            self.publish.into_iter().flat_map(|PublishedPorts(ports)| ports).collect()
         };
         let mut job = OneOff::from_template(&mut client, &project, template).await?;
         job.spec.endpoint.ports = ports;

@@ -28,9 +28,10 @@ pub fn read(
     // Reading one extra byte distinguishes an oversized file from one that just fits.
     let limit = kind.max_bytes() as u64 + 1;
     let mut bytes = Vec::new();
-    let read = match is_stdin {
-        true => stdin().take(limit).read_to_end(&mut bytes),
-        false => File::open(file).and_then(|file| file.take(limit).read_to_end(&mut bytes)),
+    let read = if is_stdin {
+        stdin().take(limit).read_to_end(&mut bytes)
+    } else {
+        File::open(file).and_then(|file| file.take(limit).read_to_end(&mut bytes))
     };
     read.with_context(|| format!("cannot read {source}"))?;
     if allow_empty && bytes.is_empty() {

@@ -91,9 +91,12 @@ fn header(snapshot: &Snapshot, now_ms: u64) -> (String, DisplayStatus) {
 
 /// The tab bar, which shows each list with its shortcut key. The current list is in brackets.
 fn tabs(state: &State) -> String {
-    let tab = |(number, list): (usize, &List)| match *list == state.list {
-        true => format!("[{number} {}]", list.name()),
-        false => format!(" {number} {} ", list.name()),
+    let tab = |(number, list): (usize, &List)| {
+        if *list == state.list {
+            format!("[{number} {}]", list.name())
+        } else {
+            format!(" {number} {} ", list.name())
+        }
     };
     let tabs: String = (1..).zip(&List::ALL).map(tab).collect();
     let mut parts = vec![tabs.trim_end().to_owned()];

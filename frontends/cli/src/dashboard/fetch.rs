@@ -120,9 +120,10 @@ impl TextFetcher {
         nodes.remove("");
         let mut client = self.client.clone();
         self.start(|lines| async move {
-            let used = match nodes.is_empty() {
-                true => Vec::new(),
-                false => fetch_usage_history(&mut client, nodes.into_iter().collect(), &ids, false).await,
+            let used = if nodes.is_empty() {
+                Vec::new()
+            } else {
+                fetch_usage_history(&mut client, nodes.into_iter().collect(), &ids, false).await
             };
             let _ = lines.send(charts(&used, |id| names.get(id).map_or("", String::as_str))).await;
         });

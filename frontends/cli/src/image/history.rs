@@ -74,17 +74,19 @@ fn table_rows(details: &pb::ImageDetails, no_trunc: bool, now_ms: u64) -> Result
     let id = details.image.as_ref().map(|image| super::super::view::image::id(image, no_trunc));
     let mut sizes = details.layers.iter().map(|layer| layer.size_bytes);
     // If the image records no history, show one row per layer.
-    let steps = match config.history.is_empty() {
-        true => details.layers.iter().map(|_| HistoryEntry::default()).collect(),
-        false => config.history,
+    let steps = if config.history.is_empty() {
+        details.layers.iter().map(|_| HistoryEntry::default()).collect()
+    } else {
+        config.history
     };
     let row = |step: HistoryEntry| {
         let size = if step.empty_layer { 0 } else { sizes.next().unwrap_or(0) };
         let at_ms = step.created.as_deref().and_then(|text| parse_time_ms(text, 0).ok()).unwrap_or(0);
         let created_by = step.created_by.split_whitespace().collect::<Vec<_>>().join(" ");
-        let created_by = match no_trunc || created_by.chars().count() <= STEP_CHARS_MAX {
-            true => created_by,
-            false => created_by.chars().take(STEP_CHARS_MAX - 1).chain(['…']).collect(),
+        let created_by = if no_trunc || created_by.chars().count() <= STEP_CHARS_MAX {
+            created_by
+        } else {
+            created_by.chars().take(STEP_CHARS_MAX - 1).chain(['…']).collect()
         };
         Struct::new("step")
             .with("Comment", step.comment)

@@ -28,9 +28,10 @@ impl Prune {
         // The daemon treats 0 as no limit.
         let before_ms = limits.into_iter().min().map_or(0, |limit| limit.max(1));
         let labels = filter::values(&self.filters, "label").map(str::to_owned).collect();
-        let unused = match self.all {
-            true => "all images not used by a container or service.",
-            false => "all dangling images not used by a container.",
+        let unused = if self.all {
+            "all images not used by a container or service."
+        } else {
+            "all dangling images not used by a container."
         };
         if !self.force && !cx.confirm_removal(unused)? {
             return Ok(());

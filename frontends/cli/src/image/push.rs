@@ -23,14 +23,13 @@ pub struct Push {
 impl Push {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let (repository, _) = repository_and_tag(&self.reference);
-        let names = match self.all_tags {
-            false => vec![self.reference.clone()],
-            true => {
-                if self.reference != repository {
-                    return Err(Failure::usage_error("a tag cannot be used with --all-tags").into());
-                }
-                list_tags(cx, repository).await?
+        let names = if self.all_tags {
+            if self.reference != repository {
+                return Err(Failure::usage_error("a tag cannot be used with --all-tags").into());
             }
+            list_tags(cx, repository).await?
+        } else {
+            vec![self.reference.clone()]
         };
         if !self.quiet {
             writeln!(cx.out, "The push refers to repository [{repository}]")?;
@@ -47,9 +46,10 @@ async fn list_tags(cx: &Context, repository: &str) -> Result<Vec<String>> {
     let images = cx.client().await?.local.list_images(pb::ListImagesRequest {}).await.into_message()?.images;
     let names = images.into_iter().flat_map(|image| image.references);
     let names: Vec<String> = names.filter(|name| repository_and_tag(name).0 == repository).collect();
-    match names.is_empty() {
-        true => Err(Failure::general(format!("no image `{repository}` on this machine")).into()),
-        false => Ok(names),
+    if names.is_empty() {
+        Err(Failure::general(format!("no image `{repository}` on this machine")).into())
+    } else {
+        Ok(names)
     }
 }
 
@@ -57,9 +57,10 @@ async fn list_tags(cx: &Context, repository: &str) -> Result<Vec<String>> {
 pub async fn push(cx: &mut Context, name: &str, quiet: bool) -> Result<()> {
     let pushed = upload(cx, name, quiet).await?;
     let (_, tag) = repository_and_tag(&pushed.reference);
-    match quiet {
-        true => writeln!(cx.out, "{}", pushed.reference)?,
-        false => writeln!(cx.out, "{tag}: digest: {} size: {}", pushed.digest, pushed.total)?,
+    if quiet {
+        writeln!(cx.out, "{}", pushed.reference)?
+    } else {
+        writeln!(cx.out, "{tag}: digest: {} size: {}", pushed.digest, pushed.total)?
     }
     Ok(())
 }

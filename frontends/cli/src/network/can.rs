@@ -104,9 +104,10 @@ fn render(
             PolicyDecision::Denied { isolated } => {
                 let allowed: Vec<String> = to.spec.endpoint.allow.iter().map(ToString::to_string).collect();
                 let allowed = if allowed.is_empty() { "nobody".to_owned() } else { allowed.join(", ") };
-                let network = match isolated {
-                    true => format!("network {network} is isolated, and"),
-                    false => format!("on network {network},"),
+                let network = if *isolated {
+                    format!("network {network} is isolated, and")
+                } else {
+                    format!("on network {network},")
                 };
                 format!("{network} {target} allows {allowed}, not {source} to port {port}/{protocol}")
             }

@@ -35,18 +35,13 @@ impl Inspect {
             client.tasks(pb::ListTasksRequest { nodes: ids.clone(), ..Default::default() }).await?.tasks;
         let shows_all_fields = self.pretty || matches!(self.format.as_deref(), None | Some("json"));
         // Skip usage with `--stale`: the leader collects it, and there may be no leader.
-        let measured = match cx.stale_read_age.is_none()
+        let measured = if cx.stale_read_age.is_none()
             && (shows_all_fields || usage::uses_any_field(self.format.as_deref(), ["Usage"]))
         {
-            true => {
-                usage::fetch_node_usage(
-                    &mut client,
-                    ids,
-                    pb::UseRequest { files: true, ..Default::default() },
-                )
+            usage::fetch_node_usage(&mut client, ids, pb::UseRequest { files: true, ..Default::default() })
                 .await
-            }
-            false => BTreeMap::new(),
+        } else {
+            BTreeMap::new()
         };
         let usages = NodeUsages::new(&tasks, measured);
         let text = if self.pretty {

@@ -77,13 +77,12 @@ impl Ls {
         let (nodes, response) = list_nodes(&mut client).await?;
         let format = self.options.format.as_deref();
         let usage_columns = LISTING.columns[BASE_COLUMN_COUNT..].iter().map(|(name, _)| *name);
-        let usages = match self.usage || usage::uses_any_field(format, usage_columns) {
-            true => {
-                let tasks = client.tasks(pb::ListTasksRequest::default()).await?.tasks;
-                let request = pb::UseRequest { files: usage::needs_disk_usage(format), ..Default::default() };
-                Some(NodeUsages::new(&tasks, usage::fetch_node_usage(&mut client, Vec::new(), request).await))
-            }
-            false => None,
+        let usages = if self.usage || usage::uses_any_field(format, usage_columns) {
+            let tasks = client.tasks(pb::ListTasksRequest::default()).await?.tasks;
+            let request = pb::UseRequest { files: usage::needs_disk_usage(format), ..Default::default() };
+            Some(NodeUsages::new(&tasks, usage::fetch_node_usage(&mut client, Vec::new(), request).await))
+        } else {
+            None
         };
         self.options.age = cx.response_age();
         cx.print(&render(nodes, &response, usages.as_ref(), &self.options)?)

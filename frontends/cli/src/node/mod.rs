@@ -164,9 +164,10 @@ async fn set_role(cx: &mut Context, nodes: &[String], role: pb::Role) -> Result<
         let request = pb::UpdateNodeRequest { node: resolved, role: Some(role.into()), ..Default::default() };
         let response = client.control.update_node(request).await.into_message();
         let response = response.with_context(|| format!("cannot change the role of `{node}`"))?;
-        match response.changed {
-            true => writeln!(cx.out, "Node {node} {success_message}.")?,
-            false => writeln!(cx.out, "Node {node} {unchanged_message}.")?,
+        if response.changed {
+            writeln!(cx.out, "Node {node} {success_message}.")?
+        } else {
+            writeln!(cx.out, "Node {node} {unchanged_message}.")?
         }
         if response.vote_pending {
             let vote =

@@ -133,9 +133,10 @@ pub async fn volume_move_lines(client: &mut Client, plan: &pb::Rehearsal) -> Vec
         Some((volume.clone(), placement.name.clone()))
     };
     let moves: Vec<_> = volumes.iter().filter_map(describe_move).collect();
-    let measured = match moves.is_empty() {
-        true => None,
-        false => client.control.measure_volumes(pb::MeasureVolumesRequest::default()).await.ok(),
+    let measured = if moves.is_empty() {
+        None
+    } else {
+        client.control.measure_volumes(pb::MeasureVolumesRequest::default()).await.ok()
     };
     let copies = measured.map(|response| response.into_inner().copies).unwrap_or_default();
     let line = |(volume, task): &(pb::ClusterVolume, String)| {
@@ -217,9 +218,10 @@ fn render(plan: &pb::Rehearsal, volumes: &[String]) -> Result<String> {
         text += &table::align_columns(&rows);
     }
     let elapsed = format_duration(Duration::from_millis(plan.took_ms));
-    match plan.settled {
-        true => writeln!(text, "\nEstimated time: {elapsed}, plus pulls and startup. Nothing was changed.")?,
-        false => writeln!(text, "\nThe change does NOT converge after {elapsed}. Nothing was changed.")?,
+    if plan.settled {
+        writeln!(text, "\nEstimated time: {elapsed}, plus pulls and startup. Nothing was changed.")?
+    } else {
+        writeln!(text, "\nThe change does NOT converge after {elapsed}. Nothing was changed.")?
     }
     Ok(text)
 }

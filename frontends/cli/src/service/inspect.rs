@@ -235,9 +235,10 @@ fn write_update_config(out: &mut String, label: &str, config: &UpdateConfig) -> 
     if !config.healthy_time.is_zero() {
         writeln!(out, " Healthy time:\t{}", units::format_duration(config.healthy_time))?;
     }
-    match config.progress_deadline.is_zero() {
-        true => Ok(()),
-        false => writeln!(out, " Progress deadline: {}", units::format_duration(config.progress_deadline)),
+    if config.progress_deadline.is_zero() {
+        Ok(())
+    } else {
+        writeln!(out, " Progress deadline: {}", units::format_duration(config.progress_deadline))
     }
 }
 

@@ -274,9 +274,8 @@ impl ListChanges {
         profile.ulimits.extend(self.ulimit_add);
         profile.devices.retain(|device| !self.device_rm.contains(&device.source));
         for device in self.device_add {
-            let is_same_device = |other: &Device| match device.is_cdi() {
-                true => other.source == device.source,
-                false => other.target == device.target,
+            let is_same_device = |other: &Device| {
+                if device.is_cdi() { other.source == device.source } else { other.target == device.target }
             };
             profile.devices.retain(|other| !is_same_device(other));
             profile.devices.push(device);
@@ -305,9 +304,8 @@ pub fn write_pretty(out: &mut String, container: &ContainerSpec) -> std::fmt::Re
     };
     let pair = |(name, value): (&String, &String)| format!("{name}={value}");
     let ulimit = |(name, at): (&String, &Ulimit)| format!("{name}={}:{}", limit(at.soft), limit(at.hard));
-    let device = |d: &Device| match d.is_cdi() {
-        true => d.source.clone(),
-        false => format!("{}:{}:{}", d.source, d.target, d.access),
+    let device = |d: &Device| {
+        if d.is_cdi() { d.source.clone() } else { format!("{}:{}:{}", d.source, d.target, d.access) }
     };
     let lists = [
         ("Labels", container.labels.iter().map(pair).collect::<Vec<_>>()),

@@ -108,9 +108,10 @@ pub async fn print(
     }
     let tasks = decode_all(response.tasks)?;
     let usage_fields = LISTING.columns[BASE_COLUMN_COUNT..].iter().map(|(name, _)| *name);
-    let used = match options.usage || usage::uses_any_field(options.list.format.as_deref(), usage_fields) {
-        true => Some(fetch_task_usage(client, &tasks).await),
-        false => None,
+    let used = if options.usage || usage::uses_any_field(options.list.format.as_deref(), usage_fields) {
+        Some(fetch_task_usage(client, &tasks).await)
+    } else {
+        None
     };
     let ports = fetch_host_ports(client, &tasks).await?;
     let node_info = NodeInfo {

@@ -93,9 +93,10 @@ pub fn format_author<'a>(
     options: &ListOptions,
 ) -> String {
     let is_claimed = !author.is_empty() && !is_verified_author(author);
-    match is_claimed && options.format.is_none() && all.any(|it| is_verified_author(it)) {
-        true => format!("{author} (unverified)"),
-        false => author.to_owned(),
+    if is_claimed && options.format.is_none() && all.any(|it| is_verified_author(it)) {
+        format!("{author} (unverified)")
+    } else {
+        author.to_owned()
     }
 }
 

@@ -44,9 +44,10 @@ fn render(mut sets: Vec<pb::SetSummary>, now_ms: u64, options: &ListOptions) -> 
     sets.retain(|set| filter::matches_any(&options.filters, "name", |name| set.owner.starts_with(name)));
     sets.sort_by(|a, b| natural_cmp(&a.owner, &b.owner));
     let rows: Vec<Struct> = sets.iter().map(|set| table_row(set, now_ms)).collect();
-    let table = match sets.iter().all(|set| set.cron_jobs.is_empty()) {
-        true => LISTING.table,
-        false => "{{.Name}}\t{{.Services}}\t{{.CronJobs}}\t{{.Release}}\t{{.Since}}\t{{.Origin}}",
+    let table = if sets.iter().all(|set| set.cron_jobs.is_empty()) {
+        LISTING.table
+    } else {
+        "{{.Name}}\t{{.Services}}\t{{.CronJobs}}\t{{.Release}}\t{{.Since}}\t{{.Origin}}"
     };
     ListFormat { table, ..LISTING }.print(&rows, "Name", options)
 }

@@ -54,9 +54,10 @@ impl Services {
         let mut client = cx.client().await?;
         let set = fetch_nonempty_stack(&mut client, &self.stack).await?;
         // A request without names would match all services in the cluster.
-        let response = match set.services.is_empty() {
-            true => pb::ListServicesResponse::default(),
-            false => client.services(&set.services).await?,
+        let response = if set.services.is_empty() {
+            pb::ListServicesResponse::default()
+        } else {
+            client.services(&set.services).await?
         };
         cron_jobs::print_note(cx, &set, "`rswarm cron ls` shows the stack's cron jobs")?;
         ls::print(cx, &mut client, response, self.options).await

@@ -40,9 +40,10 @@ impl Ls {
         if !syncs.is_empty() {
             note_missing_tasks(&mut client, &mut syncs).await?;
         }
-        let polls = match self.options.age.is_some() || syncs.is_empty() {
-            true => Vec::new(),
-            false => client.syncs.list_sync_polls(pb::SyncRequest::default()).await.into_message()?.polls,
+        let polls = if self.options.age.is_some() || syncs.is_empty() {
+            Vec::new()
+        } else {
+            client.syncs.list_sync_polls(pb::SyncRequest::default()).await.into_message()?.polls
         };
         let poll_of =
             |sync: &GitSync| polls.iter().find(|it| it.name == sync.name).cloned().unwrap_or_default();

@@ -55,10 +55,7 @@ pub fn format_process(process: &pb::TaskProcess, now_ms: u64) -> String {
     let cpu_percent = (process.cpu_ns / 10_000 / age_ms).min(99);
     let timestamp = format_rfc3339(process.started_at_ms * 1_000_000);
     // Show the start time for processes younger than 24 hours, and the start date for older ones.
-    let started = match age_ms < 24 * 60 * 60 * 1000 {
-        true => timestamp.get(11..16),
-        false => timestamp.get(5..10),
-    };
+    let started = if age_ms < 24 * 60 * 60 * 1000 { timestamp.get(11..16) } else { timestamp.get(5..10) };
     let tty = process.tty.map_or("?".to_owned(), |number| format!("pts/{number}"));
     let seconds = process.cpu_ns / 1_000_000_000;
     let time = format!("{:02}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60);

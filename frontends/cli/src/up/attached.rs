@@ -95,9 +95,12 @@ impl Attached {
         }
         let stopped = stop_services(cx, client, &self.options.project, &self.names).await;
 
-        let task = exited.map_err(|error| match crate::is_broken_pipe(&error) {
-            true => Failure::general("the output was closed before the result was known").into(),
-            false => error,
+        let task = exited.map_err(|error| {
+            if crate::is_broken_pipe(&error) {
+                Failure::general("the output was closed before the result was known").into()
+            } else {
+                error
+            }
         })?;
         match &self.options.exit_code_from {
             Some(name) if *name != task.service_name => {

@@ -42,9 +42,8 @@ fn series_from_node(node: pb::NodeUsage, tasks: &BTreeSet<String>) -> Vec<UsageS
     let Some(pb::UseHistory { end_ms, step_ms, series }) = node.r#use.and_then(|all| all.history) else {
         return Vec::new();
     };
-    let is_wanted = |series: &pb::UseSeries| match tasks.is_empty() {
-        true => series.task.is_empty(),
-        false => tasks.contains(&series.task),
+    let is_wanted = |series: &pb::UseSeries| {
+        if tasks.is_empty() { series.task.is_empty() } else { tasks.contains(&series.task) }
     };
     let values =
         |all: Vec<u32>| all.into_iter().map(|value| (value != MISSING_SAMPLE).then_some(value)).collect();

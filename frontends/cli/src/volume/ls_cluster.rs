@@ -30,9 +30,10 @@ pub async fn run(cx: &mut Context, options: &ListOptions) -> Result<()> {
         crate::node_name::check_exists(&mut client, &filter.value).await?;
     }
     // Sizes are best effort: nodes that are down or slow to measure report none.
-    let measured = match options.quiet {
-        true => None,
-        false => client.control.measure_volumes(pb::MeasureVolumesRequest { moves_only: false }).await.ok(),
+    let measured = if options.quiet {
+        None
+    } else {
+        client.control.measure_volumes(pb::MeasureVolumesRequest { moves_only: false }).await.ok()
     };
     let measured = measured.map(tonic::Response::into_inner).unwrap_or_default();
     cx.print(&render(&response, &measured, options, units::now_ms())?)

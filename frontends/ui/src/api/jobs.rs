@@ -55,9 +55,12 @@ pub(super) fn arguments(command: &str, operand: &str) -> Vec<String> {
 
 /// A command line as a user would type it in a shell.
 pub(super) fn format_command(args: &[String]) -> String {
-    let quote = |arg: &String| match arg.chars().all(|c| c.is_ascii_alphanumeric() || "-_./=:@".contains(c)) {
-        true => format!(" {arg}"),
-        false => format!(" '{}'", arg.replace('\'', r"'\''")),
+    let quote = |arg: &String| {
+        if arg.chars().all(|c| c.is_ascii_alphanumeric() || "-_./=:@".contains(c)) {
+            format!(" {arg}")
+        } else {
+            format!(" '{}'", arg.replace('\'', r"'\''"))
+        }
     };
     format!("rswarm{}", String::from_iter(args.iter().map(quote)))
 }

@@ -180,9 +180,10 @@ fn open_directory(path: &Path) -> Result<BuildContext> {
     let directory = Directory::new(path, None).map_err(|error| {
         let failure =
             Failure::general(format!("cannot open the build context `{}`: {error}", path.display()));
-        match path.is_file() {
-            true => failure.with_help("use `-f FILE .` for a Dockerfile, or `- < FILE` for an archive"),
-            false => failure,
+        if path.is_file() {
+            failure.with_help("use `-f FILE .` for a Dockerfile, or `- < FILE` for an archive")
+        } else {
+            failure
         }
     })?;
     Ok(BuildContext { hash_cache: HashCache::for_user(directory.path()), ..BuildContext::new(directory) })

@@ -132,9 +132,10 @@ impl Files for LocalFiles {
     }
 
     fn read(&self, path: &Path) -> Result<Vec<u8>, String> {
-        let bytes = match path == Path::new(STDIN_NAME) {
-            true => read_limited(io::stdin()),
-            false => std::fs::File::open(path).and_then(read_limited),
+        let bytes = if path == Path::new(STDIN_NAME) {
+            read_limited(io::stdin())
+        } else {
+            std::fs::File::open(path).and_then(read_limited)
         };
         bytes.map_err(|error| format!("cannot read {}: {error}", self.display(path)))
     }

@@ -333,12 +333,13 @@ fn hidden_files_failure(
     (former, inside): (&str, &str),
     files: &PathSample,
 ) -> Failure {
-    let copy = match mounted.is_file {
-        true => "copy the file here with `rswarm cp`".to_owned(),
-        false => format!(
+    let copy = if mounted.is_file {
+        "copy the file here with `rswarm cp`".to_owned()
+    } else {
+        format!(
             "stop the services, unpack `rswarm volume export {former}`, and run `tar -cC {inside} . | rswarm volume import {} -`",
             mounted.name
-        ),
+        )
     };
     missing_files_failure(path, mounted, (former, files), &copy)
 }

@@ -272,11 +272,14 @@ impl Uploader<'_> {
                 mounted.name
             ),
         };
-        let scanned = scanned.map_err(|error| match error.is::<UploadTooLarge>() {
-            true => Failure::general(error.to_string())
-                .with_help(format!("list unneeded files in .rswarmignore, or {import}"))
-                .into(),
-            false => error,
+        let scanned = scanned.map_err(|error| {
+            if error.is::<UploadTooLarge>() {
+                Failure::general(error.to_string())
+                    .with_help(format!("list unneeded files in .rswarmignore, or {import}"))
+                    .into()
+            } else {
+                error
+            }
         })?;
         self.bytes += scanned.manifest.bytes();
         if self.bytes > DEPLOYMENT_BYTES_MAX {

@@ -24,9 +24,10 @@ impl IdRange {
 
     /// Maps a container ID to a host ID.
     pub fn host_id(self, id: u32) -> io::Result<u32> {
-        match id < self.count {
-            true => Ok(self.first + id),
-            false => Err(invalid_input(format!("user or group {id} is not mapped in the container"))),
+        if id < self.count {
+            Ok(self.first + id)
+        } else {
+            Err(invalid_input(format!("user or group {id} is not mapped in the container")))
         }
     }
 

@@ -95,9 +95,10 @@ fn each_route_needs_its_role_and_reveals_nothing_to_other_namespaces() {
             let selections = [("*", "shop/"), ("", "shop/"), ("shop", "")];
             for (namespace, prefix) in selections.into_iter().take(if *role == "admin" { 3 } else { 1 }) {
                 let (status, text) = send(token, namespace, prefix);
-                let is_private = match names_object {
-                    true => [400, 403, 404].contains(&status),
-                    false => ["planted", "shop/", "RSWTKN"].iter().all(|it| !text.contains(it)),
+                let is_private = if names_object {
+                    [400, 403, 404].contains(&status)
+                } else {
+                    ["planted", "shop/", "RSWTKN"].iter().all(|it| !text.contains(it))
                 };
                 if !is_private {
                     failures.push(format!(

@@ -300,9 +300,10 @@ impl Cgroup {
     fn set_cpu_weight(&self, limits: &Limits) -> io::Result<()> {
         let (shares, needed) =
             (limits.cpu_shares().unwrap_or(CPU_SHARES_DEFAULT), limits.cpu_weight.is_some());
-        match self.layout.unified_controls {
-            true => self.set("", "cpu.weight", &Limits::cpu_weight_from_shares(shares).to_string(), needed),
-            false => self.set("cpu", "cpu.shares", &shares.to_string(), needed),
+        if self.layout.unified_controls {
+            self.set("", "cpu.weight", &Limits::cpu_weight_from_shares(shares).to_string(), needed)
+        } else {
+            self.set("cpu", "cpu.shares", &shares.to_string(), needed)
         }
     }
 
@@ -331,9 +332,10 @@ impl Cgroup {
         if let Some(bytes) = reclaim_target {
             self.set("", "memory.high", &bytes.to_string(), false)?;
         }
-        let set = match reclaim_target.is_some_and(too_much) {
-            true => Err(explain_memory_error(io::ErrorKind::ResourceBusy.into(), limits)),
-            false => self.set("", "memory.max", &or_max(limits.memory_bytes), limited),
+        let set = if reclaim_target.is_some_and(too_much) {
+            Err(explain_memory_error(io::ErrorKind::ResourceBusy.into(), limits))
+        } else {
+            self.set("", "memory.max", &or_max(limits.memory_bytes), limited)
         };
         if reclaim_target.is_some() {
             let _ = self.set("", "memory.high", "max", false);
@@ -422,9 +424,10 @@ impl Cgroup {
 
     /// Freezes or thaws all processes in the cgroup, and waits for completion.
     pub fn set_frozen(&self, frozen: bool) -> io::Result<()> {
-        match frozen {
-            true => self.freeze()?,
-            false => self.thaw()?,
+        if frozen {
+            self.freeze()?
+        } else {
+            self.thaw()?
         }
         let deadline = Instant::now() + FREEZE_TIMEOUT;
         while self.is_frozen() != frozen {

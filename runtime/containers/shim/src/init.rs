@@ -73,9 +73,10 @@ fn reap_children(child_pid: i32) {
             return;
         }
         if pid == child_pid {
-            let code = match libc::WIFSIGNALED(status) {
-                true => 128 + libc::WTERMSIG(status),
-                false => libc::WEXITSTATUS(status),
+            let code = if libc::WIFSIGNALED(status) {
+                128 + libc::WTERMSIG(status)
+            } else {
+                libc::WEXITSTATUS(status)
             };
             // SAFETY: exits without running the shim's exit handlers or destructors.
             unsafe { libc::_exit(code) }

@@ -19,10 +19,11 @@ pub fn mount(bundle: &Bundle, mount_point: &Path) -> Result<()> {
 /// The overlayfs options that keep the writable layer from referring to lower layers. Empty unless
 /// `self_contained_layer` is set.
 fn layer_options(bundle: &Bundle) -> &'static [(&'static str, &'static str)] {
-    match bundle.launch_options.self_contained_layer {
+    if bundle.launch_options.self_contained_layer {
         // `redirect_dir=off` can mean `follow`, which the kernel rejects together with `userxattr`.
-        true => &[("metacopy", "off"), ("redirect_dir", "nofollow"), ("index", "off")],
-        false => &[],
+        &[("metacopy", "off"), ("redirect_dir", "nofollow"), ("index", "off")]
+    } else {
+        &[]
     }
 }
 

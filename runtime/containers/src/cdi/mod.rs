@@ -179,14 +179,10 @@ impl DeviceRegistry {
                 .keys()
                 .filter_map(|other| other.strip_prefix(kind)?.strip_prefix('='))
                 .collect();
-            match alternatives.is_empty() {
-                true => bail!("no CDI file on this node defines {kind}"),
-                false => {
-                    bail!(
-                        "this node has no such device; available {kind} devices: {}",
-                        alternatives.join(", ")
-                    )
-                }
+            if alternatives.is_empty() {
+                bail!("no CDI file on this node defines {kind}")
+            } else {
+                bail!("this node has no such device; available {kind} devices: {}", alternatives.join(", "))
             }
         };
         if let Some(duplicate) = &definition.duplicate_file {

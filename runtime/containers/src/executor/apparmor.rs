@@ -85,9 +85,10 @@ fn load(text: &str) -> Result<(), String> {
         child.wait_with_output()
     };
     let output = run().map_err(|error| format!("cannot run {parser}: {error}"))?;
-    match output.status.success() {
-        true => Ok(()),
-        false => Err(format!("{parser} failed: {}", String::from_utf8_lossy(&output.stderr).trim())),
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(format!("{parser} failed: {}", String::from_utf8_lossy(&output.stderr).trim()))
     }
 }
 

@@ -70,9 +70,10 @@ impl Executor {
                 let open = move || {
                     let root = files::open_directory(Path::new(&format!("/proc/{}/root", running.pid)))?;
                     // Compare start times, because the PID may have been reused by another process.
-                    match start_ticks(running.pid) == Some(running.start_ticks) {
-                        true => Ok(root),
-                        false => Err(std::io::Error::new(ErrorKind::NotFound, "the container has exited")),
+                    if start_ticks(running.pid) == Some(running.start_ticks) {
+                        Ok(root)
+                    } else {
+                        Err(std::io::Error::new(ErrorKind::NotFound, "the container has exited"))
                     }
                 };
                 let root = run_blocking(open).await.map_err(context)?;

@@ -109,11 +109,12 @@ fn quotactl(directory: &File, operation: c_int, project: u32, quota: &mut libc::
 fn explain_error(error: io::Error) -> io::Error {
     let unsupported =
         [libc::ESRCH, libc::ENOSYS, libc::EOPNOTSUPP, libc::EINVAL, libc::ENOTTY, libc::ENOTBLK];
-    match error.raw_os_error().is_some_and(|code| unsupported.contains(&code)) {
-        true => io::Error::other(
+    if error.raw_os_error().is_some_and(|code| unsupported.contains(&code)) {
+        io::Error::other(
             "cannot limit the writable layer: the file system has no project quotas (ext4 and XFS support them \
              if mounted with prjquota)",
-        ),
-        false => error,
+        )
+    } else {
+        error
     }
 }

@@ -47,10 +47,8 @@ impl Store {
     pub fn remove(&self, name: &str, force: bool) -> Result<SweepResult> {
         let (reference, in_use) = (name.parse::<Reference>().ok(), self.service_images());
         let shared = self.namespace().and_then(|_| self.resolve_shared(name).ok());
-        let not_found = || match shared.is_some() {
-            true => Error::Shared(name.into()),
-            false => Error::NotFound(name.into()),
-        };
+        let not_found =
+            || if shared.is_some() { Error::Shared(name.into()) } else { Error::NotFound(name.into()) };
         // Hold the index lock, so that finding the image, checking its leases and removing it are atomic.
         self.update(|index| {
             let digest = match reference.as_ref().and_then(|reference| index.find(reference)) {
@@ -143,11 +141,14 @@ impl Store {
     pub fn acquire_lease(&self, holder: &str, image: &Image) -> Result<()> {
         let path = self.lease_path(holder)?;
         let has_image = |part: &Index| part.images.contains_key(&image.digest);
-        self.in_namespace(None).update(|index| match index.all_indexes().any(has_image) {
-            true => self.write_atomically(&path, image.digest.as_str().as_bytes(), false),
-            false => Err(Error::NotFound(
-                image.references.first().map_or(image.digest.to_string(), Reference::familiar_string),
-            )),
+        self.in_namespace(None).update(|index| {
+            if index.all_indexes().any(has_image) {
+                self.write_atomically(&path, image.digest.as_str().as_bytes(), false)
+            } else {
+                Err(Error::NotFound(
+                    image.references.first().map_or(image.digest.to_string(), Reference::familiar_string),
+                ))
+            }
         })
     }
 

@@ -206,9 +206,10 @@ pub fn normalize_host(registry: &str) -> Result<String> {
     // Parse the host as part of an image name, so that the stored credentials match the registry of image references. A
     // bare `localhost` also counts as a host.
     let reference: Reference = format!("{host}/x").parse()?;
-    match reference.registry() == host {
-        true => Ok(host.to_owned()),
-        false => Err(registry_error(host, "expected a hostname with a dot or a port")),
+    if reference.registry() == host {
+        Ok(host.to_owned())
+    } else {
+        Err(registry_error(host, "expected a hostname with a dot or a port"))
     }
 }
 

@@ -158,12 +158,13 @@ impl<W: Write> ArchiveWriter<W> {
         let size = file.metadata().io_context(context)?.len();
         let mut data = HashingReader { inner: file, hasher: Hasher::default() };
         self.append(&format!("blobs/sha256/{}", digest.hex()), size, &mut data).io_context(context)?;
-        match data.hasher.finish() == *digest {
-            true => Ok(()),
-            false => rejected_error(
+        if data.hasher.finish() == *digest {
+            Ok(())
+        } else {
+            rejected_error(
                 format!("blob {digest}"),
                 "the data is corrupt: remove the image and pull it again",
-            ),
+            )
         }
     }
 

@@ -434,12 +434,13 @@ impl Store {
         let path = self.blob_path(digest);
         let read = File::open(&path).and_then(|file| file.take(JSON_BLOB_BYTES_MAX).read_to_end(&mut bytes));
         read.io_context(|| format!("read {}", path.display()))?;
-        match Digest::compute(&bytes) == *digest {
-            true => Ok(bytes),
-            false => rejected_error(
+        if Digest::compute(&bytes) == *digest {
+            Ok(bytes)
+        } else {
+            rejected_error(
                 format!("blob {digest}"),
                 "the data is corrupt: remove the image and pull it again",
-            ),
+            )
         }
     }
 

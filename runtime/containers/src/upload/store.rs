@@ -201,9 +201,10 @@ impl Store {
     }
 
     fn path(&self, kind: &str, digest: &str) -> io::Result<PathBuf> {
-        match Upload::is_digest(digest) {
-            true => Ok(self.directory.join(kind).join(digest)),
-            false => Err(io::Error::new(io::ErrorKind::InvalidInput, "invalid SHA-256 digest")),
+        if Upload::is_digest(digest) {
+            Ok(self.directory.join(kind).join(digest))
+        } else {
+            Err(io::Error::new(io::ErrorKind::InvalidInput, "invalid SHA-256 digest"))
         }
     }
 

@@ -84,15 +84,14 @@ impl Volume {
             for path in
                 fs::read_dir(directory).expect("a directory").map(|entry| entry.expect("an entry").path())
             {
-                match path.symlink_metadata().expect("it exists").is_dir() {
-                    true => list(root, &path, found),
-                    false => {
-                        let text = fs::read_to_string(&path).unwrap_or_else(|_| "link".into());
-                        found.insert(format!(
-                            "{}={text}",
-                            path.strip_prefix(root).expect("it is inside").display()
-                        ));
-                    }
+                if path.symlink_metadata().expect("it exists").is_dir() {
+                    list(root, &path, found)
+                } else {
+                    let text = fs::read_to_string(&path).unwrap_or_else(|_| "link".into());
+                    found.insert(format!(
+                        "{}={text}",
+                        path.strip_prefix(root).expect("it is inside").display()
+                    ));
                 }
             }
         }

@@ -179,10 +179,10 @@ impl VolumeStore {
             path.join(file).symlink_metadata().is_ok_and(|it| has_type(&it))
         };
         let completed =
-            match is_real(DATA_DIR, fs::Metadata::is_dir) && is_real(RECORD_FILE, fs::Metadata::is_file) {
+            if is_real(DATA_DIR, fs::Metadata::is_dir) && is_real(RECORD_FILE, fs::Metadata::is_file) {
                 // Remove symlinks at the volume's metadata paths, so that data from another node cannot point to files
                 // on this host.
-                true => read_record(&path).and_then(|record| {
+                read_record(&path).and_then(|record| {
                     let _ = fs::remove_file(path.join(RECORD_FILE).with_extension("tmp"));
                     for directory in [super::SNAPSHOTS_DIR, super::UPLOAD_DIR] {
                         if !is_real(directory, fs::Metadata::is_dir) {
@@ -199,8 +199,9 @@ impl VolumeStore {
                             ..record
                         },
                     )
-                }),
-                false => Err(io::Error::other("the source node did not send a valid volume")),
+                })
+            } else {
+                Err(io::Error::other("the source node did not send a valid volume"))
             };
         self.retained_changed.send_replace(());
         io_context(name, "complete its copy", completed)

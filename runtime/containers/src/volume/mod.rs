@@ -305,10 +305,8 @@ impl VolumeStore {
             }
             self.write(name, &VolumeRecord { fresh: false, ..record })?;
         }
-        let path = match is_external {
-            true => self.mount_point(container, name)?,
-            false => self.path(name).join(DATA_DIR),
-        };
+        let path =
+            if is_external { self.mount_point(container, name)? } else { self.path(name).join(DATA_DIR) };
         Ok((path, self.pin_volume(name)))
     }
 
@@ -532,9 +530,10 @@ impl VolumeStore {
         if is_pinned {
             users.push("a backup or a task that is being prepared".into());
         }
-        match users.is_empty() {
-            true => Ok(()),
-            false => Err(Error::InUse { volume: name.into(), users: users.join(", ") }),
+        if users.is_empty() {
+            Ok(())
+        } else {
+            Err(Error::InUse { volume: name.into(), users: users.join(", ") })
         }
     }
 

@@ -63,11 +63,10 @@ impl Error {
     /// The error for files that have changed both in the project and in the volume.
     pub fn upload_conflict(volume: &str, upload: &Upload, conflicts: &crate::upload::PathSample) -> Self {
         let path = upload.path.escape_debug();
-        let message = match upload.is_file {
-            true => format!("{path} has changed both in the project and in volume {volume}"),
-            false => format!(
-                "files in {path} have changed both in the project and in volume {volume}: {conflicts}"
-            ),
+        let message = if upload.is_file {
+            format!("{path} has changed both in the project and in volume {volume}")
+        } else {
+            format!("files in {path} have changed both in the project and in volume {volume}: {conflicts}")
         };
         Self::Conflict(message)
     }

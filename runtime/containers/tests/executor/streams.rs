@@ -79,12 +79,11 @@ fn a_containers_own_terminal_is_attached_to(bench: &mut Bench) {
     }
     // Ctrl-C reaches the process.
     terminal.write_all(b"\x03").unwrap();
-    let end = match init {
-        true => (130, None),
-        false => {
-            bench.wait(bench.executor.kill(&id, 9)).unwrap();
-            (137, Some(9))
-        }
+    let end = if init {
+        (130, None)
+    } else {
+        bench.wait(bench.executor.kill(&id, 9)).unwrap();
+        (137, Some(9))
     };
     match bench.wait(attached.wait()).unwrap() {
         AttachEnd::Exited(exit) => assert_eq!((exit.code, exit.signal), end),

@@ -110,9 +110,10 @@ fn parse_spec(from: &Cursor<'_>) -> BuildSpec {
 }
 
 fn context(from: &Cursor<'_>, text: &str) -> Context {
-    match is_remote_context(text) {
-        true => Context::Remote(text.to_owned()),
-        false => Context::Directory(normalize_path(&from.path(text))),
+    if is_remote_context(text) {
+        Context::Remote(text.to_owned())
+    } else {
+        Context::Directory(normalize_path(&from.path(text)))
     }
 }
 

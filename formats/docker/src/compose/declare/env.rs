@@ -80,9 +80,10 @@ fn read_env_file(
     }
     let Some(bytes) = from.read_file(&path) else { return };
     let mut unset = Vec::new();
-    let added = match file.is_raw {
-        true => parse_raw_env_file(bytes).map(|variables| into.extend(variables)),
-        false => add_variables(bytes, lookup, into, &mut unset),
+    let added = if file.is_raw {
+        parse_raw_env_file(bytes).map(|variables| into.extend(variables))
+    } else {
+        add_variables(bytes, lookup, into, &mut unset)
     };
     for line in unset {
         from.warn(format!(

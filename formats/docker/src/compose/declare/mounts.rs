@@ -123,9 +123,10 @@ fn volumes(from: &Cursor<'_>, into: &mut Draft) {
         if !entry.target.starts_with('/') {
             let target = sanitize_for_display(&entry.target);
             let is_volume = entry.source.is_empty() && into.objects.volumes.contains_key(&entry.target);
-            item.reject(match is_volume {
-                true => format!("the volume has no container path; use `{target}:/PATH`"),
-                false => format!("`{target}` is not an absolute path in the container"),
+            item.reject(if is_volume {
+                format!("the volume has no container path; use `{target}:/PATH`")
+            } else {
+                format!("`{target}` is not an absolute path in the container")
             });
             continue;
         }

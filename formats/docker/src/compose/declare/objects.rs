@@ -65,9 +65,12 @@ impl Objects {
         Self {
             networks,
             volumes: parse_section(top, "volumes", parse_volume),
-            secrets: parse_section(top, "secrets", |from, key| match build_only_secret_keys.contains(key) {
-                true => Object { name: key.to_owned(), is_external: false, value: None },
-                false => parse_secret_or_config(from, key, ContentKind::Secret),
+            secrets: parse_section(top, "secrets", |from, key| {
+                if build_only_secret_keys.contains(key) {
+                    Object { name: key.to_owned(), is_external: false, value: None }
+                } else {
+                    parse_secret_or_config(from, key, ContentKind::Secret)
+                }
             }),
             configs: parse_section(top, "configs", |from, key| {
                 parse_secret_or_config(from, key, ContentKind::Config)

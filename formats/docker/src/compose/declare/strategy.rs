@@ -36,10 +36,7 @@ pub(super) fn parse_strategy(service: &Cursor<'_>) -> Option<RolloutStrategy> {
     }
     if let Some(from) = service.get("x-order") {
         let ordering = strategy.ordering.get_or_insert_default();
-        match from.is_map() {
-            true => parse_object(&from, &[ORDER_KEYS], ordering),
-            false => parse_mode(&from, ordering),
-        }
+        if from.is_map() { parse_object(&from, &[ORDER_KEYS], ordering) } else { parse_mode(&from, ordering) }
     }
     (strategy != RolloutStrategy::default()).then_some(strategy)
 }

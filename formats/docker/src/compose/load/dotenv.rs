@@ -117,11 +117,10 @@ fn parse_quoted(text: &str, quote: char) -> Result<(String, &str), String> {
         if c == quote && !escaped {
             let (end, rest) = text[index + 1..].split_once('\n').unwrap_or((&text[index + 1..], ""));
             let end = end.trim();
-            return match end.is_empty() || end.starts_with('#') {
-                true => Ok((value, rest)),
-                false => {
-                    Err("unexpected text after the closing quote; put the whole value in quotes".to_owned())
-                }
+            return if end.is_empty() || end.starts_with('#') {
+                Ok((value, rest))
+            } else {
+                Err("unexpected text after the closing quote; put the whole value in quotes".to_owned())
             };
         }
         if escaped && c != quote {

@@ -120,9 +120,10 @@ impl Expansion<'_> {
 
 /// The length of the variable name at the start of `text`.
 fn name_length(text: &str) -> usize {
-    match text.starts_with(|c: char| c.is_ascii_digit()) {
-        true => 0,
-        false => text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len()),
+    if text.starts_with(|c: char| c.is_ascii_digit()) {
+        0
+    } else {
+        text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len())
     }
 }
 

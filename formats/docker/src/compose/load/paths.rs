@@ -16,10 +16,7 @@ pub fn normalize_path(path: &str) -> String {
             part => parts.push(part),
         }
     }
-    match parts.is_empty() && root.is_empty() {
-        true => ".".to_owned(),
-        false => format!("{root}{}", parts.join("/")),
-    }
+    if parts.is_empty() && root.is_empty() { ".".to_owned() } else { format!("{root}{}", parts.join("/")) }
 }
 
 /// The directory part of a path; empty for a file in the project directory.

@@ -77,9 +77,10 @@ fn write_entries(out: &mut String, entries: &[(Key, Node)], column: usize, mut c
             indent(out, column);
         }
         // An unquoted `<<` would be a merge key.
-        match fits_plain_scalar(&key.name) && key.name != "<<" {
-            true => out.push_str(&key.name),
-            false => write_quoted(out, &key.name),
+        if fits_plain_scalar(&key.name) && key.name != "<<" {
+            out.push_str(&key.name)
+        } else {
+            write_quoted(out, &key.name)
         }
         out.push(':');
         write_value(out, value, column + 2);

@@ -104,12 +104,11 @@ impl Builder<'_> {
             Event::Scalar(text, style, anchor, tag) => {
                 let tag_kind = self.resolve_tag(tag.as_deref(), &at)?;
                 let is_string = style != ScalarStyle::Plain || tag_kind == TagKind::Text;
-                let value = match !is_string && is_null(&text) {
-                    true => Value::Null,
-                    false => {
-                        let quoted = is_string || !fits_plain_scalar(&text);
-                        Value::Text { text: text.into_owned(), quoted }
-                    }
+                let value = if !is_string && is_null(&text) {
+                    Value::Null
+                } else {
+                    let quoted = is_string || !fits_plain_scalar(&text);
+                    Value::Text { text: text.into_owned(), quoted }
                 };
                 self.add(Node { location: at, value }, anchor)
             }

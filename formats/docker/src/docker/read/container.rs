@@ -13,9 +13,10 @@ pub(super) fn parse_spec(from: &mut Fields, before: &ContainerSpec) -> Container
     from.accept_only("Isolation", &["default"]);
     let image_name = from.text("Image").unwrap_or_default();
     // Keep the previous image name and digest if the client sent the pinned image reference back unchanged.
-    let (image, image_digest) = match image_name == before.pinned_image() {
-        true => (before.image.clone(), before.image_digest.clone()),
-        false => (image_name, None),
+    let (image, image_digest) = if image_name == before.pinned_image() {
+        (before.image.clone(), before.image_digest.clone())
+    } else {
+        (image_name, None)
     };
     let mut subpaths = BTreeMap::new();
     let mounts = from.objects("Mounts", |from, _| mount(from, &before.mounts, &mut subpaths));

@@ -65,9 +65,10 @@ impl DeployedImages {
     pub(super) async fn fetch(client: &mut Client, stack: &str) -> Result<Self> {
         let sets = client.control.list_sets(pb::ListSetsRequest::default()).await.into_message()?.sets;
         let set = sets.into_iter().find(|set| set.owner == stack).unwrap_or_default();
-        let services: Vec<Service> = match set.services.is_empty() {
-            false => decode_all(client.services(&set.services).await?.services)?,
-            true => Vec::new(),
+        let services: Vec<Service> = if set.services.is_empty() {
+            Vec::new()
+        } else {
+            decode_all(client.services(&set.services).await?.services)?
         };
         let built = |service: &Service| {
             let spec = service.desired_spec();

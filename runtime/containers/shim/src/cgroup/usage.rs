@@ -253,9 +253,10 @@ impl UsageReader<'_> {
 
     /// The number of OOM-killed processes in this cgroup.
     pub fn oom_kill_count(&mut self) -> u64 {
-        let text = match self.cgroup.layout.unified_controls {
-            true => self.read("", "memory.events"),
-            false => self.read("memory", "memory.oom_control"),
+        let text = if self.cgroup.layout.unified_controls {
+            self.read("", "memory.events")
+        } else {
+            self.read("memory", "memory.oom_control")
         };
         let [kills] = parse_stat_fields(text, ["oom_kill"]);
         kills

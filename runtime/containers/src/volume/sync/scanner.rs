@@ -242,9 +242,10 @@ impl Scanner {
         // Do not retry the reflink for a file that has block hashes, since cloning it failed in an earlier round.
         let is_cloned = before.block_hashes.is_empty()
             && self.clone_contents(&file, path, &stat).map_err(|error| error_with_path(path, error))?;
-        let blocks = match is_cloned {
-            true => BTreeMap::new(),
-            false => self.send_changed_blocks(&File::from(file), path, &stat, before.block_hashes, sink)?,
+        let blocks = if is_cloned {
+            BTreeMap::new()
+        } else {
+            self.send_changed_blocks(&File::from(file), path, &stat, before.block_hashes, sink)?
         };
         let sent = (stat.st_ctime < self.trusted_before).then(|| stat_fingerprint(&stat));
         self.tracked_files.insert(

@@ -254,9 +254,10 @@ fn split(path: &[u8]) -> io::Result<(&[u8], &[u8])> {
 }
 
 fn owner(entry: &Entry) -> io::Result<(Uid, Gid)> {
-    match entry.uid == u32::MAX || entry.gid == u32::MAX {
-        true => Err(io::Error::other("the file's owner is invalid")),
-        false => Ok((Uid::from_raw(entry.uid), Gid::from_raw(entry.gid))),
+    if entry.uid == u32::MAX || entry.gid == u32::MAX {
+        Err(io::Error::other("the file's owner is invalid"))
+    } else {
+        Ok((Uid::from_raw(entry.uid), Gid::from_raw(entry.gid)))
     }
 }
 
